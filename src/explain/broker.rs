@@ -135,7 +135,7 @@ fn slow(id: i32, stages: &Stages) -> Option<Finding> {
         (
             each(stages.local_ms),
             "checking records and writing them to the log",
-            "the broker's processors or its page cache are short: see process_cpu_seconds_total",
+            "the broker is short of processors (see process_cpu_seconds_total), or its file system holds up writes",
         ),
         (
             disk,
@@ -150,7 +150,7 @@ fn slow(id: i32, stages: &Stages) -> Option<Finding> {
         (
             each(stages.queue_ms),
             "answers to earlier requests of the same connections",
-            "more connections, or smaller batches",
+            "give producers that do not wait for all replicas connections of their own",
         ),
         (
             each(stages.throttle_ms),

@@ -9,8 +9,8 @@ use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::Test;
 use super::log_dirs::Mount;
+use super::{Test, explain_stages};
 use crate::broker::Broker;
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::{binary, paths, wait};
@@ -20,12 +20,19 @@ pub fn listed() -> Vec<Test> {
     if let Err(error) = Mount::new(&paths::unique("probe")) {
         disk.forbidden = Some(format!("no file system can be mounted here ({error:#})"));
     }
+    let mut stages = Test::new("dohle::explain_names_the_stage_of_a_slow_produce", |_| {
+        explain_stages::causes()
+    });
+    if let Err(error) = explain_stages::Disk::new() {
+        stages.forbidden = Some(format!("no loop device can be mounted here ({error:#})"));
+    }
     let tests = [
         Test::new("dohle::explain_names_each_cause", |_| causes()),
         Test::new("dohle::explain_names_why_a_group_lags", |_| {
             super::explain_groups::causes()
         }),
         disk,
+        stages,
     ];
     tests.map(Test::ours_only).into()
 }
@@ -70,7 +77,12 @@ impl Asker {
     }
 
     /// The same of a cause that has to be made again and again.
-    fn hears_after(&self, make: impl Fn() -> Result<()>, words: &str, cause: &str) -> Result<()> {
+    pub(super) fn hears_after(
+        &self,
+        make: impl Fn() -> Result<()>,
+        words: &str,
+        cause: &str,
+    ) -> Result<()> {
         let mut told = String::new();
         let heard = wait::until(cause, wait::SOON, || {
             make()?;

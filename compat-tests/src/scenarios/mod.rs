@@ -14,6 +14,7 @@ pub mod dohle;
 pub mod exactly_once;
 mod explain;
 mod explain_groups;
+mod explain_stages;
 mod first_day;
 mod founding;
 pub mod groups;
