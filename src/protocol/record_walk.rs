@@ -112,6 +112,15 @@ impl Source for Decompressor<'_> {
 
 const ENDS_EARLY: BatchError = BatchError::Structure("a record ends early");
 
+/// Not `ok_or`: that makes the error for each field and drops it again, by a call that a `release` build does not inline.
+#[inline(always)]
+fn there<T>(found: Option<T>) -> Result<T, BatchError> {
+    let Some(found) = found else {
+        return Err(ENDS_EARLY);
+    };
+    Ok(found)
+}
+
 fn walk<R: Source, S: RecordSink>(
     source: R,
     count: i32,
@@ -200,14 +209,14 @@ impl<R: Source> Walker<R> {
         Ok(size)
     }
 
-    #[inline]
+    #[inline(always)]
     fn head(&mut self) -> Result<RecordHead, BatchError> {
         let bytes = self.source.peek(HEAD_BYTES.min(self.left))?;
         // The attributes of a record mean nothing.
-        let bytes = bytes.get(1..self.left.min(bytes.len())).ok_or(ENDS_EARLY)?;
-        let (timestamp_delta, first) = varint::read_i64(bytes).ok_or(ENDS_EARLY)?;
+        let bytes = there(bytes.get(1..self.left.min(bytes.len())))?;
+        let (timestamp_delta, first) = there(varint::read_i64(bytes))?;
         let bytes = bytes.get(first..).unwrap_or_default();
-        let (offset_delta, second) = varint::read_i32(bytes).ok_or(ENDS_EARLY)?;
+        let (offset_delta, second) = there(varint::read_i32(bytes))?;
         let read = 1 + first + second;
         self.source.consume(read);
         self.left -= read;
@@ -222,7 +231,7 @@ impl<R: Source> Walker<R> {
     fn varint<S: RecordSink>(&mut self, sink: &mut S) -> Result<i32, BatchError> {
         let bytes = self.source.peek(VARINT_BYTES.min(self.left))?;
         let bytes = bytes.get(..self.left).unwrap_or(bytes);
-        let (value, read) = varint::read_i32(bytes).ok_or(ENDS_EARLY)?;
+        let (value, read) = there(varint::read_i32(bytes))?;
         sink.rest(bytes.get(..read).unwrap_or_default());
         self.source.consume(read);
         self.left -= read;
