@@ -5,7 +5,7 @@
 //! (KIP-1242). A version from the future is answered in the body of version 0 with error 35 and the
 //! row of ApiVersions itself, so that the client can ask again.
 
-use super::{APIS, Api, RequestContext, RequestError, Response};
+use super::{APIS, Api, RequestContext, RequestError, Response, controller_port};
 use crate::controller::records::ConfigResourceType;
 use crate::error::ErrorCode;
 use crate::protocol::frame::encode_response;
@@ -49,6 +49,7 @@ pub(super) async fn handle(
     }
     let wants_metrics = image.configs_of_kind(ConfigResourceType::ClientMetrics).next().is_some();
     let apis = APIS.iter().filter(|api| wants_metrics || !TELEMETRY.contains(&api.key));
+    let apis = apis.filter(|api| controller_port::serves(&ctx, api));
     ApiVersionsResponse {
         api_keys: apis.map(advertised).collect(),
         supported_features: crate::controller::features::supported()

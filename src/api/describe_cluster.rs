@@ -1,7 +1,7 @@
 //! DescribeCluster (60), versions 0–2 (KIP-700): the cluster's id and its brokers.
 //!
 //! v1 asks for brokers or for controllers (KIP-919). Every broker takes what is meant for the controller, so that tools
-//! may name it as `--bootstrap-controller`; Kafka's brokers refuse the question. v2 shows fenced brokers when asked to
+//! may name it as `--bootstrap-controller`; Kafka's brokers refuse the question. The ensemble's port names the voters. v2 shows fenced brokers when asked to
 //! (KIP-1073). A tagged field of ours asks for what only dohle tells (`inside`). Else as Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
@@ -9,11 +9,13 @@ use kafka_protocol::messages::{BrokerId, DescribeClusterRequest, DescribeCluster
 use kafka_protocol::protocol::StrBytes;
 
 use super::shown_brokers::{controller, shown};
-use super::{BrokerHosts, RequestContext, inside};
+use super::{BrokerHosts, RequestContext, controller_port, inside};
 use crate::controller::image::MetadataImage;
 use crate::error::ErrorCode;
 use crate::security::authorizer::CLUSTER;
 use crate::security::{Operation, ResourceType};
+use crate::types::NodeId;
+use crate::zab::Voters;
 
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
@@ -22,18 +24,25 @@ pub(super) async fn handle(
     ctx: RequestContext,
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
-    if let Some((code, why)) = refusal(ctx.version, request.endpoint_type) {
+    let at_controller = controller_port::is_reached_by(&ctx);
+    if let Some((code, why)) = refusal(ctx.version, request.endpoint_type, at_controller) {
         return DescribeClusterResponse::default()
             .with_error_code(code.code())
             .with_error_message(Some(StrBytes::from_string(why)));
     }
     let image = ctx.node.metadata();
     let reached = (&*ctx.listener, &ctx.broker_hosts);
-    let brokers = brokers(&image, reached, request.include_fenced_brokers);
+    let (controller, brokers) = match ctx.node.ensemble_status().filter(|_| at_controller) {
+        Some(status) => voters(&status.voters, [ctx.node.controller_id(), ctx.node.id]),
+        None => (
+            controller(&ctx, &image),
+            brokers(&image, reached, request.include_fenced_brokers),
+        ),
+    };
     let mut response = DescribeClusterResponse::default()
         .with_endpoint_type(request.endpoint_type)
         .with_cluster_id(StrBytes::from_string(image.cluster_id().to_owned()))
-        .with_controller_id(controller(&ctx, &image))
+        .with_controller_id(controller)
         .with_brokers(brokers)
         .with_unknown_tagged_fields(inside::answer(&ctx, &request.unknown_tagged_fields));
     if request.include_cluster_authorized_operations {
@@ -47,15 +56,35 @@ pub(super) async fn handle(
     response
 }
 
-fn refusal(version: i16, endpoint_type: i8) -> Option<(ErrorCode, String)> {
-    if [BROKERS, CONTROLLERS].contains(&endpoint_type) {
-        return None;
-    }
-    let code = match version {
-        0 => ErrorCode::InvalidRequest,
-        _ => ErrorCode::UnsupportedEndpointType,
+fn refusal(version: i16, endpoint_type: i8, at_controller: bool) -> Option<(ErrorCode, String)> {
+    let (code, why) = match endpoint_type {
+        BROKERS if at_controller => (
+            ErrorCode::MismatchedEndpointType,
+            "This is the port of a controller. Brokers are asked at their listeners.".to_owned(),
+        ),
+        BROKERS | CONTROLLERS => return None,
+        _ => (
+            ErrorCode::UnsupportedEndpointType,
+            format!("Unsupported endpoint type {endpoint_type}"),
+        ),
     };
-    Some((code, format!("Unsupported endpoint type {endpoint_type}")))
+    match version {
+        0 => Some((ErrorCode::InvalidRequest, why)),
+        _ => Some((code, why)),
+    }
+}
+
+/// The voters at their own ports, and the first wanted one among them as the controller. Any of them passes requests on to the leader.
+fn voters(voters: &Voters, wanted: [NodeId; 2]) -> (BrokerId, Vec<DescribeClusterBroker>) {
+    let controller = wanted.into_iter().find(|id| voters.contains(*id));
+    let shown = voters.iter().map(|(id, voter)| {
+        DescribeClusterBroker::default()
+            .with_broker_id(BrokerId(id.0))
+            .with_host(StrBytes::from_string(voter.host.clone()))
+            .with_port(i32::from(voter.port))
+    });
+    let controller = controller.unwrap_or(NodeId::NONE);
+    (BrokerId(controller.0), shown.collect())
 }
 
 fn brokers(
@@ -81,11 +110,22 @@ mod tests {
 
     #[test]
     fn endpoints_that_are_not_here_are_refused() {
-        assert_eq!(refusal(1, BROKERS), None);
-        let code = |version, kind| refusal(version, kind).unwrap().0;
-        assert_eq!(refusal(1, CONTROLLERS), None);
+        assert_eq!(refusal(1, BROKERS, false), None);
+        let code = |version, kind| refusal(version, kind, true).unwrap().0;
+        assert_eq!(refusal(1, CONTROLLERS, false), None);
+        assert_eq!(refusal(1, CONTROLLERS, true), None);
         assert_eq!(code(1, 7), ErrorCode::UnsupportedEndpointType);
         assert_eq!(code(0, 7), ErrorCode::InvalidRequest);
+        assert_eq!(code(1, BROKERS), ErrorCode::MismatchedEndpointType);
+    }
+
+    #[test]
+    fn the_controller_is_the_leader_or_else_the_voter_that_is_asked() {
+        let all = Voters::of([1, 2, 3].map(NodeId));
+        for (leader, asked, named) in [(2, 1, 2), (-1, 1, 1), (2, 9, 2), (-1, 9, -1)] {
+            let (controller, shown) = voters(&all, [leader, asked].map(NodeId));
+            assert_eq!((controller.0, shown.len()), (named, 3));
+        }
     }
 
     #[test]

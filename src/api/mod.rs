@@ -10,6 +10,7 @@ mod broker_hosts;
 mod broker_logger;
 mod config_changes;
 mod context;
+pub(crate) mod controller_port;
 mod group_text;
 mod inside;
 mod partition_view;
@@ -272,7 +273,8 @@ pub fn start(
     ctx: RequestContext,
     body: Bytes,
 ) -> Result<(&'static Api, ServedRequest), RequestError> {
-    let (Some(api), Some(schema)) = (find(key), schema::api(key)) else {
+    let api = find(key).filter(|api| controller_port::serves(&ctx, api));
+    let (Some(api), Some(schema)) = (api, schema::api(key)) else {
         return Err(RequestError::UnknownApi { key });
     };
     let version = ctx.version;

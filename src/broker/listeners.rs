@@ -17,9 +17,9 @@ use tokio::task::JoinSet;
 use super::registration::{endpoints, tell_endpoints};
 use super::security::SecurityError;
 use super::{BoundListener, BrokerError, reason};
-use crate::api::told;
+use crate::api::{controller_port, told};
 use crate::config::{BrokerConfig, Listener as ListenerConfig, SecurityProtocol};
-use crate::net::listener::{ConnectionCounts, Listener, OwnConnections};
+use crate::net::listener::{ConnectionCounts, Entrance, Listener, OwnConnections};
 use crate::net::listener_security::{ListenerSecurity, Secured};
 use crate::runtime::Node;
 use crate::runtime::file_shares::FileShares;
@@ -252,6 +252,7 @@ impl Listeners {
         mut options: watch::Receiver<()>,
         mut shutdown: watch::Receiver<bool>,
     ) {
+        self.serve_tools(shutdown.clone());
         let mut pause = RETRY.0;
         loop {
             let is_settled = tokio::select! {
@@ -349,10 +350,39 @@ impl Listeners {
 
     fn begin(&mut self, open: Open) {
         let (stop, stopping) = watch::channel(false);
+        let (socket, security) = (Entrance::Own(open.socket), Arc::clone(&open.security));
+        self.accept(&open.bound.name, socket, security, stopping);
+        self.running.push(Running {
+            spoken: (open.option, open.security.protocol),
+            bound: open.bound,
+            security: open.security,
+            stop,
+        });
+    }
+
+    /// Those that come to the ensemble's port, which hands over none if it has a secret or TLS.
+    fn serve_tools(&mut self, stopping: watch::Receiver<bool>) {
+        let (name, config) = (controller_port::NAME, self.node.config());
+        match ListenerSecurity::speaking(&config, name, SecurityProtocol::Plaintext) {
+            Ok(security) => {
+                let socket = Entrance::Ensemble(Box::new(self.metadata.clone()));
+                self.accept(name, socket, Arc::new(security), stopping);
+            }
+            Err(error) => tracing::warn!(%error, "tools cannot use the ensemble's port"),
+        }
+    }
+
+    fn accept(
+        &mut self,
+        name: &str,
+        socket: Entrance,
+        security: Arc<ListenerSecurity>,
+        stopping: watch::Receiver<bool>,
+    ) {
         let listener = Listener {
-            security: Arc::clone(&open.security),
-            name: open.bound.name.as_str().into(),
-            socket: open.socket,
+            security,
+            name: name.into(),
+            socket,
             node: Arc::clone(&self.node),
             counts: Arc::clone(&self.counts),
             own: OwnConnections::default(),
@@ -360,12 +390,6 @@ impl Listeners {
         let drain = u64::try_from(self.node.config().shutdown_timeout_ms / 2).unwrap_or(0);
         let drain = Duration::from_millis(drain);
         self.tasks.spawn(listener.run(stopping, drain));
-        self.running.push(Running {
-            spoken: (open.option, open.security.protocol),
-            bound: open.bound,
-            security: open.security,
-            stop,
-        });
     }
 
     fn look_after(&self) {

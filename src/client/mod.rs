@@ -356,8 +356,11 @@ impl Client {
             .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
             .with_allow_auto_topic_creation(creates);
         let link = self.any_link().await?;
-        let version = link.version::<MetadataRequest>()?;
-        let answer = self.ask_over(link, &request, version).await?;
+        let answer = match link.version::<MetadataRequest>() {
+            Ok(version) => self.ask_over(link, &request, version).await?,
+            Err(_) if topics.is_some_and(<[_]>::is_empty) => self.controllers(link).await?,
+            Err(error) => return Err(error),
+        };
         let brokers = answer.brokers.iter().filter_map(|broker| {
             let port = u16::try_from(broker.port).ok()?;
             Some((broker.node_id.0, (broker.host.to_string(), port)))
@@ -368,6 +371,27 @@ impl Client {
             controller: (controller >= 0).then_some(controller),
         };
         Ok(answer)
+    }
+
+    /// A controller's port has no Metadata. It names the controllers, which take the place of brokers (KIP-919).
+    async fn controllers(&self, link: Link) -> Result<MetadataResponse, ClientError> {
+        const CONTROLLERS: i8 = 2;
+        let version = link.version::<DescribeClusterRequest>()?;
+        let request = DescribeClusterRequest::default().with_endpoint_type(CONTROLLERS);
+        let answer = self.ask_over(link, &request, version).await?;
+        if let Some(refusal) = Refusal::of(answer.error_code, None) {
+            return Err(refusal.about("the controllers"));
+        }
+        let brokers = answer.brokers.into_iter().map(|one| {
+            MetadataResponseBroker::default()
+                .with_node_id(one.broker_id)
+                .with_host(one.host)
+                .with_port(one.port)
+        });
+        Ok(MetadataResponse::default()
+            .with_cluster_id(Some(answer.cluster_id))
+            .with_controller_id(answer.controller_id)
+            .with_brokers(brokers.collect()))
     }
 
     /// For who asks them all. Metadata names a broker for some seconds after it has crashed, which DescribeCluster does not.

@@ -22,6 +22,7 @@ use crate::config::BrokerConfig;
 use crate::runtime::file_shares::FileShares;
 use crate::runtime::log_limit::{LogLimit, Repeated};
 use crate::runtime::networks::Networks;
+use crate::runtime::zab_peer::MetadataHandle;
 use crate::runtime::{Node, monotonic_clock};
 use crate::security::quota::Meter;
 use crate::security::{Principal, peer_login};
@@ -171,11 +172,34 @@ impl Drop for Admission {
 pub(crate) struct Listener {
     /// As `listeners` names it.
     pub(crate) name: Arc<str>,
-    pub(crate) socket: TcpListener,
+    pub(crate) socket: Entrance,
     pub(crate) node: Arc<Node>,
     pub(crate) counts: Arc<ConnectionCounts>,
     pub(crate) security: Arc<ListenerSecurity>,
     pub(crate) own: OwnConnections,
+}
+
+/// Where the clients of a listener come from.
+pub(crate) enum Entrance {
+    Own(TcpListener),
+    /// The ensemble's port, which hands over who speaks Kafka's protocol.
+    Ensemble(Box<MetadataHandle>),
+}
+
+impl Entrance {
+    async fn accept(&self) -> std::io::Result<(TcpStream, SocketAddr)> {
+        let metadata = match self {
+            Self::Own(socket) => return socket.accept().await,
+            Self::Ensemble(metadata) => metadata,
+        };
+        while let Some(stream) = metadata.next_tool().await {
+            // One without an address has gone meanwhile.
+            if let Ok(peer) = stream.peer_addr() {
+                return Ok((TcpStream::from_std(stream)?, peer));
+            }
+        }
+        std::future::pending().await
+    }
 }
 
 /// Those of one listener, for limits of its own.
@@ -191,7 +215,9 @@ impl Listener {
     pub(crate) async fn run(self, mut shutdown: watch::Receiver<bool>, drain: Duration) {
         let mut connections = JoinSet::new();
         let metrics = &self.node.metrics;
-        metrics.show_listener(&self.name, &self.own.open);
+        if matches!(self.socket, Entrance::Own(_)) {
+            metrics.show_listener(&self.name, &self.own.open);
+        }
         loop {
             tokio::select! {
                 accepted = self.socket.accept() => match accepted {

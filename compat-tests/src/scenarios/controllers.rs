@@ -1,14 +1,19 @@
 //! Controllers on servers of their own, as most production clusters of Kafka have them: brokers never vote, and the ensemble's leader is
 //! nobody that a client could reach.
 
+use std::os::unix::fs::symlink;
+use std::process::Command;
+
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
 use super::Test;
 use super::transactions::{Producer, read};
+use crate::broker::{Broker, answers, free_port};
 use crate::client::{CLIENTS, Client};
 use crate::driver::Driver;
 use crate::ensemble::{Cluster, Nodes as _};
+use crate::{binary, requests, tools, wait};
 
 const OPTIONS: [&str; 3] = [
     "transaction.state.log.num.partitions=1",
@@ -18,8 +23,88 @@ const OPTIONS: [&str; 3] = [
 
 pub fn listed() -> Vec<Test> {
     let name = "cluster::controllers_of_their_own_are_killed_one_after_the_other";
-    let test = Test::new(name, killed_in_turn);
-    vec![test.needs(&["java", "javac", "mvn"]).ours_only()]
+    let tests = [
+        Test::new(name, killed_in_turn),
+        Test::new("cluster::tools_ask_a_controller_at_its_port", at_its_port),
+    ];
+    let tests = tests.map(|test| test.needs(&["java", "javac", "mvn"]).ours_only());
+    tests.into()
+}
+
+/// Two controllers and no broker: Kafka's tools and ours find the leader from either one.
+fn at_its_port(_shared: &str) -> Result<()> {
+    let ports = [free_port()?, free_port()?].map(|port| format!("127.0.0.1:{port}"));
+    let voters = format!("ensemble.voters=1@{},2@{}", ports[0], ports[1]);
+    let dir = tempfile::tempdir()?;
+    let mut servers = Vec::new();
+    for (id, port) in (1..).zip(&ports) {
+        servers.push(Broker::spawned(&[
+            &voters,
+            &format!("node.id={id}"),
+            &format!("listeners=CONTROLLER://{port}"),
+            "controller.listener.names=CONTROLLER",
+            "process.roles=controller",
+            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+            "allow.everyone.if.no.acl.found=true",
+        ])?);
+    }
+    wait::until("both answer", wait::SOON, || {
+        Ok(ports.iter().all(|port| answers(port)).then_some(()))
+    })?;
+    let theirs = |tool, port: &str, args: &str| {
+        let args = ["--bootstrap-controller", port]
+            .into_iter()
+            .chain(args.split(' '));
+        tools::ok(tool, &args.collect::<Vec<_>>(), "")
+    };
+    let ours = |tool: &str, port: &str, args: &str| -> Result<String> {
+        let link = dir.path().join(tool);
+        if !link.exists() {
+            symlink(binary::dohle()?, &link)?;
+        }
+        let mut command = Command::new(link);
+        command.args(["--bootstrap-controller", port]);
+        let out = command.args(args.split(' ')).output()?;
+        let said = String::from_utf8([out.stdout, out.stderr].concat())?;
+        ensure!(out.status.success(), "{tool} {args}: {said}");
+        Ok(said)
+    };
+    for port in &ports {
+        let told = [
+            theirs(tools::METADATA_QUORUM, port, "describe --replication")?,
+            ours("kafka-metadata-quorum", port, "describe --replication")?,
+        ];
+        for told in told {
+            ensure!(
+                told.contains("Leader") && told.contains("Follower"),
+                "{told}"
+            );
+        }
+    }
+    let [one, other] = &ports;
+    let args = ["list-endpoints", "--bootstrap-controller", one];
+    let listed = tools::ok(tools::CLUSTER, &args, "")?;
+    ensure!(listed.contains("controller"), "{listed}");
+    let defaults = "--entity-type brokers --entity-default";
+    let change = format!("{defaults} --alter --add-config log.cleaner.threads=2");
+    theirs(tools::CONFIGS, one, &change)?;
+    let shown = ours("kafka-configs", other, &format!("{defaults} --describe"))?;
+    ensure!(shown.contains("log.cleaner.threads=2"), "{shown}");
+
+    ensure!(
+        requests::topics(one, wait::SOON).is_err(),
+        "Metadata is served"
+    );
+    ours(
+        "kafka-acls",
+        other,
+        "--add --allow-principal User:admin --cluster",
+    )?;
+    wait::until("ACLs apply", wait::SOON, || {
+        let refused = ours("kafka-metadata-quorum", one, "describe --status").err();
+        Ok(refused.filter(|why| why.to_string().contains("uthoriz")))
+    })
+    .map(drop)
 }
 
 fn killed_in_turn(_shared: &str) -> Result<()> {

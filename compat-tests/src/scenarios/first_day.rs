@@ -68,7 +68,7 @@ fn second_ctrl_c(_shared: &str) -> Result<()> {
 fn wrong_address(_shared: &str) -> Result<()> {
     let ensemble = format!("127.0.0.1:{}", free_port()?);
     let voters = format!("ensemble.voters=1@{ensemble}");
-    let mut broker = Broker::start(&[&voters])?;
+    let mut broker = Broker::start(&[&voters, "ensemble.secret=only servers know this"])?;
     ensure!(!answers(&ensemble), "the ensemble's port serves clients");
     wait::until("the log explains it", wait::SOON, || {
         let log = fs::read_to_string(broker.log())?;

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 
 use super::connection::{self, Stream, read_short, write_short};
 use super::dial::{Failure, in_time, refuse};
+use super::frame::LENGTH_LEN;
 use super::handshake::{Acceptor, Opening, Refusal, voters_frame, welcome_frame};
 use super::links::Claim;
 use super::{Address, Closed, LinkError, LinkEvent, LinkOptions, Shared, owner, pairs};
@@ -24,6 +25,7 @@ use crate::types::NodeId;
 const MAX_HANDSHAKES: usize = 64;
 /// How long accepting rests when the process has run out of descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+const PEEK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 const BACKLOG: i32 = 128;
 /// Who is refused comes again every second, and the log hears of it as often as this.
 const TELL_AGAIN_AFTER: Duration = Duration::from_secs(60);
@@ -137,7 +139,7 @@ fn report<E: From<LinkEvent> + Send + 'static>(
     shared.refused(node, address.to_string(), failure);
 }
 
-/// `None`: it has only asked who votes, or looked at this server's certificate.
+/// `None`: it has only asked who votes or looked at this server's certificate, or it is a tool.
 type Welcomed = Result<Option<(Claim, Opening, Stream)>, (Option<NodeId>, Failure)>;
 
 async fn welcome<E: From<LinkEvent> + Send + 'static>(
@@ -149,6 +151,16 @@ async fn welcome<E: From<LinkEvent> + Send + 'static>(
     let welcomed = in_time(async {
         connection::configure(&tcp, shared.options.silence)?;
         let ends = (tcp.local_addr()?, tcp.peer_addr()?);
+        let account = match knows_accounts {
+            true => owner::check(ends.0, ends.1).await,
+            false => Ok(()),
+        };
+        // A secret or a certificate is what only servers have.
+        if account.is_ok() && !shared.options.is_secured() && is_tool(&tcp).await? {
+            // A driver that has no time for it hangs up, and the tool comes again.
+            let _ = (shared.events).try_send(LinkEvent::Tool(tcp.into_std()?).into());
+            return Ok(None);
+        }
         let (mut stream, shown) = match &shared.options.tls {
             Some(tls) => {
                 let (stream, shown) = tls.accept(tcp).await.map_err(Failure::Tls)?;
@@ -156,7 +168,7 @@ async fn welcome<E: From<LinkEvent> + Send + 'static>(
             }
             None => (connection::stream(tcp), None),
         };
-        if knows_accounts && let Err(refusal) = owner::check(ends.0, ends.1).await {
+        if let Err(refusal) = account {
             return Err(refuse(shared.own_id(), refusal, &mut stream).await);
         }
         match handshake(shared, &mut stream, shown, &mut node).await {
@@ -169,6 +181,19 @@ async fn welcome<E: From<LinkEvent> + Send + 'static>(
     });
     let welcomed = welcomed.await;
     welcomed.map_err(|failure| (node, failure))
+}
+
+/// No frame of the handshake begins with a zero behind its length, and every request of Kafka's protocol does.
+async fn is_tool(tcp: &TcpStream) -> std::io::Result<bool> {
+    let mut first = [0; LENGTH_LEN + 1];
+    loop {
+        match tcp.peek(&mut first).await? {
+            0 => return Ok(false),
+            len if len == first.len() => return Ok(first.last() == Some(&0)),
+            // What was peeked at stays readable, so the socket cannot tell when more has come.
+            _ => tokio::time::sleep(PEEK_AGAIN_AFTER).await,
+        }
+    }
 }
 
 async fn handshake<E: From<LinkEvent> + Send + 'static>(

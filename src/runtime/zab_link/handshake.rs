@@ -447,7 +447,7 @@ fn expect(tag: u8, frame: &[u8]) -> Result<&[u8], Refusal> {
         }
         // No tag is zero, and every request of Kafka's protocol begins with a zero.
         Some((0, _)) => Err(Refusal::Malformed(
-            "it looks like a Kafka client, and this port is only for servers. Give the client a broker's address, also for --bootstrap-controller",
+            "it looks like a Kafka client, and with a secret or TLS this port is only for servers. Give the client a broker's address, also for --bootstrap-controller",
         )),
         _ => Err(Refusal::Malformed("another frame was expected")),
     }

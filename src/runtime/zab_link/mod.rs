@@ -85,6 +85,8 @@ pub enum LinkEvent {
         address: String,
         reason: String,
     },
+    /// A client of Kafka's protocol has come, from where any server could. Nothing has been read from it.
+    Tool(std::net::TcpStream),
 }
 
 /// Where a server is reached.

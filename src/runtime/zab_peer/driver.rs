@@ -61,6 +61,7 @@ pub(super) struct Driver {
     /// Of the links that this thread has heard of.
     pub(super) outbound: BTreeMap<NodeId, Outbound>,
     pub(super) lost: Arc<LostServers>,
+    pub(super) tools: mpsc::Sender<std::net::TcpStream>,
     pub(super) started: Instant,
     pub(super) committed: MetadataImage,
     /// Of a leader: with everything it proposed.
@@ -364,6 +365,8 @@ impl Driver {
                 self.dial();
             }
             LinkEvent::Refused { .. } => {}
+            // While this node starts, few of them wait.
+            LinkEvent::Tool(stream) => drop(self.tools.try_send(stream)),
         }
         Ok(())
     }

@@ -67,6 +67,7 @@ use crate::zab_log::{Opened, ZabLog, ZabLogError};
 const QUEUED_MESSAGES: usize = 4096;
 /// Commands that wait for room among the open ones.
 const QUEUED_ASKS: usize = 64;
+const QUEUED_TOOLS: usize = 16;
 /// A command that no leader has answered by then is given up. Clients that give a time of their own wait no longer
 /// than that.
 const ANSWER_WITHIN_MS: i64 = 30_000;
@@ -201,6 +202,7 @@ pub struct MetadataHandle {
     status: Arc<ArcSwapOption<Status>>,
     waiting: Arc<ArcSwapOption<Waiting>>,
     lost: Arc<LostServers>,
+    tools: Arc<tokio::sync::Mutex<mpsc::Receiver<std::net::TcpStream>>>,
     lease: Arc<HeldLease>,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
     incarnation: Uuid,
@@ -259,6 +261,11 @@ impl MetadataHandle {
     /// All of which that is so now.
     pub fn lost_servers(&self) -> Vec<NodeId> {
         self.lost.all(monotonic_clock)
+    }
+
+    /// The next client that has come to the ensemble's port; none once the peer has stopped.
+    pub(crate) async fn next_tool(&self) -> Option<std::net::TcpStream> {
+        self.tools.lock().await.recv().await
     }
 
     /// What answers from what this node leads rest on.
@@ -493,6 +500,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
     let (state_sender, state) = watch::channel(State::Running);
     let (shown_sender, shown) = watch::channel(Shown::default());
     let lost = Arc::new(LostServers::default());
+    let (tools_sender, tools) = mpsc::channel(QUEUED_TOOLS);
     let lease = Arc::new(match &options.links {
         Some(_) => HeldLease::none(),
         None => HeldLease::default(),
@@ -534,6 +542,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         published: Arc::clone(&image),
         shown: shown_sender,
         lost: Arc::clone(&lost),
+        tools: tools_sender,
         listener: None,
         looking_since: Some(Instant::now()),
         outage: Outage::default(),
@@ -606,6 +615,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         status,
         waiting,
         lost,
+        tools: Arc::new(tokio::sync::Mutex::new(tools)),
         lease,
         thread: Arc::new(Mutex::new(Some(thread))),
         incarnation,
