@@ -1,5 +1,8 @@
 """The rows of share groups and streams groups. Owner: benches."""
 
+import json
+
+from fetch import CLIENTS, TOOLS, WORK, maven, run
 from work import PAGE_CACHE, franz
 
 # Kafka wants three brokers for what became of the records.
@@ -31,6 +34,20 @@ def streams(broker, members, tasks):
     return once("lines", members, tasks)
 
 
+def application(broker, instances, tasks):
+    """The same with Kafka Streams itself, all instances in one JVM: until each one runs its share of the tasks."""
+    maven("streams", f"org.apache.kafka:kafka-streams:{TOOLS}")
+
+    def once(topic, instances, tasks):
+        franz("create", broker, "-topic", topic, "-partitions", tasks)
+        command = ["java", "-cp", f"{WORK}/streams/*", CLIENTS / "StreamsTasks.java", broker.bootstrap, topic, instances, tasks, broker.dir]
+        seen, cpu_s = broker.cpu_during(lambda: json.loads(run(*command)))
+        return {"balanced s": seen["balanced_s"], "CPU s": cpu_s}
+
+    once("warm", 1, 1)
+    return once("lines", instances, tasks)
+
+
 def rows(few):
     records = int(2_000_000 * few)
     return [
@@ -39,4 +56,5 @@ def rows(few):
         ("share group of 100", lambda b: share(b, 100, 10, records), PAGE_CACHE, ALONE),
         ("share group over 1,000 partitions", lambda b: share(b, 10, 1000, records), PAGE_CACHE, ALONE),
         ("streams group with 100 tasks", lambda b: streams(b, 10, 100), PAGE_CACHE, []),
+        ("Streams application with 100 tasks", lambda b: application(b, 10, 100), PAGE_CACHE, []),
     ]
