@@ -328,8 +328,8 @@ class Operations:
 
     def share_acknowledge(self, request):
         member, held = self.share_members[request["member"]]
-        for message in held:
-            member.acknowledge(message, AcknowledgeType[request["type"]])
+        for message, word in zip(held, request.get("types") or [request["type"]] * len(held)):
+            member.acknowledge(message, AcknowledgeType[word])
         held.clear()
         return {"errors": [[p.partition, str(error)] for p, error in member.commit_sync().items() if error is not None]}
 

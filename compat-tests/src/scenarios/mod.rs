@@ -38,6 +38,7 @@ mod security_quotas;
 mod security_tokens;
 pub mod seek;
 pub mod share_groups;
+mod share_groups_killed;
 pub mod spreading;
 mod staying;
 mod staying_linked;
@@ -325,6 +326,7 @@ pub fn listed() -> Vec<Test> {
     tests.extend(staying_shared::listed());
     tests.extend(consumer_groups::listed());
     tests.extend(share_groups::listed());
+    tests.extend(share_groups_killed::listed());
     tests.extend(security::listed());
     tests.extend(security_changes::listed());
     tests.extend(security_certificates::listed());

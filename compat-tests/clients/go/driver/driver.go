@@ -74,6 +74,7 @@ type Request struct {
 	Before      int64             `json:"before"`
 	Count       int               `json:"count"`
 	MaxRecords  int32             `json:"max_records"`
+	Types       []string          `json:"types"`
 	TimeoutMs   int               `json:"timeout_ms"`
 	Timestamp   int64             `json:"timestamp"`
 	Spec        string            `json:"spec"`

@@ -46,12 +46,15 @@ func (m *shareMember) poll(timeoutMs int) (driver.Result, error) {
 	return driver.Result{"records": records}, nil
 }
 
-func (m *shareMember) acknowledge(word string) (driver.Result, error) {
-	status, known := map[string]kgo.AckStatus{"ACCEPT": kgo.AckAccept, "RELEASE": kgo.AckRelease, "REJECT": kgo.AckReject}[word]
-	if !known {
-		return nil, fmt.Errorf("unknown acknowledgement %s", word)
-	}
-	for _, record := range m.held {
+func (m *shareMember) acknowledge(word string, each []string) (driver.Result, error) {
+	for at, record := range m.held {
+		if each != nil {
+			word = each[at]
+		}
+		status, known := map[string]kgo.AckStatus{"ACCEPT": kgo.AckAccept, "RELEASE": kgo.AckRelease, "REJECT": kgo.AckReject}[word]
+		if !known {
+			return nil, fmt.Errorf("unknown acknowledgement %s", word)
+		}
 		record.Ack(status)
 	}
 	m.held = nil
@@ -82,7 +85,7 @@ func (c *client) addShareOperations(operations map[string]driver.Operation) {
 		return members[r.Member].poll(r.TimeoutMs)
 	}
 	operations["share_acknowledge"] = func(r driver.Request) (driver.Result, error) {
-		return members[r.Member].acknowledge(r.Type)
+		return members[r.Member].acknowledge(r.Type, r.Types)
 	}
 	operations["share_close"] = func(r driver.Request) (driver.Result, error) {
 		members[r.Member].Close()

@@ -41,8 +41,7 @@ final class ShareMembers {
             case "share_poll":
                 return result.set("records", poll(members.get(name), request.get("timeout_ms").asLong()));
             case "share_acknowledge":
-                return result.set("errors",
-                        acknowledge(members.get(name), AcknowledgeType.valueOf(request.get("type").asText())));
+                return result.set("errors", acknowledge(members.get(name), request));
             case "share_close":
                 members.remove(name).consumer.close();
                 return result;
@@ -76,10 +75,14 @@ final class ShareMembers {
         return records;
     }
 
-    /** Says the same of everything it has. */
-    private static ArrayNode acknowledge(Member member, AcknowledgeType type) {
-        member.held.forEach(record -> member.consumer.acknowledge(record, type));
-        if (type != AcknowledgeType.RENEW) {
+    /** Says the same of everything it has, or a word of its own of each record. */
+    private static ArrayNode acknowledge(Member member, JsonNode request) {
+        String type = request.path("type").asText();
+        for (int at = 0; at < member.held.size(); at++) {
+            String word = request.has("types") ? request.get("types").get(at).asText() : type;
+            member.consumer.acknowledge(member.held.get(at), AcknowledgeType.valueOf(word));
+        }
+        if (!type.equals("RENEW")) {
             member.held.clear();
         }
         ArrayNode errors = JSON.createArrayNode();
