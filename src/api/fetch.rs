@@ -6,7 +6,7 @@
 //!
 //! Records are ranges of files from here to the socket. A consumer that names its rack is sent to a replica there where
 //! `replica.selector.class` says so; a follower answers any consumer since version 11, up to the high watermark that it knows.
-//! Unlike Kafka, a consumer that pauses after bursts is answered evenly: `replication/pace.rs`.
+//! Unlike Kafka, librdkafka is answered evenly once it pauses after a burst: `replication/pace.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -68,7 +68,7 @@ pub(super) async fn handle(
     let request_replica = request.replica_id;
     let from_follower = request_replica.0 >= 0;
     let mut params = params(&ctx, &request);
-    let is_paced = !from_follower && ctx.node.config().fetch_pacing_enable;
+    let is_paced = !from_follower && ctx.node.config().fetch_pacing_enable && ctx.activity.is_librdkafka();
     if is_paced {
         keep_pace(&ctx, &mut params).await;
     }

@@ -43,7 +43,13 @@ async fn only_the_connection_that_has_paused_gets_smaller_replies() {
         batch.append(TimestampMs(1), None, Some(&[0; 20]), &[]);
     }
     let batch = batch.build();
-    for is_on in [true, false] {
+    for (is_on, software, is_paced) in [
+        (true, "librdkafka 2.12.1", true),
+        (true, "confluent-kafka-dotnet 2.12.0", true),
+        (true, "apache-kafka-java 4.3.1", false),
+        (true, "", false),
+        (false, "librdkafka 2.12.1", false),
+    ] {
         let mut config = BrokerConfig::default();
         for (name, value) in [("log.durable.acks", false), ("fetch.pacing.enable", is_on)] {
             config
@@ -56,13 +62,20 @@ async fn only_the_connection_that_has_paused_gets_smaller_replies() {
             let told = produce_records(context(&node, 9), ("t", 1), 0, batch.clone()).await;
             assert_eq!(told, 0);
         }
-        let ctx = context(&node, VERSION);
+        let (ctx, other) = (context(&node, VERSION), context(&node, VERSION));
+        for ctx in [&ctx, &other] {
+            ctx.activity.speaks(software.to_owned());
+        }
         for at in 0..5 {
             assert!(fetched(&ctx, at, 1).await > FULL);
         }
         let after_pause = fetched(&ctx, 1_005, 1).await;
-        assert_eq!(after_pause < FULL / 3, is_on, "{after_pause}");
+        assert_eq!(
+            after_pause < FULL / 3,
+            is_paced,
+            "{software}: {after_pause}"
+        );
         assert!(fetched(&ctx, 1_006, 1 << 20).await > FULL);
-        assert!(fetched(&context(&node, VERSION), 1_007, 1).await > FULL);
+        assert!(fetched(&other, 1_007, 1).await > FULL);
     }
 }

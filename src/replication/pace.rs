@@ -8,7 +8,7 @@
 //! queue. The rate grows again, slowly at first, until the next pause corrects it.
 //!
 //! Invariants: a client that never pauses is never held back, nor is one that has read everything. A pace that reads less than the client did by itself is
-//! given up.
+//! given up, with or without another pause: a slow network and a short queue look like a pause, too. Other clients than librdkafka are not asked about.
 
 use std::time::Duration;
 
@@ -37,6 +37,8 @@ const GAIN: f64 = 1.1;
 /// After so many pauses in a row at which it had not, the client is left alone for a while.
 const FAILURES: u8 = 3;
 const LEFT_ALONE_MS: u64 = 60_000;
+/// A pace that has read less than the client did by itself for so long is given up at once.
+const TRIED_FOR_MS: u64 = 1_000;
 /// Time that was not used is made up for, up to so much: timers are late.
 const CREDIT_MS: f64 = 20.0;
 const LONGEST_DELAY_MS: f64 = 100.0;
@@ -160,23 +162,36 @@ impl Pace {
             let now_ms = now.0 as f64;
             let from = limit.due.clamp(now_ms - CREDIT_MS, now_ms + CREDIT_MS);
             limit.due = from + sent.bytes as f64 / (limit.rate * limit.growth(now));
+            let tried_ms = now.0.saturating_sub(burst.began.0);
+            if tried_ms >= TRIED_FOR_MS && burst.bytes < limit.unpaced_rate * tried_ms as f64 {
+                self.leave_alone(now);
+            }
         }
+    }
+
+    fn leave_alone(&mut self, now: Tick) {
+        self.limit = None;
+        self.left_alone_until = Tick(now.0 + LEFT_ALONE_MS);
     }
 
     fn after_pause(&mut self, burst: &Burst, now: Tick) -> Option<Limit> {
         let queue_bytes = burst.queue_bytes();
-        if burst.bytes <= queue_bytes * LEAST_OF_QUEUE {
-            return None;
-        }
         let cycle_ms = now.0.saturating_sub(burst.began.0);
         let reached = burst.bytes / cycle_ms as f64;
+        if burst.bytes <= queue_bytes * LEAST_OF_QUEUE {
+            // It rests after a paced reply as after a whole one.
+            if self.limit.is_some_and(|limit| reached < limit.unpaced_rate) {
+                self.leave_alone(now);
+            }
+            return None;
+        }
         let (unpaced_rate, failures) = match self.limit {
             None => (reached, 0),
             Some(limit) if reached >= limit.unpaced_rate * GAIN => (limit.unpaced_rate, 0),
             Some(limit) => (limit.unpaced_rate, limit.failures + 1),
         };
         if failures >= FAILURES {
-            self.left_alone_until = Tick(now.0 + LEFT_ALONE_MS);
+            self.leave_alone(now);
             return None;
         }
         // The rest begins when the client has unpacked the last reply.

@@ -187,6 +187,38 @@ fn a_pause_with_another_cause_costs_next_to_nothing() {
     }
 }
 
+/// Bytes that a client with very many partitions reads in two minutes, which asks again so long after a reply of so many bytes.
+fn read_with(gap_ms: fn(u64) -> u64, with_pace: bool) -> u64 {
+    let (mut pace, mut now, mut read) = (Pace::default(), 0, 0);
+    while now < RUN_MS as u64 {
+        let paced = pace.on_fetch(Tick(now)).filter(|_| with_pace);
+        let bytes = paced
+            .map_or(u64::MAX, |paced| paced.max_bytes as u64)
+            .min(50 << 20);
+        now += paced.map_or(0, |paced| paced.delay.as_millis() as u64);
+        let sent = Sent {
+            bytes,
+            records: bytes / 110,
+            left_behind: true,
+        };
+        pace.on_reply(Tick(now), sent);
+        (now, read) = (now + gap_ms(bytes), read + bytes);
+    }
+    read
+}
+
+#[test]
+fn a_gap_that_is_no_full_queue_costs_next_to_nothing() {
+    let far_away: fn(u64) -> u64 = |bytes| 100 + bytes / 50_000;
+    for (name, gap_ms) in [("far away", far_away), ("a short queue", |_| 1_000)] {
+        let (alone, paced) = (read_with(gap_ms, false), read_with(gap_ms, true));
+        assert!(
+            paced >= alone / 100 * 95,
+            "{name}: {paced}, {alone} by itself"
+        );
+    }
+}
+
 /// Twenty replies of 10,000 records within 40 ms, and a fetch a second later.
 fn paused() -> Pace {
     let mut pace = Pace::default();

@@ -67,6 +67,8 @@ struct Seen {
     rests_until: u64,
     /// Bytes written and read.
     topics: HashMap<Arc<str>, [Flow; 2]>,
+    /// In which part of the time idle topics were last looked for: none becomes idle within one.
+    swept_in: u64,
 }
 
 /// Of one connection.
@@ -97,6 +99,12 @@ impl Activity {
         self.seen.lock().software.clone()
     }
 
+    /// Its bindings name it beside themselves, or are Confluent's.
+    pub(crate) fn is_librdkafka(&self) -> bool {
+        let software = &self.seen.lock().software;
+        software.contains("rdkafka") || software.starts_with("confluent-kafka-")
+    }
+
     pub fn wrote(&self, topic: &Arc<str>, bytes: usize) {
         self.add(topic, [bytes as u64, 0]);
     }
@@ -121,7 +129,8 @@ impl Activity {
         let now = monotonic_clock();
         let mut seen = self.seen.lock();
         if !seen.topics.contains_key(topic) {
-            if seen.topics.len() >= TOPICS {
+            let part = now.0 / PART_MS;
+            if seen.topics.len() >= TOPICS && std::mem::replace(&mut seen.swept_in, part) != part {
                 let is_busy = |flows: &[Flow; 2]| flows.iter().any(|flow| flow.per_second(now) > 0);
                 seen.topics.retain(|_, flows| is_busy(flows));
             }
