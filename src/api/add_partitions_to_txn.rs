@@ -18,6 +18,7 @@ use kafka_protocol::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResp
 
 use super::RequestContext;
 use super::txn_text::{fenced_before, transactional_id};
+use crate::runtime::txn_partitions::by_partition;
 use crate::controller::topics::is_internal;
 use crate::error::ErrorCode;
 use crate::security::authorizer::CLUSTER;
@@ -59,13 +60,11 @@ async fn add(
         Ok(()) => ask(ctx, &transaction, &asked).await,
         Err(errors) => errors,
     };
-    let topics = transaction.topics.iter().map(|topic| {
+    let answered = by_partition(&answered);
+let topics = transaction.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|index| {
-            let same = |(name, _): &&(TopicPartition, ErrorCode)| {
-                *name.topic == **topic.name && name.partition.0 == *index
-            };
-            let found = answered.iter().find(same);
-            let error = found.map_or(ErrorCode::UnknownServerError, |(_, error)| *error);
+let error = answered.get(&(topic.name.as_str(), *index)).copied();
+let error = error.unwrap_or(ErrorCode::UnknownServerError);
             AddPartitionsToTxnPartitionResult::default()
                 .with_partition_index(*index)
                 .with_partition_error_code(error.code())

@@ -27,8 +27,8 @@ pub(super) async fn handle(
     match filter {
         Ok(filter) => {
             let image = ctx.node.metadata();
-            let acls = image.security().acls().iter();
-            response.with_resources(by_resource(acls.filter(|acl| filter.matches(acl))))
+            let acls = image.security().acls().matching(&filter);
+response.with_resources(by_resource(acls.into_iter()))
         }
         // Nothing is of a kind that nobody knows.
         Err(error) if error.message.as_deref() == Some(UNKNOWN_PATTERN) => response,

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use indexmap::IndexMap;
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
@@ -126,31 +127,22 @@ pub(super) type Answered = Vec<(i32, ErrorCode)>;
 #[derive(Debug)]
 pub(super) struct Answers {
     by_id: bool,
-    topics: Vec<(StrBytes, Uuid, Answered)>,
+    /// By name or by id, the other of them empty.
+topics: IndexMap<(StrBytes, Uuid), Answered>,
 }
 
 impl Answers {
     pub(super) fn new(by_id: bool) -> Self {
         Self {
-            by_id,
-            topics: Vec::new(),
+            by_id, topics: IndexMap::new(),
         }
     }
 
     /// The answered partitions of a topic.
     fn of(&mut self, name: &StrBytes, id: Uuid) -> &mut Answered {
-        let by_id = self.by_id;
-        let same = |topic: &(StrBytes, Uuid, _)| match by_id {
-            true => topic.1 == id,
-            false => topic.0 == *name,
-        };
-        let at = self.topics.iter().position(same).unwrap_or_else(|| {
-            self.topics.push((name.clone(), id, Vec::new()));
-            self.topics.len() - 1
-        });
-        #[expect(clippy::indexing_slicing, reason = "found, or just pushed")]
-        &mut self.topics[at].2
-    }
+let key = match self.by_id { true => (StrBytes::default(), id), false => (name.clone(), Uuid::nil()), };
+self.topics.entry(key).or_default()
+}
 
     pub(super) fn refuse(&mut self, topic: &OffsetCommitRequestTopic, error: ErrorCode) {
         let partitions = topic.partitions.iter();
@@ -167,13 +159,9 @@ impl Answers {
 
     /// Each topic by its name or its id, the other of them empty.
     pub(super) fn into_topics(self) -> impl Iterator<Item = (StrBytes, Uuid, Answered)> {
-        let by_id = self.by_id;
-        let topics = self.topics.into_iter();
-        topics.map(move |(name, id, partitions)| match by_id {
-            true => (StrBytes::default(), id, partitions),
-            false => (name, Uuid::nil(), partitions),
-        })
-    }
+let topics = self.topics.into_iter();
+topics.map(|((name, id), partitions)| (name, id, partitions))
+}
 
     fn into_response(self) -> OffsetCommitResponse {
         let topics = self.into_topics().map(|(name, topic_id, partitions)| {

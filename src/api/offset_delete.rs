@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use indexmap::IndexMap;
 use kafka_protocol::messages::offset_delete_request::OffsetDeleteRequestTopic;
 use kafka_protocol::messages::offset_delete_response::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
@@ -44,7 +45,7 @@ pub(super) async fn handle(
 }
 
 /// The answered partitions of each topic, once a topic.
-type Answers = Vec<(Arc<str>, Vec<(i32, ErrorCode)>)>;
+type Answers = IndexMap<Arc<str>, Vec<(i32, ErrorCode)>>;
 
 /// What of a topic may go to the group; what may not is answered.
 fn check(
@@ -71,10 +72,7 @@ fn check(
 }
 
 fn merge(answers: &mut Answers, topic: Arc<str>, partitions: Vec<(i32, ErrorCode)>) {
-    match answers.iter_mut().find(|(name, _)| *name == topic) {
-        Some((_, answered)) => answered.extend(partitions),
-        None => answers.push((topic, partitions)),
-    }
+answers.entry(topic).or_default().extend(partitions);
 }
 
 /// As Kafka orders it: first what was refused here, then what the group says. The group's error is the whole

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use super::RequestContext;
+use crate::runtime::txn_partitions::by_partition;
 use crate::error::ErrorCode;
 use crate::protocol::end_txn_marker::EndTxnMarker;
 use crate::protocol::messages::write_txn_markers_request::WritableTxnMarker;
@@ -64,13 +65,11 @@ async fn write(
         true => txn_markers::write(&ctx.node, end, &partitions).await,
         false => Vec::new(),
     };
-    let topics = marker.topics.iter().map(|topic| {
+    let written = by_partition(&written);
+let topics = marker.topics.iter().map(|topic| {
         let partitions = topic.partition_indexes.iter().map(|index| {
-            let same = |(name, _): &&(TopicPartition, ErrorCode)| {
-                *name.topic == **topic.name && name.partition.0 == *index
-            };
-            let found = written.iter().find(same);
-            let error = found.map_or(ErrorCode::ClusterAuthorizationFailed, |(_, error)| *error);
+let error = written.get(&(topic.name.as_str(), *index)).copied();
+let error = error.unwrap_or(ErrorCode::ClusterAuthorizationFailed);
             WritableTxnMarkerPartitionResult {
                 partition_index: *index,
                 error_code: error.code(),

@@ -134,12 +134,7 @@ fn delete_acls(
 ) -> (Vec<SecurityRecord>, SecurityReply) {
     let mut gone = BTreeSet::new();
     let matching = filters.iter().map(|filter| {
-        let matching: Vec<Acl> = image
-            .acls()
-            .iter()
-            .filter(|acl| filter.matches(acl))
-            .cloned()
-            .collect();
+        let matching: Vec<Acl> = image.acls().matching(filter).into_iter().cloned().collect();
         gone.extend(matching.iter().cloned());
         matching
     });

@@ -30,12 +30,15 @@ pub type OfTopic<'a, T> = (&'a Arc<str>, &'a Arc<str>, &'a ByPartition<T>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Offsets<T = OffsetAndMetadata> {
     by_group: BTreeMap<Arc<str>, ByTopic<T>>,
+    /// The groups that have something in each topic: one that is deleted is looked up.
+    groups_of: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
 }
 
 impl<T> Default for Offsets<T> {
     fn default() -> Self {
         Self {
             by_group: BTreeMap::new(),
+            groups_of: BTreeMap::new(),
         }
     }
 }
@@ -67,27 +70,44 @@ impl<T> Offsets<T> {
     /// What each group has in these topics, or in all; in the order of groups and topics.
     pub fn in_topics(&self, names: Option<&BTreeSet<Arc<str>>>) -> Vec<OfTopic<'_, T>> {
         let mut found = Vec::new();
-        for (group, topics) in &self.by_group {
-            match names {
-                // Few topics go, and a group may have offsets in many; or the other way round.
-                Some(names) if names.len() < topics.len() => {
-                    let known = names.iter().filter_map(|name| topics.get_key_value(name));
-                    found.extend(known.map(|(topic, partitions)| (group, topic, partitions)));
-                }
-                _ => {
-                    let is_asked = |name| names.is_none_or(|names| names.contains(name));
-                    let known = topics.iter().filter(|(topic, _)| is_asked(*topic));
-                    found.extend(known.map(|(topic, partitions)| (group, topic, partitions)));
-                }
+        let Some(names) = names else {
+            for (group, topics) in &self.by_group {
+                found.extend(
+                    topics
+                        .iter()
+                        .map(|(topic, partitions)| (group, topic, partitions)),
+                );
             }
+            return found;
+        };
+        for (topic, groups) in names
+            .iter()
+            .filter_map(|name| self.groups_of.get_key_value(name))
+        {
+            let of = |group| {
+                Some((
+                    group,
+                    topic,
+                    self.by_group.get::<Arc<str>>(group)?.get(topic)?,
+                ))
+            };
+            found.extend(groups.iter().filter_map(of));
         }
+        found.sort_unstable_by_key(|(group, topic, _)| (*group, *topic));
         found
     }
 
-    fn put(&mut self, group: &Arc<str>, topic: &Arc<str>, partition: i32, entry: T) {
+    fn partitions_mut(&mut self, group: &Arc<str>, topic: &Arc<str>) -> &mut ByPartition<T> {
         let topics = self.by_group.entry(group.clone()).or_default();
-        let partitions = topics.entry(topic.clone()).or_default();
-        partitions.insert(partition, entry);
+        topics.entry(topic.clone()).or_insert_with(|| {
+            let groups = self.groups_of.entry(topic.clone()).or_default();
+            groups.insert(group.clone());
+            ByPartition::new()
+        })
+    }
+
+    fn put(&mut self, group: &Arc<str>, topic: &Arc<str>, partition: i32, entry: T) {
+        self.partitions_mut(group, topic).insert(partition, entry);
     }
 
     fn remove(&mut self, group: &str, topic: &str, partition: i32) -> Option<T> {
@@ -96,6 +116,12 @@ impl<T> Offsets<T> {
         let removed = partitions.remove(&partition);
         if partitions.is_empty() {
             topics.remove(topic);
+            if let Some(groups) = self.groups_of.get_mut(topic)
+                && groups.remove(group)
+                && groups.is_empty()
+            {
+                self.groups_of.remove(topic);
+            }
         }
         if topics.is_empty() {
             self.by_group.remove(group);
@@ -274,12 +300,7 @@ impl GroupCoordinatorState {
             .entry(producer)
             .or_default()
             .put(group, topic, partition, entry);
-        let topics = self
-            .open_transactions
-            .by_group
-            .entry(group.clone())
-            .or_default();
-        let partitions = topics.entry(topic.clone()).or_default();
+        let partitions = self.open_transactions.partitions_mut(group, topic);
         partitions.entry(partition).or_default().insert(producer);
     }
 

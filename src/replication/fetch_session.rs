@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use indexmap::IndexMap;
+use indexmap::{IndexMap, IndexSet};
 
 use crate::error::ErrorCode;
 use crate::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
@@ -154,8 +154,10 @@ impl FetchSession {
                 }
             }
         }
-        for key in forgotten {
-            self.partitions.shift_remove(key);
+        if !forgotten.is_empty() {
+            // In one pass: each removal would move all that come behind it.
+            let forgotten: IndexSet<&FetchKey> = forgotten.iter().collect();
+            self.partitions.retain(|key, _| !forgotten.contains(key));
         }
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use indexmap::IndexMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -24,7 +25,7 @@ use crate::controller::story::Partitions;
 use crate::controller::topic_image::PartitionState;
 use crate::error::ErrorCode;
 use crate::state_machine::Tick;
-use crate::types::{NodeId, PartitionId, Zxid};
+use crate::types::{NodeId, PartitionId, TopicId, Zxid};
 
 /// Of partitions in one command.
 const BATCH: usize = 2_000;
@@ -45,7 +46,7 @@ pub struct IsrChanges {
     away: Mutex<NodeList>,
     /// Until when clients are told of those that have died; `None` before anybody was seen.
     died: Mutex<Option<BTreeMap<NodeId, Tick>>>,
-    due: Mutex<Vec<Arc<Partition>>>,
+    due: Mutex<IndexMap<(TopicId, PartitionId), Arc<Partition>>>,
     added: Notify,
     pub(super) counts: IsrCounts,
     /// Led here after an unclean election that the log has not told of yet.
@@ -171,14 +172,15 @@ impl IsrChanges {
     pub(super) fn add(&self, partition: &Arc<Partition>) {
         let mut due = self.due.lock();
         // A follower at the end asks often while the controller is being asked.
-        if !due.iter().any(|known| Arc::ptr_eq(known, partition)) {
-            due.push(Arc::clone(partition));
+        let before = due.insert((partition.topic_id, partition.index), Arc::clone(partition));
+        if before.is_none() {
             self.added.notify_one();
         }
     }
 
     fn take(&self) -> Vec<Arc<Partition>> {
-        std::mem::take(&mut *self.due.lock())
+        let due = std::mem::take(&mut *self.due.lock());
+        due.into_values().collect()
     }
 }
 

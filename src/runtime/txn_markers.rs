@@ -129,14 +129,24 @@ async fn send_to(node: &Node, leader: NodeId, markers: &[Marker]) -> Vec<Written
                 .collect();
         }
     };
-    let error_of = |producer: ProducerId, partition: &TopicPartition| {
-        let mut results = answer.markers.iter();
-        let result = results.find(|result| result.producer_id.0 == producer.0)?;
-        let mut topics = result.topics.iter();
-        let topic = topics.find(|topic| **topic.name == *partition.topic)?;
-        let mut partitions = topic.partitions.iter();
-        let found = partitions.find(|found| found.partition_index == partition.partition.0)?;
-        ErrorCode::from_code(found.error_code)
+    let mut errors = BTreeMap::new();
+    for result in &answer.markers {
+        for topic in &result.topics {
+            for found in &topic.partitions {
+                let key = (
+                    result.producer_id.0,
+                    topic.name.as_str(),
+                    found.partition_index,
+                );
+                errors.entry(key).or_insert(found.error_code);
+            }
+        }
+    }
+    let error_of = |producer: ProducerId, name: &TopicPartition| {
+        let code = errors
+            .get(&(producer.0, &*name.topic, name.partition.0))
+            .copied()?;
+        ErrorCode::from_code(code)
     };
     let written = markers.iter().map(|marker| {
         let partitions = marker.partitions.iter().map(|partition| {

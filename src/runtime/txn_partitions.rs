@@ -4,7 +4,7 @@
 //! partitions join by writing to them has them added here; for an older one, which adds them itself, it is only
 //! made sure that it did.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::broker_connection::Asks;
@@ -40,6 +40,16 @@ pub struct Unverified {
     pub guard: VerificationGuard,
 }
 
+/// What each partition was answered, to be looked up: a transaction may have thousands.
+pub(crate) fn by_partition(
+    answers: &[(TopicPartition, ErrorCode)],
+) -> BTreeMap<(&str, i32), ErrorCode> {
+    let answers = answers.iter();
+    answers
+        .map(|(name, error)| ((&*name.topic, name.partition.0), *error))
+        .collect()
+}
+
 impl Node {
     /// Asks the coordinator for all of them at once. Where the error is none the partition may be written now.
     pub async fn verify_transaction(
@@ -63,13 +73,15 @@ impl Node {
             }
             false => Ok(names.map(|name| (name, ErrorCode::None)).collect()),
         };
+        let answers = answers.as_deref().map(by_partition);
         let answer = |one: &Unverified| {
-            let name = name_of(&one.partition);
             let error = match &answers {
-                Ok(answers) => answers.iter().find(|(answered, _)| *answered == name),
-                Err(error) => return *error,
+                Ok(answers) => answers
+                    .get(&(&*one.partition.topic, one.partition.index.0))
+                    .copied(),
+                Err(error) => return **error,
             };
-            let error = error.map_or(ErrorCode::UnknownServerError, |(_, error)| *error);
+            let error = error.unwrap_or(ErrorCode::UnknownServerError);
             if error == ErrorCode::None {
                 one.partition.verified(writer.producer_id, one.guard);
             }

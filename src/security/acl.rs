@@ -313,6 +313,30 @@ impl AclSet {
         acls.flat_map(|acls| acls.iter())
     }
 
+    /// Those that a filter means, in their order. Where it has a name, no others are looked at.
+    pub(crate) fn matching(&self, filter: &AclFilter) -> Vec<&Acl> {
+        let mut found = Vec::new();
+        for ((resource, pattern), names) in &self.0 {
+            if filter.resource.is_some_and(|wanted| wanted != *resource) {
+                continue;
+            }
+            let named: Vec<&Arc<BTreeSet<Acl>>> =
+                match (filter.name.as_deref(), filter.pattern, pattern) {
+                    (None, ..) => names.acls.values().collect(),
+                    (Some(name), PatternFilter::Match, PatternType::Prefixed) => {
+                        names.prefixes(name).collect()
+                    }
+                    (Some(name), ..) => {
+                        let both = BTreeSet::from([name, WILDCARD]).into_iter();
+                        both.filter_map(|name| names.acls.get(name)).collect()
+                    }
+                };
+            let acls = named.into_iter().flat_map(|acls| acls.iter());
+            found.extend(acls.filter(|acl| filter.matches(acl)));
+        }
+        found
+    }
+
     /// A denial counts more than whatever allows.
     pub fn verdict(&self, asked: &Asked<'_>, resource: ResourceType, name: &str) -> Verdict {
         let names = |pattern| self.0.get(&(resource, pattern)).into_iter();

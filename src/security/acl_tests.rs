@@ -287,3 +287,47 @@ proptest! {
         prop_assert_eq!(set, again);
     }
 }
+
+#[test]
+fn looking_up_finds_what_looking_through_does() {
+    let acls = set(&[
+        "allow User:a read topic *",
+        "allow User:a read topic a",
+        "deny User:b read topic a",
+        "allow User:a read topic ab",
+        "allow User:a read topic a*",
+        "allow User:b read topic ab*",
+        "allow User:a read topic b*",
+        "allow User:a read group ab",
+    ]);
+    let patterns = [
+        PatternFilter::Any,
+        PatternFilter::Match,
+        PatternFilter::Literal,
+        PatternFilter::Prefixed,
+    ];
+    for resource in [None, Some(ResourceType::Topic)] {
+        for pattern in patterns {
+            for name in [
+                None,
+                Some("*"),
+                Some("!"),
+                Some("a"),
+                Some("ab"),
+                Some("abc"),
+            ] {
+                let filter = AclFilter {
+                    resource,
+                    pattern,
+                    name: name.map(str::to_owned),
+                    principal: None,
+                    host: None,
+                    operation: None,
+                    permission: None,
+                };
+                let expected: Vec<&Acl> = acls.iter().filter(|acl| filter.matches(acl)).collect();
+                assert_eq!(acls.matching(&filter), expected, "{filter:?}");
+            }
+        }
+    }
+}
