@@ -13,6 +13,7 @@ use crate::controller::image::MetadataImage;
 use crate::error::ErrorCode;
 use crate::protocol::messages::wire::Sink as _;
 use crate::protocol::{guard, schema};
+use crate::runtime::long_work;
 use crate::runtime::topic_lists::{ListKey, ListedTopic, TopicList};
 use crate::security::{Operation, ResourceType};
 
@@ -32,8 +33,7 @@ pub(super) async fn answer(
         .await;
     if ctx.node.authorizer.is_on() {
         let (asker, all) = (ctx.clone(), Arc::clone(&list));
-        let seen = tokio::task::spawn_blocking(move || seen_by(&asker, &all));
-        let seen = seen.await.map_err(|error| failed(ctx.version, error))?;
+        let seen = long_work::run(async move { seen_by(&asker, &all) }).await;
         // `None`: all of it.
         list = seen.map_or(list, Arc::new);
     }

@@ -20,6 +20,7 @@ use super::partition_view::{broker_ids, is_reachable, leader, offline_replicas};
 use super::shown_brokers::{controller, shown};
 use super::submit::{paid, received, tell_of_topics};
 use super::{Asked, RequestContext, RequestError, Response, all_topics, decode};
+use crate::runtime::long_work;
 use crate::controller::command::{Command, CreatableTopic, CreateTopics, Reply};
 use crate::controller::image::MetadataImage;
 use crate::controller::topic_image::{PartitionState, TopicImage};
@@ -33,8 +34,8 @@ use crate::types::{PartitionId, TopicId};
 const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
 
 pub(super) const KEY: i16 = 3;
-/// So many topics are described on a thread that may be busy.
-const MANY_TOPICS: usize = 500;
+/// So many partitions are described beside the connections.
+const MANY_PARTITIONS: usize = 500;
 
 /// Why topics could not be created.
 type Refusals = BTreeMap<String, ErrorCode>;
@@ -62,17 +63,13 @@ pub(super) async fn handle(
         return Ok(Some(all_topics::answer(&ctx, &rest).await?));
     }
     let (image, refused) = prepare(&ctx, &request, &wanted).await;
-    let count = match &wanted {
-        Wanted::All => image.topic_count(),
-        Wanted::Names(names) => names.len(),
-        Wanted::Ids(ids) => ids.len(),
-    };
+    let size = |topic: Option<&Arc<TopicImage>>| topic.map_or(1, |topic| topic.partition_count());
+let count = match &wanted { Wanted::All => image.partition_count(), Wanted::Names(names) => names.iter().map(|name| size(image.topic(name))).sum(), Wanted::Ids(ids) => ids.iter().map(|id| size(image.topic_by_id(*id))).sum(), };
     let answer = move || asked.reply(&describe_wanted(&ctx, &request, (wanted, refused), &image));
-    if count < MANY_TOPICS {
+    if count < MANY_PARTITIONS {
         return answer();
     }
-    // It is given up only when the process ends.
-    tokio::task::spawn_blocking(answer).await.unwrap_or(Ok(None))
+    long_work::run(async move { answer() }).await
 }
 
 /// Metadata that has what is wanted, if anybody knows of it, and what could not be created.

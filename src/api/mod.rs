@@ -13,6 +13,7 @@ mod context;
 pub(crate) mod controller_port;
 mod group_text;
 mod inside;
+mod long_requests;
 mod partition_view;
 mod refused_batches;
 mod response;
@@ -291,7 +292,7 @@ pub fn start(
     if api.guarded {
         guard::check(&schema.request, version, &body)?;
     }
-    Ok((api, (api.serve)(ctx, body)))
+    Ok((api, long_requests::serve(api, ctx, body)))
 }
 
 /// A request that its connection answers itself, checked as any other; what it may not be closes the connection.
@@ -409,6 +410,8 @@ fn count_errors(metrics: &Metrics, key: i16, version: i16, frame: &Bytes) {
 mod admin_tests;
 #[cfg(test)]
 mod fetch_tests;
+#[cfg(test)]
+mod growth_tests;
 #[cfg(test)]
 mod produce_tests;
 #[cfg(test)]

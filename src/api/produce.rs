@@ -19,6 +19,7 @@ use super::partition_view::leader;
 use super::refused_batches::{Sequenced, Target};
 use super::transactional_produce::{self, Postponed, is_of_several, new_transaction};
 use super::{RequestContext, RequestError, Response};
+use crate::runtime::long_work;
 use crate::error::ErrorCode;
 use crate::log::AppendOrigin;
 use crate::protocol::current_leader::{CurrentLeader, NodeEndpoint};
@@ -91,7 +92,9 @@ pub(super) async fn handle(
     let deadline = Instant::now() + timeout;
     let transactional_id = request.transactional_id.clone();
     let mut pending = Pending::default();
-    let mut response = append_all(&ctx, request, &mut pending);
+    // Each may have to make or open its files.
+let partitions = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+let mut response = long_work::for_partitions(partitions, || append_all(&ctx, request, &mut pending));
     if let Some(id) = transactional_id.filter(|_| !pending.postponed.is_empty()) {
         let postponed = std::mem::take(&mut pending.postponed);
         let waiting = &mut pending.committing;
@@ -363,7 +366,19 @@ async fn append_postponed(
 ) {
     let _unsettled = ctx.unsettled.hold();
     let verified = transactional_produce::verify(ctx, transactional_id, &postponed).await;
-    for (postponed, verified) in postponed.into_iter().zip(verified) {
+    long_work::for_partitions(postponed.len(), || {
+        append_verified(ctx, acks, postponed.into_iter().zip(verified), response, committing);
+    });
+}
+
+fn append_verified(
+    ctx: &RequestContext,
+    acks: i16,
+    batches: impl Iterator<Item = (Postponed, Result<(), ProducePartitionResponse>)>,
+    response: &mut ProduceResponse,
+    committing: &mut Vec<Waiting>,
+) {
+    for (postponed, verified) in batches {
         let (topic, index) = postponed.place;
         let partition = postponed.unverified.partition;
         let append = || append_now(&partition, &postponed.records, acks, ctx.node.now());

@@ -4,19 +4,12 @@
 //! may happen gets what there is. What has been written is answered once it is as safe as it was to be. Then logs are
 //! flushed and marked clean; the peer goes last. How long all of it may take is for who calls it.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
-
-use parking_lot::Mutex;
 
 use super::Broker;
 use crate::controller::command::{ChangeBroker, Command, Reply};
 use crate::controller::image::MetadataImage;
 use crate::log::CheckpointKind;
-use crate::parallel;
-use crate::runtime::partition::Partition;
 use crate::runtime::partitions::Partitions;
 use crate::types::{NodeId, Zxid};
 
@@ -116,7 +109,7 @@ pub(crate) fn close_logs(partitions: &Partitions, epoch: Option<Zxid>) {
     ] {
         checkpoint(kind);
     }
-    let unclean = close_all(partitions.all());
+    let unclean = partitions.close_all();
     checkpoint(CheckpointKind::RecoveryPoint);
     for dir in partitions.logs().dirs() {
         if dir.is_online()
@@ -126,23 +119,6 @@ pub(crate) fn close_logs(partitions: &Partitions, epoch: Option<Zxid>) {
             tracing::error!(dir = %dir.path().display(), %error, "the clean shutdown could not be marked");
         }
     }
-}
-
-/// Flushes and closes every log, many at a time: one commit of the file system is that of all who wait for it. The
-/// directories of those where it failed.
-fn close_all(partitions: Vec<Arc<Partition>>) -> BTreeSet<PathBuf> {
-    const THREADS: usize = 64;
-    let unclean = Mutex::new(BTreeSet::new());
-    parallel::for_each(partitions, THREADS, |partition| {
-        let dir = partition.dir();
-        if let Err(error) = partition.close_clean()
-            && dir.is_online()
-        {
-            tracing::error!(%partition, %error, "a log could not be closed");
-            unclean.lock().insert(dir.path().to_owned());
-        }
-    });
-    unclean.into_inner()
 }
 
 #[cfg(test)]

@@ -142,6 +142,7 @@ option_table! {
         fetch_max_bytes: i32 = "fetch.max.bytes" "57671680" AtLeast(1024), Bytes, ReadOnly, [] "Records in one reply to a fetch at most.";
         fetch_pacing_enable: bool = "fetch.pacing.enable" "true" Any, None, ClusterWide, [] "A consumer that is behind and rests for a second after each burst, as librdkafka does with a full queue, gets its records evenly instead. Other consumers are not affected.";
         max_incremental_fetch_session_cache_slots: i32 = "max.incremental.fetch.session.cache.slots" "1000" AtLeast(0), None, ReadOnly, [] "Fetch sessions that are remembered.";
+        metrics_group_offsets_enable: bool = "metrics.group.offsets.enable" "true" Any, None, ClusterWide, [] "Metrics show the committed offset and the lag of every group in every partition. Turn it off where there are so many that a scrape gets too large.";
         telemetry_max_bytes: i32 = "telemetry.max.bytes" "1048576" AtLeast(1), Bytes, ReadOnly, [] "The most that a client may push of its metrics at once, compressed or not.";
         request_timeout_ms: i32 = "request.timeout.ms" "30000" AtLeast(1), Ms, ReadOnly, [] "How long this server waits for another's answer.";
         shutdown_timeout_ms: i32 = "shutdown.timeout.ms" "8000" AtLeast(1), Ms, ReadOnly, [] "A clean stop takes so long at most, and clients have half of it to take their replies; then the process ends, and its next start recovers the logs that were not closed. Containers are mostly killed after 10s.";

@@ -64,7 +64,7 @@ impl<'b, C> minicbor::Decode<'b, C> for ConfigText {
 
 /// Keys and their values, in the order of the keys. There are few of them, and a cluster may have millions of
 /// these: no map pays here.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct ConfigOverrides(Vec<Pair>);
 
 impl ConfigOverrides {

@@ -590,6 +590,10 @@ impl GroupCoordinatorShard {
         out
     }
 
+    pub(crate) fn next_expiry(&self) -> Option<Tick> {
+        self.timers.deadline(&TimerKey::Expiration)
+    }
+
     fn schedule_expiration(&mut self, now: Now) {
         let interval_ms = self.config.offsets_retention_check_interval_ms;
         let at = now.tick.plus_ms(interval_ms.max(1));

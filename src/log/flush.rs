@@ -15,8 +15,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::checkpoint;
 use super::epoch_file::NewEpochs;
 use super::partition_log::PartitionLog;
-use crate::disk::storage::{File, OpenMode, Storage};
+use crate::disk::storage::{File, FileSystem, OpenMode, Storage};
 use crate::types::{Offset, PartitionId, TopicId};
+
+/// From so many logs on, a start or a stop syncs the file system instead of their files, although it waits for what others have written then.
+pub(crate) const MANY_LOGS: usize = 256;
+/// At most: each keeps a few files open until it is done.
+pub(crate) const FLUSHED_TOGETHER: usize = 1024;
 
 /// The end of a log as a flush saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +55,22 @@ impl FlushWork {
             self.storage.sync_dir(dir)?;
         }
         Ok(())
+    }
+
+    /// All by their file system: files first, and then the names that take their place by it. After an error each can still be run by itself.
+    pub(crate) fn run_together<'a>(
+        works: impl Iterator<Item = &'a mut Self>,
+        file_system: &dyn FileSystem,
+    ) -> io::Result<()> {
+        file_system.sync()?;
+        let mut has_new_names = false;
+        for work in works {
+            has_new_names |= work.put_in_place()?;
+        }
+        match has_new_names {
+            true => file_system.sync(),
+            false => Ok(()),
+        }
     }
 
     /// For who has synced the files in another way. Whether names have changed by it, which are to be synced, too.
@@ -136,6 +157,20 @@ impl PartitionLog {
     pub fn begin_flush_of_all(&mut self) -> io::Result<FlushWork> {
         let up_to = self.end_point()?;
         self.gather(up_to)
+    }
+
+    /// The same before a clean close, which then has no epochs to sync.
+    pub(crate) fn begin_last_flush(&mut self) -> io::Result<Option<FlushWork>> {
+        match self.is_made() && self.has_news_of_epochs() {
+            true => self.begin_flush_of_all().map(Some),
+            false => self.begin_flush(),
+        }
+    }
+
+    /// Whether the active segment has had no flush since it was begun or opened.
+    pub(crate) fn needs_first_flush(&self) -> bool {
+        let active = self.segments.last().map(|active| active.base_offset());
+        self.durable_mark.map(|mark| mark.segment) != active
     }
 
     /// Whether a flush has begun and not ended.

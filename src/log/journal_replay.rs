@@ -187,7 +187,23 @@ impl JournalContents {
     }
 
     /// Appends what the log lacks, and flushes it. How many bytes that were.
+    #[cfg(any(test, fuzzing))]
     pub fn replay(&self, log: &mut PartitionLog) -> io::Result<u64> {
+        let appended = self.append_to(log)?;
+        if self.knows(log) {
+            log.flush_now()?;
+        }
+        Ok(appended)
+    }
+
+    /// Such a log must be flushed before the journal is emptied.
+    pub(super) fn knows(&self, log: &PartitionLog) -> bool {
+        self.logs
+            .contains_key(&(log.topic_id(), log.topic_partition().partition))
+    }
+
+    /// The same without the flush.
+    pub(super) fn append_to(&self, log: &mut PartitionLog) -> io::Result<u64> {
         let key = (log.topic_id(), log.topic_partition().partition);
         let Some(entries) = self.logs.get(&key) else {
             return Ok(0);
@@ -210,7 +226,6 @@ impl JournalContents {
         if appended > 0 {
             tracing::info!(partition = %log.topic_partition(), bytes = appended, log_end = %log.log_end_offset(), "the end of a log comes from the journal");
         }
-        log.flush_now()?;
         Ok(appended)
     }
 }

@@ -455,7 +455,7 @@ impl PartitionLog {
 
     /// An epoch that has written nothing says nothing of the log: the next one begins at the same offset and takes its
     /// place.
-    fn has_news_of_epochs(&self) -> bool {
+    pub(super) fn has_news_of_epochs(&self) -> bool {
         let latest = self.epochs.entries().last();
         self.epochs_dirty
             || self.epoch_began && latest.is_some_and(|(_, start)| *start < self.log_end)
@@ -465,6 +465,23 @@ impl PartitionLog {
     /// write to the disk is not to be waited for. The caller has flushed the log, and an error says that it has not: then
     /// no start may take it for whole.
     pub fn close_clean(&mut self) -> io::Result<()> {
+        self.write_for_next_start()?;
+        self.sync_rest()
+    }
+
+    /// The same for who syncs the file system afterwards.
+    pub(crate) fn close_unsynced(&mut self) -> io::Result<()> {
+        self.write_for_next_start()?;
+        self.unsynced.clear();
+        Ok(())
+    }
+
+    /// Whether a clean close has more to write than a flush.
+    pub(crate) fn lacks_snapshot(&self) -> bool {
+        self.snapshot_offset != Some(self.log_end) && self.log_end != Offset::ZERO
+    }
+
+    fn write_for_next_start(&mut self) -> io::Result<()> {
         if self.flushed < self.log_end {
             return Err(io::Error::other("a log is closed that is not flushed"));
         }
@@ -474,8 +491,7 @@ impl PartitionLog {
         if self.has_news_of_epochs() || self.epoch_file.is_under_way() {
             self.write_epochs()?;
         }
-        let up_to_date = self.snapshot_offset == Some(self.log_end) || self.log_end == Offset::ZERO;
-        if !up_to_date {
+        if self.lacks_snapshot() {
             let storage = Arc::clone(&self.storage);
             let active = self.active_mut()?;
             active.release_reserve(&*storage)?;
@@ -484,7 +500,7 @@ impl PartitionLog {
             let snapshot = self.write_producer_snapshot()?;
             self.unsynced.extend(snapshot);
         }
-        self.sync_rest()
+        Ok(())
     }
 
     /// What lies beside the batches. An index without an entry is as good as none.

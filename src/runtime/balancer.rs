@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use super::long_work;
 use super::node::Node;
 use crate::config::BrokerConfig;
 use crate::controller::balance::coordinators::{missing_copies, missing_min_isr, spare_copies};
@@ -133,7 +134,9 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         }
         let started = Instant::now();
         balancer.elect_uncleanly().await;
-        balancer.name_undecided();
+        long_work::for_partitions(balancer.node.metadata().partition_count(), || {
+            balancer.name_undecided()
+        });
         balancer.elect_preferred().await;
         balancer.spread().await;
         pause = LOOK_EVERY.max(started.elapsed() * PLANNING_SHARE);
@@ -166,7 +169,9 @@ impl Balancer {
         let now = without_candidates(&image);
         for (id, partitions) in &now {
             let told = self.undecided.get(id).map_or(&[][..], Vec::as_slice);
-            let new = partitions.iter().filter(|one| !told.contains(one));
+            let new = partitions
+                .iter()
+                .filter(|one| told.binary_search(one).is_err());
             let partitions: Vec<i32> = new.map(|one| one.0).collect();
             if let Some(topic) = image.topic_by_id(*id).filter(|_| !partitions.is_empty()) {
                 tracing::warn!(

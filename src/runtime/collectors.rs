@@ -265,6 +265,9 @@ fn groups(node: &Node, samples: &mut Samples) {
     for (state, count) in states {
         samples.push(table::GROUPS, &[state], count as f64);
     }
+    if !node.config().metrics_group_offsets_enable {
+        return;
+    }
     node.groups.for_each_offset(|group, topic, index, offset| {
         let labels: [&str; 3] = [group, topic, &index.to_string()];
         samples.push(table::GROUP_OFFSET, &labels, offset.0 as f64);
@@ -272,4 +275,69 @@ fn groups(node: &Node, samples: &mut Samples) {
             samples.push(table::GROUP_LAG, &labels, lag as f64);
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::testing::node;
+    use crate::config::{BrokerConfig, Origin};
+    use crate::controller::command::{Command, CreateTopics};
+    use crate::controller::topics::CONSUMER_OFFSETS;
+    use crate::error::ErrorCode;
+    use crate::group::command::{OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, Request};
+    use crate::types::{LeaderEpoch, Offset, TopicId};
+
+    fn commit() -> Request {
+        let partition = OffsetCommitPartition {
+            partition: 0,
+            offset: Offset(1),
+            leader_epoch: LeaderEpoch::UNKNOWN,
+            metadata: "".into(),
+        };
+        Request::OffsetCommit(OffsetCommit {
+            group_id: "readers".into(),
+            generation: -1,
+            member_id: "".into(),
+            group_instance_id: None,
+            retention_time_ms: -1,
+            topics: vec![OffsetCommitTopic {
+                name: "t".into(),
+                topic_id: TopicId::ZERO,
+                partitions: vec![partition],
+            }],
+            supports_group_id_not_found: true,
+        })
+    }
+
+    #[tokio::test]
+    async fn the_offsets_of_groups_can_be_left_out() {
+        for is_on in [true, false] {
+            let mut config = BrokerConfig::default();
+            for (name, value) in [
+                ("log.durable.acks", "false"),
+                ("offsets.topic.num.partitions", "1"),
+                ("metrics.group.offsets.enable", &is_on.to_string()),
+            ] {
+                config.set_static(name, value, Origin::File).unwrap();
+            }
+            let node = node(config).await;
+            let topics = vec![node.creatable_topic(CONSUMER_OFFSETS)];
+            node.submit(Command::CreateTopics(CreateTopics {
+                topics,
+                validate_only: false,
+            }))
+            .await
+            .unwrap();
+            while node.groups.list(Default::default()).await
+                == Err(ErrorCode::CoordinatorLoadInProgress)
+            {
+                tokio::task::yield_now().await;
+            }
+            node.groups.request("readers", commit()).await;
+            let mut samples = Samples::default();
+            groups(&node, &mut samples);
+            assert_eq!(format!("{samples:?}").contains("readers"), is_on);
+        }
+    }
 }

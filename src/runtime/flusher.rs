@@ -5,10 +5,11 @@
 //! and logs that must, are flushed by their own files. A sync that failed is never tried again as if it could
 //! succeed: its partitions are told, and stop serving. A full journal file is given free by settling: the logs
 //! with batches in it are flushed by their own files on a thread beside, while the other file is written. That is
-//! no faster than it must be, for the disk has more urgent things to do: see `settling`.
+//! no faster than it must be, for the disk has more urgent things to do: see `settling`. The first flushes of many logs are done beside, too: see `newcomers`.
 
 #[cfg(test)]
 pub(crate) mod by_hand;
+mod newcomers;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
+use self::newcomers::Newcomers;
 use super::partition::{FlushStep, Partition};
 use super::settling::Settling;
 use crate::disk::storage::FileSystem;
@@ -104,11 +106,26 @@ impl Flusher {
     pub fn run(&self, metrics: &Arc<Metrics>) {
         let journal = self.journal.clone();
         let mut journaling = journal.map(|journal| Journaling::new(journal, metrics));
-        let mut gathered = Instant::now();
-        while let Some(dirty) = self.next_round(gathered) {
-            if dirty.len() > 1 {
-                gathered = Instant::now() + GATHER;
+        let file_system = journaling.as_ref().and_then(|j| j.file_system.clone());
+        let newcomers = Newcomers::default();
+        let flush_newcomers = || newcomers.flush(self, file_system.as_deref(), metrics);
+        std::thread::scope(|scope| {
+            let mut gathered = Instant::now();
+            while let Some(mut dirty) = self.next_round(gathered) {
+                if dirty.len() > 1 {
+                    gathered = Instant::now() + GATHER;
+                }
+                if newcomers.take_from(&mut dirty) {
+                    let thread = std::thread::Builder::new().name("log-flusher-new".into());
+                    if thread.spawn_scoped(scope, flush_newcomers).is_err() {
+                        flush_newcomers();
+                    }
+                }
+                self.round(dirty, &mut journaling, metrics);
             }
+        });
+        // What the newcomers have handed back since.
+        while let Some(dirty) = self.next_round(Instant::now()) {
             self.round(dirty, &mut journaling, metrics);
         }
         if let Some(journaling) = journaling {
@@ -203,7 +220,7 @@ pub(super) fn flush_files(
         && let Some(file_system) = file_system
     {
         let started = Instant::now();
-        match sync_at_once(&mut files, file_system) {
+        match FlushWork::run_together(files.iter_mut().map(|(_, work)| work), file_system) {
             Ok(()) => {
                 for (partition, work) in files {
                     partition.finish_flush(work.up_to, Ok(()));
@@ -218,19 +235,6 @@ pub(super) fn flush_files(
     parallel::for_each(files, SYNC_THREADS, |(partition, work)| {
         run_flush(&partition, work, metrics);
     });
-}
-
-/// Files first, and then the names that take their place by it.
-fn sync_at_once(files: &mut Files, file_system: &dyn FileSystem) -> std::io::Result<()> {
-    file_system.sync()?;
-    let mut has_new_names = false;
-    for (_, work) in files {
-        has_new_names |= work.put_in_place()?;
-    }
-    match has_new_names {
-        true => file_system.sync(),
-        false => Ok(()),
-    }
 }
 
 pub(super) fn run_flush(partition: &Arc<Partition>, work: FlushWork, metrics: &Metrics) {

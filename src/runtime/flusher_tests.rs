@@ -317,3 +317,40 @@ fn many_files_are_synced_as_a_whole_and_each_by_itself_where_that_fails() {
     assert_eq!(world.high_watermarks(), vec![3; MANY_FILES]);
     assert_eq!(world.recovery_points(), vec![3; MANY_FILES]);
 }
+
+#[test]
+fn the_first_flushes_of_many_logs_hold_up_no_other() {
+    let world = World::new(20, &[]);
+    for partition in &world.partitions[1..] {
+        partition.with_log(|log| log.roll()).unwrap();
+    }
+    let newcomers = Newcomers::default();
+    let round = |begins| {
+        world.append_to_all(10);
+        let mut dirty = world.queued();
+        assert_eq!(newcomers.take_from(&mut dirty), begins);
+        world.flusher.round(dirty, &mut None, &world.metrics);
+        world.high_watermarks()
+    };
+    assert_eq!(round(true)[..3], [2, 1, 1]);
+    // No second flush of a log may overtake its first.
+    let mut queued_again = vec![Arc::clone(&world.partitions[1])];
+    assert!(!newcomers.take_from(&mut queued_again) && queued_again.is_empty());
+    assert_eq!(round(false)[..3], [3, 1, 1]);
+    newcomers.flush(&world.flusher, None, &world.metrics);
+    assert_eq!(world.high_watermarks(), [3; 20]);
+    assert_eq!(world.queued().len(), 1);
+    assert_eq!(round(false), [4; 20]);
+}
+
+#[test]
+fn a_flusher_that_stops_waits_for_its_newcomers() {
+    let world = World::new(20, &[]);
+    for partition in &world.partitions {
+        partition.with_log(|log| log.roll()).unwrap();
+    }
+    world.append_to_all(10);
+    world.flusher.stop();
+    world.flusher.run(&world.metrics);
+    assert_eq!(world.recovery_points(), [2; 20]);
+}

@@ -16,6 +16,7 @@ use crate::controller::command::CreatableTopic;
 use crate::controller::delta::{MetadataDelta, TopicDelta};
 use crate::controller::image::MetadataImage;
 use crate::controller::records::ConfigResourceType;
+use crate::controller::topic_image::TopicImage;
 use crate::controller::topics::CONSUMER_OFFSETS;
 use crate::error::ErrorCode;
 use crate::explain::inside::Rebalance;
@@ -31,7 +32,7 @@ use crate::group::streams::command::{StreamsReply, StreamsRequest};
 use crate::group::streams::{StreamsGroupConfig, StreamsRecord};
 use crate::group::{GroupConfig, GroupCoordinator, GroupCoordinatorShard};
 use crate::protocol::compression::Compression;
-use crate::state_machine::{ReplyToken, TransactionEnd};
+use crate::state_machine::{ReplyToken, Tick, TransactionEnd};
 use crate::types::{LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs};
 
 impl ShardMachine for GroupCoordinator {
@@ -86,6 +87,10 @@ impl ShardMachine for GroupCoordinator {
 
     fn failed(reply: Reply, error: ErrorCode) -> Reply {
         reply.failed(error)
+    }
+
+    fn next_expiry(soft: &GroupCoordinatorShard) -> Option<Tick> {
+        soft.next_expiry()
     }
 
     /// No topic has this name.
@@ -188,7 +193,7 @@ impl GroupCoordinators {
                 TopicDelta::Deleted(before) if &*before.name == CONSUMER_OFFSETS => {
                     self.shards.topic_deleted();
                 }
-                TopicDelta::Deleted(before) => deleted.push((Arc::clone(&before.name), before.id)),
+                TopicDelta::Deleted(before) => deleted.push(&**before),
                 TopicDelta::Created | TopicDelta::Changed(_) => {
                     if let Some(topic) = image.topic_by_id(*id)
                         && &*topic.name == CONSUMER_OFFSETS
@@ -198,11 +203,13 @@ impl GroupCoordinators {
                 }
             }
         }
-        if !deleted.is_empty() {
-            self.shards.tell_all(&Command::DeleteTopics(deleted));
-        }
+
         if concerns_groups(delta) {
             self.shards.tell_all(&Command::Metadata(Arc::clone(image)));
+        }
+        // By the metadata their offsets are hidden already, and there may be millions of them.
+        if !deleted.is_empty() {
+            self.shards.tell_all_in_steps(deletions(&deleted));
         }
     }
 
@@ -324,11 +331,23 @@ impl GroupCoordinators {
     /// Every committed offset of the groups coordinated here, for lag: group, topic, partition, offset.
     pub fn for_each_offset(&self, mut each: impl FnMut(&Arc<str>, &Arc<str>, PartitionId, Offset)) {
         for shard in self.shards.active() {
-            shard.look(|hard, _| {
-                for (group, topic, partition, known) in hard.offsets().iter() {
-                    each(group, topic, PartitionId(partition), known.value.offset);
-                }
+            // A copy: the groups do not wait for what is made of it.
+            let offsets: Vec<_> = shard.look(|hard, _| {
+                let offsets = hard.offsets().iter();
+                offsets
+                    .map(|(group, topic, index, known)| {
+                        (
+                            Arc::clone(group),
+                            Arc::clone(topic),
+                            index,
+                            known.value.offset,
+                        )
+                    })
+                    .collect()
             });
+            for (group, topic, index, offset) in offsets {
+                each(&group, &topic, PartitionId(index), offset);
+            }
         }
     }
 
@@ -336,11 +355,9 @@ impl GroupCoordinators {
     pub fn rebalance(&self, group_id: &str, now: TimestampMs) -> Option<Rebalance> {
         let shards = self.shards.active();
         let mut found = shards.iter().filter_map(|shard| {
-            shard.look(|hard, soft| {
-                match soft.groups().find(|group| &*group.group_id == group_id) {
-                    Some(group) => classic::why_rebalancing(group, now),
-                    None => soft.why_reassigning(hard, group_id, now),
-                }
+            shard.look(|hard, soft| match soft.group(group_id) {
+                Some(group) => classic::why_rebalancing(group, now),
+                None => soft.why_reassigning(hard, group_id, now),
             })
         });
         found.next()
@@ -365,6 +382,22 @@ impl GroupCoordinators {
             });
         }
     }
+}
+
+/// A few topics at a time.
+fn deletions(topics: &[&TopicImage]) -> Vec<Command> {
+    const PARTITIONS: usize = 256;
+    let (mut steps, mut step, mut partitions) = (Vec::new(), Vec::new(), 0);
+    for topic in topics {
+        step.push((Arc::clone(&topic.name), topic.id));
+        partitions += topic.partition_count();
+        if partitions >= PARTITIONS {
+            steps.push(std::mem::take(&mut step));
+            partitions = 0;
+        }
+    }
+    steps.extend(Some(step).filter(|last| !last.is_empty()));
+    steps.into_iter().map(Command::DeleteTopics).collect()
 }
 
 /// Whether consumer groups have to hear of it: topics and their partitions, racks, options of groups and brokers.

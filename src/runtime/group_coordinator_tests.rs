@@ -270,3 +270,58 @@ async fn offsets_go_with_their_topic_and_everything_with_the_offsets_topic() {
         ErrorCode::NotCoordinator
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn offsets_of_deleted_topics_are_hidden_at_once_and_removed_beside() {
+    let mut node = TestNode::start().await;
+    let made = make(&mut node.image, vec![topic("t", 1, 1)]);
+    node.commit("a", made[0].id, 5).await;
+    let t = Arc::clone(node.image.topic("t").unwrap());
+    run(&mut node.image, ControllerCommand::DeleteTopics(vec![t.id]));
+    let stored = || {
+        let mut count = 0;
+        node.groups.for_each_offset(|_, _, _, _| count += 1);
+        count
+    };
+
+    // While the log takes no tombstone, the commit is applied all the same.
+    let log = node
+        .partitions
+        .by_name(CONSUMER_OFFSETS, node.groups.partition_of("a"))
+        .unwrap();
+    let (groups, image) = (Arc::clone(&node.groups), Arc::new(node.image.clone()));
+    let mut delta = MetadataDelta::default();
+    delta.topics.insert(t.id, TopicDelta::Deleted(t));
+    let (applied, is_applied) = std::sync::mpsc::channel();
+    let in_time = log.with_log(|_| {
+        std::thread::spawn(move || {
+            groups.apply(&image, &delta);
+            applied.send(())
+        });
+        is_applied.recv_timeout(std::time::Duration::from_secs(30))
+    });
+    assert_eq!(in_time, Ok(()));
+    assert_eq!(node.offsets("a").await, [0i64; 0]);
+    while stored() > 0 {
+        tokio::task::yield_now().await;
+    }
+}
+
+#[test]
+fn topics_are_deleted_a_few_partitions_at_a_time() {
+    let mut image = cluster_of(&[(1, None)]);
+    let topics = [("a", 100), ("b", 200), ("c", 300), ("d", 1)];
+    make(
+        &mut image,
+        topics
+            .map(|(name, partitions)| topic(name, partitions, 1))
+            .to_vec(),
+    );
+    let topics: Vec<&TopicImage> = image.topics().map(|topic| &**topic).collect();
+    let names = |step| match step {
+        Command::DeleteTopics(topics) => topics.iter().map(|(name, _)| &**name).collect::<String>(),
+        other => panic!("{other:?}"),
+    };
+    let steps: Vec<String> = deletions(&topics).into_iter().map(names).collect();
+    assert_eq!(steps, ["ab", "c", "d"]);
+}

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+use super::long_work;
 use super::node::Node;
 use crate::client::{Client, When};
 use crate::types::{Offset, PartitionId, TopicPartition};
@@ -121,7 +122,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
             _ = shutdown.wait_for(|stopping| *stopping) => return,
         }
         let began = Instant::now();
-        let elsewhere = elsewhere(&node);
+        let elsewhere = long_work::at_once(|| elsewhere(&node));
         let cost = began.elapsed();
         if elsewhere.is_empty() {
             node.group_lag.ends.write().clear();
@@ -136,8 +137,10 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         }
         // Waiting for a silent leader costs nothing.
         let began = Instant::now();
-        let found = look(&node);
-        node.group_lag.past.lock().add(node.now().0, found);
+        long_work::at_once(|| {
+            let found = look(&node);
+            node.group_lag.past.lock().add(node.now().0, found);
+        });
         pause = LOOK_EVERY.max((cost + began.elapsed()) * SHARE);
     }
 }

@@ -112,7 +112,7 @@ pub struct Node {
     pub links: Links,
     pub own_keys: OwnKeys,
     config: Arc<ArcSwap<BrokerConfig>>,
-    metadata: MetadataHandle,
+    pub(super) metadata: MetadataHandle,
     producer_ids: ProducerIdManager,
     side_effects: Patience,
     changes: Patience,

@@ -191,7 +191,7 @@ impl Partition {
         wait: bool,
         now: TimestampMs,
     ) -> Result<Appended, ProduceError> {
-        let mut state = self.state.lock();
+        let mut state = super::long_work::lock(&self.state);
         let epoch = state.leading_epoch().map_err(ProduceError::Unavailable)?;
         state.check_settled().map_err(ProduceError::Unavailable)?;
         if state.mirrors {
@@ -272,7 +272,7 @@ impl Partition {
     /// Reads without waiting for the disk, or at whatever it takes: see `Reads`. Only `Reads::Blocking` is sure to be
     /// answered.
     pub fn read_as(&self, reads: Reads, request: ReadRequest) -> Result<ReadOutcome, NotRead> {
-        let state = self.state.lock();
+        let state = super::long_work::lock(&self.state);
         state.check_epoch(request.current_leader_epoch)?;
         if !request.any_replica || state.leader == NodeId::NONE {
             state.leading_epoch()?;
@@ -485,18 +485,6 @@ impl Partition {
         let bound = state.high_watermark;
         state.log.release_unwanted_reserve()?;
         state.log.delete_old_segments(bound, now)
-    }
-
-    /// For a clean shutdown: everything is flushed, and the directory says so.
-    pub fn close_clean(self: &Arc<Self>) -> io::Result<()> {
-        self.flush();
-        let future = {
-            let mut state = self.state.lock();
-            state.close(ErrorCode::NotLeaderOrFollower);
-            state.log.close_clean()?;
-            state.future.take()
-        };
-        future.map_or(Ok(()), |future| future.close_clean())
     }
 
     /// The log directory that the log lies in.

@@ -5,6 +5,7 @@
 //! empty log is never made in another one instead.
 
 mod begun_anew;
+mod deleted;
 mod placement;
 
 use std::cell::{OnceCell, RefCell};
@@ -23,7 +24,7 @@ use super::log_dirs::LogDirs;
 use super::log_maker::LogMaker;
 use super::partition::{Partition, TopicCounters};
 use super::replica_mover::ReplicaMover;
-use crate::config::{BrokerConfig, TopicConfig, TopicPattern, topic};
+use crate::config::{BrokerConfig, ConfigOverrides, TopicConfig, TopicPattern, topic};
 use crate::controller::delta::{MetadataDelta, TopicDelta};
 use crate::controller::image::MetadataImage;
 use crate::controller::records::ConfigResourceType;
@@ -86,6 +87,7 @@ pub struct Partitions {
     /// Copies that a former life has left unfinished.
     futures: Mutex<HashMap<TopicPartition, FoundLog>>,
     begun_anew: BegunAnew,
+    deleted: deleted::Deleted,
     /// What comes from here on is new: metadata that was there at the start has been applied.
     started: AtomicBool,
 }
@@ -122,6 +124,7 @@ impl Partitions {
             altering: Mutex::default(),
             futures: Mutex::new(futures),
             begun_anew: BegunAnew::default(),
+            deleted: Arc::default(),
             started: AtomicBool::new(false),
         }
     }
@@ -258,9 +261,20 @@ impl Partitions {
             after.is_stricter_than(before)
         });
         let has_one_gone = !delta.brokers.is_empty() && self.isr_changes.see_who_is_away(image);
+        // First: another topic may have the name of one of them by now.
+        let mut has_deleted = false;
+        for change in delta.topics.values() {
+            if let TopicDelta::Deleted(before) = change {
+                self.remove_topic(before, now);
+                has_deleted = true;
+            }
+        }
+        if has_deleted {
+            self.rename_soon();
+        }
         for (id, change) in &delta.topics {
             match change {
-                TopicDelta::Deleted(before) => self.remove_topic(before, now),
+                TopicDelta::Deleted(_) => {}
                 TopicDelta::Created => {
                     if let Some(topic) = image.topic_by_id(*id) {
                         let all = topic.partitions().map(|(index, _)| index);
@@ -421,6 +435,7 @@ impl Partitions {
             topic: Arc::clone(&topic.name),
             partition: index,
         };
+        self.make_name_free(&name);
         let log_config = LogConfig::from(&*config);
         let found = self.found_log(&name, topic.id, state, now)?;
         let doubt = self.doubt_of(&name, found.as_ref());
@@ -456,14 +471,7 @@ impl Partitions {
         for partition in held.iter().flat_map(HeldTopic::held) {
             partition.close(ErrorCode::UnknownTopicOrPartition);
             self.delete_future(partition, now);
-            if !partition.dir().is_online() {
-                // The next start finds a log of no topic.
-                continue;
-            }
-            let deleted = partition.with_log(|log| self.logs.delete(log, now));
-            if let Err(error) = deleted {
-                tracing::error!(%partition, %error, "a deleted partition's files could not be renamed");
-            }
+            self.note_deleted(partition, now);
         }
     }
 
@@ -543,12 +551,12 @@ impl Table {
     }
 }
 
-/// The options of topics after one commit, each found once. Most have none of their own: they share one set.
+/// The options of topics after one commit, each found once. Those that have set the same, or nothing, share one set.
 pub struct TopicConfigs<'a> {
     image: &'a MetadataImage,
     broker: &'a BrokerConfig,
     defaults: OnceCell<Arc<TopicConfig>>,
-    others: RefCell<HashMap<String, Arc<TopicConfig>>>,
+    others: RefCell<HashMap<ConfigOverrides, Arc<TopicConfig>>>,
 }
 
 impl<'a> TopicConfigs<'a> {
@@ -567,12 +575,12 @@ impl<'a> TopicConfigs<'a> {
         if own.is_empty() {
             return Arc::clone(self.defaults.get_or_init(|| resolve(own)));
         }
-        if let Some(known) = self.others.borrow().get(topic) {
+        if let Some(known) = self.others.borrow().get(own) {
             return Arc::clone(known);
         }
         let config = resolve(own);
         let mut others = self.others.borrow_mut();
-        others.insert(topic.to_owned(), Arc::clone(&config));
+        others.insert(own.clone(), Arc::clone(&config));
         config
     }
 }

@@ -99,9 +99,12 @@ impl Node {
         key: ListKey,
         make: impl FnOnce(&MetadataImage) -> TopicList,
     ) -> Arc<TopicList> {
+        let losses = self.metadata.losses();
         let (image, lost) = (self.metadata(), self.lost_servers());
         let list = Arc::new(make(&image));
-        let lost = (self.lost_servers() == lost).then_some(lost);
+        // One that went and came back meanwhile may be missing in a part of the list.
+        let is_unchanged = self.lost_servers() == lost && self.metadata.losses() == losses;
+        let lost = is_unchanged.then_some(lost);
         let mut kept = Vec::clone(&self.topic_lists.kept.load());
         kept.retain(|other| other.key != key);
         kept.truncate(LISTS - 1);
@@ -114,5 +117,31 @@ impl Node {
         kept.insert(0, Arc::new(made));
         self.topic_lists.kept.store(Arc::new(kept));
         list
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::testing::node;
+    use crate::config::BrokerConfig;
+
+    #[tokio::test]
+    async fn a_list_is_not_kept_that_a_server_has_left_and_joined_again() {
+        let node = node(BrokerConfig::default()).await;
+        let key = ListKey {
+            listener: "PLAINTEXT".into(),
+            version: 12,
+        };
+        let maker = Arc::clone(&node);
+        let doubtful = node
+            .topic_list(key.clone(), move |_| {
+                maker.metadata.lose_for_a_moment(NodeId(2));
+                TopicList::default()
+            })
+            .await;
+        let next = node.topic_list(key.clone(), |_| TopicList::default()).await;
+        let kept = node.topic_list(key, |_| TopicList::default()).await;
+        assert!(!Arc::ptr_eq(&doubtful, &next) && Arc::ptr_eq(&next, &kept));
     }
 }

@@ -19,7 +19,7 @@ use crate::controller::image::MetadataImage;
 use crate::controller::topics::TRANSACTION_STATE;
 use crate::error::ErrorCode;
 use crate::protocol::compression::Compression;
-use crate::state_machine::ReplyToken;
+use crate::state_machine::{ReplyToken, Tick};
 use crate::txn::command::{Answer, Command, ListedTransaction, Reply, Request, failed};
 use crate::txn::records::Record;
 use crate::txn::{TxnConfig, TxnCoordinator, TxnCoordinatorShard};
@@ -75,6 +75,10 @@ impl ShardMachine for TxnCoordinator {
             Ok(Answer::Markers(_)) => reply,
             _ => failed(error),
         }
+    }
+
+    fn next_expiry(soft: &TxnCoordinatorShard) -> Option<Tick> {
+        soft.next_expiry()
     }
 
     /// No transaction has this id.

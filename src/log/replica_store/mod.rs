@@ -85,6 +85,10 @@ impl ReplicaStore {
         &self.dir
     }
 
+    pub(crate) fn file_system(&self) -> Option<&dyn FileSystem> {
+        self.file_system.get()?.as_deref()
+    }
+
     fn path(&self) -> &Path {
         self.dir.path()
     }

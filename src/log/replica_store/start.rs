@@ -14,8 +14,9 @@ use super::checkpoints::{CheckpointKind, Found, Life, Remembered};
 use super::folders::{self, Named, STRAY_SUFFIX, holds_only_a_log};
 use super::{CheckpointDraft, ReplicaStore};
 use crate::disk::log_dir_storage::{is_disk_full, is_process_limit};
-use crate::disk::storage::DirEntry;
+use crate::disk::storage::{DirEntry, FileSystem};
 use crate::log::checkpoint::{self, PartitionMetadata};
+use crate::log::flush::{FLUSHED_TOGETHER, FlushWork, MANY_LOGS};
 use crate::log::journal;
 use crate::log::journal_replay::{self, JournalContents};
 use crate::log::log_config::LogConfig;
@@ -92,7 +93,10 @@ impl ReplicaStore {
         } else if !waiting.is_empty() {
             tracing::info!(dir = %dir.display(), logs = waiting.len(), "the last shutdown was not clean: recovering logs");
         }
-        let logs = self.open_all(waiting, &journal, opening)?;
+        let mut logs = self.open_all(waiting, &journal, opening)?;
+        if !clean {
+            self.flush_recovered(&mut logs, &journal, opening.threads)?;
+        }
         if clean {
             let there: HashSet<_> = logs.iter().map(|one| one.log.topic_partition()).collect();
             let gone = found.committed().filter(|(name, _)| !there.contains(name));
@@ -309,17 +313,13 @@ impl ReplicaStore {
         progress: &RecoveryProgress,
     ) -> io::Result<FoundLog> {
         let bytes_read = |bytes| progress.bytes_read(bytes);
-        let clean = waiting.open.clean;
         let storage = Arc::clone(&self.storage);
         let mut log = recovery::open(storage, &waiting.path, waiting.open, &bytes_read)?;
         log.life = Life::since(waiting.after_checkpoint, &self.count);
         let is_future = log.is_future();
         // The journal is of logs, not of their copies.
         if !is_future {
-            journal.replay(&mut log)?;
-        }
-        if !clean {
-            flush_recovered(&mut log)?;
+            journal.append_to(&mut log)?;
         }
         log.set_cleaner_checkpoint(waiting.remembered.cleaned);
         Ok(FoundLog {
@@ -328,17 +328,58 @@ impl ReplicaStore {
             high_watermark: waiting.remembered.high_watermark,
         })
     }
+
+    /// What a crash has left in the page cache may not be on disk; who reads a log once it is led must not have to wait
+    /// for that. Where there is no room for it now, the flusher does it later, unless only the journal has some of it.
+    fn flush_recovered(
+        &self,
+        logs: &mut [FoundLog],
+        journal: &JournalContents,
+        threads: usize,
+    ) -> Result<(), OpenError> {
+        let mut unflushed: Vec<&mut FoundLog> = logs.iter_mut().collect();
+        unflushed.retain(|one| one.log.recovery_point() < one.log.log_end_offset());
+        if let Some(file_system) = self.file_system().filter(|_| unflushed.len() >= MANY_LOGS) {
+            for some in unflushed.chunks_mut(FLUSHED_TOGETHER) {
+                flush_together(some, file_system).map_err(OpenError::at(self.path()))?;
+            }
+        }
+        let failure = Mutex::new(None);
+        parallel::for_each(unflushed, threads, |FoundLog { log, is_future, .. }| {
+            let mut flushed = log.flush_now();
+
+            if *is_future || !journal.knows(log) {
+                flushed = unless_full(
+                    flushed,
+                    log.directory(),
+                    "a recovered log is not flushed yet",
+                );
+            }
+            if let Err(error) = flushed {
+                *failure.lock() = Some(OpenError::at(log.directory())(error));
+            }
+        });
+        failure.into_inner().map_or(Ok(()), Err)
+    }
 }
 
-/// What a crash has left in the page cache may not be on disk; who reads the log once it is led must not have to wait
-/// for that. Where there is no room for it now, the flusher does it later.
-fn flush_recovered(log: &mut PartitionLog) -> io::Result<()> {
-    let flushed = log.flush_now();
-    unless_full(
-        flushed,
-        log.directory(),
-        "a recovered log is not flushed yet",
-    )
+/// One whose flush cannot begin is left as it is.
+fn flush_together(logs: &mut [&mut FoundLog], file_system: &dyn FileSystem) -> io::Result<()> {
+    let begun = logs
+        .iter_mut()
+        .filter_map(|one| Some((one.log.begin_flush().ok()??, one)));
+    let mut begun: Vec<_> = begun.collect();
+    let is_done =
+        FlushWork::run_together(begun.iter_mut().map(|(work, _)| work), file_system).is_ok();
+    for (work, one) in begun {
+        let up_to = work.up_to;
+        if !is_done {
+            // The error may be of somebody else's files: each knows of its own.
+            work.run()?;
+        }
+        one.log.finish_flush(up_to);
+    }
+    Ok(())
 }
 
 /// What can wait for room does.

@@ -13,7 +13,7 @@ use std::fmt::Debug;
 
 use crate::config::BrokerConfig;
 use crate::error::ErrorCode;
-use crate::state_machine::{Coordinator, ReplyToken};
+use crate::state_machine::{Coordinator, ReplyToken, Tick};
 use crate::types::LeaderEpoch;
 
 pub use shard::{RunningShard, ShardOptions};
@@ -67,6 +67,11 @@ pub trait ShardMachine:
         key: Option<&[u8]>,
         value: Option<&[u8]>,
     ) -> Result<Decoded<Self::Record>, RecordUnreadable>;
+    /// When everything that it has is looked through for what has expired.
+    fn next_expiry(_soft: &Self::Soft) -> Option<Tick> {
+        None
+    }
+
     /// Says in the program's own log what is worth knowing of a record that was stored.
     fn tell(_record: &Self::Record) {}
 }

@@ -28,7 +28,7 @@ use crate::error::ErrorCode;
 use crate::protocol::batch_builder::BatchBuilder;
 use crate::protocol::compression::Compression;
 use crate::protocol::record_batch::NO_SEQUENCE;
-use crate::runtime::clock;
+use crate::runtime::{clock, long_work};
 use crate::state_machine::{
     Decision, InTransaction, Now, Outcome, Release, ReplyToken, Tick, TransactionEnd,
 };
@@ -157,7 +157,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
 
     /// Where the reply will be; `None` where the shard is not live any more.
     pub(crate) fn ask(&self, request: M::Request) -> Option<oneshot::Receiver<M::Reply>> {
-        let mut state = self.state.lock();
+        let mut state = long_work::lock(&self.state);
         if state.unloaded {
             return None;
         }
@@ -171,7 +171,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
 
     /// Tells the shard something that nobody waits for.
     pub fn command(&self, command: M::Command) {
-        let mut state = self.state.lock();
+        let mut state = long_work::lock(&self.state);
         if !state.unloaded {
             self.decide(&mut state, command);
         }
@@ -179,7 +179,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
 
     /// The leadership is gone: everybody is told, nothing more is written.
     pub fn unload(&self) {
-        let mut state = self.state.lock();
+        let mut state = long_work::lock(&self.state);
         for held in std::mem::take(&mut state.held) {
             for (token, reply) in held.replies {
                 state.answer(token, M::failed(reply, ErrorCode::NotCoordinator));
@@ -192,7 +192,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     /// The node stops: who waits for something to happen is sent elsewhere, and so is who comes now. What is written is
     /// answered when it is committed.
     pub fn retire(&self) {
-        let mut state = self.state.lock();
+        let mut state = long_work::lock(&self.state);
         if state.unloaded {
             return;
         }
@@ -207,7 +207,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
 
     /// Looks at the state as it is, uncommitted records included.
     pub fn look<T>(&self, look: impl FnOnce(&M::Hard, &M::Soft) -> T) -> T {
-        let state = self.state.lock();
+        let state = long_work::lock(&self.state);
         look(&state.hard, &state.soft)
     }
 
@@ -425,7 +425,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         let mut watched: Option<(oneshot::Receiver<Result<(), ErrorCode>>, Tick)> = None;
         loop {
             let deadline = {
-                let mut state = self.state.lock();
+                let mut state = long_work::lock(&self.state);
                 if state.unloaded {
                     state.release_done();
                 }
@@ -445,7 +445,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                     watched = None;
                     self.head_ended(outcome);
                 }
-                () = self.sleep_until(deadline) => self.fire(),
+                () = self.sleep_until(deadline) => self.fire_in_its_place().await,
                 () = self.changed.notified() => {}
             }
         }
@@ -483,7 +483,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     pub(crate) fn turn(&self) {
         loop {
             let outcome = {
-                let mut state = self.state.lock();
+                let mut state = long_work::lock(&self.state);
                 let now = self.now().tick;
                 let Some(head) = state.held.front_mut() else {
                     break;
@@ -509,7 +509,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     }
 
     fn head_ended(&self, outcome: Outcome) {
-        let mut state = self.state.lock();
+        let mut state = long_work::lock(&self.state);
         if state.unloaded {
             // Nothing follows from it any more.
             state.answer_head(outcome);
@@ -521,8 +521,18 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         self.carry_out(&mut state, decision, now);
     }
 
+    /// Shards that were loaded together look for what has expired together, and each may have much.
+    async fn fire_in_its_place(self: &Arc<Self>) {
+        let expiry = self.look(|_, soft| M::next_expiry(soft));
+        if expiry.is_none_or(|due| due > self.now().tick) {
+            return self.fire();
+        }
+        let shard = Arc::clone(self);
+        long_work::run(async move { shard.fire() }).await;
+    }
+
     fn fire(&self) {
-        let mut state = self.state.lock();
+        let mut state = long_work::lock(&self.state);
         let now = self.now();
         if now.tick < state.hearing.rests_until() {
             return;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::RwLock;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::ShardMachine;
 use super::loader::{LoadError, Loader};
@@ -25,6 +25,7 @@ use crate::controller::topic_image::TopicImage;
 use crate::disk::storage::read_exact_at;
 use crate::error::ErrorCode;
 use crate::group::partition_for;
+use crate::runtime::long_work;
 use crate::runtime::partition::Partition;
 use crate::runtime::partitions::Partitions;
 use crate::types::{AppendOrigin, LeaderEpoch, NodeId, PartitionId, TimestampMs};
@@ -112,6 +113,8 @@ pub struct LedShards<M: ShardMachine> {
     begun: RwLock<Option<UnboundedSender<Arc<Shard<M>>>>>,
     /// Written under the lock of the slots.
     retired: AtomicBool,
+    loads: Arc<Semaphore>,
+    steps: Arc<Semaphore>,
 }
 
 impl<M: ShardMachine> LedShards<M> {
@@ -130,6 +133,9 @@ impl<M: ShardMachine> LedShards<M> {
             partition_count: RwLock::new(0),
             begun: RwLock::new(None),
             retired: AtomicBool::new(false),
+            // More would leave the rest of a start, or of a failover, little of the processors.
+            loads: Arc::new(Semaphore::new(long_work::processors().max(4))),
+            steps: Arc::new(Semaphore::new(1)),
         })
     }
 
@@ -198,11 +204,24 @@ impl<M: ShardMachine> LedShards<M> {
             }
             if leads {
                 let this = Arc::clone(self);
-                self.runtime.spawn_blocking(move || this.load(index, reign));
+                self.beside(&self.loads, move || this.load(index, reign));
                 begins = true;
             }
         }
         begins
+    }
+
+    /// On a thread that may block, once it is its turn.
+    fn beside(&self, turns: &Arc<Semaphore>, work: impl FnOnce() + Send + 'static) {
+        let turns = Arc::clone(turns);
+        self.runtime.spawn(async move {
+            // It is never closed.
+            let turn = turns.acquire_owned().await;
+            tokio::task::spawn_blocking(move || {
+                work();
+                drop(turn);
+            });
+        });
     }
 
     /// Rebuilds a partition's state, and makes it live unless the reign is over by then.
@@ -212,51 +231,95 @@ impl<M: ShardMachine> LedShards<M> {
             .by_name(M::TOPIC, index)
             .map_err(|code| LoadError::Read(code.to_string()))
             .and_then(|partition| Ok((read_state::<M>(&partition)?, partition)));
+        let (state, partition) = match loaded {
+            Ok(loaded) => loaded,
+            Err(error) => return self.fail(index, reign, &error),
+        };
+        // Without the lock of the slots, which every request needs: all of this grows with the state.
+        let Some(mut told) = self.take_told(index, reign, None) else {
+            return;
+        };
+        let log = LedPartition::new(partition, reign);
+        let config = self.config.load();
+        let (options, soft) = (M::options(&config), M::begin(&config, reign));
+        let shard = RunningShard::start(log, options, state, soft);
+        loop {
+            told.into_iter().for_each(|command| shard.command(command));
+            told = match self.take_told(index, reign, Some(&shard)) {
+                Some(more) if more.is_empty() => return,
+                Some(more) => more,
+                None => return shard.unload(),
+            };
+        }
+    }
+
+    /// What a shard that loads was told since the last call; `None` where its reign is over. One that is ready serves once it has heard everything.
+    fn take_told(
+        &self,
+        index: PartitionId,
+        reign: LeaderEpoch,
+        ready: Option<&Arc<Shard<M>>>,
+    ) -> Option<Vec<M::Command>> {
         let mut slots = self.slots.write();
-        let Some(slot) = slots.get_mut(&index).filter(|slot| slot.reign == reign) else {
-            return;
-        };
+        let slot = slots.get_mut(&index).filter(|slot| slot.reign == reign)?;
         let State::Loading(told) = &mut slot.state else {
-            return;
+            return None;
         };
-        match loaded {
-            Ok((state, partition)) => {
-                let told = std::mem::take(told);
-                let log = LedPartition::new(partition, reign);
-                let config = self.config.load();
-                let (options, soft) = (M::options(&config), M::begin(&config, reign));
-                let shard = RunningShard::start(log, options, state, soft);
-                for command in told {
-                    shard.command(command);
-                }
-                if let Some(begun) = &*self.begun.read() {
-                    // Nobody listens any more when the node stops.
-                    let _ = begun.send(Arc::clone(&shard));
-                }
-                slot.state = State::Active(shard);
+        let told = std::mem::take(told);
+        if let Some(shard) = ready.filter(|_| told.is_empty()) {
+            if let Some(begun) = &*self.begun.read() {
+                // Nobody listens any more when the node stops.
+                let _ = begun.send(Arc::clone(shard));
             }
-            Err(error) => {
-                tracing::error!(
-                    topic = M::TOPIC,
-                    partition = %index.0,
-                    %error,
-                    "a coordinator cannot load its partition: clients whose groups or transactions belong to it are refused"
-                );
-                slot.state = State::Failed;
-            }
+            slot.state = State::Active(Arc::clone(shard));
+        }
+        Some(told)
+    }
+
+    fn fail(&self, index: PartitionId, reign: LeaderEpoch, error: &LoadError) {
+        let mut slots = self.slots.write();
+        if let Some(slot) = slots.get_mut(&index).filter(|slot| slot.reign == reign) {
+            tracing::error!(
+                topic = M::TOPIC,
+                partition = %index.0,
+                %error,
+                "a coordinator cannot load its partition: clients whose groups or transactions belong to it are refused"
+            );
+            slot.state = State::Failed;
         }
     }
 
     /// Tells every shard something; those that load hear it afterwards.
     pub fn tell_all(&self, command: &M::Command) {
-        let mut slots = self.slots.write();
-        for slot in slots.values_mut() {
+        for shard in self.tell_loading(std::slice::from_ref(command)) {
+            shard.command(command.clone());
+        }
+    }
+
+    /// The same of what takes long and can wait. A thread beside tells it, and requests get in between two steps.
+    pub(crate) fn tell_all_in_steps(&self, steps: Vec<M::Command>) {
+        let shards = self.tell_loading(&steps);
+        if shards.is_empty() {
+            return;
+        }
+        self.beside(&self.steps, move || {
+            for step in steps {
+                shards.iter().for_each(|shard| shard.command(step.clone()));
+            }
+        });
+    }
+
+    /// The shards that are loaded remain to be told.
+    fn tell_loading(&self, commands: &[M::Command]) -> Vec<Arc<Shard<M>>> {
+        let mut loaded = Vec::new();
+        for slot in self.slots.write().values_mut() {
             match &mut slot.state {
-                State::Loading(told) => told.push(command.clone()),
-                State::Active(shard) => shard.command(command.clone()),
+                State::Loading(told) => told.extend_from_slice(commands),
+                State::Active(shard) => loaded.push(Arc::clone(shard)),
                 State::Failed => {}
             }
         }
+        loaded
     }
 
     /// The partition of the topic that a key belongs to.

@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{Partition, State};
+use crate::error::ErrorCode;
 use crate::log::{
-    CheckpointDraft, FlushPoint, FlushWork, JournalPart, is_disk_full, is_process_limit,
+    CheckpointDraft, FlushPoint, FlushWork, JournalPart, PartitionLog, is_disk_full,
+    is_process_limit,
 };
 use crate::runtime::flusher::Flusher;
 use crate::types::Offset;
@@ -154,6 +156,33 @@ impl Partition {
             let point = work.up_to;
             self.finish_flush(point, work.run());
         }
+    }
+
+    pub(in crate::runtime) fn needs_first_flush(&self) -> bool {
+        self.state.lock().log.needs_first_flush()
+    }
+
+    pub(in crate::runtime) fn begin_last_flush(self: &Arc<Self>) -> Option<FlushWork> {
+        self.begin(|state| state.log.begin_last_flush())
+    }
+
+    /// For a clean shutdown: everything is flushed, and the directory says so.
+    pub fn close_clean(self: &Arc<Self>) -> io::Result<()> {
+        self.close_by(PartitionLog::close_clean)
+    }
+
+    pub(in crate::runtime) fn close_by(
+        self: &Arc<Self>,
+        close: fn(&mut PartitionLog) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.flush();
+        let future = {
+            let mut state = self.state.lock();
+            state.close(ErrorCode::NotLeaderOrFollower);
+            close(&mut state.log)?;
+            state.future.take()
+        };
+        future.map_or(Ok(()), |future| future.close_clean())
     }
 
     /// `flush.ms` counts from the first record that is not on disk.

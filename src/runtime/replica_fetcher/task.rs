@@ -27,7 +27,7 @@ use crate::runtime::broker_connection::{Asks, BrokerConnection, Caller, Connecti
 use crate::runtime::checkpoints::Beginning;
 use crate::runtime::partition::Partition;
 use crate::runtime::partition::following::{FollowError, FromLeader, OnDisk};
-use crate::runtime::{monotonic_clock, wall_clock};
+use crate::runtime::{long_work, monotonic_clock, wall_clock};
 use crate::state_machine::Tick;
 use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
@@ -309,15 +309,19 @@ impl Task {
         }
         self.fetcher.answered(answer.session_id);
         let mut work = Work::default();
-        for topic in answer.responses {
-            let id = TopicId(topic.topic_id);
-            for data in topic.partitions {
-                let key = (id, PartitionId(data.partition_index));
-                if let Some(partition) = self.partitions.get(&key).cloned() {
-                    self.take_partition(key, partition, data, &mut work);
+        let topics = answer.responses;
+        let partitions = topics.iter().map(|topic| topic.partitions.len()).sum();
+        long_work::for_partitions(partitions, || {
+            for topic in topics {
+                let id = TopicId(topic.topic_id);
+                for data in topic.partitions {
+                    let key = (id, PartitionId(data.partition_index));
+                    if let Some(partition) = self.partitions.get(&key).cloned() {
+                        self.take_partition(key, partition, data, &mut work);
+                    }
                 }
             }
-        }
+        });
         if !work.begins_within.is_empty() {
             let begins = std::mem::take(&mut work.begins_within);
             self.begin_within(begins, &mut work).await;

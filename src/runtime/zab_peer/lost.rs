@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 
@@ -13,17 +14,26 @@ use crate::types::NodeId;
 const LOST_FOR_MS: i64 = 500;
 
 #[derive(Debug, Default)]
-pub(super) struct LostServers(ArcSwap<BTreeMap<NodeId, Tick>>);
+pub(super) struct LostServers {
+    until: ArcSwap<BTreeMap<NodeId, Tick>>,
+    losses: AtomicU64,
+}
 
 impl LostServers {
     pub(super) fn lose(&self, node: NodeId, now: Tick) {
+        self.losses.fetch_add(1, Ordering::SeqCst);
         self.change(|lost| {
             lost.insert(node, now.plus_ms(LOST_FOR_MS));
         });
     }
 
+    /// How often one was lost, however shortly.
+    pub(super) fn losses(&self) -> u64 {
+        self.losses.load(Ordering::SeqCst)
+    }
+
     pub(super) fn find(&self, node: NodeId) {
-        if !self.0.load().is_empty() {
+        if !self.until.load().is_empty() {
             self.change(|lost| {
                 lost.remove(&node);
             });
@@ -31,13 +41,13 @@ impl LostServers {
     }
 
     pub(super) fn is_lost(&self, node: NodeId, now: impl FnOnce() -> Tick) -> bool {
-        let lost = self.0.load();
+        let lost = self.until.load();
         lost.get(&node).is_some_and(|until| now() < *until)
     }
 
     /// All that are lost now.
     pub(super) fn all(&self, now: impl FnOnce() -> Tick) -> Vec<NodeId> {
-        let lost = self.0.load();
+        let lost = self.until.load();
         if lost.is_empty() {
             return Vec::new();
         }
@@ -47,9 +57,9 @@ impl LostServers {
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeMap<NodeId, Tick>)) {
-        let mut lost = BTreeMap::clone(&self.0.load());
+        let mut lost = BTreeMap::clone(&self.until.load());
         change(&mut lost);
-        self.0.store(Arc::new(lost));
+        self.until.store(Arc::new(lost));
     }
 }
 

@@ -268,6 +268,17 @@ impl MetadataHandle {
         self.tools.lock().await.recv().await
     }
 
+    /// How often a server was lost, however shortly.
+    pub(super) fn losses(&self) -> u64 {
+        self.lost.losses()
+    }
+
+    #[cfg(test)]
+    pub(super) fn lose_for_a_moment(&self, node: NodeId) {
+        self.lost.lose(node, monotonic_clock());
+        self.lost.find(node);
+    }
+
     /// What answers from what this node leads rest on.
     pub fn lease(&self) -> &Arc<HeldLease> {
         &self.lease

@@ -1,0 +1,99 @@
+//! Requests that name very much, or ask for all there is of something: they take turns beside the connections (`runtime/long_work.rs`).
+//!
+//! Nothing else of their connection starts until they are answered, and their time counts for `request_percentage` as any other's.
+
+use std::future::poll_fn;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::{Api, RequestContext, ServedRequest};
+use crate::runtime::long_work;
+use crate::security::quota::QuotaKey;
+
+/// From how many bytes of its body on a request may take long.
+fn long_from(api: &str) -> usize {
+    match api {
+        "ListGroups"
+        | "DescribeGroups"
+        | "ConsumerGroupDescribe"
+        | "DeleteGroups"
+        | "ListTransactions"
+        | "DescribeLogDirs"
+        | "DescribeAcls"
+        | "DescribeClientQuotas"
+        | "DescribeUserScramCredentials"
+        | "DescribeTopicPartitions"
+        | "ListPartitionReassignments"
+        | "ListConfigResources"
+        | "ElectLeaders" => 0,
+        // Each name is answered with kilobytes.
+        "DescribeConfigs" | "CreateTopics" | "OffsetFetch" | "DescribeProducers" => 1024,
+        // Records do not queue behind anybody's list, and changes of options overlap with their like.
+        "Produce"
+        | "Fetch"
+        | "ShareFetch"
+        | "ShareAcknowledge"
+        | "AlterConfigs"
+        | "IncrementalAlterConfigs" => usize::MAX,
+        _ => 16 * 1024,
+    }
+}
+
+pub(super) fn serve(api: &Api, ctx: RequestContext, body: Bytes) -> ServedRequest {
+    if body.len() < long_from(api.name) {
+        return (api.serve)(ctx, body);
+    }
+    let (payer, unsettled) = (ctx.clone(), ctx.unsettled.hold());
+    let mut served = (api.serve)(ctx, body);
+    let paid_for = poll_fn(move |cx| {
+        let began = Instant::now();
+        let polled = served.as_mut().poll(cx);
+        // Of one thread's second. The connection finds out what rest follows from it.
+        let percent = began.elapsed().as_secs_f64() * 100.0;
+        payer.used(QuotaKey::RequestPercentage, percent);
+        polled
+    });
+    Box::pin(async move {
+        let _unsettled = unsettled;
+        long_work::run(paid_for).await
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+    use std::time::Duration;
+
+    use super::super::testing::{context, node};
+    use super::super::{Response, find};
+    use super::*;
+    use crate::config::BrokerConfig;
+
+    /// Is answered only if another task can run while it keeps its thread.
+    fn keeps_its_thread(_: RequestContext, _: Bytes) -> ServedRequest {
+        Box::pin(async {
+            let (served, heard) = channel();
+            tokio::spawn(async move { served.send(()) });
+            let heard = heard.recv_timeout(Duration::from_secs(30));
+            Ok(heard.ok().map(|()| Response::default()))
+        })
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn a_long_request_holds_up_its_own_connection_only() {
+        let node = node(BrokerConfig::default()).await;
+        // ListGroups, DescribeLogDirs, DescribeConfigs, OffsetCommit.
+        for (key, bytes) in [(16, 0), (35, 4), (32, 2_000), (8, 20_000)] {
+            let api = Api {
+                serve: keeps_its_thread,
+                ..*find(key).unwrap()
+            };
+            let ctx = context(&node, api.max_version);
+            let served = serve(&api, ctx.clone(), vec![0; bytes].into());
+            assert!(ctx.unsettled.is_any(), "{api:?}");
+            let answer = tokio::spawn(served).await.unwrap().unwrap();
+            assert!(answer.is_some() && !ctx.unsettled.is_any(), "{api:?}");
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Closing all logs for a clean stop, in the time that a stop has.
+//!
+//! A few are synced by their own files, many at a time: one commit of the file system is that of all who wait for it. That costs four syncs each. So where many
+//! logs of a directory were written to, their files are only written, and the file system is synced.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::partition::Partition;
+use super::partitions::Partitions;
+use crate::disk::storage::FileSystem;
+use crate::log::{FLUSHED_TOGETHER, FlushWork, MANY_LOGS, PartitionLog, ReplicaStore};
+use crate::parallel;
+
+const THREADS: usize = 64;
+
+impl Partitions {
+    /// Flushes and closes every log. The directories where that failed.
+    pub(crate) fn close_all(&self) -> BTreeSet<PathBuf> {
+        self.rename_deleted();
+        let unclean = parking_lot::Mutex::new(BTreeSet::new());
+        let stores = self.logs().stores();
+        parallel::for_each(stores.iter().collect(), stores.len(), |store| {
+            let mut logs = self.all();
+            logs.retain(|partition| Arc::ptr_eq(&partition.dir(), store.dir()));
+            if !close_dir(store, logs) {
+                unclean.lock().insert(store.dir().path().to_owned());
+            }
+        });
+        unclean.into_inner()
+    }
+}
+
+/// Whether the next start may believe all of them.
+fn close_dir(store: &ReplicaStore, logs: Vec<Arc<Partition>>) -> bool {
+    let written = logs
+        .iter()
+        .filter(|one| one.with_log(|log| log.lacks_snapshot()));
+    let Some(file_system) = store.file_system().filter(|_| written.count() >= MANY_LOGS) else {
+        return close_each(logs, PartitionLog::close_clean);
+    };
+    for some in logs.chunks(FLUSHED_TOGETHER) {
+        flush_together(some, file_system);
+    }
+    let are_closed = close_each(logs, PartitionLog::close_unsynced);
+    let synced = file_system.sync().inspect_err(|error| {
+        tracing::error!(dir = %store.dir().path().display(), %error, "the closed logs could not be synced");
+    });
+    are_closed && synced.is_ok()
+}
+
+fn flush_together(logs: &[Arc<Partition>], file_system: &dyn FileSystem) {
+    let begun = logs
+        .iter()
+        .filter_map(|one| Some((one, one.begin_last_flush()?)));
+    let mut begun: Vec<_> = begun.collect();
+    let works = begun.iter_mut().map(|(_, work)| work);
+    let is_done = works.len() == 0 || FlushWork::run_together(works, file_system).is_ok();
+    for (partition, work) in begun {
+        // An error may be of somebody else's files: each knows of its own.
+        partition.finish_flush(work.up_to, if is_done { Ok(()) } else { work.run() });
+    }
+}
+
+fn close_each(
+    logs: Vec<Arc<Partition>>,
+    close: fn(&mut PartitionLog) -> std::io::Result<()>,
+) -> bool {
+    let are_closed = AtomicBool::new(true);
+    parallel::for_each(logs, THREADS, |partition| {
+        if let Err(error) = partition.close_by(close)
+            && partition.dir().is_online()
+        {
+            tracing::error!(%partition, %error, "a log could not be closed");
+            are_closed.store(false, Ordering::Relaxed);
+        }
+    });
+    are_closed.into_inner()
+}
+
+#[cfg(test)]
+#[path = "closing_tests.rs"]
+mod tests;

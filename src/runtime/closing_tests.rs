@@ -1,0 +1,118 @@
+//! Very many logs are closed, recovered and deleted, on a disk that loses power.
+
+use std::path::Path;
+
+use super::*;
+use crate::config::{BrokerConfig, topic};
+use crate::controller::command::Command;
+use crate::controller::testing::{cluster_of, make, run, topic};
+use crate::controller::{MetadataDelta, MetadataImage};
+use crate::disk::crash::{CrashStorage, Luck};
+use crate::disk::storage::Storage;
+use crate::log::test_log::batch;
+use crate::log::{AppendOrigin, LogConfig, LogManager, RecoveryProgress};
+use crate::types::{NodeId, Offset, TimestampMs};
+
+const ME: NodeId = NodeId(1);
+const NOW: TimestampMs = TimestampMs(1000);
+const LOGS: i32 = MANY_LOGS as i32;
+/// Whatever the number of logs.
+const FEW_SYNCS: usize = 20;
+
+fn start(disk: impl Storage + 'static, image: &MetadataImage) -> Partitions {
+    let logs = LogManager::open(Arc::new(disk), vec!["/data".into()]).unwrap();
+    logs.claim(ME, Some(image.cluster_id())).unwrap();
+    let config = BrokerConfig::default();
+    let defaults = LogConfig::from(&topic::resolve(&config, &Default::default()));
+    let found = logs.load(&|_| defaults.clone(), 1, &RecoveryProgress::default());
+    let partitions = Partitions::new(ME, Arc::new(logs), found.unwrap(), 0);
+    partitions.apply(image, &MetadataDelta::whole(image), &config, NOW);
+    partitions
+}
+
+fn append_to_all(partitions: &Partitions) {
+    for partition in partitions.all() {
+        let appended = partition.append(&batch(1, 1, 10), AppendOrigin::Client, false, NOW);
+        appended.unwrap();
+    }
+}
+
+/// Each log has a record that is not flushed.
+fn written() -> (CrashStorage, MetadataImage, Partitions) {
+    let (disk, mut image) = (CrashStorage::default(), cluster_of(&[(1, None)]));
+    make(&mut image, vec![topic("t", LOGS, 1)]);
+    let partitions = start(disk.clone(), &image);
+    append_to_all(&partitions);
+    (disk, image, partitions)
+}
+
+fn ends(partitions: &Partitions) -> Vec<Offset> {
+    let all = partitions.all();
+    all.iter().map(|one| one.offsets().log_end).collect()
+}
+
+#[test]
+fn many_logs_are_closed_with_a_few_syncs() {
+    let (disk, image, partitions) = written();
+    let before = disk.syncs();
+    assert_eq!(partitions.close_all(), BTreeSet::new());
+    assert!(disk.syncs() - before < FEW_SYNCS);
+    let dir = &partitions.logs().dirs()[0];
+    partitions.logs().mark_clean(dir, None).unwrap();
+    let after = start(disk.after_crash(disk.steps(), Luck::Nothing), &image);
+    assert_eq!(ends(&after), [Offset(1); MANY_LOGS]);
+    let is_recovered = |one: &Arc<Partition>| one.with_log(|log| log.lacks_snapshot());
+    assert!(!after.all().iter().any(is_recovered));
+}
+
+#[test]
+fn many_logs_are_recovered_with_a_few_syncs() {
+    let (disk, image, killed) = written();
+    drop(killed);
+    let before = disk.syncs();
+    let _recovered = start(disk.clone(), &image);
+    assert!(disk.syncs() - before < FEW_SYNCS);
+    let after = start(disk.after_crash(disk.steps(), Luck::Nothing), &image);
+    assert_eq!(ends(&after), [Offset(1); MANY_LOGS]);
+}
+
+#[test]
+fn a_large_topic_is_deleted_and_made_again_in_one_commit() {
+    let (disk, before, partitions) = written();
+    let mut image = before.clone();
+    run(
+        &mut image,
+        Command::DeleteTopics(before.topic_id("t").into_iter().collect()),
+    );
+    make(&mut image, vec![topic("t", LOGS / 2, 1)]);
+    let delta = MetadataDelta::between(&before, &image);
+    partitions.apply(&image, &delta, &BrokerConfig::default(), NOW);
+    append_to_all(&partitions);
+    assert_eq!(ends(&partitions), [Offset(1); MANY_LOGS / 2]);
+    assert_eq!(partitions.close_all(), BTreeSet::new());
+    let folders = disk.list(Path::new("/data")).unwrap();
+    let count = |end| folders.iter().filter(|one| one.name.ends_with(end)).count();
+    assert_eq!((count("-delete"), count("-stray")), (MANY_LOGS, 0));
+}
+
+#[test]
+fn many_deleted_logs_are_renamed_beside_the_commit() {
+    let (_disk, before, partitions) = written();
+    let mut image = before.clone();
+    run(
+        &mut image,
+        Command::DeleteTopics(before.topic_id("t").into_iter().collect()),
+    );
+    let counted = partitions.logs().dirs()[0].log_count();
+    partitions.apply(
+        &image,
+        &MetadataDelta::between(&before, &image),
+        &BrokerConfig::default(),
+        NOW,
+    );
+    assert_eq!((counted, partitions.all().len()), (MANY_LOGS, 0));
+    // Nobody has to ask for the rest.
+    while partitions.logs().dirs()[0].log_count() > 0 {
+        std::thread::yield_now();
+    }
+}

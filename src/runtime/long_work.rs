@@ -1,0 +1,180 @@
+//! Work that grows with the cluster, kept off the threads that serve connections.
+//!
+//! One long step on such a thread can hold up every client, even while the others are idle: the thread that was woken is the one that watched the sockets.
+//! So a thread hands its connections to another one before it takes such a step. The limits are the process's, as the processors are. In a runtime of one
+//! thread everything is done where it is asked for.
+
+use std::future::{Future, poll_fn};
+use std::num::NonZero;
+use std::pin::{Pin, pin};
+use std::sync::LazyLock;
+use std::task::Poll;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::block_in_place;
+
+/// A lock that takes longer is waited for beside the connections.
+const SHORT_WAIT: Duration = Duration::from_millis(2);
+
+/// However many ask, no more steps of `run` are taken at a time than there are processors.
+static TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(processors().max(2)));
+
+/// Threads that `at_once` may keep.
+static SPARE_THREADS: Semaphore = Semaphore::const_new(64);
+
+pub(crate) fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, NonZero::get)
+}
+
+fn has_threads() -> bool {
+    Handle::try_current().is_ok_and(|now| now.runtime_flavor() == RuntimeFlavor::MultiThread)
+}
+
+/// Takes each step of `work` when it is its turn; while it waits for something else it keeps nobody from theirs. The first step is taken even if nobody waits
+/// for the outcome any more.
+pub(crate) async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+    if !has_threads() {
+        return work.await;
+    }
+    let (wanted, _waiting) = oneshot::channel();
+    // A task of its own: a connection may leave a request unattended, and a turn with it.
+    match tokio::spawn(take_turns(work, wanted)).await {
+        Ok(Some(outcome)) => outcome,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime ends.
+        Ok(None) | Err(_) => std::future::pending().await,
+    }
+}
+
+async fn take_turns<T>(
+    work: impl Future<Output = T>,
+    mut wanted: oneshot::Sender<()>,
+) -> Option<T> {
+    let mut work = pin!(work);
+    loop {
+        if let Poll::Ready(outcome) = step(work.as_mut()).await {
+            return Some(outcome);
+        }
+        let mut has_waited = false;
+        let goes_on = poll_fn(|cx| match wanted.poll_closed(cx) {
+            Poll::Ready(()) => Poll::Ready(false),
+            Poll::Pending if std::mem::replace(&mut has_waited, true) => Poll::Ready(true),
+            // Until the work wakes this task.
+            Poll::Pending => Poll::Pending,
+        });
+        if !goes_on.await {
+            return None;
+        }
+    }
+}
+
+async fn step<T>(mut work: Pin<&mut impl Future<Output = T>>) -> Poll<T> {
+    // It is never closed.
+    let _turn = TURNS.acquire().await;
+    poll_fn(|cx| Poll::Ready(block_in_place(|| work.as_mut().poll(cx)))).await
+}
+
+/// For work that cannot wait for a turn, since it has its place in an order.
+pub(crate) fn at_once<T>(work: impl FnOnce() -> T) -> T {
+    match has_threads().then(|| SPARE_THREADS.try_acquire()) {
+        Some(Ok(_thread)) => block_in_place(work),
+        _ => work(),
+    }
+}
+
+/// The same for something that is done for each of so many partitions; a few are not worth another thread.
+pub(crate) fn for_partitions<T>(count: usize, work: impl FnOnce() -> T) -> T {
+    const MANY: usize = 256;
+    if count < MANY { work() } else { at_once(work) }
+}
+
+/// For a lock that is short as a rule, but that somebody may hold over a sync or a long look.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    let soon = mutex.try_lock_for(SHORT_WAIT);
+    soon.unwrap_or_else(|| at_once(|| mutex.lock()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    /// Blocks until a task that is started now has run. With one worker that takes another thread.
+    fn others_are_served() -> bool {
+        let (served, heard) = channel();
+        tokio::spawn(async move { served.send(()) });
+        heard.recv_timeout(Duration::from_secs(30)).is_ok()
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn others_are_served_beside_every_step() {
+        let work = async {
+            let first = others_are_served();
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            first && others_are_served()
+        };
+        assert!(tokio::spawn(run(work)).await.unwrap());
+        let appended = tokio::spawn(async { for_partitions(3_000, others_are_served) });
+        assert!(appended.await.unwrap());
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn others_are_served_while_a_lock_is_waited_for() {
+        let mutex = Arc::new(Mutex::new(7));
+        let (holder, (held, is_held)) = (Arc::clone(&mutex), oneshot::channel());
+        let (release, released) = channel();
+        let holder = std::thread::spawn(move || {
+            let _guard = holder.lock();
+            held.send(()).unwrap();
+            released.recv_timeout(Duration::from_secs(30)).is_ok()
+        });
+        is_held.await.unwrap();
+        let waiter = tokio::spawn(async move {
+            tokio::spawn(async move { release.send(()) });
+            *lock(&mutex)
+        });
+        assert_eq!(waiter.await.unwrap(), 7);
+        assert!(holder.join().unwrap());
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn many_take_turns_and_those_who_wait_keep_none() {
+        let most = processors().max(2);
+        let waiting: Vec<_> = (0..most)
+            .map(|_| tokio::spawn(run(std::future::pending::<()>())))
+            .collect();
+        let busy = Arc::new(AtomicUsize::new(0));
+        let works = (0..most * 4).map(|_| {
+            let busy = Arc::clone(&busy);
+            run(async move {
+                let together = busy.fetch_add(1, Ordering::SeqCst) + 1;
+                std::thread::sleep(Duration::from_millis(5));
+                busy.fetch_sub(1, Ordering::SeqCst);
+                together
+            })
+        });
+        let together = futures_util::future::join_all(works).await;
+        assert!(together.iter().all(|count| *count <= most), "{together:?}");
+        waiting.iter().for_each(|task| task.abort());
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn work_that_is_given_up_takes_its_first_step_and_ends() {
+        let (began, has_begun) = oneshot::channel();
+        let (alive, has_ended) = oneshot::channel::<()>();
+        let work = run(async move {
+            let _alive = alive;
+            began.send(()).unwrap();
+            std::future::pending::<()>().await;
+        });
+        assert_eq!(futures_util::FutureExt::now_or_never(work), None);
+        assert_eq!(has_begun.await, Ok(()));
+        assert!(has_ended.await.is_err());
+    }
+}
