@@ -1,7 +1,7 @@
 //! UnregisterController (94), version 0: a controller that is gone for good is forgotten.
 //!
-//! Here a controller is a voter of the ensemble, and is registered nowhere else. So there is never anything to forget: a voter is refused, and told how it
-//! loses its vote, and any other id is not registered. Codes and words are those of Apache Kafka 4.4.0 where it has the case.
+//! Here a controller is a voter of the ensemble, and leaves no registration behind. So for one that is or was a voter there is nothing left to do, and the
+//! request succeeds. As in Apache Kafka 4.4.0 it takes no vote away: RemoveRaftVoter does.
 
 use super::RequestContext;
 use super::submit::message;
@@ -15,29 +15,55 @@ pub(super) async fn handle(
     ctx: RequestContext,
     request: UnregisterControllerRequest,
 ) -> UnregisterControllerResponse {
-    let refusal = match ctx.authorize_cluster(Operation::Alter) {
-        Ok(()) => refusal(&ctx, NodeId(request.controller_id)),
-        Err(denied) => denied,
-    };
-    UnregisterControllerResponse {
-        error_code: refusal.error.code(),
-        error_message: message(refusal),
-        ..Default::default()
+    let id = NodeId(request.controller_id);
+    let allowed = ctx.authorize_cluster(Operation::Alter);
+    match allowed.and_then(|()| unregister(&ctx, id)) {
+        Ok(()) => UnregisterControllerResponse::default(),
+        Err(refusal) => UnregisterControllerResponse {
+            error_code: refusal.error.code(),
+            error_message: message(refusal),
+            ..Default::default()
+        },
     }
 }
 
-fn refusal(ctx: &RequestContext, id: NodeId) -> ApiError {
-    let status = ctx.node.ensemble_status();
+fn unregister(ctx: &RequestContext, id: NodeId) -> Result<(), ApiError> {
     if id != NodeId::NONE && id == ctx.node.controller_id() {
         let why = "Controller cannot unregister itself while it is active.";
-        ApiError::new(ErrorCode::InvalidRequest, why)
-    } else if status.is_some_and(|status| status.voters.contains(id)) {
-        let why = format!(
-            "Controller ID {id} is a voter. It is forgotten when it loses its vote: kafka-metadata-quorum remove-controller."
-        );
-        ApiError::new(ErrorCode::InvalidRequest, why)
-    } else {
+        return Err(ApiError::new(ErrorCode::InvalidRequest, why));
+    }
+    if !ctx.node.knows_as_voter(id) {
         let why = format!("Controller ID {id} is not currently registered.");
-        ApiError::new(ErrorCode::ControllerIdNotRegistered, why)
+        return Err(ApiError::new(ErrorCode::ControllerIdNotRegistered, why));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::testing::{context, node};
+    use crate::config::{BrokerConfig, Origin};
+
+    #[tokio::test]
+    async fn who_has_lost_its_vote_can_be_unregistered() {
+        // The ensemble of this node has node 1 alone.
+        let mut config = BrokerConfig::default();
+        let named = "1@localhost:1,2@localhost:2";
+        let set = config.set_static("ensemble.voters", named, Origin::CommandLine);
+        set.unwrap();
+        let node = node(config).await;
+        for (controller_id, expected) in [
+            (1, ErrorCode::InvalidRequest),
+            (2, ErrorCode::None),
+            (3, ErrorCode::ControllerIdNotRegistered),
+        ] {
+            let request = UnregisterControllerRequest {
+                controller_id,
+                ..Default::default()
+            };
+            let answer = handle(context(&node, 0), request).await;
+            assert_eq!(answer.error_code, expected.code(), "{controller_id}");
+        }
     }
 }

@@ -327,6 +327,13 @@ impl Node {
         self.metadata.last_status()
     }
 
+    /// Whether a server is a voter, or was one: since this node started, or by its options.
+    pub fn knows_as_voter(&self, node: NodeId) -> bool {
+        let config = self.config();
+        let mut named = config.ensemble_voters.iter();
+        self.metadata.has_seen_vote(node) || named.any(|voter| voter.node == node.0)
+    }
+
     /// The ensemble, as its leader sees it. Who asks may want to know why there is none: that is not to take long.
     pub async fn describe_quorum(&self) -> Result<Quorum, ApiError> {
         let told = self.metadata.describe_quorum();

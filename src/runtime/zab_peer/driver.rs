@@ -44,7 +44,7 @@ use crate::security::token_bucket::Buckets;
 use crate::state_machine::Tick;
 use crate::types::{NodeId, Zxid};
 use crate::zab::founding::Decision;
-use crate::zab::{Event, Input, Peer, Proposal, ProposalKind, Ready, Status, Voter};
+use crate::zab::{Event, Input, Peer, Proposal, ProposalKind, Ready, Voter};
 
 /// What one round takes in before it is written and sent: everybody's next flush shares it.
 const ROUND_MESSAGES: usize = 4096;
@@ -90,7 +90,7 @@ pub(super) struct Driver {
     pub(super) looking_since: Option<Instant>,
     pub(super) outage: Outage,
     /// For whoever watches: now and then, for it is not for free.
-    pub(super) status: Arc<ArcSwapOption<Status>>,
+    pub(super) status: Arc<super::watched::Watched>,
     pub(super) status_due: Tick,
     pub(super) waiting: Arc<ArcSwapOption<Waiting>>,
     /// Why there is no link to a server: the last that was heard of it.
@@ -672,7 +672,7 @@ impl Driver {
         let tick = self.now();
         if tick >= self.status_due {
             self.status_due = tick.plus_ms(STATUS_EVERY_MS);
-            self.status.store(Some(Arc::new(self.peer.status())));
+            self.status.show(self.peer.status());
             self.show_waiting();
         }
         let now = Shown {

@@ -22,6 +22,7 @@ mod snapshots;
 pub mod spread;
 pub mod view;
 mod waiting;
+mod watched;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -199,7 +200,7 @@ pub struct MetadataHandle {
     asks: mpsc::Sender<Ask>,
     state: watch::Receiver<State>,
     shown: watch::Receiver<Shown>,
-    status: Arc<ArcSwapOption<Status>>,
+    status: Arc<watched::Watched>,
     waiting: Arc<ArcSwapOption<Waiting>>,
     lost: Arc<LostServers>,
     tools: Arc<tokio::sync::Mutex<mpsc::Receiver<std::net::TcpStream>>>,
@@ -291,7 +292,12 @@ impl MetadataHandle {
 
     /// The peer as it was a moment ago.
     pub fn last_status(&self) -> Option<Arc<Status>> {
-        self.status.load_full()
+        self.status.last()
+    }
+
+    /// Whether a server has been a voter at some time since this one started.
+    pub fn has_seen_vote(&self, node: NodeId) -> bool {
+        self.status.has_seen_vote(node)
     }
 
     /// Why this node has no leader, and whom it waits for; nothing while it has one.
@@ -518,7 +524,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
     });
     let session_timeout_ms = i64::try_from(options.zab.session_timeout_ms).unwrap_or(i64::MAX);
     let image: Arc<ArcSwap<MetadataImage>> = Arc::default();
-    let status: Arc<ArcSwapOption<Status>> = Arc::default();
+    let status: Arc<watched::Watched> = Arc::default();
     let waiting: Arc<ArcSwapOption<Waiting>> = Arc::default();
     image.store(Arc::new(committed.clone()));
     let told = {

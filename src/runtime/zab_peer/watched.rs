@@ -1,0 +1,31 @@
+//! What those who watch the peer know of it: how it was a moment ago, and who has had a vote since it started.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
+
+use crate::types::NodeId;
+use crate::zab::Status;
+
+#[derive(Debug, Default)]
+pub(super) struct Watched {
+    last: ArcSwapOption<Status>,
+    voters: Mutex<BTreeSet<NodeId>>,
+}
+
+impl Watched {
+    pub(super) fn show(&self, status: Status) {
+        self.voters.lock().extend(status.voters.nodes());
+        self.last.store(Some(Arc::new(status)));
+    }
+
+    pub(super) fn last(&self) -> Option<Arc<Status>> {
+        self.last.load_full()
+    }
+
+    pub(super) fn has_seen_vote(&self, node: NodeId) -> bool {
+        self.voters.lock().contains(&node)
+    }
+}
