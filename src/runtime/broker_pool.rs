@@ -23,7 +23,7 @@ use crate::types::{NodeId, Zxid};
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Connections to one broker that wait for the next request, at most.
-const IDLE: usize = 16;
+pub(super) const IDLE: usize = 16;
 
 #[derive(Debug, Default)]
 pub struct BrokerPool {

@@ -24,6 +24,7 @@ mod fetch_tests;
 mod fetch_waiter;
 pub mod file_shares;
 pub mod flusher;
+mod gathered;
 pub mod group_coordinator;
 pub mod group_lag;
 pub mod heirs;

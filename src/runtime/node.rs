@@ -109,6 +109,7 @@ pub struct Node {
     /// What the balancer has planned; 0 where this node does not lead.
     pub(super) replicas_to_copy: AtomicUsize,
     pub(super) brokers: BrokerPool,
+    pub(super) share_questions: super::share_state::Questions,
     pub links: Links,
     pub own_keys: OwnKeys,
     config: Arc<ArcSwap<BrokerConfig>>,
@@ -157,6 +158,7 @@ impl Node {
             rates: Rates::default(),
             replicas_to_copy: AtomicUsize::new(0),
             brokers: BrokerPool::default(),
+            share_questions: Default::default(),
             links,
             own_keys,
             metrics,

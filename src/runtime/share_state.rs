@@ -1,29 +1,36 @@
 //! Asks the share coordinator of a share partition, here or on another broker, by Kafka's own requests (KIP-932).
 //!
 //! One that moves, loads or is not there yet is asked again for a while: whoever leads a partition has nowhere else to go with what it is told.
+//! What a group asks of one broker at about the same time goes as one request, each partition as a topic of its own: answers come in that order.
 
+use std::mem::{Discriminant, discriminant};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::broker_connection::Asks;
+use super::gathered::Gathered;
 use super::node::Node;
 use crate::controller::topics::SHARE_GROUP_STATE;
 use crate::error::ErrorCode;
 use crate::group::share::coordinator::{
-    Answer, Asked, ReadState, Refused, Reply, Request, ShareKey, Summary, Write,
+    Answer, Asked, ReadState, Reply, Request, ShareKey, Summary, Write,
 };
 use crate::group::share::partition::{DeliveryState, StateBatch};
 use crate::protocol::messages::{
     DeleteShareGroupStateRequest, InitializeShareGroupStateRequest, ReadShareGroupStateRequest,
     ReadShareGroupStateSummaryRequest, StrBytes, WriteShareGroupStateRequest,
     delete_share_group_state_request as delete, initialize_share_group_state_request as initialize,
-    read_share_group_state_request as read, read_share_group_state_summary_request as summary,
-    write_share_group_state_request as write,
+    read_share_group_state_request as read, read_share_group_state_response as found,
+    read_share_group_state_summary_request as summary, write_share_group_state_request as write,
 };
 use crate::types::NodeId;
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// Those of one group and one kind go together.
+pub(super) type Questions = Gathered<(Arc<str>, Discriminant<Asked>), Request, Reply>;
 
 impl Asks for InitializeShareGroupStateRequest {
     const VERSION: i16 = 0;
@@ -75,144 +82,108 @@ impl Node {
         let image = self.metadata();
         let partition = image.partition(SHARE_GROUP_STATE, index);
         let leader = partition.map_or(NodeId::NONE, |partition| partition.leader);
+        let kind = (Arc::clone(&key.group), discriminant(&asked));
         let key = key.clone();
+        let request = Request { key, asked };
         match leader {
             NodeId::NONE => Err(ErrorCode::CoordinatorNotAvailable.into()),
-            leader if leader == self.id => {
-                self.share_coordinators
-                    .request(Request { key, asked })
-                    .await
+            to if to == self.id => self.share_coordinators.request(request).await,
+            to => {
+                let send = |all| self.ask_for_share_states(to, all);
+                let reply = self.share_questions.ask((to, kind), request, send).await;
+                reply.unwrap_or(Err(ErrorCode::NetworkException.into()))
             }
-            leader => self.ask_for_share_state(leader, &key, asked).await,
         }
     }
 
-    async fn ask_for_share_state(&self, to: NodeId, key: &ShareKey, asked: Asked) -> Reply {
-        match asked {
-            Asked::Initialize {
-                state_epoch,
-                start_offset,
-            } => {
-                let partition = initialize::PartitionData::default()
-                    .with_partition(key.partition)
-                    .with_state_epoch(state_epoch)
-                    .with_start_offset(start_offset);
-                let topic = initialize::InitializeStateData::default()
-                    .with_topic_id(key.topic.0)
-                    .with_partitions(vec![partition]);
-                let request = InitializeShareGroupStateRequest::default()
-                    .with_group_id(group_of(key))
-                    .with_topics(vec![topic]);
-                let answer = self.ask_or_fail(to, &request).await?;
-                let mut results = answer
-                    .results
-                    .into_iter()
-                    .flat_map(|topic| topic.partitions);
-                done(results.next().map(|result| result.error_code))
+    /// All are of one group and one kind. A broker that does not answer leaves no replies.
+    async fn ask_for_share_states(&self, to: NodeId, all: Vec<Request>) -> Vec<Reply> {
+        let Some(first) = all.first() else {
+            return Vec::new();
+        };
+        let group_id = StrBytes::from_string(first.key.group.to_string());
+        let all = all.as_slice();
+        macro_rules! ask {
+            ($request:ident, $topic:ident, $reply:expr) => {{
+                let mut request = $request::default();
+                request.group_id = group_id;
+                request.topics = all.iter().filter_map($topic).collect();
+                self.ask_broker(to, &request).await.map(|answer| {
+                    let results = answer.results.into_iter();
+                    let results = results.flat_map(|topic| topic.partitions);
+                    results.map($reply).collect::<Vec<Reply>>()
+                })
+            }};
+        }
+        let replies = match first.asked {
+            Asked::Initialize { .. } => {
+                ask!(InitializeShareGroupStateRequest, to_initialize, |one| {
+                    done(one.error_code)
+                })
             }
-            Asked::Read { leader_epoch } => {
-                let partition = read::PartitionData::default()
-                    .with_partition(key.partition)
-                    .with_leader_epoch(leader_epoch);
-                let topic = read::ReadStateData::default()
-                    .with_topic_id(key.topic.0)
-                    .with_partitions(vec![partition]);
-                let request = ReadShareGroupStateRequest::default()
-                    .with_group_id(group_of(key))
-                    .with_topics(vec![topic]);
-                let answer = self.ask_or_fail(to, &request).await?;
-                let mut results = answer
-                    .results
-                    .into_iter()
-                    .flat_map(|topic| topic.partitions);
-                let result = results.next();
-                done(result.as_ref().map(|result| result.error_code))?;
-                let result = result.unwrap_or_default();
-                let batches = result.state_batches.iter().map(|batch| {
-                    let state = DeliveryState::from_code(batch.delivery_state);
-                    state.map(|state| StateBatch {
-                        first: batch.first_offset,
-                        last: batch.last_offset,
-                        state,
-                        deliveries: batch.delivery_count,
-                    })
-                });
-                let batches = batches.collect::<Option<Vec<StateBatch>>>();
-                Ok(Answer::State(ReadState {
-                    state_epoch: result.state_epoch,
-                    start_offset: result.start_offset,
-                    batches: batches.ok_or(ErrorCode::UnknownServerError)?,
+            Asked::Read { .. } => ask!(ReadShareGroupStateRequest, to_read, state_of),
+            Asked::Write(_) => ask!(WriteShareGroupStateRequest, to_write, |one| {
+                done(one.error_code)
+            }),
+            Asked::Delete => ask!(DeleteShareGroupStateRequest, to_delete, |one| {
+                done(one.error_code)
+            }),
+            Asked::Summary => ask!(ReadShareGroupStateSummaryRequest, to_sum_up, |one| {
+                done(one.error_code)?;
+                Ok(Answer::Summary(Summary {
+                    state_epoch: one.state_epoch,
+                    leader_epoch: one.leader_epoch,
+                    start_offset: one.start_offset,
+                    complete: one.delivery_complete_count,
                 }))
-            }
-            Asked::Write(state) => {
-                let answer = self.ask_or_fail(to, &write_request(key, &state)).await?;
-                let mut results = answer
-                    .results
-                    .into_iter()
-                    .flat_map(|topic| topic.partitions);
-                done(results.next().map(|result| result.error_code))
-            }
-            Asked::Delete => {
-                let partition = delete::PartitionData::default().with_partition(key.partition);
-                let topic = delete::DeleteStateData::default()
-                    .with_topic_id(key.topic.0)
-                    .with_partitions(vec![partition]);
-                let request = DeleteShareGroupStateRequest::default()
-                    .with_group_id(group_of(key))
-                    .with_topics(vec![topic]);
-                let answer = self.ask_or_fail(to, &request).await?;
-                let mut results = answer
-                    .results
-                    .into_iter()
-                    .flat_map(|topic| topic.partitions);
-                done(results.next().map(|result| result.error_code))
-            }
-            Asked::Summary => self.ask_for_summary(to, key).await,
-        }
-    }
-
-    async fn ask_for_summary(&self, to: NodeId, key: &ShareKey) -> Reply {
-        let partition = summary::PartitionData {
-            partition: key.partition,
-            leader_epoch: -1,
-            ..summary::PartitionData::default()
+            }),
         };
-        let topic = summary::ReadStateSummaryData {
-            topic_id: key.topic.0,
-            partitions: vec![partition],
-            ..summary::ReadStateSummaryData::default()
-        };
-        let request = ReadShareGroupStateSummaryRequest {
-            group_id: group_of(key),
-            topics: vec![topic],
-            ..ReadShareGroupStateSummaryRequest::default()
-        };
-        let answer = self.ask_or_fail(to, &request).await?;
-        let mut results = answer
-            .results
-            .into_iter()
-            .flat_map(|topic| topic.partitions);
-        let result = results.next();
-        done(result.as_ref().map(|result| result.error_code))?;
-        let result = result.unwrap_or_default();
-        Ok(Answer::Summary(Summary {
-            state_epoch: result.state_epoch,
-            leader_epoch: result.leader_epoch,
-            start_offset: result.start_offset,
-            complete: result.delivery_complete_count,
-        }))
-    }
-
-    async fn ask_or_fail<R: Asks>(&self, to: NodeId, request: &R) -> Result<R::Response, Refused> {
-        let answer = self.ask_broker(to, request).await;
-        answer.map_err(|error| {
+        replies.unwrap_or_else(|error| {
             tracing::debug!(%to, %error, "a share coordinator does not answer");
-            ErrorCode::NetworkException.into()
+            Vec::new()
         })
     }
 }
 
-fn write_request(key: &ShareKey, state: &Write) -> WriteShareGroupStateRequest {
+fn to_initialize(Request { key, asked }: &Request) -> Option<initialize::InitializeStateData> {
+    let Asked::Initialize {
+        state_epoch,
+        start_offset,
+    } = *asked
+    else {
+        return None;
+    };
+    let partition = initialize::PartitionData::default()
+        .with_partition(key.partition)
+        .with_state_epoch(state_epoch)
+        .with_start_offset(start_offset);
+    let topic = initialize::InitializeStateData::default().with_topic_id(key.topic.0);
+    Some(topic.with_partitions(vec![partition]))
+}
+
+fn to_read(Request { key, asked }: &Request) -> Option<read::ReadStateData> {
+    let Asked::Read { leader_epoch } = *asked else {
+        return None;
+    };
+    let partition = read::PartitionData::default()
+        .with_partition(key.partition)
+        .with_leader_epoch(leader_epoch);
+    let topic = read::ReadStateData::default().with_topic_id(key.topic.0);
+    Some(topic.with_partitions(vec![partition]))
+}
+
+fn to_write(Request { key, asked }: &Request) -> Option<write::WriteStateData> {
+    let Asked::Write(state) = asked else {
+        return None;
+    };
+    Some(write::WriteStateData {
+        topic_id: key.topic.0,
+        partitions: vec![written(key.partition, state)],
+        ..write::WriteStateData::default()
+    })
+}
+
+fn written(partition: i32, state: &Write) -> write::PartitionData {
     let batches = state.batches.iter().map(|batch| write::StateBatch {
         first_offset: batch.first,
         last_offset: batch.last,
@@ -220,34 +191,57 @@ fn write_request(key: &ShareKey, state: &Write) -> WriteShareGroupStateRequest {
         delivery_count: batch.deliveries,
         ..write::StateBatch::default()
     });
-    let partition = write::PartitionData {
-        partition: key.partition,
+    write::PartitionData {
+        partition,
         state_epoch: state.state_epoch,
         leader_epoch: state.leader_epoch,
         start_offset: state.start_offset,
         delivery_complete_count: state.complete,
         state_batches: batches.collect(),
         ..write::PartitionData::default()
-    };
-    let topic = write::WriteStateData {
-        topic_id: key.topic.0,
-        partitions: vec![partition],
-        ..write::WriteStateData::default()
-    };
-    WriteShareGroupStateRequest {
-        group_id: group_of(key),
-        topics: vec![topic],
-        ..WriteShareGroupStateRequest::default()
     }
 }
 
-fn group_of(key: &ShareKey) -> StrBytes {
-    StrBytes::from_string(key.group.to_string())
+fn to_delete(Request { key, asked }: &Request) -> Option<delete::DeleteStateData> {
+    let partition = delete::PartitionData::default().with_partition(key.partition);
+    let topic = delete::DeleteStateData::default().with_topic_id(key.topic.0);
+    matches!(asked, Asked::Delete).then(|| topic.with_partitions(vec![partition]))
 }
 
-fn done(error: Option<i16>) -> Reply {
-    let error = error.and_then(ErrorCode::from_code);
-    match error.unwrap_or(ErrorCode::UnknownServerError) {
+fn to_sum_up(Request { key, asked }: &Request) -> Option<summary::ReadStateSummaryData> {
+    let partition = summary::PartitionData {
+        partition: key.partition,
+        leader_epoch: -1,
+        ..summary::PartitionData::default()
+    };
+    matches!(asked, Asked::Summary).then(|| summary::ReadStateSummaryData {
+        topic_id: key.topic.0,
+        partitions: vec![partition],
+        ..summary::ReadStateSummaryData::default()
+    })
+}
+
+fn state_of(result: found::PartitionResult) -> Reply {
+    done(result.error_code)?;
+    let batches = result.state_batches.iter().map(|batch| {
+        let state = DeliveryState::from_code(batch.delivery_state);
+        state.map(|state| StateBatch {
+            first: batch.first_offset,
+            last: batch.last_offset,
+            state,
+            deliveries: batch.delivery_count,
+        })
+    });
+    let batches = batches.collect::<Option<Vec<StateBatch>>>();
+    Ok(Answer::State(ReadState {
+        state_epoch: result.state_epoch,
+        start_offset: result.start_offset,
+        batches: batches.ok_or(ErrorCode::UnknownServerError)?,
+    }))
+}
+
+fn done(error: i16) -> Reply {
+    match ErrorCode::from_code(error).unwrap_or(ErrorCode::UnknownServerError) {
         ErrorCode::None => Ok(Answer::Done),
         error => Err(error.into()),
     }
