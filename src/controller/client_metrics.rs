@@ -1,10 +1,11 @@
 //! Client metrics subscriptions (KIP-714): what their configs may be. What clients push for them is in `runtime/client_metrics.rs`.
 //!
-//! A pattern of `match` is checked for its form and its parameter, not as a regular expression.
+//! A pattern of `match` is one of Java's regular expressions.
 
 use crate::config::{ConfigOverrides, ConfigText};
 use crate::controller::command::ApiError;
 use crate::error::ErrorCode;
+use crate::security::java_regex::JavaRegex;
 
 pub const INTERVAL_MS: &str = "interval.ms";
 pub const MATCH: &str = "match";
@@ -68,7 +69,9 @@ pub fn validate(overrides: &ConfigOverrides) -> Result<(), ApiError> {
     for pattern in patterns.split(',').map(str::trim).filter(|p| !p.is_empty()) {
         let parts: Vec<&str> = pattern.split('=').collect();
         let well_formed = match parts.as_slice() {
-            [parameter, _] => MATCH_PARAMETERS.contains(&parameter.trim()),
+            [parameter, regex] if !regex.is_empty() => {
+                MATCH_PARAMETERS.contains(&parameter.trim()) && JavaRegex::new(regex.trim()).is_ok()
+            }
             _ => false,
         };
         if !well_formed {
@@ -89,6 +92,12 @@ mod tests {
     fn subscriptions_are_checked_in_kafkas_words() {
         let table = [
             (INTERVAL_MS, "100", "ok"),
+            (MATCH, "client_id=(?!test).*", "ok"),
+            (
+                MATCH,
+                "client_id=(",
+                "INVALID_CONFIG: Illegal client matching pattern: client_id=(",
+            ),
             (METRICS, "org.apache.kafka.", "ok"),
             (MATCH, "client_id=app.*, client_source_port=1[0-9]+", "ok"),
             (

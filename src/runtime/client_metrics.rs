@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use regex::{Regex, RegexBuilder};
 use uuid::Uuid;
 
 use crate::config::{ConfigOverrides, ConfigText};
@@ -17,6 +16,7 @@ use crate::controller::records::ConfigResourceType;
 use crate::error::ErrorCode;
 use crate::metrics::{Samples, table};
 use crate::protocol::otlp;
+use crate::security::java_regex::JavaRegex;
 use crate::state_machine::Tick;
 use crate::types::TopicId;
 
@@ -26,7 +26,6 @@ const MAX_VALUES: usize = 50_000;
 /// Of the name and the attributes of one value.
 const MAX_VALUE_BYTES: usize = 512;
 const MAX_CLIENT_ID_CHARS: usize = 128;
-const MAX_REGEX_BYTES: usize = 1 << 20;
 /// A client is forgotten after three intervals of silence, and not sooner than this.
 const KEPT_MS: i64 = 60_000;
 const DEFAULT_INTERVAL_MS: i32 = 300_000;
@@ -91,7 +90,7 @@ struct Subscription {
     prefixes: Vec<String>,
     interval_ms: i32,
     /// A pattern that is none matches nobody.
-    patterns: Vec<(String, Option<Regex>)>,
+    patterns: Vec<(String, Option<JavaRegex>)>,
 }
 
 impl Subscription {
@@ -102,8 +101,7 @@ impl Subscription {
         };
         let patterns = items(MATCH).filter_map(|item| item.split_once('='));
         let patterns = patterns.map(|(parameter, pattern)| {
-            let mut whole = RegexBuilder::new(&format!("^(?:{})$", pattern.trim()));
-            let regex = whole.size_limit(MAX_REGEX_BYTES).build().ok();
+            let regex = JavaRegex::new(pattern.trim()).ok();
             (parameter.trim().to_owned(), regex)
         });
         let interval_ms = set.get(INTERVAL_MS).and_then(|ms| ms.trim().parse().ok());
@@ -117,7 +115,7 @@ impl Subscription {
     fn is_for(&self, client: &Client) -> bool {
         self.patterns.iter().all(|(parameter, regex)| {
             let both = client.says.get(parameter.as_str()).zip(regex.as_ref());
-            both.is_some_and(|(said, regex)| regex.is_match(said))
+            both.is_some_and(|(said, regex)| regex.is_match(said) == Ok(true))
         })
     }
 }

@@ -47,7 +47,7 @@ fn a_client_pushes_what_the_subscriptions_that_match_it_want() {
     let some = [
         (METRICS, "b."),
         (INTERVAL_MS, "500"),
-        (MATCH, "client_id=x|y+"),
+        (MATCH, "client_id=x|(?!xy)\\p{Lower}+"),
     ];
     subscribe(&mut image, "some", &some);
     subscribe(

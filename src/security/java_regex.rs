@@ -22,7 +22,7 @@ const HORIZONTAL: &str = r" \t\x{A0}\x{1680}\x{180E}\x{2000}-\x{200A}\x{202F}\x{
 const LETTER_OR_DIGIT: &str = r"[_\p{L}\p{Nd}]";
 
 #[derive(Debug, Clone)]
-pub(super) struct JavaRegex {
+pub(crate) struct JavaRegex {
     /// Fits all of a text.
     whole: Regex,
     /// Fits any part of it.
@@ -41,10 +41,10 @@ enum Part {
 
 /// What a text cannot be replaced by, or matched with in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Unusable;
+pub(crate) struct Unusable;
 
 impl JavaRegex {
-    pub(super) fn new(pattern: &str) -> Result<Self, String> {
+    pub(crate) fn new(pattern: &str) -> Result<Self, String> {
         let mut translator = Translator::new(pattern);
         translator.alternatives()?;
         if translator.next().is_some() {
@@ -72,7 +72,7 @@ impl JavaRegex {
     }
 
     /// Java's `matches`.
-    pub(super) fn is_match(&self, text: &str) -> Result<bool, Unusable> {
+    pub(crate) fn is_match(&self, text: &str) -> Result<bool, Unusable> {
         self.whole.is_match(text).map_err(|_| Unusable)
     }
 

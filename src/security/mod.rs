@@ -11,7 +11,7 @@ pub mod first_users;
 pub(crate) mod fuzz;
 pub mod http_login;
 pub mod jaas;
-mod java_regex;
+pub(crate) mod java_regex;
 pub mod jwt;
 pub mod key_schedule;
 pub mod names;
