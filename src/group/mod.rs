@@ -18,6 +18,7 @@ pub mod command;
 pub mod consumer;
 pub(crate) mod consumer_protocol;
 mod deletion;
+mod heartbeats;
 mod offsets;
 mod partition;
 pub mod record_bytes;

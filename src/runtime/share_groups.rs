@@ -72,8 +72,19 @@ impl Node {
                 ((*topic, *index), asked)
             })
         });
-        let made = self.in_places(group, asked.collect()).await;
-        for is_done in [true, false] {
+        let mut made = self.in_places(group, asked.collect()).await;
+        // A topic is made as a whole: what is missing of one later is taken for partitions that were added.
+        let failed = made.iter().filter_map(|((topic, _), result)| {
+            let refused = result.as_ref().err()?;
+            Some((*topic, refused.clone()))
+        });
+        let failed: BTreeMap<TopicId, Refused> = failed.collect();
+        for ((topic, _), result) in &mut made {
+            if let Some(refused) = failed.get(topic) {
+                *result = Err(refused.clone());
+            }
+        }
+        for is_done in [false, true] {
             let mut partitions = TopicPartitions::new();
             for ((topic, index), result) in &made {
                 if result.is_ok() == is_done {
@@ -86,8 +97,14 @@ impl Node {
                     partitions,
                     is_done,
                 };
-                // Where the coordinator has changed, the next heartbeat asks again.
-                self.share_group(group, told).await;
+                // A coordinator that has not heard of it has them made again, without these offsets.
+                if let ShareReply::Done(Err(refusal)) = self.share_group(group, told).await
+                    && is_done
+                {
+                    for result in made.values_mut().filter(|result| result.is_ok()) {
+                        *result = Err(refusal.error.into());
+                    }
+                }
             }
         }
         made

@@ -11,6 +11,7 @@ use super::{MemberTimer, cause, metadata_hash::metadata_hash};
 use crate::controller::image::MetadataImage;
 use crate::error::ErrorCode;
 use crate::group::GroupConfig;
+use crate::group::heartbeats;
 use crate::state_machine::Now;
 use crate::types::TopicId;
 
@@ -101,11 +102,7 @@ impl Draft {
 
     pub fn member(&self, member_id: &str) -> Result<Arc<Member>, Refusal> {
         let member = self.group.member(member_id).cloned();
-        member.ok_or_else(|| {
-            let group_id = &self.group_id;
-            let why = format!("Member {member_id} is not a member of group {group_id}.");
-            Refusal::new(ErrorCode::UnknownMemberId, why)
-        })
+        member.ok_or_else(|| heartbeats::no_member(member_id, &self.group_id))
     }
 
     /// The static member, if it is there and the request comes from who it is now.
@@ -115,15 +112,14 @@ impl Draft {
         member_id: &str,
     ) -> Result<Arc<Member>, Refusal> {
         let Some(member) = self.group.static_member(instance_id).cloned() else {
-            let why = format!("Instance id {instance_id} is unknown.");
-            return Err(Refusal::new(ErrorCode::UnknownMemberId, why));
+            return Err(heartbeats::no_instance(instance_id));
         };
         if *member.member_id != *member_id {
-            let why = format!(
-                "Static member {member_id} with instance id {instance_id} was fenced by member {}.",
-                member.member_id
-            );
-            return Err(Refusal::new(ErrorCode::FencedInstanceId, why));
+            return Err(heartbeats::fenced_instance(
+                member_id,
+                instance_id,
+                &member.member_id,
+            ));
         }
         Ok(member)
     }

@@ -13,11 +13,8 @@ use super::target::{due_in_ms, keep_assigned};
 use super::{MemberTimer, regex};
 use crate::error::ErrorCode;
 use crate::group::command::{ConsumerGroupHeartbeat, ConsumerGroupHeartbeatReply};
+use crate::group::heartbeats;
 use crate::types::TopicId;
-
-/// While a group settles its members are told to come back after so long at least, and a while longer with every
-/// thousand of them.
-const MIN_INTERVAL_MS: i64 = 100;
 
 pub(super) fn heartbeat(
     draft: &mut Draft,
@@ -26,9 +23,7 @@ pub(super) fn heartbeat(
     let member_id = member_id(request);
     let max_size = draft.config.consumer.max_size;
     if draft.group.size() >= max_size && draft.group.member(&member_id).is_none() {
-        let why =
-            format!("The consumer group has reached its maximum capacity of {max_size} members.");
-        return Err(Refusal::new(ErrorCode::GroupMaxSizeReached, why));
+        return Err(heartbeats::full("consumer", max_size));
     }
     let member = match &request.instance_id {
         None => dynamic_member(draft, &member_id, request)?,
@@ -79,17 +74,12 @@ pub(super) fn without_epochs(current: &CurrentAssignment) -> TopicPartitions {
 /// next one only when that asks.
 fn heartbeat_interval_ms(draft: &Draft) -> i32 {
     let configured = draft.settings.heartbeat_interval_ms;
-    let changed_at = draft.seen.changed_at.0;
-    let rest_ms = i64::try_from(draft.now.tick.0.saturating_sub(changed_at)).unwrap_or(i64::MAX);
+    let rest_ms = heartbeats::at_rest_ms(draft.seen.changed_at, draft.now.tick);
     let waits_ms = match draft.group.epoch > draft.group.target_metadata.epoch {
         true => due_in_ms(draft),
         false => 0,
     };
-    let crowd_ms = i64::try_from(draft.group.size()).unwrap_or(i64::MAX) / 2;
-    let interval_ms = rest_ms.max(waits_ms).max(MIN_INTERVAL_MS).max(crowd_ms);
-    i32::try_from(interval_ms)
-        .unwrap_or(i32::MAX)
-        .min(configured)
+    heartbeats::interval_ms(rest_ms.max(waits_ms), draft.group.size(), configured)
 }
 
 fn dynamic_member(
@@ -123,11 +113,11 @@ fn static_member(
         return Ok(known.unwrap_or_else(|| Arc::new(Member::new(member_id.clone()))));
     };
     if !before.uses_classic_protocol() && before.current.epoch != super::group::LEAVE_STATIC_EPOCH {
-        let why = format!(
-            "Static member {member_id} with instance id {instance_id} cannot join the group because the instance id is owned by {} member.",
-            before.member_id
-        );
-        return Err(Refusal::new(ErrorCode::UnreleasedInstanceId, why));
+        return Err(heartbeats::unreleased_instance(
+            member_id,
+            instance_id,
+            &before.member_id,
+        ));
     }
     replace(draft, &before, member_id)
 }
@@ -167,17 +157,10 @@ fn check_epoch(member: &Member, request: &ConsumerGroupHeartbeat) -> Result<(), 
                 .as_ref()
                 .is_some_and(|owned| is_assigned(member, owned))
     };
-    let relation = match received {
-        0 => return Ok(()),
-        _ if received == known => return Ok(()),
-        _ if received > known => "greater",
-        _ if missed_an_answer() => return Ok(()),
-        _ => "smaller",
-    };
-    let why = format!(
-        "The consumer group member has a {relation} member epoch ({received}) than the one known by the group coordinator ({known}). The member must abandon all its partitions and rejoin."
-    );
-    Err(Refusal::new(ErrorCode::FencedMemberEpoch, why))
+    match received == 0 || received == known || received < known && missed_an_answer() {
+        true => Ok(()),
+        false => Err(heartbeats::fenced_epoch("consumer", received, known)),
+    }
 }
 
 fn is_assigned(member: &Member, owned: &TopicPartitions) -> bool {

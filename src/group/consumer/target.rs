@@ -13,17 +13,13 @@ use super::group::{ConsumerGroup, Member};
 use super::reconcile::subscribed_topic_ids;
 use super::records::{ConsumerRecord, TargetMetadata};
 use crate::group::assignor::{Assignor, GroupSpec, MemberSpec};
+use crate::group::heartbeats;
 use crate::types::TopicId;
 
 /// When the next assignment may be computed: in so many milliseconds from now.
 pub(super) fn due_in_ms(draft: &Draft) -> i64 {
-    let last = draft.group.target_metadata.timestamp.0;
-    let interval_ms = i64::from(draft.settings.assignment_interval_ms);
-    if last == 0 || interval_ms == 0 {
-        return 0;
-    }
-    // A clock that was set back keeps nobody waiting longer than the interval.
-    (last + interval_ms - draft.now.wall.0).clamp(0, interval_ms)
+    let interval_ms = draft.settings.assignment_interval_ms;
+    heartbeats::assigns_in_ms(draft.group.target_metadata, interval_ms, draft.now.wall)
 }
 
 /// Sees to it that what is assigned is what there is. `must`: the member that is heard has changed what the group is subscribed to.

@@ -17,11 +17,9 @@ use crate::group::assignor::{MemberSpec, simple};
 use crate::group::consumer::metadata_hash::metadata_hash;
 use crate::group::consumer::records::{GroupValue, TargetMetadata};
 use crate::group::consumer::{Cluster, Refusal, TopicPartitions};
+use crate::group::heartbeats;
 use crate::state_machine::{Now, Tick};
 use crate::types::{TimestampMs, TopicId};
-
-/// While a group settles its members are told to come back after so long at least.
-const MIN_INTERVAL_MS: i64 = 100;
 
 /// The soft state of a group: what it has seen of the cluster, and when.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -54,11 +52,7 @@ impl Draft {
 
     pub fn member(&self, member_id: &str) -> Result<Arc<Member>, Refusal> {
         let member = self.group.member(member_id).cloned();
-        member.ok_or_else(|| {
-            let group_id = &self.group_id;
-            let why = format!("Member {member_id} is not a member of group {group_id}.");
-            Refusal::new(ErrorCode::UnknownMemberId, why)
-        })
+        member.ok_or_else(|| heartbeats::no_member(member_id, &self.group_id))
     }
 
     pub fn heartbeat(
@@ -69,9 +63,7 @@ impl Draft {
         let known = self.group.member(member_id).cloned();
         let max_size = self.settings.max_size;
         if self.group.size() >= max_size && known.is_none() {
-            let why =
-                format!("The share group has reached its maximum capacity of {max_size} members.");
-            return Err(Refusal::new(ErrorCode::GroupMaxSizeReached, why));
+            return Err(heartbeats::full("share", max_size));
         }
         let before = match known {
             None if request.member_epoch == 0 => Arc::new(Member::new(member_id.clone())),
@@ -164,13 +156,8 @@ impl Draft {
 
     /// When the next assignment may be computed: in so many milliseconds from now.
     fn due_in_ms(&self) -> i64 {
-        let last = self.group.target_metadata.timestamp.0;
-        let interval_ms = i64::from(self.settings.assignment_interval_ms);
-        match last {
-            0 => 0,
-            // A clock that was set back keeps nobody waiting longer than the interval.
-            last => (last + interval_ms - self.now.wall.0).clamp(0, interval_ms),
-        }
+        let interval_ms = self.settings.assignment_interval_ms;
+        heartbeats::assigns_in_ms(self.group.target_metadata, interval_ms, self.now.wall)
     }
 
     fn update_target(&mut self) {
@@ -257,19 +244,27 @@ impl Draft {
                 missing.insert(topic.id, NamedPartitions { name, partitions });
             }
         }
-        let is_asked = missing.iter().all(|(topic, named)| {
-            let asked = state.initializing.get(topic);
-            asked.is_some_and(|asked| named.partitions.is_subset(&asked.partitions))
-        });
         let retry_ms = self.settings.initialize_retry_interval_ms;
         let waits_until = self.seen.initialized_at.map(|at| at.plus_ms(retry_ms));
-        let is_due = waits_until.is_none_or(|until| until <= self.now.tick);
-        if missing.is_empty() || is_asked && !is_due {
+        // Made a second time it would forget how far the group has come by then.
+        if waits_until.is_some_and(|until| self.now.tick < until) {
+            missing.retain(|topic, named| {
+                if let Some(asked) = state.initializing.get(topic) {
+                    named.partitions = &named.partitions - &asked.partitions;
+                }
+                !named.partitions.is_empty()
+            });
+        }
+        if missing.is_empty() {
             return None;
         }
-        self.seen.initialized_at = Some(self.now.tick);
         let partitions = missing.iter().map(|(topic, named)| {
-            let offsets = named.partitions.iter().map(|one| (*one, -1));
+            // A partition that was added has no record from before the group: none is skipped.
+            let start_offset = match state.initialized.contains_key(topic) {
+                true => 0,
+                false => -1,
+            };
+            let offsets = named.partitions.iter().map(|one| (*one, start_offset));
             (*topic, offsets.collect())
         });
         let partitions = partitions.collect();
@@ -281,6 +276,7 @@ impl Draft {
     }
 
     pub fn begin_initializing(&mut self, topics: BTreeMap<TopicId, NamedPartitions>) {
+        self.seen.initialized_at = Some(self.now.tick);
         let mut state = StateTopics::clone(&self.group.state_topics);
         for (topic, named) in topics {
             state.deleting.remove(&topic);
@@ -320,16 +316,13 @@ impl Draft {
 
     /// The interval of a group at rest; shorter the more recently it has changed, so that its members soon have what they are to have.
     fn heartbeat_interval_ms(&self) -> i32 {
-        let changed_at = self.seen.changed_at.0;
-        let rest_ms = self.now.tick.0.saturating_sub(changed_at);
+        let rest_ms = heartbeats::at_rest_ms(self.seen.changed_at, self.now.tick);
         let waits_ms = match self.group.epoch > self.group.target_metadata.epoch {
             true => self.due_in_ms(),
             false => 0,
         };
-        let rest_ms = i64::try_from(rest_ms).unwrap_or(i64::MAX);
-        let interval_ms = rest_ms.max(waits_ms).max(MIN_INTERVAL_MS);
-        let interval_ms = i32::try_from(interval_ms).unwrap_or(i32::MAX);
-        interval_ms.min(self.settings.heartbeat_interval_ms)
+        let configured = self.settings.heartbeat_interval_ms;
+        heartbeats::interval_ms(rest_ms.max(waits_ms), self.group.size(), configured)
     }
 
     /// A member goes; the others get its partitions with their next heartbeats.
@@ -347,9 +340,7 @@ fn check_epoch(member: &Member, received: i32) -> Result<(), Refusal> {
     let why = match received {
         0 => return Ok(()),
         _ if received == known || received < known && received == previous => return Ok(()),
-        _ if received > known => format!(
-            "The share group member has a greater member epoch ({received}) than the one known by the group coordinator ({known}). The member must abandon all its partitions and rejoin."
-        ),
+        _ if received > known => return Err(heartbeats::fenced_epoch("share", received, known)),
         _ => format!(
             "The share group member has a smaller member epoch ({received}) than the one known by the group coordinator ({known}), and it does not match the previous member epoch ({previous}). The member must abandon all its partitions and rejoin."
         ),

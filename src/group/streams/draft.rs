@@ -13,9 +13,9 @@ use super::group::{Member, StreamsGroup};
 use super::plan::Plan;
 use super::records::{GroupValue, StreamsRecord};
 use super::task::Task;
-use crate::error::ErrorCode;
 use crate::group::consumer::records::TargetMetadata;
 use crate::group::consumer::{Cluster, Refusal};
+use crate::group::heartbeats;
 use crate::state_machine::{Now, Tick};
 use crate::types::TimestampMs;
 
@@ -60,11 +60,7 @@ impl Draft {
 
     pub fn member(&self, member_id: &str) -> Result<Arc<Member>, Refusal> {
         let member = self.group.member(member_id).cloned();
-        member.ok_or_else(|| {
-            let group_id = &self.group_id;
-            let why = format!("Member {member_id} is not a member of group {group_id}.");
-            Refusal::new(ErrorCode::UnknownMemberId, why)
-        })
+        member.ok_or_else(|| heartbeats::no_member(member_id, &self.group_id))
     }
 
     /// The member that a request comes from, which is in the group.
@@ -77,15 +73,14 @@ impl Draft {
             return self.member(member_id);
         };
         let Some(member) = self.group.static_member(instance_id, member_id) else {
-            let why = format!("Instance id {instance_id} is unknown.");
-            return Err(Refusal::new(ErrorCode::UnknownMemberId, why));
+            return Err(heartbeats::no_instance(instance_id));
         };
         if *member.member_id != *member_id {
-            let why = format!(
-                "Static member {member_id} with instance id {instance_id} was fenced by member {}.",
-                member.member_id
-            );
-            return Err(Refusal::new(ErrorCode::FencedInstanceId, why));
+            return Err(heartbeats::fenced_instance(
+                member_id,
+                instance_id,
+                &member.member_id,
+            ));
         }
         Ok(member.clone())
     }

@@ -18,9 +18,8 @@ use super::{endpoints, reconcile, target};
 use crate::error::ErrorCode;
 use crate::group::consumer::Refusal;
 use crate::group::consumer::metadata_hash::metadata_hash;
+use crate::group::heartbeats;
 
-/// While a group settles its members are told to come back after so long at least.
-const MIN_INTERVAL_MS: i64 = 100;
 /// Of all that a member says of itself.
 const MAX_MEMBER_BYTES: usize = 64 * 1024;
 /// A member that was asked for the description has so long before the next one is.
@@ -134,11 +133,11 @@ fn admit(draft: &mut Draft, request: &StreamsHeartbeat) -> Result<Arc<Member>, R
             return Ok(before);
         }
         if before.current.epoch != LEAVE_STATIC_EPOCH {
-            let why = format!(
-                "Static member {member_id} with instance id {instance_id} cannot join the group because the instance id is owned by {} member.",
-                before.member_id
-            );
-            return Err(Refusal::new(ErrorCode::UnreleasedInstanceId, why));
+            return Err(heartbeats::unreleased_instance(
+                member_id,
+                instance_id,
+                &before.member_id,
+            ));
         }
         return replace(draft, &before, member_id);
     }
@@ -147,9 +146,7 @@ fn admit(draft: &mut Draft, request: &StreamsHeartbeat) -> Result<Arc<Member>, R
     }
     let max_size = draft.settings.max_size;
     if draft.group.size() >= max_size {
-        let why =
-            format!("The streams group has reached its maximum capacity of {max_size} members.");
-        return Err(Refusal::new(ErrorCode::GroupMaxSizeReached, why));
+        return Err(heartbeats::full("streams", max_size));
     }
     Ok(Arc::new(Member::new(member_id.clone())))
 }
@@ -185,16 +182,10 @@ fn check_epoch(member: &Member, request: &StreamsHeartbeat) -> Result<(), Refusa
     let missed_an_answer = || {
         received == member.current.previous_epoch && request.owned.as_ref().is_some_and(is_assigned)
     };
-    let relation = match received {
-        _ if received == known => return Ok(()),
-        _ if received > known => "greater",
-        _ if missed_an_answer() => return Ok(()),
-        _ => "smaller",
-    };
-    let why = format!(
-        "The streams group member has a {relation} member epoch ({received}) than the one known by the group coordinator ({known}). The member must abandon all its partitions and rejoin."
-    );
-    Err(Refusal::new(ErrorCode::FencedMemberEpoch, why))
+    match received == known || received < known && missed_an_answer() {
+        true => Ok(()),
+        false => Err(heartbeats::fenced_epoch("streams", received, known)),
+    }
 }
 
 /// Stores what the member says of itself; whether tasks have to be assigned anew for that.
@@ -401,13 +392,10 @@ fn heartbeat_interval_ms(draft: &Draft, plan: &Plan) -> i32 {
     if !plan.is_ready() && plan.missing.is_empty() {
         return configured;
     }
-    let rest_ms = draft.now.tick.0.saturating_sub(draft.seen.changed_at.0);
-    let rest_ms = i64::try_from(rest_ms).unwrap_or(i64::MAX);
-    let crowd_ms = i64::try_from(draft.group.size()).unwrap_or(i64::MAX) / 2;
+    let rest_ms = heartbeats::at_rest_ms(draft.seen.changed_at, draft.now.tick);
     let interval_ms = match target::due_in_ms(draft) {
         0 => rest_ms,
         due_in_ms => due_in_ms,
     };
-    let interval_ms = interval_ms.max(MIN_INTERVAL_MS).max(crowd_ms);
-    i32::try_from(interval_ms).map_or(configured, |ms| ms.min(configured))
+    heartbeats::interval_ms(interval_ms, draft.group.size(), configured)
 }

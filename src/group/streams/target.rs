@@ -12,6 +12,7 @@ use super::records::StreamsRecord;
 use super::task::{Duties, Role, Task};
 use super::topology::Topology;
 use crate::group::consumer::records::TargetMetadata;
+use crate::group::heartbeats;
 use crate::types::TimestampMs;
 
 /// A task moves after so long, however far its warm-up has come: a member that cannot catch up keeps no group uneven for good.
@@ -28,13 +29,8 @@ pub(super) fn due_in_ms(draft: &Draft) -> i64 {
     if last.epoch >= draft.group.epoch() {
         return 0;
     }
-    let interval_ms = i64::from(draft.settings.assignment_interval_ms);
-    let rests_ms = match last.timestamp.0 {
-        0 => 0,
-        // A clock that was set back keeps nobody waiting.
-        at if at > draft.now.wall.0 => 0,
-        at => at.saturating_add(interval_ms) - draft.now.wall.0,
-    };
+    let interval_ms = draft.settings.assignment_interval_ms;
+    let rests_ms = heartbeats::assigns_in_ms(last, interval_ms, draft.now.wall);
     rests_ms.max(gathers_for_ms(draft))
 }
 
