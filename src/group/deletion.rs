@@ -1,15 +1,63 @@
-//! What a shard lets go of: groups that somebody deletes, and what groups have in topics that are no more.
+//! What a shard lets go of: groups that somebody deletes or has replaced, and what groups have in topics that are no more.
 
 use std::sync::Arc;
 
 use super::classic::ClassicGroupState as State;
 use super::records::Record;
 use super::shard::GroupCoordinatorShard;
+use super::share::ShareRecord;
+use super::streams::StreamsRecord;
 use super::{GroupCoordinatorState, GroupDecision, Pending, consumer, offsets, share, streams};
 use crate::controller::image::MetadataImage;
 use crate::error::ErrorCode;
 use crate::state_machine::Now;
 use crate::types::TopicId;
+
+/// Whether a share or streams group has lost its id to a later one. A release that does not know these kinds takes their ids for free.
+pub(super) fn is_replaced(hard: &GroupCoordinatorState, id: &str) -> bool {
+    let is_taken = hard.groups().contains_key(id) || hard.consumer_group(id).is_some();
+    match hard.share_group(id) {
+        // It commits no offsets of its own.
+        Some(_) => is_taken || hard.offsets().of_group(id).is_some(),
+        None => is_taken && hard.streams_group(id).is_some(),
+    }
+}
+
+/// Tombstones for all of these, with their members. Offsets are those of the later group now.
+pub(super) fn replaced(hard: &GroupCoordinatorState) -> Vec<Record> {
+    let mut records = Vec::new();
+    let groups = hard.share_groups().iter();
+    for (id, group) in groups.filter(|(id, _)| is_replaced(hard, id)) {
+        let members = group.members().flat_map(|member| {
+            [
+                ShareRecord::Current(member.member_id.clone(), None),
+                ShareRecord::Target(member.member_id.clone(), None),
+                ShareRecord::Member(member.member_id.clone(), None),
+            ]
+        });
+        records.extend(members.map(|record| Record::Share {
+            group: id.clone(),
+            record,
+        }));
+        records.extend(share::delete(id));
+    }
+    let groups = hard.streams_groups().iter();
+    for (id, group) in groups.filter(|(id, _)| is_replaced(hard, id)) {
+        let members = group.members().flat_map(|member| {
+            [
+                StreamsRecord::Current(member.member_id.clone(), None),
+                StreamsRecord::Target(member.member_id.clone(), None),
+                StreamsRecord::Member(member.member_id.clone(), None),
+            ]
+        });
+        records.extend(members.map(|record| Record::Streams {
+            group: id.clone(),
+            record,
+        }));
+        records.extend(streams::delete(id));
+    }
+    records
+}
 
 impl GroupCoordinatorShard {
     pub(super) fn delete_groups(

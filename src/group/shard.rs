@@ -459,7 +459,11 @@ impl GroupCoordinatorShard {
         }
         let with_offsets = hard.offsets().groups();
         let others = with_offsets.chain(hard.open_transactions().groups());
-        for id in others.filter(|id| !hard.is_not_classic(id)) {
+        let is_classic = |id: &&Arc<str>| match super::deletion::is_replaced(hard, id) {
+            true => hard.consumer_group(id).is_none(),
+            false => !hard.is_not_classic(id),
+        };
+        for id in others.filter(is_classic) {
             self.groups
                 .entry(id.clone())
                 .or_insert_with(|| ClassicGroup::new(id.clone(), now.wall));
@@ -468,7 +472,7 @@ impl GroupCoordinatorShard {
         self.load_share_groups(hard, now);
         self.load_streams_groups(hard, now);
         self.schedule_expiration(now);
-        self.for_each(now, |group, turn| {
+        let mut out = self.for_each(now, |group, turn| {
             for member_id in group.member_ids() {
                 classic::schedule_session(group, turn, &member_id);
             }
@@ -480,7 +484,9 @@ impl GroupCoordinatorShard {
             if is_unbalanced || group.size() > turn.config.max_size {
                 classic::prepare_rebalance(group, turn);
             }
-        })
+        });
+        out.records.extend(super::deletion::replaced(hard));
+        out
     }
 
     fn unload(&mut self, now: Now) -> GroupDecision {

@@ -61,6 +61,7 @@ fn transcripts() {
 fn play(script: &str) -> String {
     let mut player = Player {
         harness: Harness::new(config()),
+        skipped: Vec::new(),
     };
     let mut out = String::new();
     for line in script.lines() {
@@ -80,6 +81,8 @@ fn play(script: &str) -> String {
 
 struct Player {
     harness: Harness,
+    /// What was written before a rollback to a release that skips it.
+    skipped: Vec<super::harness::Entry>,
 }
 
 /// `name key=value … bare …`
@@ -194,6 +197,15 @@ impl Player {
             "time-out" => harness.time_out(error(&line.words[1])),
             "fail-append" => harness.fail_next_append = Some(error(&line.words[1])),
             "reload" => harness.reload(),
+            "roll-back" => {
+                self.skipped = std::mem::take(&mut harness.log);
+                harness.reload();
+            }
+            "upgrade" => {
+                self.skipped.append(&mut harness.log);
+                harness.log = std::mem::take(&mut self.skipped);
+                harness.reload();
+            }
             "max-size" | "retention" | "migration" => {
                 let mut config = (*harness.config).clone();
                 match line.words[0].as_str() {
