@@ -136,8 +136,12 @@ fn run_one(what: What) -> Result<(), String> {
                     ));
                 }
             };
-            let found = facts::group(client, &group, waits).await?;
-            Ok(behind_quorum(client, group::explain(&found), group::well(&found)).await)
+            let (found, reads) = facts::any_group(client, &group, waits).await?;
+            let findings = match reads {
+                dohle::client::Reads::Partitions => group::explain(&found),
+                dohle::client::Reads::Records => group::explain_shared(&found),
+            };
+            Ok(behind_quorum(client, findings, group::well(&found)).await)
         }),
         What::Partition { partition, asked } => partitions(&partition, &asked),
         What::Broker { id, asked } => tell(&asked, async |client| {

@@ -1,10 +1,10 @@
-//! `dohle groups`: consumer groups, how far they have read, and where they go on.
+//! `dohle groups`: groups of consumers, how far they have read, and where they go on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use dohle::client::moment::Moment;
-use dohle::client::{Client, Group, GroupMember, Range, When};
+use dohle::client::{Client, Group, GroupMember, Range, Reads, When};
 use dohle::types::TopicPartition;
 use regex::Regex;
 use serde_json::{Value, json};
@@ -128,8 +128,8 @@ async fn list(client: &Client, pattern: Option<Regex>, output: OutputArgs) -> Re
 async fn describe(client: &Client, groups: &[String], output: OutputArgs) -> Result<(), Failure> {
     let mut failed = Vec::new();
     for (at, name) in groups.iter().enumerate() {
-        let group = match client.group(name).await {
-            Ok(group) => group,
+        let group = match client.any_group(name).await {
+            Ok((group, _)) => group,
             Err(error) => {
                 failed.push(error.to_string());
                 continue;
@@ -263,16 +263,16 @@ async fn reset(
     (yes, output): (bool, OutputArgs),
 ) -> Result<(), Failure> {
     // One that is not there may be begun with its offsets.
-    let committed = match client.group(name).await {
-        Ok(group) if !group.members.is_empty() => {
+    let (committed, reads) = match client.any_group(name).await {
+        Ok((group, _)) if !group.members.is_empty() => {
             let members = group.members.len();
             return Err(format!(
                 "group {name} has {members} members: they would commit their own offsets; stop them first"
             )
             .into());
         }
-        Ok(group) => group.committed,
-        Err(_) if !what.topics.is_empty() => BTreeMap::new(),
+        Ok((group, reads)) => (group.committed, reads),
+        Err(_) if !what.topics.is_empty() => (BTreeMap::new(), Reads::Partitions),
         Err(error) => return Err(error.into()),
     };
     let mut topics: Vec<&str> = match what.topics.is_empty() {
@@ -293,8 +293,10 @@ async fn reset(
         .filter(|(partition, _)| !what.topics.is_empty() || committed.contains_key(partition))
         .map(|(partition, position)| (partition, position.next))
         .collect();
-    if yes {
-        client.commit(name, &wanted).await?;
+    match reads {
+        _ if !yes => {}
+        Reads::Partitions => client.commit(name, &wanted).await?,
+        Reads::Records => client.set_share_offsets(name, &wanted).await?,
     }
     let mut rows = Rows::new(&["group", "topic", "partition", "before", "after"]);
     for (partition, offset) in &wanted {

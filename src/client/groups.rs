@@ -240,6 +240,26 @@ impl Client {
         })
     }
 
+    /// What the topology of a streams group reads, and the cluster lacks.
+    pub async fn missing_sources(&self, group: &Group) -> Result<Vec<String>, ClientError> {
+        let request = StreamsGroupDescribeRequest {
+            group_ids: vec![group_id(&group.group)],
+            ..StreamsGroupDescribeRequest::default()
+        };
+        let answer = self.ask(To::Broker(group.coordinator), &request).await?;
+        let topologies = answer.groups.iter().filter_map(|one| one.topology.as_ref());
+        let parts = topologies.flat_map(|one| one.subtopologies.iter().flatten());
+        let sources = parts.flat_map(|part| &part.source_topics);
+        let sources: BTreeSet<&str> = sources.map(|name| name.as_str()).collect();
+        let sources = Vec::from_iter(sources);
+        let found = self.metadata(Some(&sources), false).await?.topics;
+        let unknown = ErrorCode::UnknownTopicOrPartition.code();
+        let missing = found.into_iter().filter(|one| one.error_code == unknown);
+        Ok(missing
+            .filter_map(|one| Some(one.name?.to_string()))
+            .collect())
+    }
+
     async fn classic_group(&self, name: &str, coordinator: i32) -> Result<Group, ClientError> {
         let request = DescribeGroupsRequest::default().with_groups(vec![group_id(name)]);
         let answer = self.ask(To::Broker(coordinator), &request).await?;

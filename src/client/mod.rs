@@ -23,6 +23,7 @@ mod range;
 mod reader;
 pub mod record_json;
 mod records;
+mod share_groups;
 mod topics;
 mod transactions;
 mod versions;
@@ -48,6 +49,7 @@ pub use producer::{Acks, NewRecord, Placed, Producer, ProducerOptions};
 pub use range::Range;
 pub use reader::{Position, Read, Reader};
 pub use records::{Fetched, each_record};
+pub use share_groups::{Reads, SharePosition};
 pub use topics::DescribedTopic;
 pub use transactions::Producers;
 

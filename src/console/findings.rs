@@ -221,7 +221,14 @@ async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<A
     if !viewer.may_describe_group(name) {
         return Err(NoPage::None(format!("group {name}")));
     }
-    let mut found = facts::group(&*state.client()?, name, || ()).await?;
+    let (mut found, reads) = facts::any_group(&*state.client()?, name, || ()).await?;
+    if let Some(lacks) = found
+        .rebalance
+        .as_mut()
+        .filter(|_| found.state == group::NOT_READY)
+    {
+        lacks.waits_for.retain(|topic| viewer.may_describe(topic));
+    }
     let partitions = &mut found.partitions;
     partitions.retain(|facts| viewer.may_describe(&facts.partition.topic));
     for facts in partitions {
@@ -229,7 +236,11 @@ async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<A
         facts.held_by =
             holder.filter(|id| viewer.may(Operation::Describe, ResourceType::TransactionalId, id));
     }
-    let findings = behind_quorum(state, viewer, group::explain(&found));
+    let findings = match reads {
+        crate::client::Reads::Partitions => group::explain(&found),
+        crate::client::Reads::Records => group::explain_shared(&found),
+    };
+    let findings = behind_quorum(state, viewer, findings);
     Ok(Answer::of(findings, group::well(&found)))
 }
 

@@ -17,7 +17,7 @@ use super::plots::{Unit, plot};
 use super::state::ConsoleState;
 use super::viewer::Viewer;
 use super::{NoPage, answer, json};
-use crate::client::{Client, When};
+use crate::client::{Client, ListedGroup, When};
 use crate::facts::soon;
 use crate::protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use crate::protocol::messages::{GroupId, OffsetFetchRequest, StrBytes};
@@ -65,10 +65,13 @@ async fn list(state: &ConsoleState, viewer: &Viewer, asked: &Asked) -> Result<Gr
     let mut found = found.peekable();
     let shown: Vec<_> = found.by_ref().take(PAGE).collect();
     let next = found.next().map(|group| group.group);
-    let names = shown
+    let (shared, others): (Vec<_>, Vec<_>) = shown.iter().partition(|one| one.kind == "share");
+    let names = others
         .iter()
         .map(|group| (group.group.as_str(), group.coordinator));
-    let lags = lags((node, &client), viewer, names.collect()).await;
+    let mut lags = lags((node, &client), viewer, names.collect()).await;
+    let shared = shared.iter().map(|one| share_lag(&client, viewer, one));
+    lags.extend(join_all(shared).await.into_iter().flatten());
     let rows = shown.into_iter().map(|group| Row {
         lag: lags.get(&group.group).copied(),
         group: group.group,
@@ -133,6 +136,15 @@ async fn lags(
         lags.insert(group, left.sum());
     }
     lags
+}
+
+/// With the group's name. Topics that the viewer may not see do not count.
+async fn share_lag(client: &Client, viewer: &Viewer, group: &ListedGroup) -> Option<(String, u64)> {
+    let positions = soon(client.share_positions(&group.group, group.coordinator));
+    let positions = positions.await.ok()?.into_iter();
+    let seen = positions.filter(|(partition, _)| viewer.may_describe(&partition.topic));
+    let lags = seen.filter_map(|(_, at)| u64::try_from(at.lag?).ok());
+    Some((group.group.clone(), lags.sum()))
 }
 
 /// Where these partitions end: what is here is looked up, the rest asked for.
@@ -253,7 +265,7 @@ async fn describe(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<G
         return Err(NoPage::None(format!("group {name}")));
     }
     let (node, client) = (state.node()?, state.client()?);
-    let found = soon(client.group(name)).await?;
+    let (found, _) = soon(client.any_group(name)).await?;
     let mut owners = BTreeMap::new();
     for member in &found.members {
         owners.extend(

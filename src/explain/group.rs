@@ -1,4 +1,4 @@
-//! Why a consumer group lags.
+//! Why a group lags.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,12 +42,14 @@ pub struct GroupFacts {
     pub state: String,
     pub members: Vec<MemberFacts>,
     pub partitions: Vec<PartitionFacts>,
-    /// That goes on now, where the coordinator tells of it.
+    /// That goes on now, where the coordinator tells of it. A group that is [`NOT_READY`] waits for topics.
     pub rebalance: Option<Rebalance>,
     /// Between the two looks; 0: there was only one.
     pub elapsed_ms: i64,
 }
 
+/// The state of a streams group whose topics do not fit its topology.
+pub const NOT_READY: &str = "NotReady";
 /// Twice Kafka's `auto.commit.interval.ms`: what is younger is no lag yet.
 pub const RECENT_MS: i64 = 10_000;
 /// A lag that is no larger is on its way, where somebody reads.
@@ -160,6 +162,9 @@ impl GroupFacts {
 
 /// The causes of a lag, the first one first. None: the group keeps up.
 pub fn explain(facts: &GroupFacts) -> Vec<Finding> {
+    if facts.state == NOT_READY {
+        return vec![not_ready(facts)];
+    }
     let mut findings = Vec::new();
     findings.extend(without_leader(facts));
     if facts.lag() > 0
@@ -180,6 +185,65 @@ pub fn explain(facts: &GroupFacts) -> Vec<Finding> {
         findings.extend(idle_members(facts));
     }
     findings
+}
+
+/// The same of a share group, whose members are all in it together.
+pub fn explain_shared(facts: &GroupFacts) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(without_leader(facts));
+    if facts.lag() > 0 {
+        findings.extend(not_reading(facts));
+    }
+    findings.extend(held_back(facts));
+    findings.extend(throttled(facts));
+    let slow = facts.slow();
+    if slow.is_empty() {
+        return findings;
+    }
+    let sum = |of: fn(&Progress) -> i64| slow.iter().map(|(_, sum)| of(sum)).sum::<i64>();
+    let (group, read) = (&facts.group, sum(|one| one.read));
+    let (cause, next) = match read {
+        ..=0 => (
+            format!(
+                "{group} makes no progress: it has finished no record in {}",
+                span(facts.elapsed_ms)
+            ),
+            "a record that a member holds, that rests, or that waits for the dead letter queue lets only share.partition.max.record.locks others pass: see the logs of members and brokers",
+        ),
+        _ => (
+            format!("{group} finishes records more slowly than they are written"),
+            "add members: there may be more of them than partitions",
+        ),
+    };
+    findings.push(Finding {
+        cause,
+        evidence: vec![format!(
+            "it finishes {} records a second, {} are written, {} are left",
+            facts.per_second(read.max(0)),
+            facts.per_second(sum(|one| one.written)),
+            sum(|one| one.lag)
+        )],
+        next: next.to_owned(),
+    });
+    findings
+}
+
+fn not_ready(facts: &GroupFacts) -> Finding {
+    let missing = facts.rebalance.as_ref().map(|lacks| &lacks.waits_for);
+    let (why, next) = match missing.filter(|missing| !missing.is_empty()) {
+        Some(missing) => (
+            format!("it reads {}, which the cluster lacks", listed(missing)),
+            "dohle topics create TOPIC makes one",
+        ),
+        None => (
+            "a topic of its topology is missing, or has the wrong number of partitions".to_owned(),
+            "the log of the application names the topic",
+        ),
+    };
+    Finding {
+        cause: format!("{} has no tasks: {why}", facts.group),
+        evidence: vec![format!("state {}", facts.state)],
+        next: next.to_owned(),
+    }
 }
 
 /// What there is to say where nothing is found.
@@ -421,6 +485,32 @@ mod tests {
         let catching = group(1, vec![partition(0, [100, 900], [5000, 5100], 0)]);
         assert_eq!(causes(&catching), [""; 0]);
         assert!(well(&catching).starts_with("g has a lag of 4200, and reads"));
+    }
+
+    #[test]
+    fn a_share_group_lags_as_a_whole() {
+        let shared = |read| {
+            let facts = group(3, vec![partition(0, read, [5000, 5100], 0)]);
+            let findings = explain_shared(&facts).into_iter();
+            findings.map(|finding| finding.cause).collect::<Vec<_>>()
+        };
+        assert_eq!(shared([100, 900]), [""; 0]);
+        let slow = "g finishes records more slowly than they are written";
+        assert_eq!(shared([100, 150]), [slow]);
+        assert!(shared([100, 100])[0].starts_with("g makes no progress"));
+    }
+
+    #[test]
+    fn a_streams_group_without_its_topics_says_which() {
+        let mut facts = group(1, Vec::new());
+        facts.state = NOT_READY.to_owned();
+        assert!(causes(&facts)[0].starts_with("g has no tasks: a topic of its topology"));
+        facts.rebalance = Some(Rebalance {
+            waits_for: vec!["in".to_owned()],
+            ..Rebalance::default()
+        });
+        let lacks = "g has no tasks: it reads in, which the cluster lacks";
+        assert_eq!(causes(&facts), [lacks]);
     }
 
     #[test]

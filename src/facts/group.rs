@@ -7,8 +7,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{ask_inside, clients};
 use crate::client::moment::before_now;
-use crate::client::{Client, ClientError, Group, GroupMember, To, When};
-use crate::explain::group::{GroupFacts, MemberFacts, PartitionFacts, RECENT_MS};
+use crate::client::{Client, ClientError, Group, GroupMember, Reads, To, When};
+use crate::explain::group::{GroupFacts, MemberFacts, NOT_READY, PartitionFacts, RECENT_MS};
 use crate::explain::inside::{ClientActivity, Question, Rebalance};
 use crate::protocol::messages::{ListTransactionsRequest, ProducerId};
 use crate::types::TopicPartition;
@@ -42,15 +42,24 @@ pub async fn group(
     name: &str,
     waits: impl FnOnce(),
 ) -> Result<GroupFacts, ClientError> {
+    Ok(any_group(client, name, waits).await?.0)
+}
+
+/// The same, with how its members read.
+pub async fn any_group(
+    client: &Client,
+    name: &str,
+    waits: impl FnOnce(),
+) -> Result<(GroupFacts, Reads), ClientError> {
     let began = Instant::now();
-    let before = look(client, name).await?;
+    let (before, reads) = look(client, name).await?;
     if !before.needs_second_look() {
-        return Ok(before);
+        return Ok((before, reads));
     }
     waits();
     sleep(LOOK_FOR).await;
     let elapsed_ms = i64::try_from(began.elapsed().as_millis()).unwrap_or(i64::MAX);
-    let mut now = look(client, name).await?;
+    let (mut now, reads) = look(client, name).await?;
     now.elapsed_ms = elapsed_ms;
     let earlier = before
         .partitions
@@ -63,11 +72,11 @@ pub async fn group(
             state.end[0] = earlier.end[1];
         }
     }
-    Ok(now)
+    Ok((now, reads))
 }
 
-async fn look(client: &Client, name: &str) -> Result<GroupFacts, ClientError> {
-    let now = client.group(name).await?;
+async fn look(client: &Client, name: &str) -> Result<(GroupFacts, Reads), ClientError> {
+    let (now, reads) = client.any_group(name).await?;
     let owned = now.members.iter().flat_map(|member| &member.owns);
     let read: Vec<TopicPartition> = now.committed.keys().chain(owned).cloned().collect();
     let leaders = client.leaders_of(read.iter()).await?;
@@ -94,7 +103,7 @@ async fn look(client: &Client, name: &str) -> Result<GroupFacts, ClientError> {
         held_by: holders.get(*partition).cloned(),
         member: owners.get(*partition).copied(),
     });
-    Ok(GroupFacts {
+    let facts = GroupFacts {
         partitions: partitions.collect(),
         members: now
             .members
@@ -103,12 +112,17 @@ async fn look(client: &Client, name: &str) -> Result<GroupFacts, ClientError> {
             .collect(),
         rebalance: match now.state.as_str() {
             "Stable" | "Empty" => None,
+            NOT_READY => Some(Rebalance {
+                waits_for: client.missing_sources(&now).await?,
+                ..Rebalance::default()
+            }),
             _ => rebalance(client, &now).await,
         },
         group: now.group,
         state: now.state,
         elapsed_ms: 0,
-    })
+    };
+    Ok((facts, reads))
 }
 
 /// With what its connections have read of the topics that it owns.

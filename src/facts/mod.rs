@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 
 pub use broker::{ask_brokers, broker, brokers};
 pub use disk::{disks, troubled_disks};
-pub use group::{LOOK_FOR, group};
+pub use group::{LOOK_FOR, any_group, group};
 pub use partition::{partitions, troubled};
 pub use retention::retention;
 

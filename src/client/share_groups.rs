@@ -1,0 +1,182 @@
+//! Share groups: who is in one, how much it has left, and where it goes on.
+//!
+//! One commits no offsets, and is done with records in any order. It is shown as if it had committed as many as it is done with: the lag is the same.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{Client, ClientError, Group, GroupMember, Refusal, To, When};
+use crate::error::ErrorCode;
+use crate::protocol::messages::alter_share_group_offsets_request::{
+    AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
+use crate::protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use crate::protocol::messages::share_group_describe_response::Member;
+use crate::protocol::messages::{
+    AlterShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, GroupId,
+    ShareGroupDescribeRequest, StrBytes, TopicName,
+};
+use crate::types::TopicPartition;
+
+/// How the members of a group read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reads {
+    /// Each its own partitions.
+    Partitions,
+    /// A share group: each its own records.
+    Records,
+}
+
+/// Where a share group is in a partition that it has begun to read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SharePosition {
+    /// It is done with everything below.
+    pub start: i64,
+    /// `None`: the broker does not tell.
+    pub lag: Option<i64>,
+}
+
+fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+fn check(group: &str, code: i16, told: Option<&str>) -> Result<(), ClientError> {
+    let refusal = Refusal::of(code, told);
+    refusal.map_or(Ok(()), |one| Err(one.about(format!("group {group}"))))
+}
+
+impl Client {
+    /// A group that has to be there, and may be a share group.
+    pub async fn any_group(&self, name: &str) -> Result<(Group, Reads), ClientError> {
+        match self.group(name).await {
+            Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {
+                let group = self.share_group(name).await?;
+                Ok((group.ok_or(error)?, Reads::Records))
+            }
+            group => Ok((group?, Reads::Partitions)),
+        }
+    }
+
+    /// `None`: it is no share group, or the broker has none.
+    async fn share_group(&self, name: &str) -> Result<Option<Group>, ClientError> {
+        let coordinator = self.coordinator(name).await?;
+        let request =
+            ShareGroupDescribeRequest::default().with_group_ids(vec![GroupId(text(name))]);
+        let answer = match self.ask(To::Broker(coordinator), &request).await {
+            Err(ClientError::Unsupported { .. }) => return Ok(None),
+            answer => answer?,
+        };
+        let is_none = [ErrorCode::GroupIdNotFound, ErrorCode::UnsupportedVersion];
+        let is_none = is_none.map(ErrorCode::code);
+        let mut groups = answer.groups.into_iter();
+        let Some(group) = groups.find(|group| !is_none.contains(&group.error_code)) else {
+            return Ok(None);
+        };
+        check(name, group.error_code, group.error_message.as_deref())?;
+        let positions = self.share_positions(name, coordinator).await?;
+        let leaders = self.leaders_of(positions.keys()).await?;
+        let ends = self.offsets(&leaders, When::End, false).await?;
+        // Looked at behind the ends: what was written in between is not taken for done.
+        let positions = self.share_positions(name, coordinator).await?;
+        let committed = positions.into_iter().map(|(partition, at)| {
+            let end = ends.get(&partition).and_then(|end| end.as_ref().ok());
+            let done = end.zip(at.lag).map(|(end, lag)| end.offset - lag);
+            (partition, done.unwrap_or(at.start).max(at.start))
+        });
+        Ok(Some(Group {
+            group: name.to_owned(),
+            state: group.group_state.to_string(),
+            assignor: group.assignor_name.to_string(),
+            coordinator,
+            members: group.members.into_iter().map(member).collect(),
+            committed: committed.collect(),
+            epochs: Some([group.group_epoch, group.assignment_epoch]),
+            ..Group::default()
+        }))
+    }
+
+    /// By the group's coordinator. A partition that nobody leads is left out.
+    pub async fn share_positions(
+        &self,
+        name: &str,
+        coordinator: i32,
+    ) -> Result<BTreeMap<TopicPartition, SharePosition>, ClientError> {
+        let group = DescribeShareGroupOffsetsRequestGroup {
+            group_id: GroupId(text(name)),
+            topics: None,
+            ..Default::default()
+        };
+        let request = DescribeShareGroupOffsetsRequest {
+            groups: vec![group],
+            ..Default::default()
+        };
+        let mut positions = BTreeMap::new();
+        for group in self.ask(To::Broker(coordinator), &request).await?.groups {
+            check(name, group.error_code, group.error_message.as_deref())?;
+            for topic in group.topics {
+                let topic_name: Arc<str> = topic.topic_name.as_str().into();
+                let known = topic.partitions.into_iter();
+                for one in known.filter(|one| one.error_code == 0 && one.start_offset >= 0) {
+                    let partition = TopicPartition::new(topic_name.clone(), one.partition_index);
+                    let at = SharePosition {
+                        start: one.start_offset,
+                        lag: Some(one.lag).filter(|lag| *lag >= 0),
+                    };
+                    positions.insert(partition, at);
+                }
+            }
+        }
+        Ok(positions)
+    }
+
+    /// Sets where a share group without members goes on.
+    pub async fn set_share_offsets(
+        &self,
+        name: &str,
+        offsets: &BTreeMap<TopicPartition, i64>,
+    ) -> Result<(), ClientError> {
+        let mut topics: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for (TopicPartition { topic, partition }, offset) in offsets {
+            let one = AlterShareGroupOffsetsRequestPartition::default()
+                .with_partition_index(partition.0)
+                .with_start_offset(*offset);
+            topics.entry(topic).or_default().push(one);
+        }
+        let topics = topics.into_iter().map(|(topic, partitions)| {
+            AlterShareGroupOffsetsRequestTopic::default()
+                .with_topic_name(TopicName(text(topic)))
+                .with_partitions(partitions)
+        });
+        let request = AlterShareGroupOffsetsRequest::default()
+            .with_group_id(GroupId(text(name)))
+            .with_topics(topics.collect());
+        let coordinator = self.coordinator(name).await?;
+        let answer = self.ask(To::Broker(coordinator), &request).await?;
+        check(name, answer.error_code, answer.error_message.as_deref())?;
+        for topic in &answer.responses {
+            for one in &topic.partitions {
+                let topic = topic.topic_name.as_str();
+                let what = format!("{name}, {topic}-{}", one.partition_index);
+                check(&what, one.error_code, one.error_message.as_deref())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn member(member: Member) -> GroupMember {
+    let topics = member.assignment.topic_partitions.into_iter();
+    let owns = topics.flat_map(|topic| {
+        let name: Arc<str> = topic.topic_name.as_str().into();
+        let partitions = topic.partitions.into_iter();
+        partitions.map(move |index| TopicPartition::new(name.clone(), index))
+    });
+    GroupMember {
+        id: member.member_id.to_string(),
+        client_id: member.client_id.to_string(),
+        host: member.client_host.to_string(),
+        owns: owns.collect(),
+        epoch: Some(member.member_epoch),
+        ..GroupMember::default()
+    }
+}
