@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -194,7 +195,26 @@ async fn fetch(ctx: &RequestContext, key: &SessionKey, request: &ShareFetchReque
         max_bytes: at_least_0(max_bytes),
     };
     answers.extend(share_fetch(&ctx.node, fetch).await);
+    for (place, answer) in &answers {
+        if let Some(fetched) = answer.as_ref().ok().filter(|one| !one.acquired.is_empty()) {
+            count_out(ctx, *place, fetched);
+        }
+    }
     answers
+}
+
+/// What a member gets adds to its topic's counters, and to what its client has read.
+fn count_out(ctx: &RequestContext, (topic, index): Place, fetched: &Fetched) {
+    let Ok(partition) = ctx.node.partition_by_id(topic, PartitionId(index)) else {
+        return;
+    };
+    let bytes = fetched.records.len() as u64;
+    let records = fetched.acquired.iter();
+    let records = records.map(|one| one.last.abs_diff(one.first) + 1).sum();
+    ctx.activity.read(&partition.topic, bytes);
+    let counters = &partition.counters;
+    counters.bytes_out.fetch_add(bytes, Ordering::Relaxed);
+    counters.messages_out.fetch_add(records, Ordering::Relaxed);
 }
 
 fn respond(

@@ -102,7 +102,11 @@ metrics! {
     CLEANER_UNCLEANABLE_BYTES: Gauge "dohle_log_cleaner_uncleanable_bytes" ["directory"] "Bytes in them that were to be compacted";
     GROUPS: Gauge "dohle_groups" ["state"] "Groups coordinated here, by state";
     GROUP_OFFSET: Gauge "dohle_group_committed_offset" ["group", "topic", "partition"] "The offset a group has committed";
-    GROUP_LAG: Gauge "dohle_group_lag" ["group", "topic", "partition"] "Records between a group's committed offset and the high watermark; where another broker leads the partition, as of a look every ten seconds";
+    GROUP_LAG: Gauge "dohle_group_lag" ["group", "topic", "partition"] "Records between a group's committed offset and the high watermark; where another broker leads the partition, as of a look every ten seconds. Of a share group, the records that it is not done with";
+    SHARE_SESSIONS: Gauge "dohle_share_sessions" [] "Members of share groups that read here; group.share.max.share.sessions is the limit";
+    SHARE_RECORDS_IN_FLIGHT: Gauge "dohle_share_records_in_flight" ["group", "topic", "partition"] "Records from the first that a share group is not done with to the last that it was given; at share.partition.max.record.locks it gets no new ones";
+    SHARE_DELIVERIES: Counter "dohle_share_deliveries_total" ["outcome"] "Records that share groups were given, by how that ended: accepted, released, rejected, expired (with the lock or the member), or exhausted (released or expired for the last time)";
+    DEAD_LETTERS: Counter "dohle_dead_letters_total" ["result"] "Records that were meant for a dead letter queue: written, without_record where the copy was too large, or lost";
     TRANSACTIONS: Gauge "dohle_transactional_ids" ["state"] "Transactional ids coordinated here, by the state of their transaction";
     TRANSACTIONS_OLDEST: Gauge "dohle_transactions_oldest_seconds" ["state"] "How long ago the oldest transaction in a state that is not over began";
     TRANSACTION_MARKERS: Gauge "dohle_transaction_markers_waiting" [] "Partitions that have not got the marker of a transaction which has been decided here";

@@ -39,6 +39,7 @@ impl Collect for NodeCollector {
         topics(&node, samples);
         partitions(&node, samples);
         groups(&node, samples);
+        node.shares.collect(&image, samples);
         transactions(&node, samples);
         node.client_metrics
             .collect(samples, super::monotonic_clock());
@@ -268,10 +269,21 @@ fn groups(node: &Node, samples: &mut Samples) {
     if !node.config().metrics_group_offsets_enable {
         return;
     }
+    let mut committing = std::collections::BTreeSet::new();
     node.groups.for_each_offset(|group, topic, index, offset| {
+        committing.insert(Arc::clone(group));
         let labels: [&str; 3] = [group, topic, &index.to_string()];
         samples.push(table::GROUP_OFFSET, &labels, offset.0 as f64);
         if let Some(lag) = node.lag_of(topic, index, offset) {
+            samples.push(table::GROUP_LAG, &labels, lag as f64);
+        }
+    });
+    node.for_each_share_offset(|group, topic, index, done| {
+        // Where it has lost its id to another group, the series is that one's.
+        if !committing.contains(group)
+            && let Some(lag) = node.lag_of(topic, index, done)
+        {
+            let labels: [&str; 3] = [group, topic, &index.to_string()];
             samples.push(table::GROUP_LAG, &labels, lag as f64);
         }
     });

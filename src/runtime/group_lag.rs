@@ -149,7 +149,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
 fn elsewhere(node: &Node) -> BTreeMap<i32, BTreeMap<TopicPartition, i32>> {
     let image = node.metadata();
     let mut by_leader: BTreeMap<i32, BTreeMap<TopicPartition, i32>> = BTreeMap::new();
-    node.groups.for_each_offset(|_, topic, index, _| {
+    let mut note = |topic: &Arc<str>, index: PartitionId| {
         let state = image.partition(topic, index);
         let leader = state
             .map(|state| state.leader.0)
@@ -161,7 +161,10 @@ fn elsewhere(node: &Node) -> BTreeMap<i32, BTreeMap<TopicPartition, i32>> {
                 .or_default()
                 .insert(partition, leader);
         }
-    });
+    };
+    node.groups
+        .for_each_offset(|_, topic, index, _| note(topic, index));
+    node.for_each_share_offset(|_, topic, index, _| note(topic, index));
     by_leader
 }
 

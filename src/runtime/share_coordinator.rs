@@ -21,7 +21,7 @@ use crate::group::share::coordinator::{
 };
 use crate::protocol::compression::Compression;
 use crate::state_machine::ReplyToken;
-use crate::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
+use crate::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 
 impl ShardMachine for ShareCoordinator {
     type Request = Request;
@@ -153,6 +153,21 @@ impl ShareCoordinators {
     pub async fn request(&self, request: Request) -> Reply {
         let index = self.partition_of(&request.key.to_text());
         self.shards.request_of(index, request).await
+    }
+
+    /// Each share partition that is stored here and was begun, with how many offsets are done with.
+    pub(super) fn for_each_done(&self, mut each: impl FnMut(&ShareKey, Offset)) {
+        for shard in self.shards.active() {
+            shard.look(|hard, _| {
+                for (key, state) in hard.iter().filter(|(_, state)| state.start_offset != -1) {
+                    let complete = i64::from(state.complete.max(0));
+                    each(
+                        key,
+                        Offset(state.start_offset.max(0).saturating_add(complete)),
+                    );
+                }
+            });
+        }
     }
 
     /// Deletes records that nobody needs: each share partition has a later snapshot.

@@ -11,7 +11,7 @@ use crate::group::share::coordinator::{Answer, Asked, ShareKey};
 use crate::group::share::session::Place;
 use crate::protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use crate::protocol::messages::{BrokerId, ListOffsetsRequest, StrBytes};
-use crate::types::{LeaderEpoch, NodeId, PartitionId};
+use crate::types::{LeaderEpoch, NodeId, Offset, PartitionId};
 
 const LATEST: i64 = -1;
 const UNKNOWN: i64 = -1;
@@ -39,6 +39,19 @@ impl Progress {
 }
 
 impl Node {
+    /// Group, topic and partition of all that the share coordinators here have, with as many offsets as are done with.
+    pub(super) fn for_each_share_offset(
+        &self,
+        mut each: impl FnMut(&Arc<str>, &Arc<str>, PartitionId, Offset),
+    ) {
+        let image = self.metadata();
+        self.share_coordinators.for_each_done(|key, done| {
+            if let Some(topic) = image.topic_by_id(key.topic) {
+                each(&key.group, &topic.name, PartitionId(key.partition), done);
+            }
+        });
+    }
+
     pub async fn share_progress(
         &self,
         group: &Arc<str>,
@@ -61,7 +74,9 @@ impl Node {
             let Some(summary) = summary else {
                 return (place, Ok(Progress::NONE));
             };
-            let left = |end: &i64| end - summary.start_offset - i64::from(summary.complete);
+            // A group can be set to any offset.
+            let behind = |end: &i64| end - summary.start_offset.clamp(0, *end.max(&0));
+            let left = |end: &i64| (behind(end) - i64::from(summary.complete)).max(0);
             let lag = match ends.get(&place) {
                 Some(Err(error)) => return (place, Err(*error)),
                 Some(Ok(end)) => left(end),

@@ -134,6 +134,12 @@ impl<T: Clone + PartialEq> Runs<T> {
         self.cut(offset);
         self.0 = self.0.split_off(&offset);
     }
+
+    /// Lets go of an offset, and of what lies behind it.
+    pub fn forget_from(&mut self, offset: i64) {
+        self.cut(offset);
+        self.0.split_off(&offset);
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Puts the records that a share group gives up on into its dead letter queue (KIP-1191), each with where it was, and why.
 //!
-//! They are archived afterwards, also where that fails: a queue that cannot be written does not hold up the group. What a crash interrupts is done again, so that
-//! a dead letter may be there twice.
+//! They are archived afterwards. A queue that is out of reach is waited for; one that is not there, or refuses a letter, does not hold up the group. What is
+//! interrupted is done again, so that a dead letter may be there twice.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,15 +14,20 @@ use super::fetch::bytes_of;
 use super::led::LedShare;
 use crate::client::{ClientError, Fetched, NewRecord, Producer, ProducerOptions, each_record};
 use crate::config::topic;
-use crate::controller::command::ConfigEntry;
+use crate::controller::command::{ApiError, ConfigEntry};
 use crate::controller::records::ConfigResourceType;
+use crate::error::ErrorCode;
 use crate::protocol::record::Header;
 use crate::runtime::node::Node;
 use crate::runtime::partition::{Isolation, ReadRequest};
 use crate::types::{LeaderEpoch, Offset, TopicPartition};
 
-/// A queue that cannot be written for so long is done without.
+/// After so long it is begun again, by the group's options and the brokers of that time.
 const WITHIN: Duration = Duration::from_secs(30);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Letters are sent together up to about so many bytes, and so many of them.
+const BATCH_BYTES: usize = 128 << 10;
+const BATCH_LETTERS: i64 = 1_000;
 const READ_BYTES: usize = 1 << 20;
 /// What the topic of a dead letter queue has to have set.
 const IS_QUEUE: &str = "errors.deadletterqueue.group.enable";
@@ -47,7 +52,7 @@ enum NotBuried {
     #[error("the topic {0} is no dead letter queue: {IS_QUEUE} is not set")]
     NoQueue(String),
     #[error("the dead letter queue {0} cannot be made: {1}")]
-    NotMade(String, String),
+    NotMade(String, ApiError),
     #[error("this server has no way to the others: {0}")]
     NoWay(String),
     #[error(transparent)]
@@ -56,20 +61,156 @@ enum NotBuried {
     TooLong,
 }
 
+impl NotBuried {
+    /// Whether the same may go well later, without anybody setting anything right.
+    fn is_passing(&self) -> bool {
+        match self {
+            Self::Internal(_) | Self::Prefix(..) | Self::Missing(_) | Self::NoQueue(_) => false,
+            Self::NoWay(_) => false,
+            Self::NotMade(_, refusal) => refusal.error.is_retriable(),
+            // A broker that has just started again has another key.
+            Self::Client(ClientError::Connection { .. } | ClientError::Login { .. }) => true,
+            Self::Client(error) => error.is_retriable(),
+            Self::TooLong => true,
+        }
+    }
+}
+
+/// What became of a record that was meant for the queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Buried {
+    Written,
+    /// The letter says where it is: with its copy it was too large.
+    WithoutRecord,
+    Lost,
+}
+
+impl Buried {
+    pub(super) const ALL: [Self; 3] = [Self::Written, Self::WithoutRecord, Self::Lost];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Written => "written",
+            Self::WithoutRecord => "without_record",
+            Self::Lost => "lost",
+        }
+    }
+}
+
+/// Of one record.
+struct Letter {
+    offset: i64,
+    context: [(&'static str, String); 6],
+    copy: Option<Copy>,
+}
+
+/// A partition of the dead letter queue.
+struct Queue<'a> {
+    producer: Producer<'a>,
+    partition: i32,
+    /// It takes no larger batch.
+    max_bytes: usize,
+}
+
+impl Queue<'_> {
+    /// As one batch.
+    async fn send(&mut self, letters: &[Letter], has_copies: bool) -> Result<(), ClientError> {
+        for letter in letters {
+            let copy = letter.copy.as_ref().filter(|_| has_copies);
+            let own = copy.into_iter().flat_map(|copy| &copy.headers);
+            let own = own.map(|(key, value)| Header {
+                key,
+                value: value.as_deref(),
+            });
+            let ours = letter.context.iter().map(|(key, value)| Header {
+                key: key.as_bytes(),
+                value: Some(value.as_bytes()),
+            });
+            let headers: Vec<Header<'_>> = own.chain(ours).collect();
+            self.producer.add(&NewRecord {
+                key: copy.and_then(|copy| copy.key.as_deref()),
+                value: copy.and_then(|copy| copy.value.as_deref()),
+                headers: &headers,
+                timestamp: None,
+                partition: Some(self.partition),
+            })?;
+        }
+        self.producer.flush(&mut Vec::new()).await
+    }
+
+    /// `None`: they are to be sent in smaller parts, so that one that is refused takes no other along.
+    async fn take(&mut self, letters: &[Letter]) -> Result<Option<Buried>, ClientError> {
+        let copies = letters.iter().filter_map(|letter| letter.copy.as_ref());
+        let bytes: usize = copies.map(Copy::bytes).sum();
+        let are_several = letters.len() > 1;
+        if bytes <= self.max_bytes && !(are_several && bytes > BATCH_BYTES) {
+            let Err(error) = self.send(letters, true).await else {
+                return Ok(Some(Buried::Written));
+            };
+            match error.code() {
+                Some(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge) => {}
+                // A compacted queue takes none without a key.
+                Some(ErrorCode::InvalidRecord) => {}
+                _ => return Err(error),
+            }
+        }
+        if are_several {
+            return Ok(None);
+        }
+        match self.send(letters, false).await {
+            Ok(()) => Ok(Some(Buried::WithoutRecord)),
+            Err(error) if error.code().is_some_and(|code| !code.is_retriable()) => {
+                Ok(Some(Buried::Lost))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
 impl LedShare {
+    /// What is left of them afterwards is for the next time.
     pub(super) async fn bury(&self, node: &Arc<Node>, dead: Vec<Dead>) {
         let options = node.share_options(&self.key.group);
-        let written = tokio::time::timeout(WITHIN, self.write_letters(node, &options, &dead));
-        if let Err(error) = written.await.unwrap_or(Err(NotBuried::TooLong)) {
-            let group = &*self.key.group;
-            tracing::warn!(group, partition = %self.partition, %error, "records that a share group has given up are archived without a dead letter");
-        }
-        // Where it is served elsewhere by now, they are buried there.
-        let _ = self.with(|machine| {
+        // It had one when the records were given up.
+        if options.config.errors_deadletterqueue_topic_name.is_empty() {
             for (first, last, _) in dead {
-                machine.buried(first, last);
+                self.archive(first, last);
             }
+            return;
+        }
+        let written = tokio::time::timeout(WITHIN, self.write_letters(node, &options, &dead));
+        let group = &*self.key.group;
+        match written.await.unwrap_or(Err(NotBuried::TooLong)) {
+            Ok(()) => {}
+            Err(error) if error.is_passing() => {
+                tracing::warn!(group, partition = %self.partition, %error, "records that a share group has given up wait for its dead letter queue");
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+            Err(error) => {
+                tracing::warn!(group, partition = %self.partition, %error, "records that a share group has given up are archived without a dead letter");
+                for (first, last, _) in dead {
+                    self.buried(node, (first, last), Buried::Lost);
+                }
+            }
+        }
+    }
+
+    /// How many of them were still waiting for it. Where the partition is served elsewhere by now, they are buried there.
+    fn archive(&self, first: i64, last: i64) -> u64 {
+        let count = self.with(|machine| {
+            let waiting = machine.to_bury();
+            let waiting = waiting.map(|(from, to, _)| to.min(last) - from.max(first) + 1);
+            let count = waiting.filter_map(|count| u64::try_from(count).ok()).sum();
+            machine.buried(first, last);
+            count
         });
+        self.look_again();
+        count.ok().flatten().unwrap_or(0)
+    }
+
+    fn buried(&self, node: &Node, (first, last): (i64, i64), how: Buried) {
+        let count = self.archive(first, last);
+        *node.shares.letters.lock().entry(how).or_default() += count;
     }
 
     async fn write_letters(
@@ -78,62 +219,77 @@ impl LedShare {
         options: &ShareOptions,
         dead: &[Dead],
     ) -> Result<(), NotBuried> {
-        let config = &options.config;
-        // It had one when the records were given up.
-        if config.errors_deadletterqueue_topic_name.is_empty() {
-            return Ok(());
-        }
-        let queue = queue(node, &config.errors_deadletterqueue_topic_name).await?;
-        let partitions = node
-            .metadata()
-            .topic(&queue)
-            .map_or(1, |topic| topic.partition_count());
-        let partitions = i32::try_from(partitions).unwrap_or(1).max(1);
-        let client = node
-            .client()
-            .map_err(|error| NotBuried::NoWay(error.to_string()))?;
-        let mut producer = Producer::new(&client, &queue, ProducerOptions::default()).await?;
-        let mut placed = Vec::new();
-        for (first, last, deliveries) in dead {
-            let why = match *deliveries >= options.limits.deliveries {
-                true => "Offset delivery count exceeded the threshold.",
-                false => "Offset rejected by client.",
+        let name = queue(node, &options.config.errors_deadletterqueue_topic_name).await?;
+        let image = node.metadata();
+        let partitions = image.topic(&name).map_or(1, |one| one.partition_count());
+        let own = image.configs(ConfigResourceType::Topic, &name);
+        let max_bytes = topic::resolve(&node.config(), own).max_message_bytes;
+        let client = node.client();
+        let client = client.map_err(|error| NotBuried::NoWay(error.to_string()))?;
+        let mut queue = Queue {
+            producer: Producer::new(&client, &name, ProducerOptions::default()).await?,
+            partition: self.key.partition % i32::try_from(partitions).unwrap_or(1).max(1),
+            max_bytes: usize::try_from(max_bytes).unwrap_or(0),
+        };
+        let (mut letters, mut bytes) = (Vec::new(), 0);
+        for (first, last, deliveries) in dead.iter().copied() {
+            let why = match self.with(|machine| machine.is_rejected(first, &options.limits)) {
+                Ok(Some(true)) => "Offset rejected by client.",
+                Ok(Some(false)) => "Offset delivery count exceeded the threshold.",
+                // Whoever serves it now buries them.
+                Ok(None) | Err(_) => return Ok(()),
             };
-            let mut next = *first;
-            while next <= *last {
-                let records = match config.errors_deadletterqueue_copy_record_enable {
-                    true => self.records_from(next, *last).await,
+            let mut next = first;
+            while next <= last {
+                let last = last.min(next + BATCH_LETTERS - 1);
+                let mut records = match options.config.errors_deadletterqueue_copy_record_enable {
+                    true => self.records_from(next, last).await,
                     false => Copies::default(),
                 };
-                let until = records.until.unwrap_or(*last + 1);
-                for offset in next..until {
-                    let copy = records.copies.get(&offset);
-                    let context = self.context(offset, *deliveries, why);
-                    let own = copy.into_iter().flat_map(|copy| &copy.headers);
-                    let own = own.map(|(key, value)| Header {
-                        key,
-                        value: value.as_deref(),
-                    });
-                    let ours = context.iter().map(|(key, value)| Header {
-                        key: key.as_bytes(),
-                        value: Some(value.as_bytes()),
-                    });
-                    let headers: Vec<Header<'_>> = own.chain(ours).collect();
-                    let is_enough = producer.add(&NewRecord {
-                        key: copy.and_then(|copy| copy.key.as_deref()),
-                        value: copy.and_then(|copy| copy.value.as_deref()),
-                        headers: &headers,
-                        timestamp: None,
-                        partition: Some(self.key.partition % partitions),
-                    })?;
-                    if is_enough {
-                        producer.flush(&mut placed).await?;
-                    }
+                bytes += records.copies.values().map(Copy::bytes).sum::<usize>();
+                let until = records.until.unwrap_or(last + 1);
+                letters.extend((next..until).map(|offset| Letter {
+                    offset,
+                    context: self.context(offset, deliveries, why),
+                    copy: records.copies.remove(&offset),
+                }));
+                if bytes >= BATCH_BYTES || letters.len() as i64 >= BATCH_LETTERS {
+                    self.post(node, &mut queue, &letters).await?;
+                    (letters, bytes) = (Vec::new(), 0);
                 }
                 next = until;
             }
         }
-        Ok(producer.flush(&mut placed).await?)
+        Ok(self.post(node, &mut queue, &letters).await?)
+    }
+
+    /// In their order; each is archived as soon as it is there.
+    async fn post(
+        &self,
+        node: &Node,
+        queue: &mut Queue<'_>,
+        letters: &[Letter],
+    ) -> Result<(), ClientError> {
+        let (mut parts, mut lost) = (Vec::new(), 0);
+        parts.extend(Some(letters).filter(|letters| !letters.is_empty()));
+        while let Some(part) = parts.pop() {
+            let Some(how) = queue.take(part).await? else {
+                let (front, back) = part.split_at(part.len() / 2);
+                parts.extend([back, front]);
+                continue;
+            };
+            lost += usize::from(how == Buried::Lost);
+            for row in part.chunk_by(|a, b| a.offset + 1 == b.offset) {
+                if let (Some(first), Some(last)) = (row.first(), row.last()) {
+                    self.buried(node, (first.offset, last.offset), how);
+                }
+            }
+        }
+        if lost > 0 {
+            let group = &*self.key.group;
+            tracing::warn!(group, partition = %self.partition, lost, "the dead letter queue refuses letters, and their records are archived without one: see its cleanup.policy and max.message.bytes");
+        }
+        Ok(())
     }
 
     fn context(&self, offset: i64, deliveries: i16, why: &str) -> [(&'static str, String); 6] {
@@ -184,6 +340,15 @@ struct Copy {
     key: Option<Vec<u8>>,
     value: Option<Vec<u8>>,
     headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+}
+
+impl Copy {
+    fn bytes(&self) -> usize {
+        let len = |part: &Option<Vec<u8>>| part.as_ref().map_or(0, Vec::len);
+        let headers = self.headers.iter();
+        let headers = headers.map(|(key, value)| key.len() + len(value));
+        len(&self.key) + len(&self.value) + headers.sum::<usize>()
+    }
 }
 
 fn copies(records: Bytes, (first, last): (i64, i64), topic: &Arc<str>) -> Copies {
@@ -245,6 +410,32 @@ async fn queue(node: &Node, name: &str) -> Result<String, NotBuried> {
         value: Some("true".into()),
     });
     let made = node.make_topic(topic).await;
-    made.map_err(|error| NotBuried::NotMade(name.clone(), error.to_string()))?;
+    made.map_err(|error| NotBuried::NotMade(name.clone(), error))?;
     Ok(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_is_waited_for_unless_somebody_has_to_set_it_right() {
+        let not_made = |code| NotBuried::NotMade("dlq.t".into(), ApiError::new(code, ""));
+        let restarted = ClientError::Connection {
+            address: "broker-2:9092".into(),
+            error: crate::client::connection::ConnectionError::message("it is another server"),
+        };
+        let table = [
+            (restarted.into(), true),
+            (NotBuried::TooLong, true),
+            (ClientError::NoBroker(2).into(), true),
+            (not_made(ErrorCode::RequestTimedOut), true),
+            (not_made(ErrorCode::InvalidTopicException), false),
+            (NotBuried::Missing("dlq.t".into()), false),
+            (NotBuried::NoQueue("dlq.t".into()), false),
+        ];
+        for (error, is_passing) in table {
+            assert_eq!(error.is_passing(), is_passing, "{error}");
+        }
+    }
 }

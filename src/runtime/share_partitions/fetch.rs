@@ -25,6 +25,8 @@ use crate::types::{LeaderEpoch, Offset, PartitionId, ProducerId};
 
 /// Of one partition at a time: a member comes back for more sooner than it has dealt with so much.
 const PARTITION_BYTES: usize = 1 << 20;
+/// Less is not worth saving.
+const LEAST_BYTES: usize = 64 << 10;
 /// A read that only found records that nobody gets is followed by another one so often.
 const READS: usize = 16;
 
@@ -156,15 +158,16 @@ impl Reader<'_> {
         wanted: &Wanted,
         left: usize,
     ) -> Result<Fetched, ErrorCode> {
-        let _turn = share.turn.lock().await;
+        let mut record_bytes = share.turn.lock().await;
         for _ in 0..READS {
-            let max_bytes = left.min(PARTITION_BYTES);
-            match self.take_some(share, wanted, max_bytes).await? {
-                Some(Taken::Records(fetched)) => {
-                    // Its locks end some time.
-                    share.look_again();
-                    return Ok(fetched);
-                }
+            let taken = self.take_some(share, wanted, left, &mut record_bytes);
+            let taken = taken.await?;
+            // Its locks end some time, and what was passed over is to be stored.
+            if !matches!(taken, Some(Taken::Nothing(_))) {
+                share.look_again();
+            }
+            match taken {
+                Some(Taken::Records(fetched)) => return Ok(fetched),
                 Some(Taken::Nothing(outcome)) => {
                     if let Some(outcome) = outcome {
                         share.partition.unwatch(self.waiter);
@@ -184,16 +187,22 @@ impl Reader<'_> {
         &self,
         share: &LedShare,
         wanted: &Wanted,
-        max_bytes: usize,
+        left: usize,
+        record_bytes: &mut Option<usize>,
     ) -> Result<Option<Taken>, ErrorCode> {
         let limits = &self.limits;
-        let from = share.with(|machine| {
-            let can = machine.can_acquire(limits);
-            can.then(|| machine.next_fetch_offset())
+        let span = share.with(|machine| {
+            let (can, end) = (
+                machine.can_acquire(limits),
+                machine.start() + machine.in_flight(),
+            );
+            can.then(|| (machine.next_fetch_offset(), end))
         });
-        let Some(from) = from?.flatten() else {
+        let Some((from, end)) = span?.flatten() else {
             return Ok(Some(Taken::Nothing(None)));
         };
+        // What is to be delivered again lies among what others have.
+        let max_bytes = left.min(worth_reading(end - from + wanted.records, *record_bytes));
         let outcome = match self.read(&share.partition, from, max_bytes).await {
             Ok(outcome) => outcome,
             Err(ErrorCode::OffsetOutOfRange) => return self.find_log(share, from).await,
@@ -204,6 +213,10 @@ impl Reader<'_> {
         };
         let bytes = bytes_of(slice).await?;
         let batches = batches_of(&bytes, outcome.aborted.as_deref().unwrap_or_default());
+        if let (Some((first, _)), Some((last, range))) = (batches.first(), batches.last()) {
+            let records = usize::try_from(last.last - first.first + 1).unwrap_or(1);
+            *record_bytes = Some(range.end.div_ceil(records.max(1)));
+        }
         let now = self.node.shares.now();
         let read: Vec<ReadBatch> = batches.iter().map(|(batch, _)| *batch).collect();
         let acquired = share.with(|machine| machine.acquire(from, &read, wanted, limits, now));
@@ -233,7 +246,7 @@ impl Reader<'_> {
         if from < start.0 {
             share.with(|machine| machine.log_begins(start.0))?;
         } else if from > end.0 {
-            share.begin_anew(self.node, end).await?;
+            share.log_ends(self.node, end).await?;
         }
         Ok(None)
     }
@@ -297,6 +310,13 @@ impl Reader<'_> {
         });
         sizes.sum()
     }
+}
+
+/// Bytes that most likely have so many records. What is read beyond them is read again for the next member.
+fn worth_reading(records: i64, record_bytes: Option<usize>) -> usize {
+    let records = usize::try_from(records).unwrap_or(0);
+    let likely = record_bytes.map_or(usize::MAX, |bytes| bytes.saturating_mul(records));
+    likely.saturating_mul(2).clamp(LEAST_BYTES, PARTITION_BYTES)
 }
 
 /// What is in memory is read at once; the disk is waited for on another thread.
@@ -382,6 +402,25 @@ impl Drop for Waiting<'_> {
         {
             share.unwatch(&self.waiter);
             share.partition.unwatch(&self.waiter);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_more_is_read_than_a_member_is_likely_to_take() {
+        let table = [
+            (500, None, PARTITION_BYTES),
+            (1, Some(100), LEAST_BYTES),
+            (500, Some(100), 100_000),
+            (500, Some(10_000), PARTITION_BYTES),
+            (i64::MAX, Some(usize::MAX), PARTITION_BYTES),
+        ];
+        for (records, record_bytes, expected) in table {
+            assert_eq!(worth_reading(records, record_bytes), expected);
         }
     }
 }

@@ -59,8 +59,8 @@ pub struct LedShare {
     state: Mutex<State>,
     /// Something is to be stored, a lock ends sooner, or nobody reads any more.
     changed: Notify,
-    /// One reads at a time: two would read the same, and one of them for nothing.
-    pub(super) turn: Turn<()>,
+    /// One reads at a time: two would read the same, and one of them for nothing. It leaves how many bytes a record had, if it knows.
+    pub(super) turn: Turn<Option<usize>>,
 }
 
 impl LedShare {
@@ -78,7 +78,7 @@ impl LedShare {
                 waiters: Vec::new(),
             }),
             changed: Notify::new(),
-            turn: Turn::new(()),
+            turn: Turn::new(None),
         }
     }
 
@@ -132,6 +132,18 @@ impl LedShare {
     pub(super) fn in_flight(&self) -> i64 {
         let count = self.with(|machine| machine.in_flight());
         count.ok().flatten().unwrap_or(0)
+    }
+
+    /// Ends it unless a lock or a rest goes on, or something is to be stored or buried; whether it has.
+    pub(super) fn end_if_idle(&self) -> bool {
+        let mut state = self.state.lock();
+        let is_busy = matches!(&state.phase, Phase::Active(machine) if !machine.is_idle());
+        if is_busy || state.buries {
+            return false;
+        }
+        state.phase = Phase::Over(ErrorCode::NotLeaderOrFollower);
+        state.wake();
+        true
     }
 
     /// Has the task look at what has changed.
@@ -202,7 +214,10 @@ impl LedShare {
             }
             Err(refused) => {
                 let group = &*self.key.group;
-                tracing::warn!(group, partition = %self.partition, error = %refused.error, "a share partition cannot be loaded");
+                // A member of a group that was deleted asks again at once, until its next heartbeat.
+                if let Some(unlogged) = shares.unloaded.admit(std::time::Instant::now()) {
+                    tracing::warn!(group, partition = %self.partition, error = %refused.error, unlogged, "a share partition cannot be loaded");
+                }
                 self.fence(code_for_members(refused.error));
             }
         }
@@ -217,7 +232,7 @@ impl LedShare {
                         share.look_again();
                     });
                 }
-                Step::Wait(_) if !self.state.lock().buries && shares.retire(&self) => return,
+                Step::Wait(_) if shares.retire(&self) => return,
                 Step::Wait(deadline) => {
                     let at = shares.started + Duration::from_millis(deadline.0);
                     tokio::select! {
@@ -246,6 +261,7 @@ impl LedShare {
             return None;
         };
         let is_free = machine.expire(&limits, shares.now());
+        shares.tally.lock().add(machine.take_tally());
         let step = match machine.take_write() {
             Some(write) => Step::Store(write, std::mem::take(said)),
             None if !*buries && machine.to_bury().next().is_some() => {
@@ -264,19 +280,23 @@ impl LedShare {
         Some(step)
     }
 
+    fn to_store(&self, write: &Write, state_epoch: i32) -> Asked {
+        Asked::Write(StateWrite {
+            state_epoch,
+            leader_epoch: self.reign.0,
+            start_offset: write.start,
+            complete: write.complete,
+            batches: merged(&write.batches),
+        })
+    }
+
     async fn store(
         &self,
         (shares, node): (&SharePartitions, &Node),
         write: Write,
         said: Vec<oneshot::Sender<Stored>>,
     ) {
-        let asked = Asked::Write(StateWrite {
-            state_epoch: self.state.lock().state_epoch,
-            leader_epoch: self.reign.0,
-            start_offset: write.start,
-            complete: write.complete,
-            batches: merged(&write.batches),
-        });
+        let asked = self.to_store(&write, self.state.lock().state_epoch);
         let storing = node.share_state(&self.key, asked);
         tokio::pin!(storing);
         let stored = loop {
@@ -333,17 +353,33 @@ impl LedShare {
         let Answer::State(state) = read.await? else {
             return Err(ErrorCode::UnknownServerError.into());
         };
-        if state.start_offset == -1 {
-            let start = self.reset_offset(node).await?;
-            return Ok((SharePartition::begin(start.0), state.state_epoch, -1));
-        }
-        let loaded = SharePartition::load(state.start_offset, &state.batches);
-        let machine = loaded.map_err(|error| {
+        let loaded = match state.start_offset {
+            -1 => Ok(SharePartition::begin(self.reset_offset(node).await?.0)),
+            start => SharePartition::load(start, &state.batches),
+        };
+        let mut machine = loaded.map_err(|error| {
             tracing::error!(partition = %self.partition, %error, "the stored state of a share group contradicts itself");
             ErrorCode::UnknownServerError
         })?;
+        let state_epoch = state.state_epoch;
+        let end = self
+            .partition
+            .with_leader_log(LeaderEpoch::UNKNOWN, |view| view.log.log_end_offset())?;
+        // Later the log may have grown over the place, with records that seem to be done with.
+        if machine.start() + machine.in_flight() > end.0 {
+            self.store_anew(node, state_epoch, machine.start(), end)
+                .await?;
+            machine.log_ends(end.0);
+        }
+        // Nobody gets a record that the next leader would not know to be the group's.
+        if let Some(write) = machine.take_write() {
+            let asked = self.to_store(&write, state_epoch);
+            node.share_state(&self.key, asked).await?;
+            let limits = node.share_options(&self.key.group).limits;
+            machine.written(write.number, true, &limits, node.shares.now());
+        }
         let stored = machine.done();
-        Ok((machine, state.state_epoch, stored))
+        Ok((machine, state_epoch, stored))
     }
 
     /// Where a group begins that has read nothing yet (`share.auto.offset.reset`).
@@ -369,26 +405,31 @@ impl LedShare {
         Ok(found.map_or(end, |found| found.min(end)))
     }
 
-    /// The log has lost its end, and with it what the group knew of: it goes on where the log does.
-    pub(super) async fn begin_anew(
+    /// The log has lost its end, and with it some of what the group knew of.
+    pub(super) async fn log_ends(&self, node: &Node, end: Offset) -> Result<(), ErrorCode> {
+        let state_epoch = self.state.lock().state_epoch;
+        let start = self.with(|machine| machine.start())?.unwrap_or(end.0);
+        self.store_anew(node, state_epoch, start, end).await?;
+        self.state.lock().stored = start.min(end.0);
+        self.with(|machine| machine.log_ends(end.0)).map(drop)
+    }
+
+    /// Nothing else makes the share coordinator forget what became of a record.
+    async fn store_anew(
         &self,
         node: &Node,
-        start_offset: Offset,
+        state_epoch: i32,
+        start: i64,
+        end: Offset,
     ) -> Result<(), ErrorCode> {
-        let state_epoch = self.state.lock().state_epoch;
         let asked = Asked::Initialize {
             state_epoch,
-            start_offset: start_offset.0,
+            start_offset: start.min(end.0),
         };
         let begun = node.share_state(&self.key, asked).await;
         begun.map_err(|refused| refused.error)?;
         let group = &*self.key.group;
-        tracing::warn!(group, partition = %self.partition, offset = start_offset.0, "the log is shorter than what a share group has read: it goes on at its end");
-        let mut state = self.state.lock();
-        if let Phase::Active(machine) = &mut state.phase {
-            machine.restart(start_offset.0);
-        }
-        state.stored = start_offset.0;
+        tracing::warn!(group, partition = %self.partition, offset = end.0, "the log is shorter than what a share group has read: what comes from there on is new to it");
         Ok(())
     }
 }

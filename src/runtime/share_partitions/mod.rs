@@ -1,7 +1,7 @@
 //! The share partitions that this node leads: for each group that reads a partition here, who has which record.
 //!
-//! A share partition is loaded when the first member asks for it, and let go of when nobody of its group is connected any more: what counts is stored by the
-//! share coordinator. A member whose connection ends gives back what it had, at once.
+//! A share partition is loaded when the first member asks for it, and let go of when nobody of its group is connected any more and no record rests: what counts is stored
+//! by the share coordinator. A member whose connection ends gives back what it had, at once.
 //!
 //! Invariants: a share partition serves one reign over its partition; whoever leads next has fenced it before it reads its state.
 //! Records are given out only while nobody else can lead.
@@ -22,7 +22,9 @@ pub use connection::ShareConnection;
 pub use fetch::{Fetched, ShareFetch, share_fetch};
 pub use led::LedShare;
 
+use self::bury::Buried;
 use super::clock;
+use super::log_limit::LogLimit;
 use super::node::Node;
 use super::partition::Partition;
 use crate::config::{GroupConfig, group};
@@ -33,8 +35,9 @@ use crate::controller::records::ConfigResourceType;
 use crate::error::ErrorCode;
 use crate::group::share::coordinator::ShareKey;
 use crate::group::share::limits;
-use crate::group::share::partition::Limits;
+use crate::group::share::partition::{Limits, Tally};
 use crate::group::share::session::{SessionKey, ShareSessions};
+use crate::metrics::{Samples, table};
 use crate::state_machine::Tick;
 use crate::types::{NodeId, PartitionId};
 
@@ -47,6 +50,10 @@ pub struct SharePartitions {
     started: Instant,
     pub sessions: Mutex<ShareSessions>,
     led: Mutex<BTreeMap<ShareKey, Arc<LedShare>>>,
+    tally: Mutex<Tally>,
+    letters: Mutex<BTreeMap<Buried, u64>>,
+    /// Of share partitions that cannot be loaded.
+    unloaded: LogLimit,
 }
 
 impl SharePartitions {
@@ -56,6 +63,9 @@ impl SharePartitions {
             started: Instant::now(),
             sessions: Mutex::default(),
             led: Mutex::default(),
+            tally: Mutex::default(),
+            letters: Mutex::new(Buried::ALL.map(|buried| (buried, 0)).into()),
+            unloaded: LogLimit::default(),
         })
     }
 
@@ -134,7 +144,8 @@ impl SharePartitions {
     fn retire(&self, share: &Arc<LedShare>) -> bool {
         let mut led = self.led.lock();
         // Who comes from now on begins a session first.
-        if self.sessions.lock().has_group(&share.key.group) {
+        let is_read = self.sessions.lock().has_group(&share.key.group);
+        if is_read || !share.end_if_idle() {
             return false;
         }
         if led
@@ -143,7 +154,6 @@ impl SharePartitions {
         {
             led.remove(&share.key);
         }
-        share.fence(ErrorCode::NotLeaderOrFollower);
         true
     }
 
@@ -175,6 +185,23 @@ impl SharePartitions {
     pub fn for_each(&self, mut each: impl FnMut(&ShareKey, i64)) {
         for (key, share) in self.led.lock().iter() {
             each(key, share.in_flight());
+        }
+    }
+
+    pub(super) fn collect(&self, image: &MetadataImage, samples: &mut Samples) {
+        let sessions = self.sessions.lock().len();
+        samples.push(table::SHARE_SESSIONS, &[], sessions as f64);
+        self.for_each(|key, count| {
+            if let Some(topic) = image.topic_by_id(key.topic) {
+                let labels: [&str; 3] = [&key.group, &topic.name, &key.partition.to_string()];
+                samples.push(table::SHARE_RECORDS_IN_FLIGHT, &labels, count as f64);
+            }
+        });
+        for (outcome, count) in self.tally.lock().named() {
+            samples.push(table::SHARE_DELIVERIES, &[outcome], count as f64);
+        }
+        for (buried, count) in self.letters.lock().iter() {
+            samples.push(table::DEAD_LETTERS, &[buried.name()], *count as f64);
         }
     }
 }

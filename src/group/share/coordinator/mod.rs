@@ -295,14 +295,15 @@ impl ShareCoordinatorShard {
 
     /// Share partitions that nobody writes would keep all records of the others from being deleted.
     fn snapshot_cold(&self, hard: &ShareCoordinatorState, now: Now) -> ShareDecision {
-        // Where nobody writes, nothing is gained.
-        if hard.iter().all(|(_, state)| state.updates == 0) {
+        let interval_ms = self.config.cold_snapshot_interval_ms;
+        let is_cold =
+            |state: &ShareState| now.wall.0.saturating_sub(state.written.0) >= interval_ms;
+        // Where nobody writes, nothing is gained. Who writes may have written nothing but snapshots.
+        let mut states = hard.iter();
+        if states.all(|(_, state)| state.updates == 0 && is_cold(state)) {
             return ShareDecision::default();
         }
-        let interval_ms = self.config.cold_snapshot_interval_ms;
-        let cold = hard
-            .iter()
-            .filter(|(_, state)| now.wall.0.saturating_sub(state.written.0) >= interval_ms);
+        let cold = hard.iter().filter(|(_, state)| is_cold(state));
         let records = cold.map(|(key, state)| Record {
             key: key.clone(),
             change: Change::Snapshot(Some(state.to_snapshot(now.wall))),

@@ -204,6 +204,14 @@ fn what_nobody_writes_does_not_keep_old_records_alive() {
     deadline(&mut shard);
     assert_eq!(shard.hard.needed_from(), Some(Offset(3)));
     assert_eq!(shard.hard.get(&cold).unwrap().start_offset, 0);
+    // The last of these is a snapshot.
+    for start in 2..5 {
+        shard.write(-1, start, &[]).unwrap();
+        shard.now.wall.0 += 1;
+    }
+    shard.now.wall.0 -= 2;
+    deadline(&mut shard);
+    assert_eq!(shard.hard.needed_from(), Some(Offset(7)));
     let gone = Command::DeleteTopics(vec![cold.topic]);
     shard.run(gone);
     assert_eq!(shard.hard.needed_from(), None);

@@ -69,6 +69,8 @@ pub struct InFlight {
     /// How often it was given out.
     pub deliveries: i16,
     pub state: RecordState,
+    /// It is given up by the word of its member, not for its deliveries. That is not stored.
+    pub is_rejected: bool,
 }
 
 impl InFlight {
@@ -76,6 +78,7 @@ impl InFlight {
     pub const NEW: InFlight = InFlight {
         deliveries: 0,
         state: RecordState::Is(DeliveryState::Available),
+        is_rejected: false,
     };
 
     pub fn is(&self, state: DeliveryState) -> bool {

@@ -12,12 +12,14 @@
 
 mod acquire;
 mod in_flight;
+mod tally;
 
 use std::fmt;
 
 pub use acquire::{AcquiredRecords, ReadBatch, Wanted};
 pub use in_flight::DeliveryState;
 use in_flight::{InFlight, Lock, RecordState};
+pub use tally::Tally;
 
 use super::runs::Runs;
 use crate::error::ErrorCode;
@@ -123,16 +125,18 @@ pub struct SharePartition {
     runs: Runs<InFlight>,
     /// What has changed since the last write was taken.
     unsent: Vec<StateBatch>,
-    /// Where the group began to read is not stored yet: another leader would have it begin elsewhere.
-    is_new: bool,
+    /// How many offsets are stored as done with, and how many the last write had. With nothing stored another leader would begin elsewhere.
+    stored: Option<i64>,
+    sent: i64,
     next_write: u64,
+    tally: Tally,
 }
 
 impl fmt::Debug for SharePartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}..{}", self.start, self.end)?;
         for (first, last, record) in self.runs.iter() {
-            let InFlight { deliveries, state } = record;
+            let (deliveries, state) = (record.deliveries, &record.state);
             write!(f, " [{first}-{last} {state:?} x{deliveries}]")?;
         }
         Ok(())
@@ -147,17 +151,16 @@ impl SharePartition {
             end: start,
             runs: Runs::default(),
             unsent: Vec::new(),
-            is_new: true,
+            stored: None,
+            sent: start,
             next_write: 0,
+            tally: Tally::default(),
         }
     }
 
     /// As it was stored. Of what lies between the batches nothing is known but that it was given out: it is given out again.
     pub fn load(start: i64, batches: &[StateBatch]) -> Result<Self, Inconsistent> {
-        let mut loaded = Self {
-            is_new: false,
-            ..Self::begin(start)
-        };
+        let mut loaded = Self::begin(start);
         for batch in batches {
             let StateBatch { first, last, .. } = *batch;
             if first < loaded.end || last < first {
@@ -167,11 +170,13 @@ impl SharePartition {
             let record = InFlight {
                 deliveries: batch.deliveries,
                 state: RecordState::Is(batch.state),
+                is_rejected: false,
             };
             loaded.runs.push(first, last, record);
             loaded.end = last + 1;
         }
         loaded.advance();
+        loaded.stored = Some(loaded.done());
         Ok(loaded)
     }
 
@@ -181,6 +186,24 @@ impl SharePartition {
             next_write: self.next_write,
             ..Self::begin(start)
         };
+    }
+
+    /// The log has lost its end, and other records will have the offsets from there on. All that is known of those before is to be stored anew.
+    pub fn log_ends(&mut self, offset: i64) {
+        self.runs.forget_from(offset);
+        self.end = self.end.min(offset);
+        self.advance();
+        let known = self.runs.iter().map(|(first, last, record)| StateBatch {
+            first,
+            last,
+            state: match record.state {
+                RecordState::Is(state) | RecordState::Settling { becomes: state, .. } => state,
+                RecordState::Acquired(_) | RecordState::Resting(_) => DeliveryState::Available,
+            },
+            deliveries: record.deliveries,
+        });
+        self.unsent = known.collect();
+        self.stored = None;
     }
 
     /// Everything below is done with.
@@ -201,6 +224,16 @@ impl SharePartition {
     /// Whether something is to be stored.
     pub fn has_news(&self) -> bool {
         !self.unsent.is_empty()
+    }
+
+    /// Whether nothing is lost when it is let go of, and loaded again.
+    pub fn is_idle(&self) -> bool {
+        !self.is_ahead() && self.next_deadline().is_none()
+    }
+
+    /// Of what is stored. It gets ahead without a word of a member, too: where records are gone, or were aborted.
+    fn is_ahead(&self) -> bool {
+        self.has_news() || self.stored < Some(self.done())
     }
 
     /// Has offsets up to this one be under way.
@@ -323,7 +356,7 @@ impl SharePartition {
         limits: &Limits,
         now: Tick,
     ) {
-        let (write, unsent) = (self.next_write, &mut self.unsent);
+        let (write, unsent, tally) = (self.next_write, &mut self.unsent, &mut self.tally);
         self.runs.change(first, last, |first, last, record| {
             let RecordState::Acquired(lock) = &mut record.state else {
                 return;
@@ -338,6 +371,7 @@ impl SharePartition {
                     return;
                 }
             };
+            tally.count(Some(kind), becomes, last - first + 1);
             unsent.push(StateBatch {
                 first,
                 last,
@@ -349,6 +383,7 @@ impl SharePartition {
                 becomes,
                 write,
             };
+            record.is_rejected = kind == AcknowledgeType::Reject && limits.buries;
         });
     }
 
@@ -376,28 +411,25 @@ impl SharePartition {
             .runs
             .iter()
             .filter_map(|(first, last, record)| match &record.state {
-                RecordState::Acquired(lock) if is_over(lock) => Some((first, last)),
+                RecordState::Acquired(lock) if is_over(lock) => {
+                    Some((first, last, given_back(record.deliveries, limits)))
+                }
                 _ => None,
             });
-        let held: Vec<(i64, i64)> = held.collect();
+        let held: Vec<(i64, i64, DeliveryState)> = held.collect();
         let is_any = !held.is_empty();
-        for (first, last) in held {
-            self.become_at_once(first, last, |record| given_back(record.deliveries, limits));
+        for (first, last, becomes) in held {
+            self.tally.count(None, becomes, last - first + 1);
+            self.become_at_once(first, last, becomes);
         }
         self.advance();
         is_any
     }
 
     /// Nobody waits until it is stored.
-    fn become_at_once(
-        &mut self,
-        first: i64,
-        last: i64,
-        state: impl Fn(&InFlight) -> DeliveryState,
-    ) {
+    fn become_at_once(&mut self, first: i64, last: i64, state: DeliveryState) {
         let unsent = &mut self.unsent;
         self.runs.change(first, last, |first, last, record| {
-            let state = state(record);
             record.state = RecordState::Is(state);
             unsent.push(StateBatch {
                 first,
@@ -423,17 +455,23 @@ impl SharePartition {
 
     /// What is to be stored, if anything. The next one waits until it is known what became of this.
     pub fn take_write(&mut self) -> Option<Write> {
-        if self.unsent.is_empty() && !self.is_new {
+        if !self.is_ahead() {
             return None;
         }
         let number = self.next_write;
         self.next_write += 1;
+        self.sent = self.done();
         Some(Write {
             number,
             start: self.start,
             complete: self.complete(),
             batches: std::mem::take(&mut self.unsent),
         })
+    }
+
+    /// What has happened since it was last taken.
+    pub fn take_tally(&mut self) -> Tally {
+        std::mem::take(&mut self.tally)
     }
 
     /// Records from `start` on that are done with, or will be once that is stored.
@@ -452,7 +490,9 @@ impl SharePartition {
 
     /// A write has ended. What was not stored is as it was before, or free where its lock has ended meanwhile.
     pub fn written(&mut self, number: u64, is_stored: bool, limits: &Limits, now: Tick) {
-        self.is_new &= !is_stored;
+        if is_stored {
+            self.stored = Some(self.sent);
+        }
         let is_of = |record: &InFlight| matches!(&record.state, RecordState::Settling { write, .. } if *write == number);
         let settling = self.runs.iter().filter(|(_, _, record)| is_of(record));
         let settling: Vec<(i64, i64)> = settling.map(|(first, last, _)| (first, last)).collect();
@@ -472,6 +512,7 @@ impl SharePartition {
                     }
                     false => RecordState::Acquired(lock.clone()),
                 };
+                record.is_rejected &= is_stored;
             });
         }
         self.advance();
@@ -484,13 +525,19 @@ impl SharePartition {
         given_up.map(|(first, last, record)| (first, last, record.deliveries))
     }
 
+    /// Whether a record that is to be buried was rejected by its member. After a load only its deliveries tell.
+    pub fn is_rejected(&self, offset: i64, limits: &Limits) -> bool {
+        let mut known = self.runs.within(offset, offset);
+        known.any(|(_, _, record)| record.is_rejected || record.deliveries < limits.deliveries)
+    }
+
     /// These are in it, or nobody wants them there any more.
     pub fn buried(&mut self, first: i64, last: i64) {
         let known = self.runs.within(first, last);
         let known = known.filter(|(_, _, record)| record.is(DeliveryState::Archiving));
         let known: Vec<(i64, i64)> = known.map(|(first, last, _)| (first, last)).collect();
         for (first, last) in known {
-            self.become_at_once(first, last, |_| DeliveryState::Archived);
+            self.become_at_once(first, last, DeliveryState::Archived);
         }
         self.advance();
     }

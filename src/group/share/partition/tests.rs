@@ -187,6 +187,43 @@ fn what_is_not_there_or_was_aborted_is_passed_over() {
 }
 
 #[test]
+fn what_nobody_will_get_is_stored_as_done_with() {
+    let mut partition = SharePartition::load(0, &[]).unwrap();
+    assert!(partition.is_idle());
+    partition.log_begins(30);
+    assert!(!partition.is_idle());
+    let lost = partition.take_write().unwrap();
+    partition.written(lost.number, false, &LIMITS, Tick(0));
+    assert_eq!(partition.store(0).unwrap().start, 30);
+    let aborted = ReadBatch {
+        first: 30,
+        last: 34,
+        is_aborted: true,
+    };
+    partition.acquire(30, &[aborted], &wanted("a", 9), &LIMITS, Tick(0));
+    assert_eq!(partition.store(0).unwrap().start, 35);
+    assert!(partition.is_idle() && partition.take_write().is_none());
+}
+
+#[test]
+fn a_log_that_loses_its_end_keeps_the_records_before_it_under_way() {
+    let mut partition = SharePartition::begin(0);
+    partition.get(&wanted("a", 15), 15, 0);
+    partition.say("a", (5, 14), &[Accept], 0).unwrap();
+    partition.store(0).unwrap();
+    partition.log_ends(8);
+    let write = partition.store(0).unwrap();
+    assert_eq!((write.start, write.complete), (0, 3));
+    let mut next = SharePartition::load(write.start, &write.batches).unwrap();
+    assert_eq!(next.get(&wanted("b", 20), 10, 0), [(0, 4, 2), (8, 9, 1)]);
+    assert_eq!(partition.get(&wanted("b", 20), 10, 0), [(8, 9, 1)]);
+    assert_eq!(partition.say("a", (0, 4), &[Accept], 0), Ok(()));
+    partition.store(0).unwrap();
+    partition.log_ends(2);
+    assert_eq!((partition.start(), partition.next_fetch_offset()), (2, 2));
+}
+
+#[test]
 fn what_is_given_up_waits_until_it_is_buried() {
     let limits = Limits {
         buries: true,

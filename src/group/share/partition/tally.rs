@@ -1,0 +1,52 @@
+//! How the deliveries of records have ended, for the metrics. It is counted when it is said or happens, stored or not.
+
+use super::{AcknowledgeType, DeliveryState};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Tally {
+    accepted: u64,
+    released: u64,
+    rejected: u64,
+    /// Their locks have ended, or their members have gone.
+    expired: u64,
+    /// Released or expired for the last time.
+    exhausted: u64,
+}
+
+impl Tally {
+    /// `said` is `None` where the member has said nothing.
+    pub(super) fn count(
+        &mut self,
+        said: Option<AcknowledgeType>,
+        becomes: DeliveryState,
+        records: i64,
+    ) {
+        let count = match said {
+            Some(AcknowledgeType::Gap | AcknowledgeType::Renew) => return,
+            Some(AcknowledgeType::Accept) => &mut self.accepted,
+            Some(AcknowledgeType::Reject) => &mut self.rejected,
+            _ if becomes != DeliveryState::Available => &mut self.exhausted,
+            Some(AcknowledgeType::Release) => &mut self.released,
+            None => &mut self.expired,
+        };
+        *count += records.unsigned_abs();
+    }
+
+    pub fn add(&mut self, other: Self) {
+        self.accepted += other.accepted;
+        self.released += other.released;
+        self.rejected += other.rejected;
+        self.expired += other.expired;
+        self.exhausted += other.exhausted;
+    }
+
+    pub fn named(&self) -> [(&'static str, u64); 5] {
+        [
+            ("accepted", self.accepted),
+            ("released", self.released),
+            ("rejected", self.rejected),
+            ("expired", self.expired),
+            ("exhausted", self.exhausted),
+        ]
+    }
+}

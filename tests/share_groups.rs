@@ -1,0 +1,397 @@
+//! A share group at a whole node, request by request: dead letters, rests, logs that lose records, and what the metrics show.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "a test fails by panicking"
+)]
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dohle::broker::{self, Broker};
+use dohle::client::{
+    Client, ClientOptions, Fetched, NewRecord, Producer, ProducerOptions, Reads, To, each_record,
+};
+use dohle::config::{BrokerConfig, Origin};
+use dohle::group::share::coordinator::{Answer, Asked, ShareKey, Write};
+use dohle::group::share::partition::{DeliveryState, StateBatch};
+use dohle::logging::LogLevels;
+use dohle::protocol::messages::{self as m, GroupId, StrBytes, TopicName};
+use dohle::types::TopicPartition;
+use kafka_protocol::messages as k;
+
+/// Longer than anything here takes; a test that waits so long has failed.
+const DEADLINE: Duration = Duration::from_secs(30);
+const NODE: To = To::Broker(1);
+const ACCEPT: i8 = 1;
+const RELEASE: i8 = 2;
+const REJECT: i8 = 3;
+const REJECTED: &str = "Offset rejected by client.";
+
+fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(found) = look().await {
+            return found;
+        }
+        assert!(began.elapsed() < DEADLINE, "not in time: {what}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// A node with the topic `t`, which the group `g` reads from its beginning.
+struct Queue {
+    broker: Broker,
+    client: Client,
+    key: ShareKey,
+    _dir: tempfile::TempDir,
+}
+
+fn connect(broker: &Broker) -> Client {
+    let options = ClientOptions {
+        bootstrap: vec![("127.0.0.1".into(), broker.listeners[0].address.port())],
+        ..ClientOptions::default()
+    };
+    Client::new(options, None)
+}
+
+async fn make_topic(client: &Client, name: &str, options: &[(&str, &str)]) {
+    let configs = options.iter().map(|(name, value)| {
+        let config = k::create_topics_request::CreatableTopicConfig::default();
+        config.with_name(text(name)).with_value(Some(text(value)))
+    });
+    let topic = k::create_topics_request::CreatableTopic::default()
+        .with_name(TopicName(text(name)))
+        .with_num_partitions(1)
+        .with_replication_factor(1)
+        .with_configs(configs.collect());
+    let request = k::CreateTopicsRequest::default().with_topics(vec![topic]);
+    let made = client.ask(To::Any, &request).await.unwrap();
+    assert_eq!(made.topics[0].error_code, 0);
+    client.topic_soon(name).await.unwrap();
+}
+
+impl Queue {
+    async fn start(options: &[(&str, &str)]) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = BrokerConfig::default();
+        for (name, value) in [
+            ("log.dirs", dir.path().join("data").to_str().unwrap()),
+            ("listeners", "PLAINTEXT://127.0.0.1:0"),
+            ("http.listen", ""),
+            ("offsets.topic.num.partitions", "1"),
+            ("share.coordinator.state.topic.num.partitions", "1"),
+        ] {
+            config.set_static(name, value, Origin::CommandLine).unwrap();
+        }
+        let levels = Arc::new(LogLevels::detached("error").unwrap());
+        let broker = broker::start(config, levels).await.unwrap();
+        let client = connect(&broker);
+        make_topic(&client, "t", &[]).await;
+        let options = [&[("share.auto.offset.reset", "earliest")], options].concat();
+        let configs = options.iter().map(|(name, value)| {
+            let config = k::incremental_alter_configs_request::AlterableConfig::default();
+            config.with_name(text(name)).with_value(Some(text(value)))
+        });
+        let group = k::incremental_alter_configs_request::AlterConfigsResource::default()
+            .with_resource_type(32)
+            .with_resource_name(text("g"))
+            .with_configs(configs.collect());
+        let request = k::IncrementalAlterConfigsRequest::default().with_resources(vec![group]);
+        let set = client.ask(NODE, &request).await.unwrap();
+        assert_eq!(set.responses[0].error_code, 0);
+        let key = ShareKey::new("g", broker.node.metadata().topic_id("t").unwrap(), 0);
+        let queue = Self {
+            broker,
+            client,
+            key,
+            _dir: dir,
+        };
+        queue.client.coordinator("g").await.unwrap();
+        queue.begin().await;
+        queue
+    }
+
+    /// A member comes, gets the partition, and goes.
+    async fn begin(&self) {
+        let mut beat = m::ShareGroupHeartbeatRequest::default()
+            .with_group_id(GroupId(text("g")))
+            .with_member_id(text("m"))
+            .with_subscribed_topic_names(Some(vec![TopicName(text("t"))]));
+        until("an assignment", async || {
+            let answer = self.client.ask(NODE, &beat).await.unwrap();
+            beat.member_epoch = answer.member_epoch;
+            let assignment = answer.assignment;
+            assignment.filter(|assigned| !assigned.topic_partitions.is_empty())
+        })
+        .await;
+        beat.member_epoch = -1;
+        assert_eq!(self.client.ask(NODE, &beat).await.unwrap().error_code, 0);
+    }
+
+    /// Records of these sizes.
+    async fn write(&self, sizes: &[usize]) {
+        let producer = Producer::new(&self.client, "t", ProducerOptions::default());
+        let mut producer = producer.await.unwrap();
+        for size in sizes {
+            let value = vec![b'x'; *size];
+            let record = NewRecord {
+                value: Some(&value),
+                ..NewRecord::default()
+            };
+            producer.add(&record).unwrap();
+        }
+        producer.flush(&mut Vec::new()).await.unwrap();
+    }
+
+    fn member(&self) -> Member {
+        Member {
+            client: connect(&self.broker),
+            key: self.key.clone(),
+            epoch: 0,
+        }
+    }
+
+    async fn shows(&self, line: &str) {
+        until(line, async || {
+            let metrics = self.broker.node.metrics.render();
+            metrics.lines().any(|shown| shown == line).then_some(())
+        })
+        .await;
+    }
+
+    async fn lags(&self, lag: u32) {
+        let series = r#"dohle_group_lag{group="g",topic="t",partition="0"}"#;
+        self.shows(&format!("{series} {lag}")).await;
+    }
+
+    /// Of each in `dlq.t`: the size of its value, and its reason.
+    async fn letters(&self) -> Vec<(Option<usize>, String)> {
+        let partition =
+            m::fetch_request::FetchPartition::default().with_partition_max_bytes(1 << 20);
+        let topic = m::fetch_request::FetchTopic::default()
+            .with_topic(TopicName(text("dlq.t")))
+            .with_partitions(vec![partition]);
+        let request = m::FetchRequest::default().with_topics(vec![topic]);
+        let answer = self.client.ask(NODE, &request).await.unwrap();
+        let fetched = Fetched {
+            partition: TopicPartition::new("dlq.t", 0),
+            from: 0,
+            until: i64::MAX,
+            committed: false,
+            aborted: Vec::new(),
+            records: answer.responses[0].partitions[0].records.clone().unwrap(),
+        };
+        let mut letters = Vec::new();
+        each_record(&fetched, |_, record| {
+            let mut headers = record
+                .headers
+                .filter(|one| one.key == b"__dlq.errors.message");
+            let why = String::from_utf8_lossy(headers.next().unwrap().value.unwrap());
+            letters.push((record.value.map(<[u8]>::len), why.into_owned()));
+            ControlFlow::Continue(())
+        })
+        .unwrap();
+        letters
+    }
+}
+
+/// A session, which ends when this is dropped.
+struct Member {
+    client: Client,
+    key: ShareKey,
+    epoch: i32,
+}
+
+impl Member {
+    /// First and last offsets, and how often they were delivered.
+    async fn fetch(&mut self, wait: Duration) -> Vec<(i64, i64, i16)> {
+        let topic = m::share_fetch_request::FetchTopic {
+            topic_id: self.key.topic.0,
+            partitions: vec![Default::default()],
+            ..Default::default()
+        };
+        let request = m::ShareFetchRequest {
+            group_id: Some(GroupId(text("g"))),
+            member_id: Some(text("m")),
+            share_session_epoch: self.epoch,
+            max_wait_ms: wait.as_millis().try_into().unwrap(),
+            max_bytes: 1 << 20,
+            max_records: 500,
+            batch_size: 500,
+            topics: vec![topic],
+            ..Default::default()
+        };
+        self.epoch += 1;
+        let answer = self.client.ask(NODE, &request).await.unwrap();
+        assert_eq!(answer.error_code, 0);
+        let partitions = answer.responses.iter().flat_map(|topic| &topic.partitions);
+        let acquired = partitions.flat_map(|partition| &partition.acquired_records);
+        let acquired = acquired.map(|one| (one.first_offset, one.last_offset, one.delivery_count));
+        acquired.collect()
+    }
+
+    async fn say(&mut self, first_offset: i64, last_offset: i64, types: &[i8]) {
+        let batch = m::share_acknowledge_request::AcknowledgementBatch {
+            first_offset,
+            last_offset,
+            acknowledge_types: types.to_vec(),
+            ..Default::default()
+        };
+        let partition = m::share_acknowledge_request::AcknowledgePartition {
+            acknowledgement_batches: vec![batch],
+            ..Default::default()
+        };
+        let topic = m::share_acknowledge_request::AcknowledgeTopic {
+            topic_id: self.key.topic.0,
+            partitions: vec![partition],
+            ..Default::default()
+        };
+        let request = m::ShareAcknowledgeRequest {
+            group_id: Some(GroupId(text("g"))),
+            member_id: Some(text("m")),
+            share_session_epoch: self.epoch,
+            topics: vec![topic],
+            ..Default::default()
+        };
+        self.epoch += 1;
+        let answer = self.client.ask(NODE, &request).await.unwrap();
+        assert_eq!(answer.responses[0].partitions[0].error_code, 0);
+    }
+}
+
+const LONG: Duration = Duration::from_secs(20);
+const IS_QUEUE: (&str, &str) = ("errors.deadletterqueue.group.enable", "true");
+const HAS_QUEUE: (&str, &str) = ("errors.deadletterqueue.topic.name", "dlq.t");
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_letter_that_is_too_large_goes_without_its_record_and_takes_no_other_along() {
+    let copies = ("errors.deadletterqueue.copy.record.enable", "true");
+    let queue = Queue::start(&[HAS_QUEUE, copies]).await;
+    let limit = ("max.message.bytes", "5000");
+    make_topic(&queue.client, "dlq.t", &[IS_QUEUE, limit]).await;
+    // The fourth is too large only with its headers, the last two only together.
+    queue.write(&[1, 6_000, 2, 4_990, 2_450, 2_451]).await;
+    let mut member = queue.member();
+    assert_eq!(member.fetch(LONG).await, [(0, 5, 1)]);
+    member.say(0, 5, &[REJECT]).await;
+    queue.lags(0).await;
+    let sizes = queue.letters().await.into_iter().map(|(size, _)| size);
+    let expected = [Some(1), None, Some(2), None, Some(2_450), Some(2_451)];
+    assert_eq!(sizes.collect::<Vec<_>>(), expected);
+    for (result, count) in [("written", 4), ("without_record", 2), ("lost", 0)] {
+        let line = format!(r#"dohle_dead_letters_total{{result="{result}"}} {count}"#);
+        queue.shows(&line).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_letter_says_why_also_after_the_last_delivery_and_one_that_is_lost_is_counted() {
+    let queue = Queue::start(&[HAS_QUEUE, ("share.delivery.count.limit", "2")]).await;
+    queue.write(&[1, 1, 1]).await;
+    let mut member = queue.member();
+    assert_eq!(member.fetch(LONG).await, [(0, 2, 1)]);
+    member.say(0, 2, &[REJECT, RELEASE, RELEASE]).await;
+    let lost = r#"dohle_dead_letters_total{result="lost"} 1"#;
+    queue.shows(lost).await;
+    make_topic(&queue.client, "dlq.t", &[IS_QUEUE]).await;
+    assert_eq!(member.fetch(LONG).await, [(1, 2, 2)]);
+    member.say(1, 2, &[REJECT, RELEASE]).await;
+    queue.lags(0).await;
+    let reasons = queue.letters().await.into_iter().map(|(_, why)| why);
+    let expected = [REJECTED, "Offset delivery count exceeded the threshold."];
+    assert_eq!(reasons.collect::<Vec<_>>(), expected);
+    for (outcome, count) in [("rejected", 2), ("released", 2), ("exhausted", 1)] {
+        let line = format!(r#"dohle_share_deliveries_total{{outcome="{outcome}"}} {count}"#);
+        queue.shows(&line).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_rests_on_when_the_last_member_has_gone() {
+    let queue = Queue::start(&[("share.redelivery.delay.ms", "60000")]).await;
+    queue.write(&[1, 1]).await;
+    let mut member = queue.member();
+    assert_eq!(member.fetch(LONG).await, [(0, 1, 1)]);
+    member.say(0, 0, &[RELEASE]).await;
+    drop(member);
+    queue.shows("dohle_share_sessions 0").await;
+    assert_eq!(queue.member().fetch(LONG).await, [(1, 1, 2)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_read_is_counted_and_what_is_deleted_unread_is_no_lag() {
+    let queue = Queue::start(&[]).await;
+    queue.write(&[1; 3]).await;
+    let mut member = queue.member();
+    assert_eq!(member.fetch(LONG).await, [(0, 2, 1)]);
+    // Where the group began is stored before it gets a record.
+    let stored = queue.broker.node.share_state(&queue.key, Asked::Summary);
+    assert!(matches!(stored.await, Ok(Answer::Summary(at)) if at.start_offset == 0));
+    let read = r#"dohle_topic_messages_out_total{topic="t"} 3"#;
+    queue.shows(read).await;
+    member.say(0, 2, &[ACCEPT]).await;
+    queue.write(&[1; 4]).await;
+    queue.lags(4).await;
+    let partition = k::delete_records_request::DeleteRecordsPartition::default().with_offset(7);
+    let topic = k::delete_records_request::DeleteRecordsTopic::default()
+        .with_name(TopicName(text("t")))
+        .with_partitions(vec![partition]);
+    let request = k::DeleteRecordsRequest::default().with_topics(vec![topic]);
+    queue.client.ask(NODE, &request).await.unwrap();
+    assert_eq!(member.fetch(Duration::ZERO).await, []);
+    queue.lags(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_has_lost_its_end_loses_no_other_record() {
+    let queue = Queue::start(&[]).await;
+    queue.write(&[1; 5]).await;
+    // A leader with a longer log has seen all from the third on accepted.
+    let accepted = StateBatch {
+        first: 2,
+        last: 9,
+        state: DeliveryState::Acknowledged,
+        deliveries: 1,
+    };
+    let write = Asked::Write(Write {
+        state_epoch: -1,
+        leader_epoch: -1,
+        start_offset: 0,
+        complete: 8,
+        batches: vec![accepted],
+    });
+    let node = &queue.broker.node;
+    node.share_state(&queue.key, write).await.unwrap();
+    let mut member = queue.member();
+    assert_eq!(member.fetch(LONG).await, [(0, 1, 1)]);
+    queue.write(&[1; 6]).await;
+    assert_eq!(member.fetch(LONG).await, [(5, 10, 1)]);
+    drop(member);
+    queue.shows("dohle_share_sessions 0").await;
+    assert_eq!(queue.member().fetch(LONG).await, [(0, 1, 2), (5, 10, 2)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_client_of_the_commands_shows_a_share_group_and_sets_it_back() {
+    let queue = Queue::start(&[]).await;
+    queue.write(&[1; 5]).await;
+    let mut member = queue.member();
+    assert_eq!(member.fetch(LONG).await, [(0, 4, 1)]);
+    member.say(2, 4, &[ACCEPT]).await;
+    let (group, reads) = queue.client.any_group("g").await.unwrap();
+    let at = |offset| [(TopicPartition::new("t", 0), offset)].into();
+    assert_eq!((group.committed, reads), (at(3), Reads::Records));
+    assert!(queue.client.any_group("nobody").await.is_err());
+    // The member still holds records of the group as it was.
+    queue.client.set_share_offsets("g", &at(1)).await.unwrap();
+    queue.lags(4).await;
+    assert_eq!(queue.member().fetch(LONG).await, [(1, 4, 1)]);
+}
