@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use super::broker_options::BROKER_OPTIONS;
+use super::group_options::GROUP_OPTIONS;
 use super::topic_options::TOPIC_OPTIONS;
 use super::value::ConfigType;
 use super::{BrokerConfig, Origin, kafka_only};
@@ -32,13 +33,25 @@ pub fn reference() -> String {
             spec.default
         );
     }
-    text.push_str("\n# Options of a topic, set when it is created or with kafka-configs:\n");
-    for spec in TOPIC_OPTIONS {
-        let default = match spec.synonyms {
-            [] => format!("default {:?}", spec.default),
-            names => format!("default from {}", names.join(", ")),
-        };
-        let _ = writeln!(text, "#   {}: {} ({default})", spec.name, spec.doc);
+    let others = [
+        (
+            "a topic, set when it is created or with kafka-configs",
+            TOPIC_OPTIONS,
+        ),
+        (
+            "a group, set with dohle configs set group/NAME or with kafka-configs",
+            GROUP_OPTIONS,
+        ),
+    ];
+    for (whose, specs) in others {
+        let _ = writeln!(text, "\n# Options of {whose}:");
+        for spec in specs {
+            let default = match spec.synonyms {
+                [] => format!("default {:?}", spec.default),
+                names => format!("default from {}", names.join(", ")),
+            };
+            let _ = writeln!(text, "#   {}: {} ({default})", spec.name, spec.doc);
+        }
     }
     text
 }
