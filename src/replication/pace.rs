@@ -30,6 +30,10 @@ const MARGIN: f64 = 0.9;
 const DOUBLES_AFTER_MS: f64 = 30_000.0;
 /// The same for a client's first pace, which is mostly too low: its application had competed with the unpacking of the burst.
 const FIRST_DOUBLES_AFTER_MS: f64 = 8_000.0;
+/// The same where a pause has shown little: the burst was less than a queue, or the application was too slow to run dry. It may be fast a moment later.
+const UNSURE_DOUBLES_AFTER_MS: f64 = 1_500.0;
+/// An application is that slow which consumes fewer queues during one rest.
+const SLOW_QUEUES: f64 = 1.5;
 /// A long burst is marked so often, since its end tells more of the application than its average.
 const MARK_EVERY_MS: u64 = 1_500;
 /// A pace has to read so much more than the client did by itself.
@@ -196,11 +200,13 @@ impl Pace {
         }
         // The rest begins when the client has unpacked the last reply.
         let end = burst.last_reply.max(Tick(now.0.saturating_sub(BACKOFF_MS)));
-        let rate = burst.consumed_until(end) * MARGIN;
+        let rate = (burst.consumed_until(end) * MARGIN).max(unpaced_rate * GAIN * GAIN);
+        let is_slow = rate * (BACKOFF_MS as f64) < queue_bytes * SLOW_QUEUES;
         Some(Limit {
             since: now,
-            rate: rate.max(unpaced_rate * GAIN * GAIN),
+            rate,
             doubles_after_ms: match self.limit {
+                _ if is_slow || burst.bytes < queue_bytes => UNSURE_DOUBLES_AFTER_MS,
                 None => FIRST_DOUBLES_AFTER_MS,
                 Some(_) => DOUBLES_AFTER_MS,
             },

@@ -11,8 +11,10 @@ struct Client {
     fetch_bytes: f64,
     unpacks: f64,
     consumes: f64,
-    /// The part of that which it consumes in the first second.
+    /// The part of that which it consumes at first, and for how long.
     at_first: f64,
+    first_ms: f64,
+    run_ms: f64,
     backoff_ms: f64,
     queue_records: f64,
     brokers: usize,
@@ -26,6 +28,8 @@ const LIBRDKAFKA: Client = Client {
     unpacks: 4_000.0,
     consumes: 2_000.0,
     at_first: 1.0,
+    first_ms: 1_000.0,
+    run_ms: RUN_MS,
     backoff_ms: 1_000.0,
     queue_records: 100_000.0,
     brokers: 1,
@@ -63,11 +67,15 @@ impl Client {
         let (mut queued, mut consumed, mut stalled_until, mut stalled_at) =
             (0.0_f64, 0.0, 0.0, 0.0);
         let mut paced_fetches = 0;
-        for step in 0..(RUN_MS / STEP_MS) as u64 {
+        for step in 0..(self.run_ms / STEP_MS) as u64 {
             let now = step as f64 * STEP_MS;
             let tick = Tick(now as u64);
             if now >= stalled_until {
-                let part = if now < 1_000.0 { self.at_first } else { 1.0 };
+                let part = if now < self.first_ms {
+                    self.at_first
+                } else {
+                    1.0
+                };
                 let taken = queued.min(self.consumes * part * STEP_MS);
                 (queued, consumed) = (queued - taken, consumed + taken);
             }
@@ -108,7 +116,7 @@ impl Client {
             }
         }
         Outcome {
-            rate: consumed / RUN_MS,
+            rate: consumed / self.run_ms,
             paced_fetches,
         }
     }
@@ -216,6 +224,22 @@ fn a_gap_that_is_no_full_queue_costs_next_to_nothing() {
             paced >= alone / 100 * 95,
             "{name}: {paced}, {alone} by itself"
         );
+    }
+}
+
+#[test]
+fn an_application_that_was_slow_for_a_while_is_not_kept_so() {
+    for slow in [30.0, 40.0] {
+        let client = Client {
+            unpacks: 450.0,
+            consumes: 350.0,
+            at_first: slow / 350.0,
+            first_ms: 4_000.0,
+            run_ms: 20_000.0,
+            ..LIBRDKAFKA
+        };
+        let (alone, paced) = (client.run(false).rate, client.run(true).rate);
+        assert!(paced >= alone, "{slow}: {paced}, {alone} by itself");
     }
 }
 
