@@ -27,7 +27,7 @@ pub(super) async fn handle(
     ctx: RequestContext,
     request: DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
-    let Some((names, first_partition)) = page_start(&ctx, &request) else {
+    let Some((names, first_partition)) = page_start(&request) else {
         return refuse(&request);
     };
     let has_all = |image: &MetadataImage| names.iter().all(|name| image.topic(name).is_some());
@@ -40,8 +40,10 @@ pub(super) async fn handle(
     let mut left = usize::try_from(limit).unwrap_or(1);
     let mut response = DescribeTopicPartitionsResponse::default();
     let mut denied = Vec::new();
-    let mut first = first_partition;
-    for name in names {
+    let from = first_partition.as_ref().map(|(topic, _)| topic.clone()).unwrap_or_default();
+// Of all topics no more are looked at than the page takes.
+let every = image.topics_from(&from).take_while(|_| all).map(|topic| topic.name.to_string());
+let mut first = first_partition; for name in names.into_iter().chain(every) {
         let start = first.take().filter(|(topic, _)| *topic == name);
         if !ctx.authorize(Operation::Describe, ResourceType::Topic, &name) {
             if !all {
@@ -80,25 +82,13 @@ pub(super) async fn handle(
 
 type PageStart = (BTreeSet<String>, Option<(String, usize)>);
 
-/// The topics from the cursor on, and the partition to begin with; `None` for a request that
+/// The named topics from the cursor on, and the partition to begin with; `None` for a request that
 /// contradicts itself.
-fn page_start(ctx: &RequestContext, request: &DescribeTopicPartitionsRequest) -> Option<PageStart> {
+fn page_start(request: &DescribeTopicPartitionsRequest) -> Option<PageStart> {
     let cursor_topic = request.cursor.as_ref().map(|cursor| cursor.topic_name.as_str());
     let from = cursor_topic.unwrap_or("");
-    let names: BTreeSet<String> = if request.topics.is_empty() {
-        let image = ctx.node.metadata();
-        image
-            .topics_from(from)
-            .map(|topic| topic.name.to_string())
-            .collect()
-    } else {
-        request
-            .topics
-            .iter()
-            .map(|topic| topic.name.to_string())
-            .filter(|name| name.as_str() >= from)
-            .collect()
-    };
+let named = request.topics.iter().map(|topic| topic.name.to_string());
+let names: BTreeSet<String> = named.filter(|name| name.as_str() >= from).collect();
     let Some(cursor) = &request.cursor else {
         return Some((names, None));
     };

@@ -5,18 +5,24 @@
 use std::time::Duration;
 
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use kafka_protocol::messages::describe_topic_partitions_request::Cursor;
 use kafka_protocol::messages::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
 use kafka_protocol::messages::{
-    AddPartitionsToTxnRequest, GroupId, OffsetDeleteRequest, TopicName,
+    AddPartitionsToTxnRequest, DescribeTopicPartitionsRequest, GroupId, OffsetDeleteRequest,
+    TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
 
 use super::testing::{context, node};
-use super::{add_partitions_to_txn, offset_commit, offset_delete, write_txn_markers};
+use super::{
+    add_partitions_to_txn, describe_topic_partitions, offset_commit, offset_delete,
+    write_txn_markers,
+};
 use crate::config::BrokerConfig;
 use crate::controller::Command;
+use crate::controller::command::{CreatableTopic, CreateTopics};
 use crate::controller::security_changes::SecurityCommand;
 use crate::controller::testing::{cluster_of, run};
 use crate::group::GroupCoordinatorState;
@@ -244,4 +250,34 @@ async fn a_deleted_topic_finds_its_groups_among_many() {
         state.replay(&commit(number, None), Offset::ZERO, ProducerId::NONE);
     }
     assert_eq!(state, GroupCoordinatorState::default());
+}
+
+#[tokio::test]
+async fn all_topics_are_described_page_by_page() {
+    const TOPICS: i32 = 5_000;
+    let ctx = context(&node(BrokerConfig::default()).await, 0);
+    let topics = (0..TOPICS).map(|number| CreatableTopic::with_defaults(name(number).as_str()));
+    let create = CreateTopics {
+        topics: topics.collect(),
+        validate_only: false,
+    };
+    ctx.node
+        .submit(Command::CreateTopics(create))
+        .await
+        .unwrap();
+    let mut cursor = None;
+    let pages = async {
+        for number in 0..TOPICS {
+            let request = DescribeTopicPartitionsRequest::default()
+                .with_response_partition_limit(1)
+                .with_cursor(cursor.take());
+            let page = describe_topic_partitions::handle(ctx.clone(), request).await;
+            assert_eq!(page.topics[0].name, Some(name(number)));
+            cursor = page
+                .next_cursor
+                .map(|next| Cursor::default().with_topic_name(next.topic_name));
+        }
+    };
+    quickly(pages).await;
+    assert_eq!(cursor, None);
 }
