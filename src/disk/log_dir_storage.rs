@@ -4,12 +4,13 @@
 //! The one place that judges errors of the disk. A sync that failed is always the disk's failure, whatever it says:
 //! what it was to write may be gone from the page cache, and a second sync would succeed without it
 //! (`ENOSPC` included: a delayed allocation, or NFS). Elsewhere a full disk, a name that is not there and a limit
-//! of this process are nobody's failure, and the caller's to handle.
+//! of this process are nobody's failure, and the caller's to handle. Where the process has no descriptor left, segment files
+//! are closed for it; names are synced even without one.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use super::log_dir::{LogDir, LogDirOffline, META_PROPERTIES};
 use super::open_files::OpenFiles;
@@ -83,11 +84,14 @@ pub struct LogDirStorage {
     inner: Arc<dyn Storage>,
     dirs: Vec<Arc<LogDir>>,
     open_files: OpenFiles,
+    /// Of each directory, once it was asked for.
+    file_systems: Vec<OnceLock<Arc<dyn FileSystem>>>,
 }
 
 impl LogDirStorage {
     pub fn new(inner: Arc<dyn Storage>, dirs: Vec<Arc<LogDir>>) -> Self {
         Self {
+            file_systems: dirs.iter().map(|_| OnceLock::new()).collect(),
             inner,
             dirs,
             open_files: OpenFiles::new(usize::MAX),
@@ -96,6 +100,24 @@ impl LogDirStorage {
 
     fn dir_of(&self, path: &Path) -> Option<&Arc<LogDir>> {
         self.dirs.iter().find(|dir| path.starts_with(dir.path()))
+    }
+
+    fn file_system_of(&self, path: &Path) -> Option<&OnceLock<Arc<dyn FileSystem>>> {
+        let at = self
+            .dirs
+            .iter()
+            .position(|dir| path.starts_with(dir.path()))?;
+        self.file_systems.get(at)
+    }
+
+    /// For what takes a descriptor.
+    fn with_room<T>(&self, act: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        loop {
+            match act() {
+                Err(error) if is_process_limit(&error) && self.open_files.make_room() => {}
+                done => return done,
+            }
+        }
     }
 
     fn watched(&self, path: &Path, inner: Arc<dyn File>) -> Arc<dyn File> {
@@ -145,14 +167,14 @@ impl Storage for LogDirStorage {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let inner = self.watch(path, "a file could not be opened", is_broken_disk, |s| {
-            s.open(path, mode)
+            self.with_room(|| s.open(path, mode))
         })?;
         Ok(self.watched(path, inner))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         self.watch(dir, "it could not be listed", is_broken_disk, |s| {
-            s.list(dir)
+            self.with_room(|| s.list(dir))
         })
     }
 
@@ -170,7 +192,7 @@ impl Storage for LogDirStorage {
 
     fn create_private(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let made = self.watch(path, "a file could not be opened", is_broken_disk, |s| {
-            s.create_private(path)
+            self.with_room(|| s.create_private(path))
         });
         Ok(self.watched(path, made?))
     }
@@ -203,14 +225,32 @@ impl Storage for LogDirStorage {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         // A name that is not there was deleted: nothing of it is left to sync.
         let failed = |error: &io::Error| error.kind() != ErrorKind::NotFound;
-        self.watch(dir, "a sync of names failed", failed, |s| s.sync_dir(dir))
+        self.watch(dir, "a sync of names failed", failed, |s| {
+            let whole = self.file_system_of(dir).and_then(OnceLock::get);
+            match (self.with_room(|| s.sync_dir(dir)), whole) {
+                // The directory could not be opened: no sync has failed.
+                (Err(error), Some(whole))
+                    if is_process_limit(&error) && error.kind() != ErrorKind::OutOfMemory =>
+                {
+                    whole.sync()
+                }
+                (synced, _) => synced,
+            }
+        })
     }
 
     /// Whoever holds it asks the logs' own files what an error of it means for them.
     fn file_system(&self, dir: &Path) -> io::Result<Arc<dyn FileSystem>> {
-        self.watch(dir, "it could not be opened", is_broken_disk, |s| {
+        let found = self.watch(dir, "it could not be opened", is_broken_disk, |s| {
             s.file_system(dir)
-        })
+        })?;
+        // One of its own: an error is told once to each.
+        if let Some(own) = self.file_system_of(dir).filter(|own| own.get().is_none())
+            && let Ok(whole) = self.inner.file_system(dir)
+        {
+            own.get_or_init(|| whole);
+        }
+        Ok(found)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<Lock>> {

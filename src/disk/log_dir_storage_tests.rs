@@ -275,3 +275,31 @@ fn an_error_of_a_full_disk_says_what_helps() {
         assert_eq!(told.contains("free a few MiB"), helps, "{told}");
     }
 }
+
+#[test]
+fn names_are_synced_without_a_descriptor() {
+    let disk = disk();
+    disk.storage.file_system(Path::new("/a")).unwrap();
+    disk.faults.fail("/a", Op::SyncDir, EMFILE);
+    disk.attempt(Op::SyncDir, "/a").unwrap();
+    assert!(disk.dirs[0].is_online());
+    disk.faults.fail("/a", Op::SyncAll, EIO);
+    disk.attempt(Op::SyncDir, "/a").unwrap_err();
+    assert!(!disk.dirs[0].is_online());
+}
+
+#[test]
+fn segment_files_are_closed_for_who_finds_no_descriptor() {
+    let disk = disk();
+    let open = || disk.storage.open(Path::new("/a/t-0/f"), OpenMode::Read);
+    let segments = [(); 2].map(|()| Arc::new(crate::disk::open_files::OpenFile::default()));
+    for segment in &segments {
+        segment.get(open).unwrap();
+        disk.storage.open_files.add(segment);
+    }
+    segments[0].close();
+    disk.faults.fail_times("/a", Op::Open, EMFILE, 1);
+    // The oldest is the one that is being opened.
+    let opened = segments[0].get(open);
+    assert!(opened.is_ok() && !segments[1].is_open());
+}

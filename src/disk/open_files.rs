@@ -6,12 +6,39 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
+use rustix::process::{Resource, getrlimit};
 
 use super::storage::File;
+
+#[cfg(test)]
+thread_local! {
+/// In the place of the process's limit.
+pub(crate) static PRETENDED_LIMIT: std::cell::Cell<Option<usize>> = const { std::cell::Cell::new(None) };
+}
+
+/// What the process may open (`ulimit -n`).
+pub(crate) fn process_limit() -> usize {
+    static LIMIT: LazyLock<usize> = LazyLock::new(|| {
+        let limit = getrlimit(Resource::Nofile).current;
+        limit
+            .and_then(|limit| usize::try_from(limit).ok())
+            .unwrap_or(usize::MAX)
+    });
+    #[cfg(test)]
+    if let Some(limit) = PRETENDED_LIMIT.get() {
+        return limit;
+    }
+    *LIMIT
+}
+
+/// How many files one reply or one round of flushes may hold: they stay open for so long, whatever is closed here.
+pub(crate) fn held_at_most() -> usize {
+    (process_limit() / 8).max(32)
+}
 
 /// The place of one segment's file, open or not.
 #[derive(Debug, Default)]
@@ -69,7 +96,36 @@ impl OpenFiles {
     }
 
     pub fn set_limit(&self, limit: usize) {
-        self.limit.store(limit.max(1), Ordering::Relaxed);
+        let limit = limit.max(1);
+        if self.limit.swap(limit, Ordering::Relaxed) > limit {
+            self.close_down_to(limit);
+        }
+    }
+
+    /// Closes half of them, for who could not open another file. Whether there was any.
+    pub(crate) fn make_room(&self) -> bool {
+        self.close_down_to(self.len() / 2)
+    }
+
+    fn close_down_to(&self, most: usize) -> bool {
+        let mut ring = self.ring.lock();
+        let (before, mut closed) = (ring.len(), Vec::new());
+        for _ in 0..before {
+            if ring.len() <= most {
+                break;
+            }
+            let Some(oldest) = ring.pop_front() else {
+                break;
+            };
+            // It may be the very one that the caller is opening.
+            let taken = oldest.file.try_lock().map(|mut file| file.take());
+            match taken {
+                Some(file) => closed.push(file),
+                None => ring.push_back(oldest),
+            }
+        }
+        drop(ring);
+        !closed.is_empty()
     }
 
     /// One more is open: another may be closed for it.
@@ -166,5 +222,15 @@ mod tests {
         assert!(files.is_empty() && !all[1].is_open());
         touch(&files, &storage, &all[0]);
         assert_eq!(files.len(), 1);
+    }
+
+    #[test]
+    fn a_lower_limit_closes_files_at_once() {
+        let (files, storage) = (OpenFiles::new(10), MemStorage::default());
+        storage.create_dir_all(Path::new("/")).unwrap();
+        let all: Vec<Arc<OpenFile>> = (0..8).map(|_| Arc::default()).collect();
+        all.iter().for_each(|file| touch(&files, &storage, file));
+        files.set_limit(3);
+        assert_eq!(all.iter().filter(|file| file.is_open()).count(), 3);
     }
 }

@@ -20,8 +20,11 @@ use crate::types::{Offset, PartitionId, TopicId};
 
 /// From so many logs on, a start or a stop syncs the file system instead of their files, although it waits for what others have written then.
 pub(crate) const MANY_LOGS: usize = 256;
-/// At most: each keeps a few files open until it is done.
-pub(crate) const FLUSHED_TOGETHER: usize = 1024;
+
+/// At most, of logs that have their small files written: each keeps about four open until it is done.
+pub(crate) fn flushed_together() -> usize {
+    (crate::disk::open_files::held_at_most() / 4).clamp(32, 1024)
+}
 
 /// The end of a log as a flush saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,10 +66,16 @@ impl FlushWork {
         file_system: &dyn FileSystem,
     ) -> io::Result<()> {
         file_system.sync()?;
-        let mut has_new_names = false;
-        for work in works {
-            has_new_names |= work.put_in_place()?;
-        }
+        // A rename that replaces a file may wait for the disk, which frees its blocks.
+        const THREADS: usize = 8;
+        let renamed: Vec<&mut Self> = works.filter(|work| work.epochs.is_some()).collect();
+        let (has_new_names, failure) = (!renamed.is_empty(), parking_lot::Mutex::new(None));
+        crate::parallel::for_each(renamed, THREADS, |work| {
+            if let Err(error) = work.put_in_place() {
+                *failure.lock() = Some(error);
+            }
+        });
+        failure.into_inner().map_or(Ok(()), Err)?;
         match has_new_names {
             true => file_system.sync(),
             false => Ok(()),

@@ -54,8 +54,8 @@ mod verification;
 
 pub use append::{AppendError, AppendInfo, RecordProblem};
 pub use claim::Admitted;
-pub(crate) use flush::{FLUSHED_TOGETHER, MANY_LOGS};
 pub use flush::{FlushPoint, FlushWork, JournalPart};
+pub(crate) use flush::{MANY_LOGS, flushed_together};
 pub use future_log::{CopyBounds, can_be_moved};
 pub use journal::{Journal, JournalError};
 pub use journal_preparation::Urgency;

@@ -22,6 +22,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::http_access::{Access, Refused};
+use super::http_limit::Limited;
 use super::http_links;
 use super::https::HttpsListener;
 use super::kept_out;
@@ -89,13 +90,13 @@ pub(crate) async fn serve(
     };
     match tls {
         None => {
-            axum::serve(socket, pages)
+            axum::serve(Limited::new(socket), pages)
                 .with_graceful_shutdown(stopping)
                 .await
         }
         Some(tls) => {
             let socket = HttpsListener::new(socket, tls)?;
-            axum::serve(socket, pages)
+            axum::serve(Limited::new(socket), pages)
                 .with_graceful_shutdown(stopping)
                 .await
         }
@@ -110,8 +111,8 @@ pub(crate) struct Peer {
     pub(super) lacks_certificate: bool,
 }
 
-impl Connected<IncomingStream<'_, TcpListener>> for Peer {
-    fn connect_info(stream: IncomingStream<'_, TcpListener>) -> Self {
+impl Connected<IncomingStream<'_, Limited<TcpListener>>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, Limited<TcpListener>>) -> Self {
         Self {
             from: *stream.remote_addr(),
             lacks_certificate: false,
@@ -119,8 +120,8 @@ impl Connected<IncomingStream<'_, TcpListener>> for Peer {
     }
 }
 
-impl Connected<IncomingStream<'_, HttpsListener>> for Peer {
-    fn connect_info(stream: IncomingStream<'_, HttpsListener>) -> Self {
+impl Connected<IncomingStream<'_, Limited<HttpsListener>>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, Limited<HttpsListener>>) -> Self {
         *stream.remote_addr()
     }
 }

@@ -5,6 +5,7 @@ mod client_certificates;
 mod connection;
 pub(crate) mod http;
 pub mod http_access;
+mod http_limit;
 mod http_links;
 pub mod https;
 mod https_client;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::partition::Partition;
 use super::partitions::Partitions;
 use crate::disk::storage::FileSystem;
-use crate::log::{FLUSHED_TOGETHER, FlushWork, MANY_LOGS, PartitionLog, ReplicaStore};
+use crate::log::{FlushWork, MANY_LOGS, PartitionLog, ReplicaStore, flushed_together};
 use crate::parallel;
 
 const THREADS: usize = 64;
@@ -41,7 +41,7 @@ fn close_dir(store: &ReplicaStore, logs: Vec<Arc<Partition>>) -> bool {
     let Some(file_system) = store.file_system().filter(|_| written.count() >= MANY_LOGS) else {
         return close_each(logs, PartitionLog::close_clean);
     };
-    for some in logs.chunks(FLUSHED_TOGETHER) {
+    for some in logs.chunks(flushed_together()) {
         flush_together(some, file_system);
     }
     let are_closed = close_each(logs, PartitionLog::close_unsynced);

@@ -16,8 +16,8 @@ use crate::types::{NodeId, Offset, TimestampMs};
 const ME: NodeId = NodeId(1);
 const NOW: TimestampMs = TimestampMs(1000);
 const LOGS: i32 = MANY_LOGS as i32;
-/// Whatever the number of logs.
-const FEW_SYNCS: usize = 20;
+/// One by one each log takes four.
+const FEW_SYNCS: usize = MANY_LOGS / 4;
 
 fn start(disk: impl Storage + 'static, image: &MetadataImage) -> Partitions {
     let logs = LogManager::open(Arc::new(disk), vec!["/data".into()]).unwrap();
@@ -115,4 +115,35 @@ fn many_deleted_logs_are_renamed_beside_the_commit() {
     while partitions.logs().dirs()[0].log_count() > 0 {
         std::thread::yield_now();
     }
+}
+
+#[test]
+fn neither_a_start_nor_a_stop_waits_for_many_deleted_logs_to_be_removed() {
+    let (disk, before, partitions) = written();
+    let mut image = before.clone();
+    run(
+        &mut image,
+        Command::DeleteTopics(before.topic_id("t").into_iter().collect()),
+    );
+    partitions.apply(
+        &image,
+        &MetadataDelta::between(&before, &image),
+        &BrokerConfig::default(),
+        NOW,
+    );
+    partitions.rename_deleted();
+    let left = || {
+        let folders = disk.list(Path::new("/data")).unwrap();
+        folders
+            .iter()
+            .filter(|one| one.name.ends_with("-delete"))
+            .count()
+    };
+    partitions.logs().stores()[0].remove_doomed_while(|_| true, || false);
+    assert_eq!(left(), MANY_LOGS);
+    drop(partitions);
+    let started = start(disk.clone(), &image);
+    assert!(left() > MANY_LOGS / 2);
+    started.logs().remove_doomed(NOW);
+    assert_eq!(left(), 0);
 }

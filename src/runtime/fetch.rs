@@ -17,6 +17,7 @@ use super::cold_reads::ColdReads;
 use super::fetch_waiter::FetchWaiter;
 use super::partition::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest};
 use super::replication_quotas::ReplicationQuotas;
+use crate::disk::open_files::held_at_most;
 use crate::error::ErrorCode;
 use crate::log::Reads;
 use crate::replication::fetch_session::{FetchKey, FetchPartition};
@@ -137,6 +138,8 @@ async fn read_all(
     let exceeded = exceeded.unwrap_or_default();
     let mut left = params.max_bytes;
     let mut found_any = false;
+    // Each range keeps its file open until the client has taken it.
+    let mut files_left = held_at_most();
     let mut results = Vec::with_capacity(targets.len());
     for target in targets {
         let partition = match &target.partition {
@@ -185,7 +188,11 @@ async fn read_all(
         }) = &result
         {
             found_any = true;
-            left = left.saturating_sub(slice.len as usize);
+            files_left = files_left.saturating_sub(1);
+            left = match files_left {
+                0 => 0,
+                _ => left.saturating_sub(slice.len as usize),
+            };
         }
         results.push(result);
     }

@@ -155,3 +155,15 @@ async fn who_is_not_sure_to_lead_does_not_say_that_there_is_nothing_more() {
         assert_eq!(results[0].as_ref().err(), error.as_ref(), "{until:?}");
     }
 }
+
+#[tokio::test]
+async fn a_reply_holds_a_part_of_the_files_that_the_process_may_have() {
+    let partition = undurable();
+    plain(&partition, 10);
+    crate::disk::open_files::PRETENDED_LIMIT.set(Some(256));
+    let results = fetch(&vec![target(&partition, 0); 40], PARAMS).await;
+    let has_records = results
+        .iter()
+        .map(|result| result.as_ref().unwrap().slice.is_some());
+    assert!(has_records.eq((0..40).map(|at| at < 32)));
+}

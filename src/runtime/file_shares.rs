@@ -1,7 +1,25 @@
 //! What the process may open (`ulimit -n`), shared out: one that has no file left can write no partition.
 //!
 //! Segment files take turns, so that any number of them will do; a connection that is open stays so. Clients may therefore have three
-//! quarters, and segments have less when clients have much. An eighth is for everything else. Pure.
+//! quarters, and segments have less when clients have much. An eighth is for everything else.
+
+use std::io;
+use std::sync::LazyLock;
+use std::time::Instant;
+
+use super::log_limit::LogLimit;
+use crate::disk::open_files::process_limit;
+use crate::log::is_process_limit;
+
+/// Whether it is a limit of the process that is in the way. That is said now and then, and not for each partition.
+pub(super) fn tell_of_limit(error: &io::Error) -> bool {
+    static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
+    let is_limit = is_process_limit(error);
+    if is_limit && let Some(unlogged) = LINES.admit(Instant::now()) {
+        tracing::warn!(%error, files = process_limit(), unlogged, "partitions wait for a limit of this process: see ulimit -n");
+    }
+    is_limit
+}
 
 /// Owned by who lets clients in.
 #[derive(Debug, Clone, Copy)]

@@ -21,6 +21,7 @@ use parking_lot::{Condvar, Mutex};
 use self::newcomers::Newcomers;
 use super::partition::{FlushStep, Partition};
 use super::settling::Settling;
+use crate::disk::open_files::held_at_most;
 use crate::disk::storage::FileSystem;
 use crate::log::{FlushWork, Journal, JournalError, JournalPart, Urgency};
 use crate::metrics::Metrics;
@@ -164,7 +165,10 @@ impl Flusher {
             }
             if !queue.dirty.is_empty() {
                 if now >= gathered || queue.stopping {
-                    return Some(std::mem::take(&mut queue.dirty));
+                    // Each keeps a file open until its round is over.
+                    let count = queue.dirty.len().min(held_at_most());
+                    let later = queue.dirty.split_off(count);
+                    return Some(std::mem::replace(&mut queue.dirty, later));
                 }
                 drop(queue);
                 std::thread::sleep(gathered - now);

@@ -354,3 +354,12 @@ fn a_flusher_that_stops_waits_for_its_newcomers() {
     world.flusher.run(&world.metrics);
     assert_eq!(world.recovery_points(), [2; 20]);
 }
+
+#[test]
+fn a_round_holds_a_part_of_the_files_that_the_process_may_have() {
+    let world = World::new(40, &[]);
+    world.append_to_all(10);
+    crate::disk::open_files::PRETENDED_LIMIT.set(Some(256));
+    let round = || world.flusher.next_round(Instant::now()).unwrap().len();
+    assert_eq!([round(), round()], [32, 8]);
+}

@@ -92,18 +92,20 @@ pub fn run(node: &Arc<Node>, stop: &MaintenanceStop) {
         let now = Instant::now();
         for (task, interval, due) in &mut tasks {
             if *due <= now {
-                perform(node, *task);
+                perform(node, *task, stop);
                 *due = Instant::now() + *interval;
             }
         }
     }
 }
 
-fn perform(node: &Node, task: Task) {
+/// A stop does not wait for the end of what takes the disk long.
+fn perform(node: &Node, task: Task, stop: &MaintenanceStop) {
+    let goes_on = || !*stop.stopping.lock();
     let checkpoint = |kind| node.partitions.checkpoint(kind);
     match task {
         Task::Retention => {
-            delete_old_segments(&node.partitions, node.now(), |_| true);
+            delete_old_segments(&node.partitions, node.now(), |_| goes_on());
             node.partitions.logs().close_idle_files();
         }
         Task::RecoveryPoints => {
@@ -120,7 +122,10 @@ fn perform(node: &Node, task: Task) {
             }
         }
         Task::RemoveFiles => {
-            node.partitions.logs().remove_doomed(node.now());
+            let now = node.now();
+            for store in node.partitions.logs().stores() {
+                store.remove_doomed_while(|remove_at| remove_at <= now, goes_on);
+            }
             node.metrics.run_upkeep();
         }
     }

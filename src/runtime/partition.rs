@@ -31,13 +31,14 @@ use self::leading::Leading;
 use self::moving::FutureLog;
 pub use self::produce_error::ProduceError;
 use super::fetch_waiter::FetchWaiter;
+use super::file_shares::tell_of_limit;
 use super::isr_changes::IsrChanges;
 use super::log_dirs::Place;
 use crate::config::TopicConfig;
 use crate::error::ErrorCode;
 use crate::log::{
     AppendError, AppendInfo, AppendOrigin, LogConfig, LogDir, NewTransaction, PartitionLog,
-    ProducerEntry, ReadError, Reads, VerificationGuard, is_disk_full, is_process_limit,
+    ProducerEntry, ReadError, Reads, VerificationGuard, is_disk_full,
 };
 use crate::replication::quota::Throttled;
 use crate::replication::trust::Trust;
@@ -327,7 +328,9 @@ impl Partition {
     }
 
     fn read_failed(&self, error: &io::Error) -> ErrorCode {
-        tracing::error!(partition = %self, %error, "the log cannot be read");
+        if !tell_of_limit(error) {
+            tracing::error!(partition = %self, %error, "the log cannot be read");
+        }
         match error.kind() {
             // As Kafka's `CorruptRecordException`: another replica may have it whole.
             ErrorKind::InvalidData | ErrorKind::UnexpectedEof => ErrorCode::CorruptMessage,
@@ -628,9 +631,9 @@ impl State {
     /// A write that failed has changed nothing. A full disk, or a process at its limits, may take the next one;
     /// what else there is takes the log away.
     fn on_failed_write(&mut self, partition: &Partition, error: &io::Error) {
-        if is_disk_full(error) || is_process_limit(error) {
+        if is_disk_full(error) {
             tracing::warn!(%partition, %error, "a write failed: the producer tries again");
-        } else {
+        } else if !tell_of_limit(error) {
             if self.place.dir.is_online() {
                 tracing::error!(%partition, %error, "the log cannot be written: the partition goes offline");
             }

@@ -206,6 +206,15 @@ impl ReplicaStore {
 
     /// Removes what has been renamed for long enough.
     pub(super) fn remove_doomed(&self, is_due: impl Fn(TimestampMs) -> bool) {
+        self.remove_doomed_while(is_due, || true);
+    }
+
+    /// What is left when it ends early, the next start finds by its name.
+    pub(crate) fn remove_doomed_while(
+        &self,
+        is_due: impl Fn(TimestampMs) -> bool,
+        goes_on: impl Fn() -> bool,
+    ) {
         let (files, folders) = {
             let mut doomed = self.doomed.lock();
             let files: Vec<_> = doomed
@@ -221,12 +230,12 @@ impl ReplicaStore {
         if !self.dir.is_online() {
             return;
         }
-        for files in files {
+        for files in files.into_iter().take_while(|_| goes_on()) {
             if let Err(error) = files.remove(&*self.storage) {
                 tracing::warn!(%error, "deleted segments could not be removed");
             }
         }
-        for folder in folders {
+        for folder in folders.into_iter().take_while(|_| goes_on()) {
             match self.remove_log(&folder) {
                 Ok(true) => {}
                 Ok(false) => {

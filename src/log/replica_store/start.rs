@@ -16,7 +16,7 @@ use super::{CheckpointDraft, ReplicaStore};
 use crate::disk::log_dir_storage::{is_disk_full, is_process_limit};
 use crate::disk::storage::{DirEntry, FileSystem};
 use crate::log::checkpoint::{self, PartitionMetadata};
-use crate::log::flush::{FLUSHED_TOGETHER, FlushWork, MANY_LOGS};
+use crate::log::flush::{FlushWork, MANY_LOGS, flushed_together};
 use crate::log::journal;
 use crate::log::journal_replay::{self, JournalContents};
 use crate::log::log_config::LogConfig;
@@ -25,10 +25,12 @@ use crate::log::partition_log::PartitionLog;
 use crate::log::recovery::{self, OpenLog};
 use crate::log::recovery_progress::RecoveryProgress;
 use crate::parallel;
-use crate::types::{Offset, TopicPartition};
+use crate::types::{Offset, TimestampMs, TopicPartition};
 
 /// So many names of what is left alone are told.
 const TOLD_AT_MOST: usize = 10;
+/// So many deleted logs give a full disk room for the start. Thousands would take minutes: the rest goes while the node serves.
+const REMOVED_AT_ONCE: usize = 32;
 
 /// A log that was found, with the high watermark that was checkpointed for it.
 #[derive(Debug)]
@@ -145,6 +147,7 @@ impl ReplicaStore {
             journal::exists(storage, dir) && found.is_readable(CheckpointKind::RecoveryPoint);
         let entries = storage.list(dir).map_err(OpenError::at(dir))?;
         let (mut waiting, mut strays, mut others) = (Vec::new(), 0, Vec::new());
+        let mut deleted = 0;
         for DirEntry { name, .. } in entries.into_iter().filter(|entry| entry.is_dir) {
             let path = dir.join(&name);
             let at_path = || OpenError::at(&path);
@@ -152,7 +155,13 @@ impl ReplicaStore {
                 Named::Log(log) => (log, false),
                 Named::Copy(log) => (log, true),
                 Named::Deleted => {
-                    if !self.remove_log(&path).map_err(at_path())? {
+                    deleted += 1;
+                    if deleted > REMOVED_AT_ONCE {
+                        self.doomed
+                            .lock()
+                            .folders
+                            .push((path.clone(), TimestampMs(0)));
+                    } else if !self.remove_log(&path).map_err(at_path())? {
                         others.push(name);
                     }
                     continue;
@@ -340,7 +349,7 @@ impl ReplicaStore {
         let mut unflushed: Vec<&mut FoundLog> = logs.iter_mut().collect();
         unflushed.retain(|one| one.log.recovery_point() < one.log.log_end_offset());
         if let Some(file_system) = self.file_system().filter(|_| unflushed.len() >= MANY_LOGS) {
-            for some in unflushed.chunks_mut(FLUSHED_TOGETHER) {
+            for some in unflushed.chunks_mut(flushed_together()) {
                 flush_together(some, file_system).map_err(OpenError::at(self.path()))?;
             }
         }

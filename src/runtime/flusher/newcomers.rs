@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::{Flusher, Round, SYNC_THREADS, flush_files};
 use crate::disk::storage::FileSystem;
-use crate::log::FLUSHED_TOGETHER;
+use crate::log::flushed_together;
 use crate::metrics::Metrics;
 use crate::runtime::partition::Partition;
 
@@ -64,7 +64,7 @@ impl Newcomers {
     ) {
         let mut state = self.0.lock();
         while !state.waiting.is_empty() {
-            let count = state.waiting.len().min(FLUSHED_TOGETHER);
+            let count = state.waiting.len().min(flushed_together());
             let next: Vec<_> = state.waiting.drain(..count).collect();
             drop(state);
             flush_files(

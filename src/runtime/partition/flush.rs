@@ -12,6 +12,7 @@ use crate::log::{
     CheckpointDraft, FlushPoint, FlushWork, JournalPart, PartitionLog, is_disk_full,
     is_process_limit,
 };
+use crate::runtime::file_shares::tell_of_limit;
 use crate::runtime::flusher::Flusher;
 use crate::types::Offset;
 
@@ -95,7 +96,9 @@ impl Partition {
             Ok(gathered) => gathered,
             // Nothing has been synced yet, and so nothing has been lost.
             Err(error) if is_disk_full(&error) || is_process_limit(&error) => {
-                tracing::warn!(partition = %self, %error, "a flush cannot begin and is tried again");
+                if !tell_of_limit(&error) {
+                    tracing::warn!(partition = %self, %error, "a flush cannot begin and is tried again");
+                }
                 if let Some(due) = Instant::now().checked_add(FLUSH_RETRY) {
                     state.queued_to_flush = true;
                     state.place.flusher.enqueue_at(due, self);

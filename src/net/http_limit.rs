@@ -1,0 +1,131 @@
+//! Connections to the pages have a share of the files, too. The oldest makes way for one more, so that a probe still gets in beside a program that leaks them.
+
+use std::collections::VecDeque;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use axum::serve::Listener;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::oneshot;
+
+use crate::disk::open_files::process_limit;
+
+pub(super) struct Limited<L> {
+    listener: L,
+    most: usize,
+    /// The oldest first. One that is dropped ends its connection.
+    open: VecDeque<oneshot::Sender<()>>,
+}
+
+impl<L> Limited<L> {
+    pub(super) fn new(listener: L) -> Self {
+        Self {
+            listener,
+            most: (process_limit() / 32).clamp(32, 4096),
+            open: VecDeque::new(),
+        }
+    }
+}
+
+impl<L: Listener> Listener for Limited<L> {
+    type Io = Admitted<L::Io>;
+    type Addr = L::Addr;
+
+    async fn accept(&mut self) -> (Self::Io, Self::Addr) {
+        let (stream, from) = self.listener.accept().await;
+        self.open.retain(|one| !one.is_closed());
+        if self.open.len() >= self.most {
+            self.open.pop_front();
+            // It ends before the next one comes.
+            tokio::task::yield_now().await;
+        }
+        let (keeps, place) = oneshot::channel();
+        self.open.push_back(keeps);
+        (
+            Admitted {
+                stream,
+                place: Some(place),
+            },
+            from,
+        )
+    }
+
+    fn local_addr(&self) -> io::Result<Self::Addr> {
+        self.listener.local_addr()
+    }
+}
+
+pub(super) struct Admitted<S> {
+    stream: S,
+    place: Option<oneshot::Receiver<()>>,
+}
+
+impl<S: Unpin> Admitted<S> {
+    /// The stream, while it has its place.
+    fn kept(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
+        self.place
+            .take_if(|place| Pin::new(place).poll(cx).is_ready());
+        match self.place {
+            Some(_) => Ok(Pin::new(&mut self.stream)),
+            None => Err(io::ErrorKind::ConnectionAborted.into()),
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Admitted<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.get_mut().kept(cx)?.poll_read(cx, buf)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Admitted<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().kept(cx)?.poll_write(cx, buf)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().kept(cx)?.poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().kept(cx)?.poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_oldest_connection_makes_way() {
+        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut limited = Limited {
+            most: 2,
+            ..Limited::new(socket)
+        };
+        let (mut clients, mut served) = (Vec::new(), Vec::new());
+        for _ in 0..3 {
+            let mut client = TcpStream::connect(limited.local_addr().unwrap())
+                .await
+                .unwrap();
+            client.write_u8(7).await.unwrap();
+            clients.push(client);
+            served.push(limited.accept().await.0);
+        }
+        for (at, connection) in served.iter_mut().enumerate() {
+            assert_eq!(connection.read_u8().await.ok(), (at > 0).then_some(7));
+        }
+    }
+}
