@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Request};
+use rustix::net::RecvFlags;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -68,6 +70,8 @@ pub struct Connection {
     correlation_id: i32,
     largest_answer: usize,
     read: BytesMut,
+    /// A broker closes a connection whose login has run out (KIP-368). This is a while before.
+    usable_until: Option<Instant>,
 }
 
 fn timed_out() -> io::Error {
@@ -100,7 +104,27 @@ impl Connection {
             correlation_id: 0,
             largest_answer,
             read: BytesMut::new(),
+            usable_until: None,
         })
+    }
+
+    /// The broker has said for how long a login holds; 0: for ever.
+    pub(super) fn logged_in_for(&mut self, lifetime_ms: i64) {
+        let lifetime = u64::try_from(lifetime_ms).ok().filter(|ms| *ms > 0);
+        let lasts = lifetime.map(|ms| Duration::from_millis(ms / 2));
+        self.usable_until = lasts.and_then(|lasts| Instant::now().checked_add(lasts));
+    }
+
+    /// Of one that has waited for the next request: the broker has not closed it meanwhile, and is not about to.
+    pub(super) fn is_usable(&self) -> bool {
+        let socket = match &self.stream {
+            Stream::Plain(stream) => stream,
+            Stream::Tls(stream) => stream.get_ref().0,
+        };
+        let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
+        let peeked = rustix::net::recv(socket, &mut [0_u8; 1], flags);
+        let is_silent = peeked.err() == Some(rustix::io::Errno::AGAIN);
+        is_silent && self.usable_until.is_none_or(|until| Instant::now() < until)
     }
 
     /// The TLS session, where there is one.

@@ -71,6 +71,12 @@ impl ClientError {
         }
     }
 
+    /// Whether the broker is too old for it, or has it switched off.
+    pub fn is_unsupported(&self) -> bool {
+        matches!(self, Self::Unsupported { .. })
+            || self.code() == Some(ErrorCode::UnsupportedVersion)
+    }
+
     /// Whether the same may go well a moment later.
     pub fn is_retriable(&self) -> bool {
         match self {

@@ -127,7 +127,10 @@ async fn send(connection: &mut Connection, token: Vec<u8>) -> Result<Vec<u8>, Lo
     let request = SaslAuthenticateRequest::default().with_auth_bytes(token.into());
     let answer = connection.ask(&request, VERSION).await?;
     match answer.error_code {
-        0 => Ok(answer.auth_bytes.to_vec()),
+        0 => {
+            connection.logged_in_for(answer.session_lifetime_ms);
+            Ok(answer.auth_bytes.to_vec())
+        }
         _ => {
             let told = answer.error_message;
             let told = told.as_deref().filter(|told| !told.is_empty());

@@ -107,6 +107,8 @@ pub struct Client {
     tls: Option<Arc<ClientConfig>>,
     brokers: Mutex<Brokers>,
     idle: Mutex<Vec<Link>>,
+    /// The id of a cluster that must not be taken for the one that is meant, and the addresses of each of its brokers.
+    apart_from: Option<(String, Vec<Vec<Address>>)>,
 }
 
 fn shown((host, port): &Address) -> String {
@@ -124,6 +126,15 @@ impl Client {
             tls,
             brokers: Mutex::default(),
             idle: Mutex::default(),
+            apart_from: None,
+        }
+    }
+
+    /// For a server that means another cluster than its own: a name may come to lead there. The id alone does not tell, since an import keeps it.
+    pub fn apart_from(self, cluster_id: &str, addresses: Vec<Vec<(String, u16)>>) -> Self {
+        Self {
+            apart_from: Some((cluster_id.to_owned(), addresses)),
+            ..self
         }
     }
 
@@ -228,11 +239,16 @@ impl Client {
 
     fn take_idle(&self, address: Option<&Address>) -> Option<Link> {
         let mut idle = self.idle.lock();
-        let at = match address {
-            Some(address) => idle.iter().position(|link| link.address == *address)?,
-            None => idle.len().checked_sub(1)?,
-        };
-        Some(idle.swap_remove(at))
+        loop {
+            let at = match address {
+                Some(address) => idle.iter().position(|link| link.address == *address)?,
+                None => idle.len().checked_sub(1)?,
+            };
+            let link = idle.swap_remove(at);
+            if link.connection.is_usable() {
+                return Some(link);
+            }
+        }
     }
 
     async fn link(&self, to: To) -> Result<Link, ClientError> {
@@ -367,9 +383,11 @@ impl Client {
             let port = u16::try_from(broker.port).ok()?;
             Some((broker.node_id.0, (broker.host.to_string(), port)))
         });
+        let addresses: BTreeMap<i32, Address> = brokers.collect();
+        self.check_apart(answer.cluster_id.as_deref(), &addresses)?;
         let controller = answer.controller_id.0;
         *self.brokers.lock() = Brokers {
-            addresses: brokers.collect(),
+            addresses,
             controller: (controller >= 0).then_some(controller),
         };
         Ok(answer)
@@ -394,6 +412,33 @@ impl Client {
             .with_cluster_id(Some(answer.cluster_id))
             .with_controller_id(answer.controller_id)
             .with_brokers(brokers.collect()))
+    }
+
+    fn check_apart(
+        &self,
+        cluster_id: Option<&str>,
+        addresses: &BTreeMap<i32, Address>,
+    ) -> Result<(), ClientError> {
+        let Some((id, brokers)) = &self.apart_from else {
+            return Ok(());
+        };
+        let is_told = |address: &Address| addresses.values().any(|told| told == address);
+        if cluster_id == Some(id.as_str()) && brokers.iter().flatten().any(is_told) {
+            let named: Vec<String> = self.options.bootstrap.iter().map(shown).collect();
+            return Err(ClientError::Other(format!(
+                "{} leads to this cluster itself, or this cluster advertises it (advertised.listeners)",
+                named.join(",")
+            )));
+        }
+        // One more listener may be kept ready for the day when it takes over the name.
+        let mut hidden = brokers.iter().filter(|own| own.iter().all(is_told));
+        match hidden.find_map(|own| own.first()) {
+            Some(address) => Err(ClientError::Other(format!(
+                "this cluster advertises {}, which is a broker of the other one, so that its clients would end up there: set advertised.listeners",
+                shown(address)
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// For who asks them all. Metadata names a broker for some seconds after it has crashed, which DescribeCluster does not.

@@ -43,11 +43,15 @@ pub struct FoundOffset {
 /// By partition, or why it is not known.
 pub type FoundOffsets = BTreeMap<TopicPartition, Result<FoundOffset, Refusal>>;
 
+/// Who asks. A tool is also told of records that not all replicas have yet.
+const CONSUMER: BrokerId = BrokerId(-1);
+const TOOL: BrokerId = BrokerId(-2);
+
 /// The request for partitions that one broker leads.
 fn list_offsets_request(
     partitions: &[&TopicPartition],
     when: When,
-    committed: bool,
+    (replica_id, committed): (BrokerId, bool),
 ) -> ListOffsetsRequest {
     let mut topics: Vec<ListOffsetsTopic> = Vec::new();
     for TopicPartition { topic, partition } in partitions {
@@ -66,7 +70,7 @@ fn list_offsets_request(
         }
     }
     ListOffsetsRequest {
-        replica_id: BrokerId(-1),
+        replica_id,
         isolation_level: i8::from(committed),
         topics,
         ..ListOffsetsRequest::default()
@@ -106,6 +110,23 @@ impl Client {
         when: When,
         committed: bool,
     ) -> Result<FoundOffsets, ClientError> {
+        self.offsets_for(leaders, when, (CONSUMER, committed)).await
+    }
+
+    /// Where their logs end, with what consumers do not see yet. A broker that leads no more answers this, too.
+    pub async fn log_ends(
+        &self,
+        leaders: &BTreeMap<TopicPartition, i32>,
+    ) -> Result<FoundOffsets, ClientError> {
+        self.offsets_for(leaders, When::End, (TOOL, false)).await
+    }
+
+    async fn offsets_for(
+        &self,
+        leaders: &BTreeMap<TopicPartition, i32>,
+        when: When,
+        asker: (BrokerId, bool),
+    ) -> Result<FoundOffsets, ClientError> {
         let mut found = FoundOffsets::new();
         let mut by_leader: BTreeMap<i32, Vec<&TopicPartition>> = BTreeMap::new();
         for (partition, leader) in leaders {
@@ -121,7 +142,7 @@ impl Client {
             }
         }
         let asked = by_leader.into_iter().map(|(leader, partitions)| {
-            let request = list_offsets_request(&partitions, when, committed);
+            let request = list_offsets_request(&partitions, when, asker);
             async move { (partitions, self.ask(To::Broker(leader), &request).await) }
         });
         for (partitions, answer) in join_all(asked).await {

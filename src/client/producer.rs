@@ -80,7 +80,11 @@ pub struct Producer<'a> {
     leaders: BTreeMap<i32, i32>,
     /// `None`: it is not idempotent.
     id: Option<(ProducerId, ProducerEpoch)>,
+    /// Of partitions for which it stands in for another producer.
+    taken_over: BTreeMap<i32, ProducerId>,
     sequences: BTreeMap<i32, i32>,
+    /// The partition that the last flush has failed for, if a broker has refused one.
+    refused: Option<i32>,
     waiting: BTreeMap<i32, VecDeque<BatchBuilder>>,
     /// Where records without a key go, until the next flush.
     without_key: i32,
@@ -102,7 +106,9 @@ impl<'a> Producer<'a> {
             options,
             leaders: BTreeMap::new(),
             id: None,
+            taken_over: BTreeMap::new(),
             sequences: BTreeMap::new(),
+            refused: None,
             waiting: BTreeMap::new(),
             without_key: rand::random::<u16>().into(),
             transactions: None,
@@ -125,6 +131,17 @@ impl<'a> Producer<'a> {
             waits: Some(waits),
             ..self
         }
+    }
+
+    /// The next batch of a partition is the one of this producer that begins with this number. A broker takes it only if it has those before, and no later one.
+    pub fn go_on_as(&mut self, partition: i32, id: ProducerId, sequence: i32) {
+        self.taken_over.insert(partition, id);
+        self.sequences.insert(partition, sequence);
+    }
+
+    /// After a flush that has failed: the partition that its error is about, if it is about one.
+    pub fn refused_partition(&self) -> Option<i32> {
+        self.refused
     }
 
     /// Before the first record: all of them are written in transactions, each of which lasts until `commit`.
@@ -215,6 +232,7 @@ impl<'a> Producer<'a> {
 
     /// Sends what was taken, and says where it is: of what was written before an error, too. An error leaves nothing behind to be sent.
     pub async fn flush(&mut self, placed: &mut Vec<Placed>) -> Result<(), ClientError> {
+        self.refused = None;
         let flushed = self.flush_all(placed).await;
         self.waiting.clear();
         self.without_key = self.without_key.wrapping_add(1) & i32::MAX;
@@ -303,7 +321,8 @@ impl<'a> Producer<'a> {
     fn request(&self, partitions: &[i32]) -> ProduceRequest {
         let data = partitions.iter().filter_map(|partition| {
             let mut batch = self.waiting.get(partition)?.front()?.clone();
-            if let Some((id, epoch)) = self.id {
+            let other = self.taken_over.get(partition);
+            if let Some((id, epoch)) = other.map(|id| (*id, ProducerEpoch(0))).or(self.id) {
                 let sequence = self.sequences.get(partition).copied().unwrap_or(0);
                 batch = batch.producer(id, epoch, sequence);
                 batch = batch.transactional(self.transactions.is_some());
@@ -344,10 +363,11 @@ impl<'a> Producer<'a> {
                     if refusal.code == ErrorCode::MessageTooLarge && self.split(index) => {}
                 Some(refusal) => {
                     let error = why(refusal, &partition).about(format!("{}-{index}", self.topic));
-                    match error.is_retriable() {
-                        true => again = Some(error),
-                        false => return Err(error),
+                    if !error.is_retriable() {
+                        self.refused = Some(index);
+                        return Err(error);
                     }
+                    again = Some(error);
                 }
             }
         }

@@ -36,6 +36,8 @@ pub struct SharePosition {
     pub lag: Option<i64>,
 }
 
+type Positions = BTreeMap<TopicPartition, SharePosition>;
+
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
@@ -101,6 +103,28 @@ impl Client {
         name: &str,
         coordinator: i32,
     ) -> Result<BTreeMap<TopicPartition, SharePosition>, ClientError> {
+        Ok(self.ask_for_positions(name, coordinator).await?.0)
+    }
+
+    /// Where it goes on, for who must not miss a partition: one that is not told is an error. A group that is not there has none.
+    pub async fn share_offsets(
+        &self,
+        name: &str,
+        coordinator: i32,
+    ) -> Result<BTreeMap<TopicPartition, i64>, ClientError> {
+        match self.ask_for_positions(name, coordinator).await {
+            Ok((all, None)) => Ok(all.into_iter().map(|(key, at)| (key, at.start)).collect()),
+            Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => Ok(BTreeMap::new()),
+            Ok((_, Some(error))) | Err(error) => Err(error),
+        }
+    }
+
+    /// With the reason why a partition is left out, if one is.
+    async fn ask_for_positions(
+        &self,
+        name: &str,
+        coordinator: i32,
+    ) -> Result<(Positions, Option<ClientError>), ClientError> {
         let group = DescribeShareGroupOffsetsRequestGroup {
             group_id: GroupId(text(name)),
             topics: None,
@@ -110,11 +134,15 @@ impl Client {
             groups: vec![group],
             ..Default::default()
         };
-        let mut positions = BTreeMap::new();
+        let (mut positions, mut left_out) = (Positions::new(), None);
         for group in self.ask(To::Broker(coordinator), &request).await?.groups {
             check(name, group.error_code, group.error_message.as_deref())?;
             for topic in group.topics {
                 let topic_name: Arc<str> = topic.topic_name.as_str().into();
+                for one in &topic.partitions {
+                    let refused = check(name, one.error_code, one.error_message.as_deref());
+                    left_out = left_out.or(refused.err());
+                }
                 let known = topic.partitions.into_iter();
                 for one in known.filter(|one| one.error_code == 0 && one.start_offset >= 0) {
                     let partition = TopicPartition::new(topic_name.clone(), one.partition_index);
@@ -126,7 +154,7 @@ impl Client {
                 }
             }
         }
-        Ok(positions)
+        Ok((positions, left_out))
     }
 
     /// Sets where a share group without members goes on.
