@@ -22,11 +22,8 @@ use kafka_dirs::KafkaDirs;
 pub use taking::Taken;
 
 use crate::config::{BrokerConfig, Origin};
-use crate::disk::log_dir::META_PROPERTIES;
+use crate::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use crate::logging::LogLevels;
-
-/// Within the directory that it becomes, which may be the root of a volume.
-const UNFINISHED: &str = "importing";
 
 type Result<T> = std::result::Result<T, String>;
 
@@ -105,6 +102,26 @@ impl fmt::Display for Import {
     }
 }
 
+impl Import {
+    /// What whoever imports has to know of a server with these options; or why it cannot have these directories.
+    pub fn advice(&self, config: &BrokerConfig) -> Result<Vec<String>> {
+        let Self(found) = self;
+        for dir in &config.log_dirs {
+            found.check_outside(dir)?;
+        }
+        let too_old = metadata::too_old(found, config, crate::runtime::wall_clock());
+        let too_old = too_old.iter().map(|topic| {
+            format!("{topic} has records that dohle would delete at once: set log.retention.ms before it starts")
+        });
+        let mut advice: Vec<String> = too_old.collect();
+        if config.ensemble_voters.len() > 1 {
+            let once = "import on this server only, and start the others with empty disks: each import makes a cluster of its own";
+            advice.push(once.to_owned());
+        }
+        Ok(advice)
+    }
+}
+
 /// Reads and checks all of a Kafka's log directories, and changes nothing.
 pub fn examine(from: &[PathBuf]) -> Result<Import> {
     kafka_dirs::read(from).map(Import)
@@ -113,7 +130,7 @@ pub fn examine(from: &[PathBuf]) -> Result<Import> {
 /// Whether a server with these options can be the first one of the new cluster.
 pub fn check_target(config: &BrokerConfig) -> Result<()> {
     for dir in config.log_dirs.iter().filter(|dir| dir.exists()) {
-        let is_unfinished = dir.join(UNFINISHED).is_dir() && !dir.join(META_PROPERTIES).exists();
+        let is_unfinished = dir.join(IMPORTING).is_dir() && !dir.join(META_PROPERTIES).exists();
         if !is_unfinished && !held(dir)?.is_empty() {
             return Err(format!("log.dirs: {}: it is not empty", dir.display()));
         }
@@ -144,6 +161,9 @@ pub async fn import(
 ) -> Result<Taken> {
     let Import(found) = import;
     check_target(&config)?;
+    for dir in &config.log_dirs {
+        found.check_outside(dir)?;
+    }
     if let Some(id) = config
         .cluster_id
         .as_ref()
@@ -206,7 +226,7 @@ fn begin(dir: &Path, closed: u32) -> Result<PathBuf> {
         let closed = fs::Permissions::from_mode(mode & !closed);
         fs::set_permissions(dir, closed).map_err(at(dir))?;
     }
-    let unfinished = dir.join(UNFINISHED);
+    let unfinished = dir.join(IMPORTING);
     let mut left = held(dir)?;
     // It goes last: it says whose the rest is.
     left.sort_by_key(|path| *path == unfinished);

@@ -26,8 +26,11 @@ pub struct ImportArgs {
 pub(super) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String> {
     check_target(&config)?;
     let found = examine(&args.from)?;
+    let advice = found.advice(&config)?;
+    let advise = || advice.iter().for_each(|line| println_line(line));
     print_text(&found.to_string());
     if args.dry_run {
+        advise();
         return Ok(());
     }
     let dirs: Vec<String> = config
@@ -46,5 +49,6 @@ pub(super) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
         "{}: start dohle with these options, and it goes on",
         dirs.join(", ")
     ));
+    advise();
     Ok(())
 }

@@ -19,6 +19,8 @@ use crate::types::TopicId;
 
 /// Which directory it is, of which node and cluster. A directory that lost this file is another one.
 pub const META_PROPERTIES: &str = "meta.properties";
+/// The folder in which an import makes what a log directory is to hold. That may be the root of a volume.
+pub const IMPORTING: &str = "importing";
 
 /// Said by every use of a directory that is offline.
 #[derive(Debug, thiserror::Error)]

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::checkpoint;
 use super::log_manager::{OpenError, ZAB_DIR};
 use super::replica_store::is_file_systems_own;
-use crate::disk::log_dir::META_PROPERTIES;
+use crate::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use crate::disk::storage::{Storage, write_atomically};
 use crate::types::{NodeId, TopicId};
 
@@ -47,6 +47,8 @@ pub(super) struct Seen {
     has_metadata: bool,
     /// The first thing in a new one that is not the file system's own.
     holds: Option<String>,
+    /// It is new, and has what an import leaves that was ended.
+    is_half_imported: bool,
 }
 
 impl Seen {
@@ -79,6 +81,7 @@ pub(super) fn look(storage: &dyn Storage, dir: &Path) -> Result<Seen, OpenError>
         has_metadata: storage.exists(&dir.join(ZAB_DIR)),
         meta,
         holds: None,
+        is_half_imported: false,
     };
     if seen.value("broker.id").is_some() {
         // Of a broker that had ZooKeeper beside it.
@@ -86,6 +89,7 @@ pub(super) fn look(storage: &dyn Storage, dir: &Path) -> Result<Seen, OpenError>
     }
     if seen.meta.is_none() {
         let entries = storage.list(dir).map_err(OpenError::at(dir))?;
+        seen.is_half_imported = entries.iter().any(|entry| entry.name == IMPORTING);
         // A start that was interrupted leaves the beginning of `meta.properties`.
         let is_own = |name: &str| is_file_systems_own(name) || name.starts_with(META_PROPERTIES);
         let mut others = entries.into_iter().filter(|entry| !is_own(&entry.name));
@@ -133,6 +137,10 @@ pub(super) fn judge(dirs: &[Seen], claimant: Claimant<'_>) -> Result<(), OpenErr
         judge_metadata(dirs, claimant.admitted)?;
     }
     match dirs.iter().find(|dir| dir.holds.is_some()) {
+        Some(dir) if dir.is_half_imported && !claimant.admitted.other_files => {
+            let dir = dir.path.clone();
+            Err(OpenError::Importing { dir })
+        }
         Some(dir) if !claimant.admitted.other_files => Err(OpenError::Filled {
             dir: dir.path.clone(),
             found: dir.holds.clone().unwrap_or_default(),

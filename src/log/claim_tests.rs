@@ -21,6 +21,7 @@ fn seen(path: &str, what: &str) -> Seen {
         kafkas: has("kafka").then_some("bootstrap.checkpoint"),
         has_metadata: has("zab"),
         holds: has("notes").then(|| "notes".to_owned()),
+        is_half_imported: false,
     }
 }
 

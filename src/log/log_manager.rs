@@ -63,6 +63,8 @@ pub enum OpenError {
         "log.dirs: {} is not empty (it holds {found}, for one), and no directory of dohle's: it has no meta.properties. Name an empty directory, or one that does not exist; with log.dirs.allow.other.files=true this one is used all the same, and what is in it is left alone", .dir.display()
     )]
     Filled { dir: PathBuf, found: String },
+    #[error("log.dirs: {}: an import into it has not ended. Run dohle import again", .dir.display())]
+    Importing { dir: PathBuf },
     #[error("log.dirs: {} and {} have the same directory.id {id}: one is a copy of the other", .first.display(), .second.display())]
     SameId {
         first: PathBuf,

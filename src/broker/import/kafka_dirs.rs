@@ -98,6 +98,26 @@ impl KafkaDirs {
         dirs.try_for_each(|(dir, has_logs)| check_stopped(dir, *has_logs))
     }
 
+    /// Kafka does not start with a folder in its directories that is no partition.
+    pub(super) fn check_outside(&self, target: &Path) -> Result<()> {
+        let whole = std::path::absolute(target).map_err(at(target))?;
+        let there = whole.ancestors().find_map(|dir| dir.canonicalize().ok());
+        for (dir, _) in &self.dirs {
+            let theirs = dir.canonicalize().map_err(at(dir))?;
+            if there
+                .as_ref()
+                .is_some_and(|there| there.starts_with(&theirs))
+            {
+                return Err(format!(
+                    "log.dirs: {} lies in {}, and Kafka would not start with it: name a directory beside that one",
+                    target.display(),
+                    dir.display()
+                ));
+            }
+        }
+        Ok(())
+    }
+
     fn choose(&mut self, mut replicas: Replicas, nodes: &BTreeSet<i32>) -> Result<()> {
         for (id, topic) in &self.image.topics {
             for (index, state) in &topic.partitions {
@@ -153,6 +173,12 @@ fn is_compacted(image: &KraftImage, topic: &str) -> bool {
 
 /// The cluster and the node that a directory is of.
 fn identity(dir: &Path) -> Result<(String, i32)> {
+    if dir.is_file() {
+        return Err(format!(
+            "{}: it is no directory. A file of options is named with --config",
+            dir.display()
+        ));
+    }
     let path = dir.join("meta.properties");
     let text = fs::read_to_string(&path).map_err(at(&path))?;
     let value = |key: &str| {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::{Result, at, entries, name_of};
 use crate::protocol::end_txn_marker::EndTxnMarker;
 use crate::protocol::record_batch::{BatchHeader, ensure_crc};
-use crate::types::TopicId;
+use crate::types::{TimestampMs, TopicId};
 
 /// Offset and length of a batch, which says how long the rest is.
 const OVERHEAD: usize = 12;
@@ -52,6 +52,8 @@ pub(super) struct Segment {
     /// Behind its last batch.
     pub(super) end: i64,
     bytes: u64,
+    /// The greatest timestamp of its records; -1 where they have none.
+    pub(super) newest: TimestampMs,
     /// Its index of aborted transactions may lack some: all its indexes are made anew.
     pub(super) is_doubted: bool,
 }
@@ -158,13 +160,14 @@ fn check_segment(path: &Path) -> Result<Segment> {
     let stem = name_of(path).trim_end_matches(".log").to_owned();
     let base = stem.parse().ok();
     let base: i64 = base.ok_or_else(|| format!("{}: no segment is called so", path.display()))?;
-    let (mut end, mut aborts) = (base, 0);
+    let (mut end, mut aborts, mut newest) = (base, 0, TimestampMs::NONE);
     let bytes = each_batch(path, |header, batch| {
         // No checksum covers it.
         if header.base_offset.0 < end {
             return Err(format!("offset {} comes again", header.base_offset));
         }
         end = header.next_offset().0;
+        newest = newest.max(header.max_timestamp);
         if header.is_control() {
             let marker = EndTxnMarker::of_batch(batch).map_err(|error| error.to_string())?;
             aborts += u64::from(marker.is_some_and(|marker| !marker.committed));
@@ -191,6 +194,7 @@ fn check_segment(path: &Path) -> Result<Segment> {
         base,
         end,
         bytes,
+        newest,
         is_doubted: length("txnindex") < aborts * TRANSACTION_INDEX_ENTRY,
     })
 }

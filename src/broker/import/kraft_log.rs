@@ -49,7 +49,19 @@ pub(super) fn read(dir: &Path) -> Result<KraftLog> {
             }
         })?;
     }
-    Ok(log)
+    // Kafka leaves a file of its producers where it has stopped, named by that offset.
+    let last = of_kind(".snapshot").next_back();
+    let stopped =
+        last.and_then(|file| name_of(file).strip_suffix(".snapshot")?.parse::<i64>().ok());
+    match stopped.filter(|stopped| *stopped > log.end.1) {
+        Some(stopped) => Err(format!(
+            "{}: offsets {} to {} are missing: it is not copied whole",
+            dir.display(),
+            log.end.1,
+            stopped - 1
+        )),
+        None => Ok(log),
+    }
 }
 
 impl KraftLog {

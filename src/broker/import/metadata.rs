@@ -1,11 +1,13 @@
 //! The metadata of a Kafka becomes that of a new cluster: topics, options, users, permissions and quotas are asked for as clients would ask.
 
+use std::collections::BTreeMap;
+
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::Result;
 use super::kafka_dirs::KafkaDirs;
 use super::kraft_image::KraftImage;
-use crate::config::{self, ConfigOverrides, UpdateMode};
+use crate::config::{self, BrokerConfig, ConfigOverrides, UpdateMode};
 use crate::controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
 use crate::controller::command::{
     AlterConfigOp, AlterResourceConfigs, Command, ConfigEntry, IncrementalAlterConfigs, OpType,
@@ -20,7 +22,7 @@ use crate::controller::{ConfigResource, ConfigSchema as _};
 use crate::runtime::Node;
 use crate::security::quota::Limit;
 use crate::security::scram::ScramCredential;
-use crate::types::{LeaderEpoch, ProducerId, TopicId};
+use crate::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
 
 /// Topics that wait for the controller together, and share a flush.
 const AT_ONCE: usize = 200;
@@ -29,6 +31,9 @@ const AT_ONCE: usize = 200;
 fn fate((kind, name): (i8, &str), key: &str, value: &str) -> Fate {
     let is_kept = match ConfigResourceType::from_code(kind) {
         Some(ConfigResourceType::Topic) => return options::fate(key, value),
+        Some(ConfigResourceType::Broker) if options::is_no_choice(key, value) => {
+            return Fate::Dropped;
+        }
         // Those of single brokers are of servers that are gone.
         Some(ConfigResourceType::Broker) => {
             let spec = config::broker::spec(key);
@@ -80,6 +85,31 @@ pub(super) fn without_counterpart(image: &KraftImage) -> Vec<String> {
         missing.push("delegation tokens: make new ones".to_owned());
     }
     missing
+}
+
+/// Topics that have no `retention.ms` of their own, and whose first segment is too old for a server with these options.
+pub(super) fn too_old(found: &KafkaDirs, config: &BrokerConfig, now: TimestampMs) -> Vec<String> {
+    let image = &found.image;
+    let of_all: BTreeMap<_, _> = kept(image, (ConfigResourceType::Broker.code(), "")).collect();
+    let is_decided = ["log.retention.ms", "log.cleanup.policy"].map(str::to_owned);
+    if is_decided.iter().any(|key| of_all.contains_key(key)) {
+        return Vec::new();
+    }
+    let mut names: Vec<String> = Vec::new();
+    for log in &found.logs {
+        let options = kept(image, (ConfigResourceType::Topic.code(), &log.topic));
+        let options: ConfigOverrides = options.map(|(key, value)| (key, value.as_str())).collect();
+        let resolved = config::topic::resolve(config, &options);
+        let newest = log.segments.first().map_or(-1, |first| first.newest.0);
+        let is_too_old = resolved.cleanup_policy.delete
+            && options.get("retention.ms").is_none()
+            && resolved.retention_ms >= 0
+            && (0..now.0.saturating_sub(resolved.retention_ms)).contains(&newest);
+        if is_too_old && names.last() != Some(&log.topic) {
+            names.push(log.topic.clone());
+        }
+    }
+    names
 }
 
 /// Any refusal is an error.
@@ -166,7 +196,7 @@ fn security(image: &KraftImage) -> Result<Vec<(&'static str, SecurityCommand)>> 
     let acls = SecurityCommand::CreateAcls(acls.collect::<Result<_>>()?);
     let mut commands = vec![("ACLs", acls)];
     // One command changes one credential of a user.
-    let mut by_mechanism = std::collections::BTreeMap::<i8, Vec<ScramChange>>::new();
+    let mut by_mechanism = BTreeMap::<i8, Vec<ScramChange>>::new();
     for ((user, mechanism), kept) in &image.scram {
         by_mechanism
             .entry(*mechanism)

@@ -206,6 +206,11 @@ fn what_is_damaged_or_half_there_is_refused_by_name() {
         ),
         (SNAPSHOT.to_owned(), snapshot(), "its end is missing"),
         (
+            format!("{METADATA}/00000000000000000006.snapshot"),
+            Vec::new(),
+            "__cluster_metadata-0: offsets 4 to 5 are missing",
+        ),
+        (
             LOG.to_owned(),
             before_snapshot(),
             "b-0: the metadata does not know",
@@ -263,6 +268,31 @@ fn only_what_nobody_writes_again_is_shared_with_kafka() {
 }
 
 #[test]
+fn what_a_server_would_do_to_kafkas_records_and_directory_is_said_first() {
+    let (old, new) = (kafka(1, 1, &[]), tempfile::tempdir().unwrap());
+    write(old.path(), &format!("{METADATA}/{:020}.snapshot", 4), "");
+    let found = examine(&paths(&[&old])).unwrap();
+    let advice = |dir: PathBuf, more: &[&str]| {
+        let mut options = vec![format!("log.dirs={}", dir.display())];
+        options.extend(more.iter().map(|option| (*option).to_owned()));
+        found.advice(&crate::config::load(None, &options).unwrap())
+    };
+    std::os::unix::fs::symlink(old.path(), new.path().join("same")).unwrap();
+    for within in [old.path().join("x/y"), new.path().join("same/x")] {
+        let refused = advice(within, &[]).unwrap_err();
+        assert!(refused.contains("Kafka would not start"), "{refused}");
+    }
+    // Its records are of 1970.
+    let said = advice(new.path().join("x"), &[]).unwrap();
+    assert!(said.len() == 1 && said[0].starts_with("a has records that dohle would delete"));
+    for keeps in ["log.retention.hours=-1", "log.cleanup.policy=compact"] {
+        assert_eq!(advice(new.path().join("x"), &[keeps]), Ok(Vec::new()));
+    }
+    let file = old.path().join("meta.properties");
+    assert!(read(&[file]).unwrap_err().contains("--config"));
+}
+
+#[test]
 fn a_volume_is_filled_in_its_place_also_after_an_import_that_was_ended() {
     let volume = tempfile::tempdir().unwrap();
     let dir = volume.path();
@@ -286,6 +316,19 @@ fn a_volume_is_filled_in_its_place_also_after_an_import_that_was_ended() {
             .unwrap_err()
             .ends_with("it is not empty")
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_names_an_import_that_has_not_ended() {
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), "importing/b-0/file", "");
+    write(dir.path(), "a-0/file", "");
+    let id = "MkU3OEVBNTcwNTJENDM2Qg";
+    let config = alone(&BrokerConfig::default(), &paths(&[&dir]), id).unwrap();
+    let levels = LogLevels::detached("error").unwrap();
+    let started = crate::broker::start(config, levels.into()).await;
+    let refused = started.err().unwrap().to_string();
+    assert!(refused.contains("Run dohle import again"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

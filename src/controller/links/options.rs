@@ -29,6 +29,11 @@ pub fn fate(key: &str, value: &str) -> Fate {
     }
 }
 
+/// Of an option of all brokers. Kafka 4 stores this default as if somebody had set it: it must not win over what dohle is given.
+pub fn is_no_choice(key: &str, value: &str) -> bool {
+    (key, value) == ("min.insync.replicas", "1")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
