@@ -152,9 +152,7 @@ pub(super) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
                 !without_access
             );
             ask::changed(config, &path, user)?;
-            println_line(&format!(
-                "link {name} copies; dohle link status shows how far it is"
-            ));
+            println_line(&made(&status_of(config, &name), &name));
             Ok(())
         }
         Action::Status { output, .. } => {
@@ -171,7 +169,10 @@ pub(super) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
         } => reverse(config, &name, (finish, stop), user),
         Action::Access { name, apply, .. } => access(config, &name, apply, user),
         Action::Delete { name, .. } => {
+            let last = status_of(config, &name);
             ask::changed(config, &format!("DELETE /links/{}", quoted(&name)), user)?;
+            let troubles = last.topics.iter().flat_map(|topic| &topic.troubles);
+            troubles.for_each(|trouble| println_line(trouble));
             println_line(&format!("link {name} is gone; what it has copied stays"));
             Ok(())
         }
@@ -233,14 +234,33 @@ fn fetch(config: &BrokerConfig) -> Result<Vec<LinkStatus>, String> {
     serde_json::from_str(&answer.body).map_err(|error| format!("{http}: {error}"))
 }
 
+/// For a word beside what a command does. Of a link that is not shown nothing is known.
+fn status_of(config: &BrokerConfig, name: &str) -> LinkStatus {
+    let mut shown = fetch(config).into_iter().flatten();
+    shown.find(|link| link.name == name).unwrap_or_default()
+}
+
+/// A link stays though it cannot copy: its source, or its topics, may come later.
+fn made(link: &LinkStatus, name: &str) -> String {
+    let is_idle = link.topics.is_empty() && link.coming.as_ref().is_some_and(Vec::is_empty);
+    let why = match link.errors.first() {
+        Some(error) => error.replace("--bootstrap-server", "--from"),
+        None if is_idle => format!("no topic that matches {} can come", link.topics_wanted),
+        None => return format!("link {name} copies; dohle link status shows how far it is"),
+    };
+    format!(
+        "link {name} is made, but does not copy yet: {why}\nIt goes on trying. To make it anew, run dohle link delete {name}"
+    )
+}
+
 fn rows(shown: &[LinkStatus]) -> Rows {
     let mut rows = Rows::new(&["link", "topic", "state", "partitions", "lag", "to_return"]);
     for link in shown {
         for topic in &link.topics {
-            let (name, state) = (&topic.name, &topic.state);
+            let state = topic.stopped.as_ref().map_or(&*topic.state, |_| "stopped");
             rows.push(vec![
                 json!(link.name),
-                json!(name),
+                json!(topic.name),
                 json!(state),
                 json!(topic.partitions),
                 json!(topic.lag),
@@ -256,7 +276,9 @@ fn remarks(shown: &[LinkStatus]) -> String {
     let mut text = String::new();
     for link in shown {
         let mut say = |what: &str| text += &format!("{}: {what}\n", link.name);
-        link.errors.iter().for_each(|error| say(error));
+        for error in &link.errors {
+            say(&error.replace("--bootstrap-server", "--from"));
+        }
         match link.coming.as_deref() {
             Some([first, more @ ..]) => {
                 say(&format!("{} to come", named(first, more.len(), " still")))
@@ -272,6 +294,7 @@ fn remarks(shown: &[LinkStatus]) -> String {
         }
         link.remarks.iter().for_each(|remark| say(remark));
         let troubles = link.topics.iter().flat_map(|topic| &topic.troubles);
+        let troubles = troubles.filter(|trouble| !link.errors.contains(trouble));
         troubles.for_each(|trouble| say(trouble));
     }
     text
@@ -318,15 +341,19 @@ fn promote(
     what: &Promotion,
     user: Option<&str>,
 ) -> Result<(), String> {
-    if !what.as_it_is && !what.cancel {
+    let before = if what.cancel {
+        LinkStatus::default()
+    } else if what.as_it_is {
+        status_of(config, name)
+    } else {
         // A link that was just made has not brought its topics yet.
         wait(config, name, |link| {
             let mut coming = link.coming.iter().flatten();
             let topic = coming.find(|topic| what.means(topic) || !what.group.is_empty());
             let topic = topic.filter(|_| link.errors.is_empty());
             Ok(topic.map(|topic| format!("{topic} is not here yet")))
-        })?;
-    }
+        })?
+    };
     let mut path = format!(
         "PUT /links/{}/promotion?topics={}&as_it_is={}&cancel={}",
         quoted(name),
@@ -343,7 +370,7 @@ fn promote(
         return Ok(());
     }
     let link = wait(config, name, |link| waiting(link, what))?;
-    print_text(&promoted(&link, what));
+    print_text(&promoted((&before, &link), what));
     Ok(())
 }
 
@@ -389,13 +416,23 @@ fn is_complete(link: &LinkStatus, what: &Promotion) -> Result<(), String> {
     }
 }
 
-fn promoted(link: &LinkStatus, what: &Promotion) -> String {
+fn promoted((before, link): (&LinkStatus, &LinkStatus), what: &Promotion) -> String {
     let mut text = String::new();
     for topic in link.topics.iter().filter(|topic| what.means(&topic.name)) {
-        let closed = topic.closed_ms.map_or(String::new(), |ms| {
-            format!("; nobody could write for {:.1} s", ms as f64 / 1000.0)
-        });
-        text += &format!("{} is this cluster's own{closed}\n", topic.name);
+        // They are sorted by name.
+        let at = before
+            .topics
+            .binary_search_by(|was| was.name.cmp(&topic.name));
+        let was = at.ok().and_then(|at| before.topics.get(at));
+        let more = match (was, topic.closed_ms) {
+            (Some(was), _) if was.state == "own" => " already".to_owned(),
+            (_, Some(ms)) => format!("; nobody could write for {:.1} s", ms as f64 / 1000.0),
+            (was, None) => match was.and_then(|was| was.lag).filter(|lag| *lag > 0) {
+                Some(lag) => format!("; up to {lag} of its records have not come"),
+                None => String::new(),
+            },
+        };
+        text += &format!("{} is this cluster's own{more}\n", topic.name);
         text.extend(topic.troubles.iter().map(|trouble| format!("{trouble}\n")));
     }
     for group in &what.group {
@@ -512,10 +549,27 @@ mod tests {
         }
         let done = link(&[&own], Some("nobody listens"));
         assert_eq!(waiting(&done, &everything), Ok(None));
-        assert_eq!(
-            promoted(&done, &everything),
-            "d is this cluster's own; nobody could write for 1.2 s\n"
-        );
+        let given_up = TopicStatus {
+            closed_ms: None,
+            ..topic("a", "own", None)
+        };
+        let table = [
+            (
+                &whole,
+                &own,
+                "d is this cluster's own; nobody could write for 1.2 s\n",
+            ),
+            (&own, &own, "d is this cluster's own already\n"),
+            (
+                &behind,
+                &given_up,
+                "a is this cluster's own; up to 7 of its records have not come\n",
+            ),
+        ];
+        for (before, now, expected) in table {
+            let (before, now) = (link(&[before], None), link(&[now], None));
+            assert_eq!(promoted((&before, &now), &everything), expected);
+        }
     }
 
     #[test]

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use minicbor::{Decode, Encode};
 
 pub use self::image::{
-    Copies, Link, LinkRecord, LinkedGroup, LinkedTopic, LinksImage, MirrorState, Note, Notes,
-    PartitionTrouble, Returns, Trouble,
+    Copies, Deleted, Link, LinkRecord, LinkedGroup, LinkedTopic, LinksImage, MirrorState, Note,
+    Notes, PartitionTrouble, Returns, Trouble,
 };
 pub use self::promotion::{GroupNews, OwnFrom, Promote, Promoted};
 use crate::config::TopicPattern;
@@ -207,7 +207,7 @@ fn delete(image: &MetadataImage, name: &str) -> Result<Vec<Record>, ApiError> {
     let mut left = image.links().topics_of(name);
     if let Some(topic) = left.find(|topic| topic.state != MirrorState::Own) {
         return refuse(format!(
-            "Link {name} still copies {}: promote its topics first, or delete them here",
+            "Link {name} still copies {}: promote its topics first. With --as-it-is that does not wait",
             topic.name
         ));
     }
@@ -218,6 +218,17 @@ fn delete(image: &MetadataImage, name: &str) -> Result<Vec<Record>, ApiError> {
     }
     let remove = LinkRecord::RemoveLink(name.to_owned());
     Ok(vec![Record::Link(remove)])
+}
+
+/// Goes with the deletion of a topic. One that was promoted is this cluster's to delete: its old records must not come back.
+pub(super) fn deleted(image: &MetadataImage, topic: &str) -> Option<Record> {
+    let linked = image.links().topic(topic)?;
+    (linked.state == MirrorState::Own && image.notes_deleted_of_links()).then(|| {
+        Record::Link(LinkRecord::Deleted(Deleted {
+            link: linked.link.clone(),
+            topic: topic.to_owned(),
+        }))
+    })
 }
 
 fn reverse(image: &MetadataImage, reverse: &Reverse) -> Result<Vec<Record>, ApiError> {
@@ -287,6 +298,9 @@ fn mirror(
     env: &mut Environment<'_>,
 ) -> Result<Vec<Record>, ApiError> {
     known(image, &wanted.link)?;
+    if image.links().was_deleted(&wanted.link, &wanted.name) {
+        return refuse(format!("{} was promoted, and then deleted", wanted.name));
+    }
     // A move must not leave a topic with fewer copies than it had, where there are servers for them.
     let brokers = image.brokers().filter(|broker| broker.takes_replicas());
     let brokers = i16::try_from(brokers.count()).unwrap_or(i16::MAX);

@@ -15,9 +15,11 @@ const LINKS: u32 = 3;
 const SHARE_GROUPS: u32 = 4;
 /// Streams groups: an older coordinator would pass over their records, and take them for classic ones.
 const STREAMS_GROUPS: u32 = 5;
+/// A link notes which of its promoted topics were deleted.
+const DELETED_OF_LINKS: u32 = 6;
 
 /// What this release reads.
-pub const NEWEST: u32 = STREAMS_GROUPS;
+pub const NEWEST: u32 = DELETED_OF_LINKS;
 
 impl Command {
     /// Which servers can read it, and do what comes of it.
@@ -70,6 +72,12 @@ impl MetadataImage {
     /// Whether every server does.
     pub fn serves_streams_groups(&self) -> bool {
         self.brokers().all(|broker| broker.reads >= STREAMS_GROUPS)
+    }
+
+    /// Whether every server reads `LinkRecord::Deleted`.
+    pub(super) fn notes_deleted_of_links(&self) -> bool {
+        self.brokers()
+            .all(|broker| broker.reads >= DELETED_OF_LINKS)
     }
 }
 

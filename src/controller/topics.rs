@@ -271,6 +271,7 @@ pub fn delete(
             let topic = topic.ok_or(ErrorCode::UnknownTopicId)?;
             env.mutations.charge(image, topic.partition_count())?;
             records.push(Record::RemoveTopic(RemoveTopicRecord { topic_id: *id }));
+            records.extend(super::links::deleted(image, &topic.name));
             Ok(())
         })
         .collect();

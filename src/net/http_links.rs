@@ -71,8 +71,12 @@ async fn create(
     if let Err(why) = crate::client::servers(&link.bootstrap) {
         return (StatusCode::BAD_REQUEST, format!("from: {why}\n")).into_response();
     }
-    if let Some(Err(why)) = state.node.get().map(|node| node.links.check(&link)) {
-        return (StatusCode::CONFLICT, format!("{why}\n")).into_response();
+    if let Some(node) = state.node.get() {
+        let image = node.metadata();
+        let checked = tokio::time::timeout(ANSWER_WITHIN, node.links.check_source(&image, &link));
+        if let Ok(Err(why)) = checked.await {
+            return (StatusCode::CONFLICT, format!("{why}\n")).into_response();
+        }
     }
     submit(&state, LinkCommand::Create(link)).await
 }

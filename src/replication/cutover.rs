@@ -75,9 +75,23 @@ pub fn look(seen: &mut Option<Seen>, source: &[SourceEnd], here: &[i64], now: Ti
     }
 }
 
+/// Whether all that is missing lies behind what is decided at the source, so that it may not be given to anybody yet.
+pub fn is_held_back(source: &[SourceEnd], here: &[i64]) -> bool {
+    let both = || source.iter().zip(here);
+    both().any(|(there, here)| there.end > *here)
+        && both().all(|(there, here)| there.stable <= *here)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_the_source_does_not_give_yet_is_told_from_a_lag() {
+        let source = [SourceEnd { end: 9, stable: 5 }];
+        let found = [4, 5, 8, 9].map(|here| is_held_back(&source, &[here]));
+        assert_eq!(found, [false, true, true, false]);
+    }
 
     #[test]
     fn a_topic_is_complete_when_its_source_is_silent_and_decided() {

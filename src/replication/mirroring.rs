@@ -8,6 +8,7 @@ use crate::controller::links::Trouble;
 use crate::error::ErrorCode;
 use crate::replication::diverging::{self, LeadersEpoch};
 use crate::replication::fetcher::Position;
+use crate::state_machine::Tick;
 use crate::types::{LeaderEpoch, Offset};
 
 /// Offsets from one on, and the first one behind them.
@@ -75,6 +76,32 @@ pub fn outside(here: Position, start: Offset, end: Offset) -> Outside {
     }
 }
 
+/// What is not used of a rate is kept for so long: who waits does not wake up on the dot.
+const SAVED_SECONDS: f64 = 0.2;
+
+/// `link.throttled.rate`. What has come too much is owed in bytes, so that a new rate holds at once.
+#[derive(Debug, Default)]
+pub struct Allowance {
+    bytes: f64,
+    filled: Option<Tick>,
+}
+
+impl Allowance {
+    /// How many bytes to ask for now, at `rate` bytes a second; `None` while some are owed.
+    pub fn grant(&mut self, rate: i64, now: Tick) -> Option<i64> {
+        let before = self.filled.replace(now).unwrap_or(now);
+        let seconds = now.0.saturating_sub(before.0) as f64 / 1000.0;
+        let most = rate as f64 * SAVED_SECONDS;
+        self.bytes = most.min(self.bytes + rate as f64 * seconds);
+        (self.bytes >= 0.0).then_some(rate)
+    }
+
+    /// A source gives a whole batch, however little it was asked for.
+    pub fn spend(&mut self, bytes: usize) {
+        self.bytes -= bytes as f64;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -118,6 +145,30 @@ mod tests {
         for (error, diverging, expected) in table {
             assert_eq!(next(at(100), error, diverging), expected, "{error:?}");
         }
+    }
+
+    #[test]
+    fn a_rate_is_kept_and_a_new_one_holds_at_once() {
+        // Answers of a megabyte that take no time, and a look every 50 ms.
+        for rate in [100_000, 5_000_000, 300_000_000] {
+            let (mut allowance, mut copied) = (Allowance::default(), 0);
+            for ms in (0..100_000).step_by(50) {
+                while allowance.grant(rate, Tick(ms)).is_some() {
+                    allowance.spend(1_000_000);
+                    copied += 1_000_000;
+                }
+            }
+            assert!((99..=100).contains(&(copied / rate)), "{copied} at {rate}");
+        }
+        let mut allowance = Allowance::default();
+        assert_eq!(allowance.grant(10, Tick(0)), Some(10));
+        allowance.spend(1_000_000);
+        assert_eq!(allowance.grant(10, Tick(5_000)), None);
+        assert_eq!(allowance.grant(i64::MAX, Tick(5_050)), Some(i64::MAX));
+        // Nothing is saved up from the time without a limit.
+        assert_eq!(allowance.grant(10, Tick(9_000)), Some(10));
+        allowance.spend(10);
+        assert_eq!(allowance.grant(10, Tick(9_000)), None);
     }
 
     #[test]

@@ -2,6 +2,11 @@
 //!
 //! Both clusters had the same offsets when the topic was promoted. From there on that one gets what is committed here and nothing else, one record after the other: it has no
 //! markers of transactions and no gaps, so that its offsets may fall behind these.
+//!
+//! Every leader here writes as the same producer, and numbers each record by the offset that it is to have there. So that cluster takes a batch only in its turn: what a leader
+//! sends who has been replaced, or what was still on its way, is not stored a second time.
+
+use crate::types::ProducerId;
 
 /// The same place in a partition: the next offset here, and there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,6 +23,25 @@ impl Written {
             there: own_from,
         }
     }
+}
+
+/// No cluster gives ids with this bit.
+const OWN_IDS: i64 = 1 << 62;
+
+/// Who writes a partition back. `mark` tells this move from others. Somebody else's records in between break the numbers: then the next generation goes on.
+pub fn producer(mark: &str, generation: u32) -> ProducerId {
+    // FNV-1a: all releases have to find the same.
+    let bytes = mark.bytes().chain(generation.to_be_bytes());
+    let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    });
+    ProducerId(OWN_IDS | (hash.cast_signed() & (OWN_IDS - 1)))
+}
+
+/// The number of the next record. Behind the largest one comes 0.
+pub fn sequence(own_from: i64, written: Written) -> i32 {
+    let count = (written.there - own_from).rem_euclid(1 << 31);
+    i32::try_from(count).unwrap_or(0)
 }
 
 /// A record's offset, and a digest of what it holds.
@@ -99,6 +123,19 @@ mod tests {
             assert_eq!(recognize(at(120, 115), theirs, &ours), expected);
         }
         assert_eq!(recognize(at(120, 115), &[(115, 7)], &[]), None);
+    }
+
+    #[test]
+    fn every_leader_is_the_same_producer_with_the_same_numbers() {
+        let ids = [("c 5 ", 0), ("c 5 ", 1), ("c 6 ", 0), ("d 5 ", 0)];
+        let ids = ids.map(|(mark, generation)| producer(mark, generation).0);
+        assert_eq!(ids[0], 6_526_525_481_826_791_723);
+        assert!(ids.iter().all(|id| *id >= OWN_IDS));
+        assert_eq!(std::collections::BTreeSet::from(ids).len(), ids.len());
+        let last = i64::from(i32::MAX);
+        for (there, expected) in [(5, 0), (12, 7), (5 + last, i32::MAX), (6 + last, 0)] {
+            assert_eq!(sequence(5, at(99, there)), expected);
+        }
     }
 
     #[test]

@@ -192,7 +192,10 @@ fn partitions(node: &Node, samples: &mut Samples) {
 
 fn links(node: &Node, image: &MetadataImage, samples: &mut Samples) {
     for link in image.links().links() {
-        let failing = f64::from(u8::from(node.links.error_of(&link.name).is_some()));
+        let mut topics = image.links().topics_of(&link.name);
+        let is_failing =
+            node.links.error_of(&link.name).is_some() || topics.any(|topic| topic.has_stopped());
+        let failing = f64::from(u8::from(is_failing));
         samples.push(table::LINK_FAILING, &[&link.name], failing);
         for (partition, lag) in node.links.lags_of(&link.name) {
             let labels: [&str; 3] = [

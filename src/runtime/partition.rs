@@ -79,6 +79,8 @@ struct State {
     moves_here: bool,
     /// Another cluster writes it.
     mirrors: bool,
+    /// Where that one's log begins, as it has last said.
+    source_start: Offset,
     /// Whoever leads.
     leader_epoch: LeaderEpoch,
     /// Since when: who waits for this leader goes by it (`PartitionState::reign`).
@@ -146,6 +148,7 @@ impl Partition {
                 me: NodeId::NONE,
                 moves_here: false,
                 mirrors: false,
+                source_start: Offset::ZERO,
                 leader_epoch: LeaderEpoch::UNKNOWN,
                 reign: LeaderEpoch::UNKNOWN,
                 replicated: None,

@@ -30,6 +30,9 @@ pub enum LinkRecord {
     Brought(#[n(0)] Brought),
     #[n(6)]
     Copies(#[n(0)] Copies),
+    /// A topic that was this cluster's own is deleted: the link does not bring it again.
+    #[n(7)]
+    Deleted(#[n(0)] Deleted),
     /// A topic has got this id from another cluster. No other one gets it: logs, offsets and clients tell topics of one name apart by their ids.
     #[n(20)]
     IdTaken(#[n(0)] TopicId),
@@ -118,6 +121,14 @@ pub enum Note {
     /// What does not come by the link.
     #[n(2)]
     Lacks(#[n(0)] String),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Deleted {
+    #[n(0)]
+    pub link: String,
+    #[n(1)]
+    pub topic: String,
 }
 
 /// How many replicas an imported topic is to get when there are servers for them; `None`: it has them.
@@ -247,6 +258,11 @@ impl LinkedTopic {
         ))
     }
 
+    /// Whether a part of it is not copied any more, until somebody decides.
+    pub fn has_stopped(&self) -> bool {
+        self.state != MirrorState::Own && self.troubles.iter().any(|known| known.trouble.stops())
+    }
+
     pub fn is_stopped(&self, partition: PartitionId) -> bool {
         let mut of_it = self
             .troubles
@@ -275,6 +291,8 @@ struct Beside {
     groups: OrdMap<Arc<str>, Arc<LinkedGroup>>,
     notes: OrdMap<NodeId, Arc<Notes>>,
     brought: OrdSet<Grant>,
+    /// Topics that were promoted, and then deleted here.
+    deleted: OrdSet<String>,
 }
 
 impl LinksImage {
@@ -316,6 +334,20 @@ impl LinksImage {
     pub fn brought(&self, link: &str) -> impl Iterator<Item = &Grant> {
         let beside = self.beside.get(link).into_iter();
         beside.flat_map(|beside| beside.brought.iter())
+    }
+
+    /// Whether a topic of this link was promoted, and then deleted here.
+    pub fn was_deleted(&self, link: &str, topic: &str) -> bool {
+        let beside = self.beside.get(link);
+        beside.is_some_and(|beside| beside.deleted.contains(topic))
+    }
+
+    /// Whether a topic of this link was ever promoted.
+    pub fn has_promoted(&self, link: &str) -> bool {
+        let beside = self.beside.get(link);
+        let mut topics = self.topics_of(link);
+        beside.is_some_and(|beside| !beside.deleted.is_empty())
+            || topics.any(|topic| topic.state == MirrorState::Own)
     }
 
     /// Imported topics that had more replicas than they have, and how many.
@@ -361,6 +393,11 @@ impl LinksImage {
                     };
                 }
             }
+            LinkRecord::Deleted(deleted) => {
+                if let Some(beside) = self.beside.get_mut(deleted.link.as_str()) {
+                    beside.deleted.insert(deleted.topic.clone());
+                }
+            }
             LinkRecord::IdTaken(id) => {
                 self.taken_ids.insert(*id);
             }
@@ -373,7 +410,7 @@ impl LinksImage {
         }
     }
 
-    /// It is deleted here. If its link still has it, it comes anew.
+    /// It is deleted here. If it was still mirrored, it comes anew.
     pub(in crate::controller) fn forget_topic(&mut self, name: &str) {
         self.topics.remove(name);
         self.copies.remove(name);
@@ -396,7 +433,13 @@ impl LinksImage {
                     is_there: true,
                 })
             });
-            groups.chain(notes).chain(brought)
+            let deleted = beside.deleted.iter().map(move |topic| {
+                LinkRecord::Deleted(Deleted {
+                    link: link.to_string(),
+                    topic: topic.clone(),
+                })
+            });
+            groups.chain(notes).chain(brought).chain(deleted)
         });
         let copies = self.wanted_copies().map(|(topic, count)| {
             LinkRecord::Copies(Copies {

@@ -27,6 +27,10 @@ impl LinkedTopic {
     }
 }
 
+fn is_wanted(image: &MetadataImage, (link, wanted): (&Link, &TopicPattern), topic: &str) -> bool {
+    wanted.matches(topic) && !image.links().was_deleted(&link.name, topic)
+}
+
 /// What the controller is to be asked for. Nothing that is here already is asked for again.
 pub fn news(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Vec<LinkCommand> {
     // A link has one that can be read.
@@ -35,7 +39,7 @@ pub fn news(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Vec<L
     };
     let news = source.iter().filter_map(|topic| {
         let Some(here) = image.topic(&topic.name) else {
-            return wanted.matches(&topic.name).then(|| {
+            return is_wanted(image, (link, &wanted), &topic.name).then(|| {
                 LinkCommand::MirrorTopic(MirrorTopic {
                     link: link.name.clone(),
                     name: topic.name.clone(),
@@ -89,7 +93,8 @@ pub fn absent(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Abs
     let Ok(wanted) = TopicPattern::new(&link.topics) else {
         return absent;
     };
-    for topic in source.iter().filter(|topic| wanted.matches(&topic.name)) {
+    let is_meant = |topic: &&SourceTopic| is_wanted(image, (link, &wanted), &topic.name);
+    for topic in source.iter().filter(is_meant) {
         let linked = image.links().topic(&topic.name);
         match image.topic(&topic.name) {
             None => absent.coming.push(topic.name.clone()),

@@ -203,6 +203,30 @@ fn nobody_adds_partitions_to_what_another_cluster_writes_and_who_deletes_it_gets
     assert_eq!(states(&image), [(3, 3, true)]);
 }
 
+#[test]
+fn a_promoted_topic_that_is_deleted_does_not_come_back() {
+    let mut image = linked(&[0]);
+    ask(&mut image, promote(&[], true)).unwrap();
+    run(&mut image, Command::DeleteTopics(vec![ID]));
+    let mut image = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
+    let there = [source::SourceTopic {
+        name: "orders".to_owned(),
+        id: ID,
+        epochs: vec![LeaderEpoch(0)],
+        replicas: 1,
+    }];
+    let old = Arc::clone(image.links().link("old").unwrap());
+    assert!(source::news(&image, &old, &there).is_empty());
+    assert!(ask(&mut image, orders(&[0])).is_err() && image.links().has_promoted("old"));
+    // Nobody is told to delete the next one of its name.
+    make(&mut image, vec![topic("orders", 1, 1)]);
+    let absent = source::absent(&image, &old, &there);
+    assert_eq!(absent, source::Absent::default());
+    ask(&mut image, LinkCommand::Delete("old".to_owned())).unwrap();
+    ask(&mut image, link("old", ".*")).unwrap();
+    assert!(!image.links().was_deleted("old", "orders"));
+}
+
 /// Whoever was away meanwhile would take its old log, and its old offsets, for those of the new topic.
 #[test]
 fn a_topic_that_comes_anew_has_another_id() {

@@ -12,14 +12,17 @@ use tokio::time::sleep;
 use super::{Part, is_first, looking, submit};
 use crate::client::{Client, ClientError, Refusal, To};
 use crate::controller::links::access::{self, Bring, Grant};
-use crate::controller::links::{Link, LinkCommand, MirrorState, Note};
+use crate::controller::links::{Link, LinkCommand, Note};
+use crate::controller::records::ConfigResourceType;
 use crate::error::ErrorCode;
 use crate::protocol::messages::{
     DescribeAclsRequest, DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest,
+    ListConfigResourcesRequest,
 };
 use crate::runtime::node::Node;
 use crate::security::acl::AclCodes;
 use crate::security::quota::Limit;
+use crate::security::scram::ScramMechanism;
 
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 const ANY: i8 = 1;
@@ -37,6 +40,8 @@ pub struct Access {
 struct Found {
     grants: BTreeSet<Grant>,
     by_hand: Vec<String>,
+    /// The source has not told all of its ACLs and quotas.
+    is_partial: bool,
 }
 
 /// Ends with what does not go away by itself.
@@ -65,10 +70,7 @@ pub(super) async fn follow(
     }
     let found = look(node, client, link).await?;
     let image = node.metadata();
-    let follows = image
-        .links()
-        .topics_of(&link.name)
-        .all(|topic| topic.state != MirrorState::Own);
+    let follows = !image.links().has_promoted(&link.name);
     if follows && let Some(bring) = access::changes(&image, &link.name, &found.grants) {
         let refused = submit(node, LinkCommand::Bring(bring)).await.err();
         notes.extend(refused.map(|why| Note::Fails(format!("ACLs and quotas: {why}"))));
@@ -87,15 +89,21 @@ pub async fn of(node: &Arc<Node>, name: &str, applies: bool) -> Result<Access, S
     let image = node.metadata();
     let link = image.links().link(name);
     let link = link.ok_or_else(|| format!("There is no link {name}"))?;
-    let client = node.links.client(link)?;
+    let client = node.links.client(&image, link)?;
     let found = look(node, &client, link).await;
     let found = found.map_err(|error| error.to_string())?;
     let here = access::here(&node.metadata());
     let new: Vec<Grant> = found.grants.difference(&here).cloned().collect();
-    let shown = Access {
+    let mut shown = Access {
         missing: new.iter().map(Grant::to_string).collect(),
         by_hand: found.by_hand,
     };
+    if !found.is_partial {
+        // It may have been taken back there, and a link removes only what it has made.
+        let more = here.difference(&found.grants);
+        let more = more.map(|grant| format!("only here, not at the other cluster: {grant}"));
+        shown.by_hand.extend(more);
+    }
     if applies && !new.is_empty() {
         let (link, gone) = (name.to_owned(), Vec::new());
         submit(node, LinkCommand::Bring(Bring { link, new, gone })).await?;
@@ -110,6 +118,7 @@ async fn look(node: &Node, client: &Client, link: &Link) -> Result<Found, Client
         ("quotas", quotas(client, &mut found).await),
         ("SCRAM users", users(node, client, &mut found).await),
         ("share groups", share_groups(client, &mut found).await),
+        ("options of groups", options(node, client, &mut found).await),
     ];
     let image = node.metadata();
     for (what, step) in steps {
@@ -121,6 +130,7 @@ async fn look(node: &Node, client: &Client, link: &Link) -> Result<Found, Client
             Err(error) => return Err(error),
         };
         found.by_hand.push(format!("{what}: {why}"));
+        found.is_partial |= matches!(what, "ACLs" | "quotas");
         // What is not told any more is not gone for that.
         let brought = image.links().brought(&link.name);
         let unknown = brought.filter(|grant| match grant {
@@ -129,7 +139,9 @@ async fn look(node: &Node, client: &Client, link: &Link) -> Result<Found, Client
         });
         found.grants.extend(unknown.cloned());
     }
-    let Found { grants, by_hand } = &mut found;
+    let Found {
+        grants, by_hand, ..
+    } = &mut found;
     if matches!(grants.first(), Some(Grant::Acl(_))) && !node.authorizer.is_on() {
         let told = "ACLs have no effect here: set authorizer.class.name on every server";
         by_hand.push(told.to_owned());
@@ -156,7 +168,15 @@ async fn acls(client: &Client, found: &mut Found) -> Result<(), ClientError> {
         None => {}
         // Everybody may do everything there.
         Some(refusal) if refusal.code == ErrorCode::SecurityDisabled => return Ok(()),
-        Some(refusal) => return Err(refusal.about("ACLs")),
+        Some(refusal) => {
+            // The same permission shows all groups.
+            if refusal.code == ErrorCode::ClusterAuthorizationFailed {
+                let told =
+                    "groups: those that this user may not describe are not seen, and not copied";
+                found.by_hand.push(told.to_owned());
+            }
+            return Err(refusal.about("ACLs"));
+        }
     }
     for resource in answer.resources {
         for acl in resource.acls {
@@ -212,24 +232,67 @@ async fn users(node: &Node, client: &Client, found: &mut Found) -> Result<(), Cl
         return Err(refusal.about("SCRAM users"));
     }
     let image = node.metadata();
+    let here = image.security().scram_users();
+    let here: BTreeSet<(&str, i8)> = here.map(|(user, by, _)| (user, by.code())).collect();
     for result in answer.results.iter().filter(|of| of.error_code == 0) {
         let user = result.user.as_str();
-        let mut here = image.security().scram_users();
-        if !here.any(|(known, _, _)| known == user) {
-            found.by_hand.push(format!(
-                "{user}: Kafka does not tell passwords: dohle users set {user}"
-            ));
+        let told = result.credential_infos.iter();
+        for mechanism in told.filter_map(|info| ScramMechanism::from_code(info.mechanism)) {
+            if !here.contains(&(user, mechanism.code())) {
+                found.by_hand.push(format!(
+                    "{user}: Kafka does not tell passwords: dohle users set {user} --mechanism {}",
+                    mechanism.name()
+                ));
+            }
         }
     }
     Ok(())
 }
 
+/// Those of a Kafka that cannot tell where they are.
 async fn share_groups(client: &Client, found: &mut Found) -> Result<(), ClientError> {
-    for group in client.groups().await? {
-        if looking::is_share_group(&group) {
+    let mut groups = client.groups().await?;
+    groups.retain(looking::is_share_group);
+    let Some(first) = groups.first() else {
+        return Ok(());
+    };
+    let asked = client.share_offsets(&first.group, first.coordinator).await;
+    if asked.is_err_and(|error| error.is_unsupported()) {
+        found.by_hand.extend(groups.iter().map(|group| {
+            let name = &group.group;
+            format!(
+                "share group {name}: set where it begins with kafka-share-groups.sh --reset-offsets"
+            )
+        }));
+    }
+    Ok(())
+}
+
+/// Groups that have options of their own there and none here, and subscriptions to the metrics of clients.
+async fn options(node: &Node, client: &Client, found: &mut Found) -> Result<(), ClientError> {
+    let request = ListConfigResourcesRequest::default();
+    let answer = match client.ask(To::Any, &request).await {
+        // So old a Kafka has neither.
+        Err(error) if error.is_unsupported() => return Ok(()),
+        answer => answer?,
+    };
+    match Refusal::of(answer.error_code, None) {
+        Some(refusal) if refusal.code != ErrorCode::UnsupportedVersion => {
+            return Err(refusal.about("options of groups"));
+        }
+        _ => {}
+    }
+    let image = node.metadata();
+    for resource in answer.config_resources {
+        let (kind, word) = match ConfigResourceType::from_code(resource.resource_type) {
+            Some(kind @ ConfigResourceType::Group) => (kind, "group"),
+            Some(kind @ ConfigResourceType::ClientMetrics) => (kind, "client-metrics"),
+            _ => continue,
+        };
+        let name = resource.resource_name.as_str();
+        if image.configs(kind, name).is_empty() {
             found.by_hand.push(format!(
-                "share group {}: set where it begins with kafka-share-groups.sh --reset-offsets",
-                group.group
+                "{word}/{name} has options of its own there: dohle configs set {word}/{name}"
             ));
         }
     }

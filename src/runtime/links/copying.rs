@@ -12,6 +12,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
+use super::promotion::is_at_source;
 use super::source::{Leader, Source};
 use super::{Part, submit};
 use crate::client::{Client, ClientError, Refusal, To, When};
@@ -26,7 +27,7 @@ use crate::protocol::messages::fetch_response::PartitionData;
 use crate::protocol::messages::{FetchRequest, FetchResponse, StrBytes, TopicName};
 use crate::replication::diverging::LeadersEpoch;
 use crate::replication::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
-use crate::replication::mirroring::{self, Next, Offsets, Outside};
+use crate::replication::mirroring::{self, Allowance, Next, Offsets, Outside};
 use crate::runtime::checkpoints::Beginning;
 use crate::runtime::node::Node;
 use crate::runtime::partition::Partition;
@@ -92,8 +93,7 @@ pub(super) struct Copying {
     link: Arc<Link>,
     source: Source,
     look_at: Instant,
-    /// `link.throttled.rate` lets nothing be asked for before.
-    rests_until: Instant,
+    allowance: Allowance,
     /// As of when it was last seen who is to be followed.
     image: Option<Arc<MetadataImage>>,
     followed: HashMap<FollowedPartition, Followed>,
@@ -119,7 +119,7 @@ impl Copying {
             link: Arc::clone(link),
             source: Source::default(),
             look_at: Instant::now(),
-            rests_until: Instant::now(),
+            allowance: Allowance::default(),
             image: None,
             followed: HashMap::new(),
             here: HashMap::new(),
@@ -182,16 +182,38 @@ impl Copying {
     /// Sees who leads at the source now, and says how copying gets on.
     async fn look(&mut self) -> Result<(), ClientError> {
         self.look_at = Instant::now() + LOOK_EVERY;
+        // What is made here meanwhile is not taken for gone there.
+        let image = self.node.metadata();
         self.source = Source::look(&self.client).await?;
         let asked = self.brokers.values().filter(|of| !of.fetcher.is_empty());
         let brokers = asked.filter_map(|broker| broker.fails.clone());
         let partitions = self.followed.values().filter_map(|of| of.fails.clone());
-        let fails: BTreeSet<String> = brokers.chain(partitions).collect();
+        let mut fails: BTreeSet<String> = brokers.chain(partitions).collect();
+        fails.extend(self.not_led(&image));
         let notes = fails.into_iter().map(Note::Fails).collect();
         self.node.links.say(&self.link, Part::Copying, notes);
+        self.find_lags().await;
         self.tell_lags();
         self.image = None;
         Ok(())
+    }
+
+    /// Why there is nobody to ask for partitions that are to be copied here.
+    fn not_led(&self, image: &MetadataImage) -> Vec<String> {
+        let mut all = Vec::new();
+        for linked in image.links().topics_of(&self.link.name) {
+            let topic = image.topic(&linked.name).filter(|_| !linked.has_stopped());
+            for (index, state) in topic.into_iter().flat_map(|topic| topic.partitions()) {
+                let is_ours = state.leader == self.node.id && state.is_mirrored();
+                if is_ours && self.source.leader(&linked.name, index).is_none() {
+                    let gone = is_at_source(linked, &self.source).err();
+                    all.push(gone.unwrap_or_else(|| {
+                        format!("{}-{index} has no leader at the other cluster", linked.name)
+                    }));
+                }
+            }
+        }
+        all
     }
 
     /// Goes by committed metadata: what is mirrored, led here and not stopped is copied from whoever leads it at the source.
@@ -259,10 +281,11 @@ impl Copying {
     }
 
     fn ask_all(&mut self) {
-        if Instant::now() < self.rests_until {
+        let (rate, now) = (self.node.config().link_throttled_rate, monotonic_clock());
+        let Some(granted) = self.allowance.grant(rate, now) else {
             return;
-        }
-        let now = monotonic_clock();
+        };
+        let max_bytes = i32::try_from(granted).map_or(MAX_BYTES, |bytes| bytes.min(MAX_BYTES));
         let mut asked = Vec::new();
         for (id, broker) in &mut self.brokers {
             if !broker.is_asked
@@ -273,7 +296,7 @@ impl Copying {
             }
         }
         for (id, next) in asked {
-            let request = self.request(next);
+            let request = self.request(next).with_max_bytes(max_bytes);
             let client = Arc::clone(&self.client);
             self.answers.push(Box::pin(async move {
                 (id, client.ask_by_ids(To::Broker(id), &request).await)
@@ -323,7 +346,6 @@ impl Copying {
         FetchRequest::default()
             .with_max_wait_ms(MAX_WAIT_MS)
             .with_min_bytes(1)
-            .with_max_bytes(MAX_BYTES)
             .with_session_id(next.session_id)
             .with_session_epoch(next.session_epoch)
             .with_topics(together)
@@ -331,6 +353,9 @@ impl Copying {
     }
 
     async fn take(&mut self, broker: i32, version: i16, answer: FetchResponse) {
+        let all = answer.responses.iter().flat_map(|topic| &topic.partitions);
+        let bytes = all.map(|data| data.records.as_ref().map_or(0, |records| records.len()));
+        self.allowance.spend(bytes.sum());
         let is_same = version >= BY_IDS || self.names_mean_the_same(&answer).await;
         let Some(asked) = self.brokers.get_mut(&broker) else {
             return;
@@ -343,7 +368,6 @@ impl Copying {
             return;
         }
         asked.fetcher.answered(answer.session_id);
-        self.pace(&answer);
         let mut work = Work::default();
         for topic in answer.responses {
             let here = match version >= BY_IDS {
@@ -351,8 +375,11 @@ impl Copying {
                 false => self.node.metadata().topic_id(&topic.topic),
             };
             for data in topic.partitions {
-                if let Some(here) = here {
-                    self.take_partition((here, PartitionId(data.partition_index)), data, &mut work);
+                let key = here.map(|here| (here, PartitionId(data.partition_index)));
+                // Another broker may have been asked for it since, and from elsewhere.
+                let asked_of = key.and_then(|key| Some(self.followed.get(&key)?.leader.0));
+                if let Some(key) = key.filter(|_| asked_of == Some(broker)) {
+                    self.take_partition(key, data, &mut work);
                 }
             }
         }
@@ -370,12 +397,23 @@ impl Copying {
         }
     }
 
-    fn pace(&mut self, answer: &FetchResponse) {
-        let all = answer.responses.iter().flat_map(|topic| &topic.partitions);
-        let bytes = all.map(|data| data.records.as_ref().map_or(0, |records| records.len()));
-        let rate = self.node.config().link_throttled_rate;
-        let rest = Duration::from_secs_f64(bytes.sum::<usize>() as f64 / rate.max(1) as f64);
-        self.rests_until = self.rests_until.max(Instant::now()) + rest;
+    /// The source does not tell its end with a refusal, so it is asked for that.
+    async fn find_lags(&mut self) {
+        let refused = self.followed.iter_mut().filter(|of| of.1.fails.is_some());
+        let refused = refused.map(|(key, of)| {
+            let name = TopicPartition::new(Arc::clone(&of.partition.topic), key.1.0);
+            (name, of)
+        });
+        let refused: Vec<(TopicPartition, &mut Followed)> = refused.collect();
+        let leaders = refused.iter().map(|(name, of)| (name.clone(), of.leader.0));
+        let leaders = leaders.collect();
+        let ends = self.client.offsets(&leaders, When::End, false).await;
+        let ends = ends.unwrap_or_default();
+        for (name, followed) in refused {
+            if let Some(Ok(end)) = ends.get(&name) {
+                followed.lag = (end.offset - followed.partition.offsets().log_end.0).max(0);
+            }
+        }
     }
 
     /// What metrics show.

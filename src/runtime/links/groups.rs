@@ -1,8 +1,10 @@
-//! Takes over where groups of the source are, for those that this node coordinates: their offsets are committed as an administrator would commit them.
+//! Takes over where groups of the source are, for those that this node coordinates: their offsets are set as an administrator would set them, also those of share groups.
+//! What is seen to be deleted at the source goes here, too.
 //!
 //! A group that somebody else moves here, or that has members here, is noted in metadata: from then on it is never set back. `replication::mirrored_offsets` decides the rest.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,15 +14,17 @@ use super::looking::{self, Positions};
 use super::promotion::is_at_source;
 use super::source::Source;
 use super::{Part, current, is_first, returning, submit};
-use crate::client::{Client, ClientError};
+use crate::client::{Client, ClientError, ListedGroup};
 use crate::controller::command::{Command, CreateTopics};
 use crate::controller::image::MetadataImage;
 use crate::controller::links::{GroupNews, Link, LinkCommand, MirrorState, Note};
 use crate::controller::topics::CONSUMER_OFFSETS;
 use crate::error::ErrorCode;
 use crate::group::command::{
-    OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, OffsetFetch, Reply, Request,
+    OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, OffsetDelete, OffsetFetch, Reply,
+    Request,
 };
+use crate::group::share::command::{ShareReply, ShareRequest};
 use crate::replication::mirrored_offsets::{Offsets, Owner, take_over};
 use crate::runtime::node::Node;
 use crate::types::{LeaderEpoch, Offset, TopicPartition};
@@ -41,10 +45,14 @@ pub(super) struct Groups {
     node: Arc<Node>,
     client: Arc<Client>,
     link: Arc<Link>,
-    /// What the source last said.
+    /// What the source last said, and how it has listed these groups.
     there: Known,
-    /// What was last seen here, or committed by the link.
+    listed: BTreeMap<Arc<str>, ListedGroup>,
+    /// What was last seen here, or set by the link. Of share groups apart: they are only seen when they are asked for.
     here: Known,
+    shared: Known,
+    /// What was here at the look before, and is not seen now.
+    missed: Known,
     /// Groups that somebody has moved here, until metadata says so.
     read: BTreeSet<Arc<str>>,
 }
@@ -63,6 +71,17 @@ pub(super) fn is_of_link(image: &MetadataImage, link: &str, topic: &str) -> bool
     linked.is_some_and(|topic| topic.link == link)
 }
 
+fn is_promoted(image: &MetadataImage, partition: &TopicPartition) -> bool {
+    let linked = image.links().topic(&partition.topic);
+    linked.is_some_and(|topic| topic.state == MirrorState::Own)
+}
+
+/// What goes away by itself is not worth a word.
+fn not_taken(group: &str, error: &ClientError) -> Option<Note> {
+    let why = format!("the offsets of group {group} are not taken over: {error}");
+    (!error.is_retriable()).then_some(Note::Fails(why))
+}
+
 impl Groups {
     pub(super) fn new(node: &Arc<Node>, client: &Arc<Client>, link: &Arc<Link>) -> Self {
         Self {
@@ -70,7 +89,10 @@ impl Groups {
             client: Arc::clone(client),
             link: Arc::clone(link),
             there: Known::new(),
+            listed: BTreeMap::new(),
             here: Known::new(),
+            shared: Known::new(),
+            missed: Known::new(),
             read: BTreeSet::new(),
         }
     }
@@ -104,18 +126,19 @@ impl Groups {
     /// Finds the groups whose offsets here are not what they were.
     async fn notice_readers(&mut self) {
         let image = self.node.metadata();
-        let before = std::mem::take(&mut self.here);
+        let mut before = std::mem::take(&mut self.here);
         let (link, here, read) = (&self.link.name, &mut self.here, &mut self.read);
         self.node.groups.for_each_offset(|group, topic, index, at| {
             if is_of_link(&image, link, topic) {
                 let partition = TopicPartition::new(Arc::clone(topic), index.0);
                 let key = (Arc::clone(group), partition);
-                if before.get(&key).is_some_and(|known| *known != at.0) {
+                if before.remove(&key).is_some_and(|known| known != at.0) {
                     read.insert(Arc::clone(group));
                 }
                 here.insert(key, at.0);
             }
         });
+        self.missed = before;
         for group in std::mem::take(&mut self.read) {
             let known = image.links().group(&self.link.name, &group);
             if known.is_some_and(|known| known.is_read) {
@@ -141,22 +164,17 @@ impl Groups {
         if !groups.is_empty() && image.topic(CONSUMER_OFFSETS).is_none() {
             return Ok(self.make_offsets_topic(&image).await);
         }
-        let mut ours = Vec::new();
-        for group in groups {
-            if looking::coordinator_here(&self.node, &group.group) == Some(self.node.id.0) {
-                ours.push((group.group, group.coordinator));
-            }
-        }
-        let mut found: BTreeMap<Arc<str>, Positions> = BTreeMap::new();
-        let mut partitions = BTreeSet::new();
+        let ours = self.to_ask_for(groups).await;
+        let mut found = Vec::new();
+        let mut partitions: BTreeSet<_> = self.there.keys().map(|key| key.1.clone()).collect();
         for (group, positions) in looking::positions(&self.client, ours, false).await {
             match positions {
                 Ok(mut positions) => {
                     positions.retain(|at, _| is_of_link(&image, &self.link.name, &at.topic));
                     partitions.extend(positions.keys().cloned());
-                    found.insert(group.into(), positions);
+                    found.push((group, positions));
                 }
-                // Its coordinator moves, or it was deleted: the next look tells.
+                // Its coordinator moves: the next look tells.
                 Err(error) if error.is_retriable() => {}
                 Err(error @ ClientError::Refused { .. }) => {
                     notes.push(Note::Fails(error.to_string()));
@@ -164,17 +182,49 @@ impl Groups {
                 Err(error) => return Err(error),
             }
         }
-        // Of groups and topics that are gone nothing is kept.
-        let is_known = |(group, at): &(Arc<str>, TopicPartition)| {
-            let known = found.get(group);
-            known.is_some_and(|positions| positions.contains_key(at))
-        };
-        self.there.retain(|key, _| is_known(key));
         let common = self.common(partitions).await?;
+        let mut known: BTreeMap<Arc<str>, Vec<TopicPartition>> = BTreeMap::new();
+        for (group, partition) in self.there.keys().cloned() {
+            known.entry(group).or_default().push(partition);
+        }
         for (group, positions) in found {
-            notes.extend(self.take_over(group, positions, &common).await);
+            let mut gone = known.remove(group.group.as_str()).unwrap_or_default();
+            gone.retain(|partition| !positions.contains_key(partition));
+            if !positions.is_empty() || !gone.is_empty() {
+                notes.extend(self.take_over(&group, (positions, gone), &common).await);
+            }
         }
         Ok(notes)
+    }
+
+    /// Those that are coordinated here. One that is not listed any more is asked for by its name: only its coordinator can say that it is deleted.
+    async fn to_ask_for(&mut self, mut groups: Vec<ListedGroup>) -> Vec<ListedGroup> {
+        let node = &self.node;
+        let is_ours = |group: &str| looking::coordinator_here(node, group) == Some(node.id.0);
+        groups.retain(|group| is_ours(&group.group));
+        // Of groups that are gone, or another node's by now, nothing is kept.
+        self.there.retain(|(group, _), _| is_ours(group));
+        self.shared.retain(|key, _| self.there.contains_key(key));
+        let known: BTreeSet<&Arc<str>> = self.there.keys().map(|(group, _)| group).collect();
+        let mut unlisted = std::mem::take(&mut self.listed);
+        unlisted.retain(|name, _| known.contains(name));
+        for group in &groups {
+            unlisted.remove(group.group.as_str());
+            let name = group.group.as_str().into();
+            self.listed.insert(name, group.clone());
+        }
+        if !unlisted.is_empty() && looking::check_coordinators(&self.client).await.is_ok() {
+            for (name, group) in &unlisted {
+                if let Ok(coordinator) = self.client.coordinator(name).await {
+                    groups.push(ListedGroup {
+                        coordinator,
+                        ..group.clone()
+                    });
+                }
+            }
+        }
+        self.listed.append(&mut unlisted);
+        groups
     }
 
     /// Behind a promotion the same offset may be another record at the source, unless that was written back from here.
@@ -218,26 +268,48 @@ impl Groups {
         failed.map(note).collect()
     }
 
-    /// Says why it cannot be done, if it cannot.
+    /// `gone`: where it had an offset at the source, and has none now. Says why it cannot be done, if it cannot.
     async fn take_over(
         &mut self,
-        group: Arc<str>,
-        positions: Positions,
+        listed: &ListedGroup,
+        (positions, gone): (Positions, Vec<TopicPartition>),
         common: &Common,
     ) -> Option<Note> {
+        let group: Arc<str> = listed.group.as_str().into();
+        let is_shared = looking::is_share_group(listed);
         // Who cannot say it now would be put back.
-        let here = self.committed_here(&group).await?;
-        for (partition, at) in &here {
-            let known = self.here.get(&(Arc::clone(&group), partition.clone()));
-            if known.is_some_and(|known| known != at) {
-                self.read.insert(Arc::clone(&group));
-            }
-        }
+        let here = match is_shared {
+            true => match self.shared_here(&group).await {
+                Ok(here) => here,
+                Err(error) => return not_taken(&group, &error),
+            },
+            false => self.committed_here(&group).await?,
+        };
         let image = self.node.metadata();
+        if self.was_moved_here(&image, &group, &positions, &here) {
+            self.read.insert(Arc::clone(&group));
+        }
+        if is_shared {
+            let seen = here.iter();
+            let seen = seen.map(|(partition, at)| ((Arc::clone(&group), partition.clone()), *at));
+            self.shared.extend(seen);
+        }
         let owner = match owner(&image, &self.link.name, &group) {
             Owner::Source if self.read.contains(&group) => Owner::Both,
             owner => owner,
         };
+        let follows = |partition: &&TopicPartition| {
+            owner == Owner::Source
+                && !is_promoted(&image, partition)
+                && common.contains_key(*partition)
+                && here.contains_key(*partition)
+        };
+        let deleted: Vec<&TopicPartition> = gone.iter().filter(follows).collect();
+        if self.delete(listed, &deleted, here.len()).await {
+            for partition in gone {
+                self.there.remove(&(Arc::clone(&group), partition));
+            }
+        }
         let returns = current(&self.node, &self.link)?.writes_back();
         let mut wanted = Vec::new();
         for (partition, at) in positions {
@@ -245,8 +317,7 @@ impl Groups {
                 continue;
             };
             let key = (Arc::clone(&group), partition);
-            let linked = image.links().topic(&key.1.topic);
-            let is_promoted = linked.is_some_and(|topic| topic.state == MirrorState::Own);
+            let is_promoted = is_promoted(&image, &key.1);
             let offsets = Offsets {
                 source: at.offset,
                 before: self.there.insert(key.clone(), at.offset),
@@ -267,7 +338,119 @@ impl Groups {
                 wanted.push((key.1, commit));
             }
         }
-        self.commit(&image, &group, wanted).await
+        match is_shared {
+            true => self.set_shared(&group, wanted).await,
+            false => self.commit(&image, &group, wanted).await,
+        }
+    }
+
+    /// Whether somebody else has moved it. To delete its offset in a promoted topic is to set it back.
+    fn was_moved_here(
+        &self,
+        image: &MetadataImage,
+        group: &Arc<str>,
+        there: &Positions,
+        here: &BTreeMap<TopicPartition, i64>,
+    ) -> bool {
+        here.keys().chain(there.keys()).any(|partition| {
+            let key = (Arc::clone(group), partition.clone());
+            let seen = [&self.here, &self.shared, &self.missed];
+            let known = seen.into_iter().find_map(|seen| seen.get(&key));
+            match (known, here.get(partition)) {
+                (Some(known), Some(at)) => known != at,
+                (Some(_), None) => is_promoted(image, partition),
+                (None, _) => false,
+            }
+        })
+    }
+
+    /// Of a group that has `count` offsets here; it goes with the last one. Whether nothing is left to be tried again.
+    async fn delete(
+        &mut self,
+        listed: &ListedGroup,
+        partitions: &[&TopicPartition],
+        count: usize,
+    ) -> bool {
+        let group: Arc<str> = listed.group.as_str().into();
+        if partitions.is_empty() {
+            return true;
+        }
+        for partition in partitions {
+            let key = (Arc::clone(&group), (*partition).clone());
+            self.here.remove(&key);
+            self.shared.remove(&key);
+        }
+        let node = &self.node;
+        if partitions.len() == count {
+            let mut errors = node.delete_states_of_groups(slice::from_ref(&group)).await;
+            if errors.is_empty() {
+                errors = node.groups.delete(vec![group]).await;
+            }
+            return errors.iter().all(|(_, error)| !error.is_retriable());
+        }
+        let topics = partitions.iter().map(|at| Arc::clone(&at.topic));
+        if looking::is_share_group(listed) {
+            // It forgets whole topics only, there as here.
+            let request = ShareRequest::DeleteOffsets {
+                group_id: Arc::clone(&group),
+                topics: Some(topics.collect::<BTreeSet<_>>().into_iter().collect()),
+            };
+            return match node.share_group(&group, request).await {
+                ShareReply::DeleteOffsets(Ok(places)) => {
+                    let deleted = node.delete_share_state(&group, &places).await;
+                    deleted.values().all(Result::is_ok)
+                }
+                ShareReply::DeleteOffsets(Err(refusal)) => !refusal.error.is_retriable(),
+                _ => false,
+            };
+        }
+        let indexes = partitions.iter().map(|at| vec![at.partition.0]);
+        let request = Request::OffsetDelete(OffsetDelete {
+            group_id: Arc::clone(&group),
+            topics: topics.zip(indexes).collect(),
+        });
+        let reply = node.groups.request(&group, request).await;
+        matches!(reply, Reply::OffsetDelete(reply) if !reply.error.is_retriable())
+    }
+
+    /// Where a share group is here.
+    async fn shared_here(&self, group: &str) -> Result<BTreeMap<TopicPartition, i64>, ClientError> {
+        let here = looking::own_client(&self.node)?;
+        here.share_offsets(group, self.node.id.0).await
+    }
+
+    async fn set_shared(
+        &mut self,
+        group: &Arc<str>,
+        wanted: Vec<(TopicPartition, OffsetCommitPartition)>,
+    ) -> Option<Note> {
+        let mut offsets = BTreeMap::new();
+        for (partition, commit) in wanted {
+            // Until the answer says so, nobody knows where it is.
+            self.shared.remove(&(Arc::clone(group), partition.clone()));
+            offsets.insert(partition, commit.offset.0);
+        }
+        if offsets.is_empty() {
+            return None;
+        }
+        let set = async {
+            let here = looking::own_client(&self.node)?;
+            here.set_share_offsets(group, self.node.id.0, &offsets)
+                .await
+        };
+        match set.await {
+            Ok(()) => {
+                let set = offsets.into_iter();
+                let set = set.map(|(partition, at)| ((Arc::clone(group), partition), at));
+                self.shared.extend(set);
+            }
+            // It has members here: they say where it is.
+            Err(error) if error.code() == Some(ErrorCode::NonEmptyGroup) => {
+                self.read.insert(Arc::clone(group));
+            }
+            Err(error) => return not_taken(group, &error),
+        }
+        None
     }
 
     /// Where the group is here.

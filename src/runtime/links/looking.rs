@@ -6,8 +6,9 @@ use std::sync::Arc;
 use futures_util::{StreamExt as _, stream};
 
 use super::source::Source;
-use crate::client::{Client, ClientError, Committed, FoundOffsets, ListedGroup, When};
+use crate::client::{Client, ClientError, Committed, FoundOffsets, ListedGroup, Refusal, When};
 use crate::controller::topics::CONSUMER_OFFSETS;
+use crate::error::ErrorCode;
 use crate::replication::cutover::SourceEnd;
 use crate::runtime::node::Node;
 use crate::types::{PartitionId, TopicPartition};
@@ -50,9 +51,17 @@ pub(super) async fn at_source(
             leaders.insert(TopicPartition::new(Arc::clone(&name), index), *leader);
         }
     }
-    // What is stable is asked for last: it may be ahead, and never seems to be decided before it is.
-    let ends = client.offsets(&leaders, When::End, false).await?;
-    let stable = client.offsets(&leaders, When::End, true).await?;
+    ends_of(client, &leaders).await
+}
+
+/// Of partitions by their leaders. The end is that of the log: a record that was acknowledged by its leader alone is hidden from consumers while a replica is behind.
+pub(super) async fn ends_of(
+    client: &Client,
+    leaders: &BTreeMap<TopicPartition, i32>,
+) -> Result<Ends<SourceEnd>, ClientError> {
+    // What is stable is asked for last: it may be ahead, and never seems to be decided before it is. Only who still leads tells it.
+    let ends = client.log_ends(leaders).await?;
+    let stable = client.offsets(leaders, When::End, true).await?;
     let known = |offsets: &FoundOffsets, key: &TopicPartition| {
         let found = offsets.get(key)?.as_ref().ok()?;
         Some(found.offset)
@@ -124,11 +133,25 @@ pub(super) fn is_share_group(group: &ListedGroup) -> bool {
     group.protocol_type == "share" || group.kind.eq_ignore_ascii_case("share")
 }
 
-/// The groups of a cluster that may have committed offsets, whatever their members speak.
+/// The groups of a cluster, whatever their members speak.
 pub(super) async fn groups(client: &Client) -> Result<Vec<ListedGroup>, ClientError> {
     let mut groups = client.groups().await?;
-    groups.retain(|group| !is_share_group(group) && !group.group.starts_with(NOTES));
+    groups.retain(|group| !group.group.starts_with(NOTES));
     Ok(groups)
+}
+
+/// Nobody lists the groups of a coordinator that is down.
+pub(super) async fn check_coordinators(client: &Client) -> Result<(), ClientError> {
+    let kept = client.metadata(Some(&[CONSUMER_OFFSETS]), false).await?;
+    let mut states = kept.topics.iter().flat_map(|topic| &topic.partitions);
+    if states.all(|state| state.leader_id.0 >= 0) {
+        return Ok(());
+    }
+    let refusal = Refusal {
+        code: ErrorCode::CoordinatorNotAvailable,
+        told: None,
+    };
+    Err(refusal.about("some groups of the other cluster"))
 }
 
 /// Who coordinates a group here, if anybody does.
@@ -138,23 +161,43 @@ pub(super) fn coordinator_here(node: &Node, group: &str) -> Option<i32> {
     Some(state.leader.0).filter(|leader| *leader >= 0)
 }
 
-/// Of groups, each with its coordinator.
+/// Of one group, at the coordinator that it names. A cluster that cannot tell where share groups are has none that could be followed.
+pub(super) async fn position(
+    client: &Client,
+    group: &ListedGroup,
+    stable: bool,
+) -> Result<Positions, ClientError> {
+    let (name, coordinator) = (&group.group, group.coordinator);
+    if !is_share_group(group) {
+        return client.offsets_of_group(name, coordinator, stable).await;
+    }
+    let offsets = match client.share_offsets(name, coordinator).await {
+        Err(error) if error.is_unsupported() => BTreeMap::new(),
+        offsets => offsets?,
+    };
+    let at = |offset| Committed {
+        offset,
+        leader_epoch: -1,
+        metadata: String::new(),
+    };
+    let offsets = offsets.into_iter();
+    Ok(offsets.map(|(key, start)| (key, Some(at(start)))).collect())
+}
+
+/// The same of several, in their order.
 pub(super) async fn positions(
     client: &Client,
-    groups: Vec<(String, i32)>,
+    groups: Vec<ListedGroup>,
     stable: bool,
-) -> BTreeMap<String, Result<Positions, ClientError>> {
+) -> Vec<(ListedGroup, Result<Positions, ClientError>)> {
     let mut asked = Vec::new();
-    for (group, coordinator) in groups {
+    for group in groups {
         asked.push(async move {
-            let found = client.offsets_of_group(&group, coordinator, stable).await;
+            let found = position(client, &group, stable).await;
             (group, found)
         });
     }
-    stream::iter(asked)
-        .buffer_unordered(AT_ONCE)
-        .collect()
-        .await
+    stream::iter(asked).buffered(AT_ONCE).collect().await
 }
 
 /// The offset of a partition, if there is one that is sure.

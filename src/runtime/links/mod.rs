@@ -103,15 +103,32 @@ impl Links {
         (self.connect)(link).map(drop)
     }
 
+    /// Whether a link would lead to another cluster, as far as that answers. It may be made before its source runs.
+    pub async fn check_source(&self, image: &MetadataImage, link: &Link) -> Result<(), String> {
+        let client = self.new_client(image, link)?;
+        match client.metadata(Some(&[]), false).await {
+            Err(ClientError::Other(why)) => Err(why),
+            _ => Ok(()),
+        }
+    }
+
+    fn new_client(&self, image: &MetadataImage, link: &Link) -> Result<Client, String> {
+        let own = image.brokers().map(|broker| {
+            let endpoints = broker.endpoints.iter();
+            endpoints.map(|at| (at.host.clone(), at.port)).collect()
+        });
+        Ok((self.connect)(link)?.apart_from(image.cluster_id(), own.collect()))
+    }
+
     /// One for all that is asked of a link's source.
-    fn client(&self, link: &Link) -> Result<Arc<Client>, String> {
+    fn client(&self, image: &MetadataImage, link: &Link) -> Result<Arc<Client>, String> {
         let mut clients = self.clients.lock();
         if let Some((of, client)) = clients.get(&link.name)
             && of.has_source_of(link)
         {
             return Ok(Arc::clone(client));
         }
-        let client = Arc::new((self.connect)(link)?);
+        let client = Arc::new(self.new_client(image, link)?);
         clients.insert(link.name.clone(), (link.clone(), Arc::clone(&client)));
         Ok(client)
     }
@@ -251,7 +268,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
 /// Whatever ends the work is written down, and it begins again.
 async fn keep_going(node: Arc<Node>, link: Arc<Link>, part: Part) {
     loop {
-        let error = match node.links.client(&link) {
+        let error = match node.links.client(&node.metadata(), &link) {
             Ok(client) => work(&node, &client, &link, part).await.to_string(),
             Err(why) => why,
         };

@@ -13,14 +13,12 @@ use super::groups::{is_of_link, owner};
 use super::looking::{self, Positions, offset_in};
 use super::source::Source;
 use super::{Part, access, is_first, submit, topics};
-use crate::client::{Client, ClientError, ListedGroup, Refusal};
+use crate::client::{Client, ClientError, ListedGroup};
 use crate::controller::image::MetadataImage;
 use crate::controller::links::source::{absent, name_is_taken};
 use crate::controller::links::{
     GroupNews, Link, LinkCommand, LinkedTopic, MirrorState, Note, Promote, Promoted,
 };
-use crate::controller::topics::CONSUMER_OFFSETS;
-use crate::error::ErrorCode;
 use crate::replication::cutover::{self, Progress, Seen};
 use crate::replication::mirrored_offsets::{Offsets, Owner, has_arrived};
 use crate::runtime::monotonic_clock;
@@ -39,10 +37,10 @@ pub async fn check(node: &Node, promote: &Promote) -> Result<(), String> {
         return Ok(());
     };
     let silent = |error: ClientError| match error.is_retriable() {
-        true => format!("{error}. If the other cluster is gone for good, use --as-it-is"),
+        true => format!("{error}\nIf the other cluster is gone for good, use --as-it-is"),
         false => error.to_string(),
     };
-    let client = node.links.client(link)?;
+    let client = node.links.client(&image, link)?;
     let source = Source::look(&client).await.map_err(silent)?;
     let image = node.metadata();
     let absent = absent(&image, link, &source.topics());
@@ -59,8 +57,8 @@ pub async fn check(node: &Node, promote: &Promote) -> Result<(), String> {
         }
     }
     for name in &promote.groups {
-        let group = client.group(name).await.map_err(silent)?;
-        let mut read = group.committed.keys().map(|partition| &partition.topic);
+        let read = read_by(&client, name).await.map_err(silent)?;
+        let mut read = read.iter().map(|partition| &partition.topic);
         if let Some(topic) = read.find(|topic| !is_of_link(&image, &link.name, topic)) {
             return Err(format!(
                 "group {name} also reads {topic}, which link {} does not copy. With --as-it-is it is promoted without that",
@@ -69,6 +67,19 @@ pub async fn check(node: &Node, promote: &Promote) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// The partitions of a group that has to be there.
+async fn read_by(client: &Client, name: &str) -> Result<Vec<TopicPartition>, ClientError> {
+    let unknown = match client.group(name).await {
+        Ok(group) => return Ok(group.committed.into_keys().collect()),
+        Err(error) if error.is_retriable() => return Err(error),
+        Err(error) => error,
+    };
+    let mut listed = looking::groups(client).await?.into_iter();
+    let group = listed.find(|group| group.group == name && looking::is_share_group(group));
+    let positions = looking::position(client, &group.ok_or(unknown)?, false).await?;
+    Ok(positions.into_keys().collect())
 }
 
 /// Of a topic that is gone there, or is another one, nobody can say that all of it has come.
@@ -206,7 +217,13 @@ impl Promotion<'_> {
             let progress = is_at_source(linked, &source).and_then(|()| {
                 let ends = ends.zip(here.of(name, count));
                 let (there, here) = ends.ok_or(format!("a partition of {name} has no leader"))?;
-                Ok(cutover::look(seen, &there, &here, now))
+                let progress = cutover::look(seen, &there, &here, now);
+                match cutover::is_held_back(&there, &here) {
+                    true => Err(format!(
+                        "{name} has records that are not committed at the other cluster: a replica may be behind there"
+                    )),
+                    false => Ok(progress),
+                }
             });
             self.waits.push(match progress {
                 Ok(Progress::Complete { ends, closed_ms }) => {
@@ -234,41 +251,31 @@ impl Promotion<'_> {
     }
 
     async fn compare(&self, image: &MetadataImage) -> Result<Compared, ClientError> {
-        // Nobody lists the groups of a coordinator that is down.
-        let kept = self
-            .client
-            .metadata(Some(&[CONSUMER_OFFSETS]), false)
-            .await?;
-        for topic in kept.topics {
-            if topic.partitions.iter().any(|state| state.leader_id.0 < 0) {
-                let refusal = Refusal {
-                    code: ErrorCode::CoordinatorNotAvailable,
-                    told: None,
-                };
-                return Err(refusal.about("some groups of the other cluster"));
-            }
-        }
+        looking::check_coordinators(self.client).await?;
         let mut compared = Compared {
             listed: looking::groups(self.client).await?,
             ..Compared::default()
         };
-        let (mut there, mut here) = (Vec::new(), Vec::<(String, i32)>::new());
-        for group in &compared.listed {
-            there.push((group.group.clone(), group.coordinator));
-        }
+        let (there, mut here) = (compared.listed.clone(), Vec::new());
         for (group, positions) in looking::positions(self.client, there, true).await {
             let mut positions = positions?;
             positions.retain(|partition, _| is_of_link(image, &self.link.name, &partition.topic));
-            if !positions.is_empty() {
-                let coordinator = looking::coordinator_here(self.node, &group);
-                here.extend(coordinator.map(|id| (group.clone(), id)));
-                compared.there.insert(group, positions);
+            if positions.is_empty() {
+                continue;
+            }
+            compared.there.insert(group.group.clone(), positions);
+            if let Some(coordinator) = looking::coordinator_here(self.node, &group.group) {
+                here.push(ListedGroup {
+                    coordinator,
+                    ..group
+                });
             }
         }
         let client = looking::own_client(self.node)?;
         for (group, positions) in looking::positions(&client, here, false).await {
             // A coordinator that still loads has nothing yet.
-            compared.here.insert(group, positions.unwrap_or_default());
+            let positions = positions.unwrap_or_default();
+            compared.here.insert(group.group, positions);
         }
         Ok(compared)
     }

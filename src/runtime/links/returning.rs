@@ -1,6 +1,7 @@
 //! Writes what promoted topics have got here back to the cluster that they came from, so that one can return (`dohle link reverse`).
 //!
 //! Who leads a partition writes it back, as a producer writes. How far it is stands with the other cluster, as the offsets of a group: `replication::returning` says how it goes on from that.
+//! Two leaders may write at once for a moment: that cluster takes each record from one of them.
 //! A partition to which somebody else has written there stops by name, and the others go on.
 
 use std::collections::BTreeMap;
@@ -14,15 +15,16 @@ use tokio::time::{Instant, sleep};
 use super::looking::{self, NOTES};
 use super::{Part, current};
 use crate::client::{
-    Client, ClientError, Committed, Fetched, NewRecord, Position, Producer, ProducerOptions, Read,
-    Reader, When, each_record,
+    Client, ClientError, Committed, Fetched, NewRecord, Placed, Position, Producer,
+    ProducerOptions, Read, Reader, When, each_record,
 };
-use crate::controller::links::{Link, Note};
+use crate::controller::links::{Link, Note, Returns};
 use crate::controller::records::ConfigResourceType;
+use crate::error::ErrorCode;
 use crate::protocol::compression::Compression;
 use crate::protocol::record::Header;
 use crate::replication::mirrored_offsets::Owner;
-use crate::replication::returning::{Digest, Written, recognize};
+use crate::replication::returning::{self, Digest, Written, recognize};
 use crate::runtime::node::Node;
 use crate::types::TopicPartition;
 
@@ -95,6 +97,7 @@ fn own(node: &Node, link: &Link) -> Own {
 pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError {
     // What was deleted here before it was written back.
     let mut lost = BTreeMap::new();
+    let mut generations = BTreeMap::new();
     loop {
         let own = own(node, link);
         if own.is_empty() {
@@ -116,6 +119,8 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
             written: Noted::new(),
             stopped: BTreeMap::new(),
             lost: &mut lost,
+            generations: &mut generations,
+            is_overtaken: false,
         };
         let outcome = tokio::select! {
             biased;
@@ -142,6 +147,10 @@ struct Writing<'a> {
     /// Why the others do not.
     stopped: BTreeMap<TopicPartition, String>,
     lost: &'a mut BTreeMap<TopicPartition, i64>,
+    /// Of the producer of each partition, where it is not the first.
+    generations: &'a mut BTreeMap<TopicPartition, u32>,
+    /// A partition has got records there that this node has not seen arrive.
+    is_overtaken: bool,
 }
 
 impl<'a> Writing<'a> {
@@ -163,11 +172,15 @@ impl<'a> Writing<'a> {
         let mut producers = BTreeMap::new();
         loop {
             self.say();
-            let is_whole = self.stopped.is_empty();
-            let lasts = if is_whole {
-                NOTE_AGAIN_AFTER
-            } else {
-                TRY_AGAIN_AFTER
+            if self.is_overtaken {
+                sleep(LOOK_EVERY).await;
+                return Ok(());
+            }
+            // The end waits for the notes, and a leader before this one may have left the last.
+            let returns = current(self.node, self.link).and_then(|link| link.returns);
+            let lasts = match self.stopped.is_empty() && returns != Some(Returns::Finishing) {
+                true => NOTE_AGAIN_AFTER,
+                false => TRY_AGAIN_AFTER,
             };
             if began.elapsed() > lasts {
                 return Ok(());
@@ -290,61 +303,79 @@ impl<'a> Writing<'a> {
                 Some(producer) => producer,
                 None => Producer::new(self.there, &topic, ProducerOptions::default()).await?,
             };
-            match self.send(&mut producer, &all).await {
-                Ok(sent) => {
-                    moved.extend(sent);
-                    producers.insert(topic, producer);
-                }
-                Err(error @ ClientError::Refused { .. }) if !error.is_retriable() => {
-                    for fetched in all {
-                        self.written.remove(&fetched.partition);
-                        self.stopped.insert(fetched.partition, error.to_string());
-                    }
-                }
-                Err(error) => return Err(error),
-            }
+            moved.extend(self.send(&mut producer, &all).await?);
+            producers.insert(topic, producer);
         }
         Ok(moved)
     }
 
-    /// The same of one topic.
+    /// The same of one topic. What has not arrived whole is read and sent again.
     async fn send(
         &mut self,
         producer: &mut Producer<'_>,
         all: &[Fetched],
     ) -> Result<Noted, ClientError> {
-        let mut nexts = Vec::new();
+        let mut sent = Vec::new();
         for fetched in all {
-            nexts.push(add(producer, fetched)?);
-        }
-        let mut placed = Vec::new();
-        producer.flush(&mut placed).await?;
-        let mut moved = Noted::new();
-        for (Fetched { partition, .. }, next) in all.iter().zip(nexts) {
-            let Some(before) = self.written.remove(partition) else {
+            let partition = &fetched.partition;
+            let known = self.written.get(partition).zip(self.own.get(partition));
+            let Some((&before, &own_from)) = known else {
                 continue;
             };
-            let mut batches = placed
-                .iter()
-                .filter(|at| at.partition == partition.partition.0);
-            // An old broker does not say where a batch is that it has got twice.
-            let there = batches.try_fold(before.there, |there, batch| {
-                let is_next = batch.first_offset == there || batch.first_offset < 0;
-                is_next.then_some(there + i64::from(batch.count))
-            });
-            match there {
-                Some(there) => {
-                    let written = Written { here: next, there };
-                    self.written.insert(partition.clone(), written);
-                    moved.insert(partition.clone(), written);
+            let generation = self.generations.get(partition).copied().unwrap_or(0);
+            let id = returning::producer(&mark(self.node, own_from), generation);
+            let sequence = returning::sequence(own_from, before);
+            producer.go_on_as(partition.partition.0, id, sequence);
+            sent.push((partition, before, add(producer, fetched)?));
+        }
+        let mut placed = Vec::new();
+        let flushed = producer.flush(&mut placed).await;
+        let refused = match (flushed, producer.refused_partition()) {
+            (Ok(()), _) => None,
+            (Err(error), Some(index)) => Some((index, error)),
+            (Err(error), None) => return Err(error),
+        };
+        let mut moved = Noted::new();
+        for (partition, before, (next, count)) in sent {
+            let index = partition.partition.0;
+            let Some(there) = end_of(&placed, index, before.there) else {
+                self.stop(partition, foreign(before, i64::MAX));
+                continue;
+            };
+            if let Some((_, error)) = refused.as_ref().filter(|(of, _)| *of == index) {
+                match error.code() {
+                    Some(ErrorCode::OutOfOrderSequenceNumber) => {
+                        self.out_of_turn(partition, there).await?;
+                    }
+                    _ => self.stop(partition, without_subject(error)),
                 }
-                None => {
-                    let why = foreign(before, i64::MAX);
-                    self.stopped.insert(partition.clone(), why);
-                }
+            } else if there == before.there + count {
+                let written = Written { here: next, there };
+                self.written.insert(partition.clone(), written);
+                moved.insert(partition.clone(), written);
             }
         }
         Ok(moved)
+    }
+
+    fn stop(&mut self, partition: &TopicPartition, why: String) {
+        self.written.remove(partition);
+        self.stopped.insert(partition.clone(), why);
+    }
+
+    /// The other cluster has not taken records that were to begin at `there`. If its log ends there all the same, nobody has come first: the numbers have a gap.
+    async fn out_of_turn(
+        &mut self,
+        partition: &TopicPartition,
+        there: i64,
+    ) -> Result<(), ClientError> {
+        let leaders = self.there.leaders_of([partition].into_iter()).await?;
+        let ends = looking::ends_of(self.there, &leaders).await?;
+        if ends.get(partition).is_some_and(|found| found.end == there) {
+            *self.generations.entry(partition.clone()).or_default() += 1;
+        }
+        self.is_overtaken = true;
+        Ok(())
     }
 
     async fn note(&self, written: &Noted) -> Result<(), ClientError> {
@@ -366,6 +397,16 @@ impl<'a> Writing<'a> {
     }
 }
 
+/// Where the batches of a partition end that were to begin at `there`; `None` where they lie elsewhere.
+fn end_of(placed: &[Placed], partition: i32, there: i64) -> Option<i64> {
+    let mut batches = placed.iter().filter(|at| at.partition == partition);
+    batches.try_fold(there, |there, batch| {
+        // An old broker does not say where a batch is that it has got twice.
+        let is_next = batch.first_offset == there || batch.first_offset < 0;
+        is_next.then_some(there + i64::from(batch.count))
+    })
+}
+
 /// Why a partition stops that was to end at `known` there, and ends at `end`.
 fn foreign(known: Written, end: i64) -> String {
     let at = known.there;
@@ -377,14 +418,22 @@ fn foreign(known: Written, end: i64) -> String {
     }
 }
 
+fn without_subject(error: &ClientError) -> String {
+    match error {
+        ClientError::Refused { refusal, .. } => refusal.to_string(),
+        other => other.to_string(),
+    }
+}
+
 fn unreadable(fetched: &Fetched, error: impl std::fmt::Display) -> ClientError {
     ClientError::Other(format!("{}: {error}", fetched.partition))
 }
 
-/// Hands the records to the producer, and says from which offset to read on.
-fn add(producer: &mut Producer<'_>, fetched: &Fetched) -> Result<i64, ClientError> {
-    let mut added = Ok(false);
+/// Hands the records to the producer. Says from which offset to read on, and how many they are.
+fn add(producer: &mut Producer<'_>, fetched: &Fetched) -> Result<(i64, i64), ClientError> {
+    let (mut added, mut count) = (Ok(false), 0);
     let next = each_record(fetched, |batch, record| {
+        count += 1;
         // A record may fit into its topic only because it is compressed.
         producer.compress_by(batch.compression().unwrap_or(Compression::None));
         let headers: Vec<Header<'_>> = record.headers.collect();
@@ -401,7 +450,7 @@ fn add(producer: &mut Producer<'_>, fetched: &Fetched) -> Result<i64, ClientErro
         }
     });
     added?;
-    next.map_err(|error| unreadable(fetched, error))
+    Ok((next.map_err(|error| unreadable(fetched, error))?, count))
 }
 
 /// Of the committed records that one fetch gives, and from which offset to read on. Timestamps are left out: a topic may set its own.

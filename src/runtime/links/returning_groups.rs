@@ -2,7 +2,7 @@
 //!
 //! `replication::returning` says how an offset is translated. A group that still reads there is the link's to follow, and is left alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -11,10 +11,11 @@ use super::groups::{is_of_link, owner};
 use super::looking::{self, Positions};
 use super::returning::{self, Noted, digests, is_compacted, is_told};
 use super::{Part, current, is_first, submit};
-use crate::client::{Client, ClientError, Committed, Position};
+use crate::client::{Client, ClientError, Committed, ListedGroup, Position};
 use crate::controller::image::MetadataImage;
 use crate::controller::links::{Link, LinkCommand, MirrorState, Note, Returns, Reverse};
-use crate::replication::cutover::{self, Progress, Seen, SourceEnd};
+use crate::replication::cutover::{self, Progress, Seen};
+use crate::replication::mirrored_offsets::Owner;
 use crate::replication::returning::{Translation, Written, translation};
 use crate::runtime::monotonic_clock;
 use crate::runtime::node::Node;
@@ -80,22 +81,29 @@ impl Telling<'_> {
         }
         let partitions = looking::partitions_of(self.node, names);
         let noted = returning::noted(self.node, self.there, self.link).await?;
-        let ends = looking::here(self.node, partitions.clone()).await?;
+        let own = looking::own_client(self.node)?;
+        let leaders = own.leaders_of(partitions.iter()).await?;
+        let ends = looking::ends_of(&own, &leaders).await?;
         let (mut here, mut written) = (Vec::new(), Vec::new());
         for partition in &partitions {
-            let Some((end, noted)) = ends.get(partition).zip(noted.get(partition)) else {
+            let Some((ends, noted)) = ends.get(partition).zip(noted.get(partition)) else {
                 let why = format!("{partition} is not written back yet");
                 return Ok(vec![Note::Waits(why)]);
             };
-            here.push(SourceEnd { end, stable: end });
-            written.push(noted.here.min(end));
+            here.push(ends);
+            written.push(noted.here.min(ends.end));
         }
         let progress = cutover::look(&mut self.seen, &here, &written, monotonic_clock());
+        if cutover::is_held_back(&here, &written) {
+            let why =
+                "records here are not committed yet: a transaction is open, or a replica is behind";
+            return Ok(vec![Note::Waits(why.to_owned())]);
+        }
         if !matches!(progress, Progress::Complete { .. }) {
             return Ok(Vec::new());
         }
         let mut notes = self.tell_all(true).await?;
-        if notes.is_empty() {
+        if notes.iter().all(|note| matches!(note, Note::Lacks(_))) {
             let stop = LinkCommand::Reverse(Reverse {
                 link: self.link.name.clone(),
                 returns: Returns::Stopped,
@@ -109,26 +117,30 @@ impl Telling<'_> {
     async fn tell_all(&mut self, is_last: bool) -> Result<Vec<Note>, ClientError> {
         let here = looking::own_client(self.node)?;
         let noted = returning::noted(self.node, self.there, self.link).await?;
-        let (mut asked, mut active) = (Vec::new(), Vec::new());
-        for group in looking::groups(&here).await? {
-            if !group.state.eq_ignore_ascii_case("Empty") {
-                active.push(group.group.clone());
-            }
-            asked.push((group.group, group.coordinator));
-        }
+        let groups = looking::groups(&here).await?;
+        // Of groups that are gone nothing is kept.
+        let names: BTreeSet<&str> = groups.iter().map(|group| group.group.as_str()).collect();
+        let is_there = |group: &String| names.contains(group.as_str());
+        self.translated.retain(|(group, _), _| is_there(group));
+        self.told.retain(|(group, _), _| is_there(group));
         let image = self.node.metadata();
         let mut notes: Vec<Note> = Vec::new();
-        for (group, positions) in looking::positions(&here, asked, is_last).await {
-            let mut positions = positions?;
+        for (listed, positions) in looking::positions(&here, groups, is_last).await {
+            let (group, mut positions) = (&listed.group, positions?);
             positions.retain(|partition, _| is_of_link(&image, &self.link.name, &partition.topic));
             let is_open = positions.values().any(Option::is_none);
-            if is_last && !positions.is_empty() && (is_open || active.contains(&group)) {
+            let is_active = !listed.state.eq_ignore_ascii_case("Empty");
+            if is_last && !positions.is_empty() && (is_open || is_active) {
                 notes.push(Note::Waits(format!("group {group} still reads here")));
                 continue;
             }
-            let offsets = self.translate(&here, (&group, positions), &noted).await?;
-            match self.tell(&image, &group, offsets, is_last).await {
+            let offsets = self.translate(&here, (group, positions), &noted).await?;
+            match self.tell(&image, &listed, offsets, is_last).await {
                 Ok(()) => {}
+                Err(error) if error.is_unsupported() => {
+                    let why = format!("the other cluster cannot have group {group}: {error}");
+                    notes.push(Note::Lacks(why));
+                }
                 Err(error @ ClientError::Refused { .. }) => {
                     let why =
                         format!("the other cluster does not take the offsets of a group: {error}");
@@ -195,25 +207,31 @@ impl Telling<'_> {
     async fn tell(
         &mut self,
         image: &MetadataImage,
-        group: &str,
+        listed: &ListedGroup,
         mut offsets: BTreeMap<TopicPartition, Committed>,
         is_last: bool,
     ) -> Result<(), ClientError> {
+        let group = listed.group.as_str();
         let key = |partition: &TopicPartition| (group.to_owned(), partition.clone());
         offsets.retain(|partition, at| self.told.get(&key(partition)) != Some(&at.offset));
         if offsets.is_empty() {
             return Ok(());
         }
         let coordinator = self.there.coordinator(group).await?;
-        let there = self.there.committed(group, coordinator).await?;
+        let listed = ListedGroup {
+            coordinator,
+            ..listed.clone()
+        };
+        let there = looking::position(self.there, &listed, false).await?;
         let owner = owner(image, &self.link.name, group);
         let mut settled = Vec::new();
         offsets.retain(|partition, at| {
             let linked = image.links().topic(&partition.topic);
             let is_promoted = linked.is_some_and(|topic| topic.state == MirrorState::Own);
             let is_ours = is_told(owner, is_promoted);
-            match there.get(partition).map(|there| there.offset) {
-                None => true,
+            match looking::offset_in(&there, partition) {
+                // One that only follows the other cluster may have been deleted there a moment ago.
+                None => owner != Owner::Source || is_last,
                 Some(there) if there == at.offset => {
                     settled.push((key(partition), there));
                     false
@@ -226,7 +244,15 @@ impl Telling<'_> {
             }
         });
         self.told.extend(settled);
-        if !offsets.is_empty() {
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        if looking::is_share_group(&listed) {
+            let starts = offsets.iter().map(|(key, at)| (key.clone(), at.offset));
+            let starts = starts.collect();
+            let set = self.there.set_share_offsets(group, coordinator, &starts);
+            set.await?;
+        } else {
             self.there.commit_all(group, &offsets).await?;
         }
         let told = offsets.iter().map(|(at, now)| (key(at), now.offset));

@@ -15,6 +15,7 @@ use crate::controller::image::MetadataImage;
 use crate::controller::links::source::{absent, name_is_taken};
 use crate::controller::links::{Link, LinkedTopic, MirrorState, Note, Returns};
 use crate::replication::cutover::SourceEnd;
+use crate::replication::returning::Written;
 use crate::runtime::node::Node;
 use crate::types::{TopicPartition, Zxid};
 
@@ -149,7 +150,7 @@ async fn of_link(node: &Node, link: &Link) -> LinkStatus {
 }
 
 async fn ask(node: &Node, link: &Link) -> Result<Asked, String> {
-    let client = node.links.client(link)?;
+    let client = node.links.client(&node.metadata(), link)?;
     let said = |error: ClientError| error.to_string();
     let source = Source::look(&client).await.map_err(said)?;
     let image = node.metadata();
@@ -202,28 +203,39 @@ fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&Asked>) -
     };
     if !is_own {
         let lag = |key| Some((asked.there.get(key)?.end - asked.here.get(key)?).max(0));
-        shown.lag = keys.iter().map(lag).sum();
+        // The offsets there are of other records, where it has stopped.
         if shown.stopped.is_none() {
+            shown.lag = keys.iter().map(lag).sum();
             let gone = is_at_source(topic, &asked.source).err();
             shown.troubles.extend(gone);
         }
-    } else if let Some(noted) = &asked.noted {
-        // What else is written there the way back names itself.
-        let left = keys.iter().map(|key| {
-            let written = noted.get(key).map(|written| written.here);
-            let written = written.or(topic.own_from(key.partition))?;
-            Some((asked.here.get(key)? - written).max(0))
-        });
-        shown.to_return = left.sum();
-    } else {
-        for key in &keys {
-            let ends = asked.there.get(key).zip(topic.own_from(key.partition));
-            if let Some((there, from)) = ends.filter(|(there, from)| there.end > *from) {
-                shown.troubles.push(format!(
-                    "{key}: the other cluster has {} records from offset {from} on that are not here",
-                    there.end - from
-                ));
-            }
+        return shown;
+    }
+    let written = |key: &TopicPartition| {
+        let noted = asked
+            .noted
+            .as_ref()
+            .and_then(|noted| noted.get(key).copied());
+        noted.or(topic.own_from(key.partition).map(Written::at_promotion))
+    };
+    let left = |key: &TopicPartition| Some((asked.here.get(key)? - written(key)?.here).max(0));
+    if asked.noted.is_some() {
+        shown.to_return = keys.iter().map(left).sum();
+    }
+    let link = image.links().link(&topic.link);
+    let writes_back = link.is_some_and(|link| link.writes_back());
+    // What is on its way back is there before it is noted.
+    for key in keys
+        .iter()
+        .filter(|key| !writes_back || left(key) == Some(0))
+    {
+        let ends = asked.there.get(key).zip(written(key));
+        if let Some((there, from)) = ends.filter(|(there, from)| there.end > from.there) {
+            shown.troubles.push(format!(
+                "{key}: the other cluster has records from offset {} on that are not here, {} in all",
+                from.there,
+                there.end - from.there
+            ));
         }
     }
     shown

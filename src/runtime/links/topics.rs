@@ -18,7 +18,7 @@ use crate::controller::command::{
     AlterConfigOp, AlterResourceConfigs, Command, ConfigEntry, IncrementalAlterConfigs, OpType,
     Reply,
 };
-use crate::controller::links::options::{Fate, fate};
+use crate::controller::links::options::{Fate, fate, is_no_choice};
 use crate::controller::links::source::news;
 use crate::controller::links::{Link, LinkCommand, MirrorState, Note};
 use crate::controller::records::ConfigResourceType;
@@ -36,6 +36,7 @@ const AT_ONCE: usize = 200;
 
 /// Nobody has set it, there or for all topics there.
 const DEFAULT: i8 = 5;
+const OF_TOPIC: i8 = 1;
 /// What says when records go is taken over though it is the source's default: it may not be the one here.
 const ALWAYS: [&str; 3] = ["cleanup.policy", "retention.ms", "retention.bytes"];
 
@@ -53,7 +54,11 @@ impl Options {
         let mut options = Self::default();
         for config in &result.configs {
             let key = config.name.as_str();
-            let is_set = config.config_source != DEFAULT || ALWAYS.contains(&key);
+            let is_set = match config.config_source {
+                OF_TOPIC => true,
+                DEFAULT => ALWAYS.contains(&key),
+                _ => !is_no_choice(key, config.value.as_deref().unwrap_or_default()),
+            };
             let value = config.value.as_deref().filter(|_| is_set);
             match value.map(|value| (value, fate(key, value))) {
                 Some((_, Fate::Dropped)) => {}
@@ -248,6 +253,7 @@ mod tests {
     #[test]
     fn a_topic_has_the_options_of_its_source_and_no_record_goes_earlier() {
         const DYNAMIC: i8 = 1;
+        const OF_ALL_BROKERS: i8 = 3;
         const STATIC: i8 = 4;
         let told = [
             ("cleanup.policy", "compact", DYNAMIC),
@@ -255,6 +261,7 @@ mod tests {
             ("segment.ms", "604800000", DEFAULT),
             ("flush.ms", "5", DEFAULT),
             ("max.message.bytes", "5", STATIC),
+            ("min.insync.replicas", "1", OF_ALL_BROKERS),
             ("message.format.version", "2.8-IV1", DYNAMIC),
             ("leader.replication.throttled.replicas", "", DEFAULT),
         ];

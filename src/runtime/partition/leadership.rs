@@ -94,6 +94,9 @@ impl Partition {
         let is_inherited = state.high_watermark < state.leading_from;
         state.high_watermark = reached;
         state.log.on_high_watermark_updated(reached);
+        if let Err(error) = state.begin_with_source() {
+            state.on_failed_write(self, &error);
+        }
         let readable = match &mut state.replicated {
             Some(leading) => {
                 leading.tell_high_watermark();

@@ -47,6 +47,15 @@ impl State {
         let is_its = (self.reign..=self.leader_epoch).contains(&epoch);
         self.mirrors && is_its && self.leading_epoch().is_ok() && self.check_settled().is_ok()
     }
+
+    /// A batch may bring records that are deleted at the source. They go as they are committed, before anybody reads them: the source need not answer again.
+    pub(super) fn begin_with_source(&mut self) -> std::io::Result<()> {
+        let start = self.source_start.min(self.high_watermark);
+        match self.mirrors {
+            true => self.log.delete_records_before(start),
+            false => Ok(()),
+        }
+    }
 }
 
 impl Partition {
@@ -96,13 +105,8 @@ impl Partition {
                 }
             }
         }
-        let start = sent.log_start.min(state.high_watermark);
-        if start > state.log.log_start_offset() {
-            state
-                .log
-                .delete_records_before(start)
-                .map_err(AppendError::Disk)?;
-        }
+        state.source_start = sent.log_start;
+        state.begin_with_source().map_err(AppendError::Disk)?;
         Ok(state.position())
     }
 
