@@ -23,6 +23,8 @@ const COMMON: &str = "super.users=User:ANONYMOUS\ninter.broker.listener.name=PLA
     listener.security.protocol.map=PLAINTEXT:PLAINTEXT,LINK:PLAINTEXT,CONTROLLER:PLAINTEXT\n\
     group.initial.rebalance.delay.ms=0\nlog.cleaner.backoff.ms=300\nlog.cleaner.dedupe.buffer.size=4000000\n\
     offsets.topic.num.partitions=3\ntransaction.state.log.num.partitions=3\ntransaction.state.log.min.isr=1\n\
+    share.coordinator.state.topic.num.partitions=1\nshare.coordinator.state.topic.min.isr=1\n\
+    share.coordinator.state.topic.replication.factor=1\n\
     zookeeper.connection.timeout.ms=120000\nauto.create.topics.enable=false\n";
 
 pub struct KafkaRelease {

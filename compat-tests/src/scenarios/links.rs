@@ -7,6 +7,8 @@ use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use serde_json::json;
 
+use super::links_in_trouble::{share_at, shared};
+use super::links_of_clusters::is_failing;
 use super::{Test, only_when_long};
 use crate::broker::{Broker, answers, free_port};
 use crate::driver::LineProcess;
@@ -17,6 +19,7 @@ use crate::{paths, prepare, wait};
 type Case = (&'static str, usize);
 
 const NEWEST: &str = "4.4.0";
+const SHARE_GROUP: &str = "workers";
 const APPLICATIONS: [&str; 4] = ["early", "late", "copier", "producer"];
 
 pub fn listed() -> Vec<Test> {
@@ -121,6 +124,7 @@ fn servers(count: usize) -> Result<Vec<Broker>> {
             "super.users=User:ANONYMOUS",
             "offsets.topic.num.partitions=3",
             "transaction.state.log.num.partitions=3",
+            "share.coordinator.state.topic.num.partitions=1",
         ])?;
         if count > 1 {
             server.set(&format!("ensemble.voters={}", voters.join(",")));
@@ -171,6 +175,7 @@ fn by_link((version, count): Case, is_long: bool) -> Result<(KafkaRelease, Clien
     ensure!(link(&ours, &["access", "old"])?.contains("dohle users set alice"));
     let mut disturb = |clients: &mut Clients, ours: &mut [Broker]| {
         clients.tell(&["cut"])?;
+        is_failing(ours.first().context("no server")?)?;
         clients.tell(&["progress"])?;
         clients.tell(&["mend"])?;
         clients.tell(&["progress"])?;
@@ -185,6 +190,15 @@ fn by_link((version, count): Case, is_long: bool) -> Result<(KafkaRelease, Clien
     };
     disturb(&mut clients, &mut ours)?;
     clients.tell(&["change", &old])?;
+    let shares = version == NEWEST;
+    let is_shared_at = |address: &str, offset: i64| {
+        let found = shared(address, SHARE_GROUP)?;
+        ensure!(found == [offset], "the share group is at {found:?}");
+        Ok(())
+    };
+    if shares {
+        share_at(&old, SHARE_GROUP, "plain", 1)?;
+    }
 
     // One group moves ahead of its topics.
     let (early, others) = APPLICATIONS.split_at(1);
@@ -197,12 +211,20 @@ fn by_link((version, count): Case, is_long: bool) -> Result<(KafkaRelease, Clien
     clients.tell(&["remember", &old])?;
     clients.tell(&["same", &new])?;
 
+    if shares {
+        is_shared_at(&new, 1)?;
+        share_at(&new, SHARE_GROUP, "plain", 2)?;
+    }
+
     link(&ours, &["reverse", "old"])?;
     clients.start(others, &new)?;
     disturb(&mut clients, &mut ours)?;
     clients.stop(&APPLICATIONS)?;
     link(&ours, &["reverse", "old", "--finish"])?;
     clients.tell(&["check", &new])?;
+    if shares {
+        is_shared_at(&old, 2)?;
+    }
     clients.go_on_at(&old)?;
     link(&ours, &["delete", "old"])?;
     if !is_long {
@@ -213,7 +235,10 @@ fn by_link((version, count): Case, is_long: bool) -> Result<(KafkaRelease, Clien
 
 fn three_ways() -> Result<()> {
     let (mut kafka, mut clients) = by_link((NEWEST, 1), false)?;
-    import(&mut kafka, &mut clients).map(drop)
+    let ours = import(&mut kafka, &mut clients)?;
+    let found = shared(&ours.first().context("no server")?.address, SHARE_GROUP)?;
+    ensure!(found == [2], "the share group is at {found:?}");
+    Ok(())
 }
 
 /// Stops Kafka, and makes as many servers of its directories as it had. They have all that it had.

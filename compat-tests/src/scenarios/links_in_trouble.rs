@@ -1,9 +1,16 @@
 //! What a hasty or unlucky move must not lose without a word. The other cluster is a dohle here, and everything is typed as in the manual.
 
+use std::fs;
+use std::time::{Duration, Instant};
+
 use anyhow::{Result, bail, ensure};
+use rustix::process::Signal;
+use serde_json::json;
 
 use super::Test;
+use super::security::certificates;
 use crate::broker::{Broker, run_dohle};
+use crate::spoken::{self, each, number, settled};
 use crate::{paths, wait};
 
 pub fn listed() -> Vec<Test> {
@@ -12,9 +19,26 @@ pub fn listed() -> Vec<Test> {
             hasty()
         }),
         Test::new("moving::the_way_back_skips_no_record", |_| foreign_record()),
+        Test::new("moving::a_compacted_topic_goes_back_behind_a_stray", |_| {
+            behind_a_stray()
+        }),
+        Test::new("moving::a_throttle_holds_until_it_is_lifted", |_| {
+            throttle()
+        }),
+        Test::new("moving::a_deleted_group_stays_deleted", |_| {
+            deleted_groups()
+        }),
+        Test::new("moving::share_groups_go_there_and_back", |_| share_groups()),
+        Test::new("moving::a_source_wants_tls_and_a_login", |_| secured()),
+        Test::new("moving::a_cluster_is_not_its_own_source", |_| own_source()),
     ];
     tests.into_iter().map(Test::ours_only).collect()
 }
+
+const FEW: [&str; 2] = [
+    "offsets.topic.num.partitions=2",
+    "share.coordinator.state.topic.num.partitions=1",
+];
 
 /// A command of a client, which has to succeed.
 fn typed(broker: &Broker, words: &str) -> Result<String> {
@@ -28,12 +52,12 @@ fn typed(broker: &Broker, words: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
 }
 
-fn link(broker: &Broker, words: &str) -> Result<String> {
+pub(super) fn link(broker: &Broker, words: &str) -> Result<String> {
     let words: Vec<&str> = ["link"].into_iter().chain(words.split(' ')).collect();
     broker.command(&words)
 }
 
-fn refused(broker: &Broker, words: &str, why: &str) -> Result<()> {
+pub(super) fn refused(broker: &Broker, words: &str, why: &str) -> Result<()> {
     match link(broker, words) {
         Err(error) if error.to_string().contains(why) => Ok(()),
         other => bail!("{words}: {other:?}, and not {why}"),
@@ -47,8 +71,7 @@ fn values(broker: &Broker, topic: &str) -> Result<String> {
 
 /// The old one has the topics `a` and `b`, and a group in `a`.
 fn clusters() -> Result<(Broker, Broker)> {
-    let few = ["offsets.topic.num.partitions=2"];
-    let (old, new) = (Broker::start(&few)?, Broker::start(&few)?);
+    let (old, new) = (Broker::start(&FEW)?, Broker::start(&FEW)?);
     typed(&old, "topics create a b")?;
     typed(&old, "produce a 0 1 2 3 4")?;
     typed(&old, "groups reset readers --topic a --to 3 --yes")?;
@@ -84,6 +107,7 @@ fn foreign_record() -> Result<()> {
     typed(&new, "produce a 5")?;
     link(&new, "reverse old --finish")?;
     typed(&old, "produce a stray")?;
+    shows(&new, "a-0: the other cluster has records from offset 6 on")?;
     typed(&new, "produce a 6 7")?;
     typed(&new, "produce b 0")?;
     link(&new, "reverse old")?;
@@ -93,4 +117,258 @@ fn foreign_record() -> Result<()> {
     })?;
     ensure!(values(&old, "a")? == "0 1 2 3 4 5 stray");
     refused(&new, "delete old", "still writes back")
+}
+
+pub(super) fn shows(broker: &Broker, what: &str) -> Result<()> {
+    let mut last = String::new();
+    let shown = wait::until(what, wait::SOON, || {
+        last = link(broker, "status")?;
+        Ok(last.contains(what).then_some(()))
+    });
+    shown.map_err(|error| error.context(last))
+}
+
+fn comes<T: PartialEq>(what: &str, wanted: &T, found: impl Fn() -> Result<T>) -> Result<()> {
+    wait::until(what, wait::SOON, || Ok((found()? == *wanted).then_some(())))
+}
+
+/// The stray record leaves a gap in the numbers of the way back.
+fn behind_a_stray() -> Result<()> {
+    let (old, new) = clusters()?;
+    typed(&old, "topics create c --config cleanup.policy=compact")?;
+    link(&new, &format!("create old --from {}", old.address))?;
+    link(&new, "promote old")?;
+    typed(&new, "produce c --key 0 0")?;
+    link(&new, "reverse old --finish")?;
+    typed(&old, "produce c --key stray stray")?;
+    typed(&new, "produce c --key 1 1 2")?;
+    link(&new, "reverse old --finish")?;
+    let found = values(&old, "c")?;
+    ensure!(found == "0 stray 1 2", "{found}");
+    Ok(())
+}
+
+fn throttle() -> Result<()> {
+    const RATE: u32 = 20_000;
+    let (old, new) = clusters()?;
+    let kilobyte = "x".repeat(1000);
+    spoken::write(&old.address, "b", -1, &vec![kilobyte.clone(); 600])?;
+    let set = format!("configs set broker link.throttled.rate={RATE}");
+    typed(&new, &set)?;
+    let began = Instant::now();
+    link(&new, &format!("create old --from {}", old.address))?;
+    wait::until("it goes on bit by bit", wait::SOON, || {
+        let copied = spoken::end(&new.address, "b")?;
+        // It asks for a second's worth at once.
+        let most = (began.elapsed().as_secs_f64() + 1.5) * f64::from(RATE);
+        ensure!(copied as f64 * 1000.0 <= most, "{copied} records");
+        Ok((copied > 40).then_some(()))
+    })?;
+    // The next record would be owed for a quarter of an hour.
+    typed(&new, "configs set broker link.throttled.rate=1")?;
+    typed(&old, &format!("produce a {kilobyte}"))?;
+    link(&new, "status")?;
+    typed(&new, "configs reset broker link.throttled.rate")?;
+    comes("the rest comes", &600, || spoken::end(&new.address, "b"))
+}
+
+fn committed(broker: &Broker, group: &str, topic: &str) -> Result<i64> {
+    spoken::coordinator(&broker.address, 0, group)?;
+    let fetch = spoken::offset_fetch(group, topic);
+    let answer = settled(&broker.address, "OffsetFetch", 7, &fetch)?;
+    Ok(spoken::committed_in(&answer))
+}
+
+/// Who deletes offsets wants a group to begin anew.
+fn deleted_groups() -> Result<()> {
+    let (old, new) = clusters()?;
+    for (group, topic) in [("half", "a"), ("half", "b"), ("late", "a")] {
+        spoken::commit(&old.address, group, topic, 0)?;
+    }
+    link(&new, &format!("create old --from {}", old.address))?;
+    let is_at = |group: &str, topic: &str, offset: i64| {
+        comes(group, &offset, || committed(&new, group, topic))
+    };
+    for (group, topic, offset) in [("readers", "a", 3), ("half", "a", 0), ("half", "b", 0)] {
+        is_at(group, topic, offset)?;
+    }
+    spoken::commit(&new.address, "only-here", "a", 1)?;
+    typed(&old, "groups delete readers")?;
+    let topics = json!([{"name": "a", "partitions": [{"partition_index": 0}]}]);
+    let request = json!({"group_id": "half", "topics": topics});
+    settled(&old.address, "OffsetDelete", 0, &request)?;
+    is_at("readers", "a", -1)?;
+    is_at("half", "a", -1)?;
+
+    link(&new, "promote old")?;
+    typed(&new, "groups delete late")?;
+    // Two more looks at the source.
+    for offset in [1, 2] {
+        spoken::commit(&old.address, "witness", "a", offset)?;
+        is_at("witness", "a", offset)?;
+    }
+    let left = [("late", "a"), ("half", "b"), ("only-here", "a")];
+    let left = left.map(|(group, topic)| committed(&new, group, topic).ok());
+    ensure!(left == [Some(-1), Some(0), Some(1)], "{left:?}");
+    Ok(())
+}
+
+/// Of a cluster with one server.
+pub(super) fn share_at(address: &str, group: &str, topic: &str, offset: i64) -> Result<()> {
+    spoken::coordinator(address, 0, group)?;
+    let topics = json!([{"topic_name": topic, "partitions": [{"start_offset": offset}]}]);
+    let request = json!({"group_id": group, "topics": topics});
+    settled(address, "AlterShareGroupOffsets", 0, &request).map(drop)
+}
+
+/// Where it is in each topic that it has begun.
+pub(super) fn shared(address: &str, group: &str) -> Result<Vec<i64>> {
+    spoken::coordinator(address, 0, group)?;
+    let request = json!({"groups": [{"group_id": group, "topics": null}]});
+    let answer = settled(address, "DescribeShareGroupOffsets", 0, &request)?;
+    let partitions = each(&answer["groups"][0]["topics"]).flat_map(|one| each(&one["partitions"]));
+    Ok(partitions.map(|one| number(&one["start_offset"])).collect())
+}
+
+/// One that began anew would pass over all that waits for it.
+fn share_groups() -> Result<()> {
+    let (old, new) = clusters()?;
+    for (group, topic) in [
+        ("workers", "a"),
+        ("workers", "b"),
+        ("gone", "a"),
+        ("early", "a"),
+    ] {
+        share_at(&old.address, group, topic, 0)?;
+    }
+    typed(
+        &old,
+        "configs set group/workers share.auto.offset.reset=earliest",
+    )?;
+    link(&new, &format!("create old --from {}", old.address))?;
+    let is_at = |group: &str, offsets: &[i64]| {
+        comes(group, &offsets.to_vec(), || shared(&new.address, group))
+    };
+    is_at("workers", &[0, 0])?;
+    is_at("gone", &[0])?;
+    let by_hand = link(&new, "access old")?;
+    ensure!(by_hand.contains("configs set group/workers"), "{by_hand}");
+    typed(&old, "groups delete gone")?;
+    let request = json!({"group_id": "workers", "topics": [{"topic_name": "b"}]});
+    settled(&old.address, "DeleteShareGroupOffsets", 0, &request)?;
+    is_at("gone", &[])?;
+    is_at("workers", &[0])?;
+
+    share_at(&old.address, "early", "a", 1)?;
+    link(&new, "promote old --group early")?;
+    ensure!(shared(&new.address, "early")? == [1]);
+    share_at(&old.address, "workers", "a", 4)?;
+    link(&new, "promote old")?;
+    ensure!(shared(&new.address, "workers")? == [4]);
+    typed(&new, "produce a 5 6 7")?;
+    share_at(&new.address, "workers", "a", 7)?;
+    link(&new, "reverse old --finish")?;
+    ensure!(shared(&old.address, "workers")? == [7]);
+    Ok(())
+}
+
+/// The user has what the manual asks for and no more, and its logins run out all the time.
+fn secured() -> Result<()> {
+    const PASSWORD: &str = "hush-hush";
+    let dir = tempfile::tempdir()?;
+    let (ca, store) = certificates(dir.path())?;
+    let (old, secured) = Broker::start_secured(&[
+        FEW[0],
+        &format!("ssl.keystore.location={}", store.display()),
+        "sasl.enabled.mechanisms=SCRAM-SHA-512",
+        &format!("scram.first.users=SCRAM-SHA-512=[name=mover,password={PASSWORD}]"),
+        "connections.max.reauth.ms=2000",
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "super.users=User:ANONYMOUS",
+    ])?;
+    let new = Broker::start(&FEW)?;
+    for words in [
+        "topics create a",
+        "produce a 0 1 2",
+        "groups reset readers --topic a --to 2 --yes",
+        "acls allow User:mover read,write,describe-configs topic/*",
+        "acls allow User:mover read group/*",
+        "acls allow User:mover describe,describe-configs cluster",
+    ] {
+        typed(&old, words)?;
+    }
+    let file = dir.path().join("old.properties");
+    let keep = |password: &str| {
+        let text = format!(
+            "bootstrap.servers={secured}\nsecurity.protocol=SASL_SSL\nssl.truststore.location={}\n\
+             sasl.mechanism=SCRAM-SHA-512\nsasl.username=mover\nsasl.password={password}\n",
+            ca.display()
+        );
+        fs::write(&file, text)
+    };
+    keep(&format!("{PASSWORD}-once"))?;
+    let create = format!(
+        "create old --from {secured} --command-config {}",
+        file.display()
+    );
+    let mut said = link(&new, &create)?;
+    ensure!(said.contains("is not let in"), "{said}");
+    keep(PASSWORD)?;
+    comes("it is copied", &3, || spoken::end(&new.address, "a"))?;
+    comes("the group comes", &2, || committed(&new, "readers", "a"))?;
+    comes("every part is in", &false, || {
+        Ok(link(&new, "status")?.contains("is not let in"))
+    })?;
+    let began = Instant::now();
+    wait::until("all logins have run out once", wait::SOON, || {
+        Ok((began.elapsed() > Duration::from_millis(2500)).then_some(()))
+    })?;
+    link(&new, "promote old")?;
+    typed(&new, "produce a 3")?;
+    spoken::commit(&new.address, "readers", "a", 4)?;
+    link(&new, "reverse old --finish")?;
+    ensure!(values(&old, "a")? == "0 1 2 3" && committed(&old, "readers", "a")? == 4);
+
+    typed(&old, "acls remove User:mover write topic/*")?;
+    said += &link(&new, "access old")?;
+    typed(&old, "topics create b")?;
+    comes("a new topic comes", &0, || spoken::end(&new.address, "b"))?;
+    typed(&old, "acls deny User:mover read topic/b")?;
+    shows(&new, "b is not copied")?;
+    typed(&old, "produce b 0 1")?;
+    comes("a metric has the lag", &true, || {
+        let metrics = new.http_get("/metrics")?;
+        Ok(metrics.contains("dohle_link_lag{link=\"old\",topic=\"b\",partition=\"0\"} 2"))
+    })?;
+    for wanted in ["set mover --mechanism SCRAM-SHA-512", "only here, not at"] {
+        ensure!(said.contains(wanted), "{said}");
+    }
+    said += &(new.http_get("/links")? + &fs::read_to_string(new.log())?);
+    ensure!(!said.contains("closed the connection"), "{said}");
+    ensure!(!said.contains(PASSWORD), "{said}");
+    Ok(())
+}
+
+/// After a move the old name is often made to lead to the new cluster.
+fn own_source() -> Result<()> {
+    let (mut old, mut new) = clusters()?;
+    let itself = format!("create me --from {}", new.address);
+    refused(&new, &itself, "this cluster itself")?;
+    // It was started with the file of the old one.
+    let hidden = Broker::start(&[&format!("advertised.listeners=PLAINTEXT://{}", old.address)])?;
+    let create = format!("create old --from {}", old.address);
+    refused(&hidden, &create, "set advertised.listeners")?;
+    link(&new, &format!("create old --from {}", old.address))?;
+    link(&new, "promote old")?;
+    old.end(Signal::KILL)?;
+    new.end(Signal::TERM)?;
+    let (first, second) = (&new.address, &old.address);
+    new.set(&format!("listeners=PLAINTEXT://{first},OLD://{second}"));
+    new.set("listener.security.protocol.map=PLAINTEXT:PLAINTEXT,OLD:PLAINTEXT");
+    new.launch()?;
+    link(&new, "reverse old")?;
+    typed(&new, "produce a 5")?;
+    shows(&new, "this cluster itself")?;
+    ensure!(values(&new, "a")? == "0 1 2 3 4 5");
+    Ok(())
 }

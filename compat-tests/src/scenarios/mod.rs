@@ -24,6 +24,7 @@ pub mod kcat;
 pub mod kill;
 mod links;
 mod links_in_trouble;
+mod links_of_clusters;
 mod load;
 pub mod log_code;
 pub mod log_dirs;
@@ -302,6 +303,7 @@ pub fn listed() -> Vec<Test> {
     tests.extend(connect::listed());
     tests.extend(links::listed());
     tests.extend(links_in_trouble::listed());
+    tests.extend(links_of_clusters::listed());
     tests.extend(cross::listed());
     tests.extend(manual::listed());
     tests.extend(kcat::listed());

@@ -38,14 +38,19 @@ fn source() -> Result<Broker> {
 
 /// `dohle link`, told to the first node.
 fn link(cluster: &Cluster, words: &[&str]) -> Result<()> {
+    link_at(cluster, 1, words).map(drop)
+}
+
+/// What it says.
+pub(super) fn link_at(cluster: &Cluster, node: u16, words: &[&str]) -> Result<String> {
     let words = ["link"]
         .iter()
         .chain(words)
         .chain(&["--config", "dohle.toml"]);
     let words: Vec<String> = words.map(|word| (*word).to_owned()).collect();
-    let ended = run_dohle(&cluster.node_dir(1), &words)?;
+    let ended = run_dohle(&cluster.node_dir(node), &words)?;
     ensure!(ended.status.success(), "{ended:?}");
-    Ok(())
+    Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
 }
 
 /// Three brokers that all have `t`.
@@ -134,6 +139,8 @@ fn copied_anew(_shared: &str) -> Result<()> {
     }
     write(&source.address, "t", -1, &values("there", 8))?;
     spoken::delete(&at, "t")?;
+    let again = ["create", "again", "--from", &source.address];
+    link_at(&cluster, leader, &again)?;
     shown(&at, "t", |t| t.leader.is_some())?;
     cluster.restart(away)?;
     let after = shown(&at, "t", |t| t.in_sync == 3)?;
