@@ -435,8 +435,7 @@ impl Groups {
         }
         let set = async {
             let here = looking::own_client(&self.node)?;
-            here.set_share_offsets(group, self.node.id.0, &offsets)
-                .await
+            here.set_share_offsets(group, &offsets).await
         };
         match set.await {
             Ok(()) => {

@@ -57,8 +57,8 @@ pub async fn check(node: &Node, promote: &Promote) -> Result<(), String> {
         }
     }
     for name in &promote.groups {
-        let read = read_by(&client, name).await.map_err(silent)?;
-        let mut read = read.iter().map(|partition| &partition.topic);
+        let (group, _) = client.any_group(name).await.map_err(silent)?;
+        let mut read = group.committed.keys().map(|partition| &partition.topic);
         if let Some(topic) = read.find(|topic| !is_of_link(&image, &link.name, topic)) {
             return Err(format!(
                 "group {name} also reads {topic}, which link {} does not copy. With --as-it-is it is promoted without that",
@@ -67,19 +67,6 @@ pub async fn check(node: &Node, promote: &Promote) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-/// The partitions of a group that has to be there.
-async fn read_by(client: &Client, name: &str) -> Result<Vec<TopicPartition>, ClientError> {
-    let unknown = match client.group(name).await {
-        Ok(group) => return Ok(group.committed.into_keys().collect()),
-        Err(error) if error.is_retriable() => return Err(error),
-        Err(error) => error,
-    };
-    let mut listed = looking::groups(client).await?.into_iter();
-    let group = listed.find(|group| group.group == name && looking::is_share_group(group));
-    let positions = looking::position(client, &group.ok_or(unknown)?, false).await?;
-    Ok(positions.into_keys().collect())
 }
 
 /// Of a topic that is gone there, or is another one, nobody can say that all of it has come.

@@ -249,9 +249,8 @@ impl Telling<'_> {
         }
         if looking::is_share_group(&listed) {
             let starts = offsets.iter().map(|(key, at)| (key.clone(), at.offset));
-            let starts = starts.collect();
-            let set = self.there.set_share_offsets(group, coordinator, &starts);
-            set.await?;
+            let starts: BTreeMap<TopicPartition, i64> = starts.collect();
+            self.there.set_share_offsets(group, &starts).await?;
         } else {
             self.there.commit_all(group, &offsets).await?;
         }
