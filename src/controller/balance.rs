@@ -7,6 +7,7 @@
 //! nobody leads is left alone until it is led.
 
 pub mod coordinators;
+pub(crate) mod elections;
 mod leaders;
 pub mod staying;
 pub mod steps;

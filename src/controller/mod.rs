@@ -4,6 +4,7 @@
 //! records; `MetadataImage::replay` applies them on every node. Time, randomness and ids come in
 //! from outside. No tokio, no files, no clocks.
 
+pub(crate) mod addressee;
 pub mod alter_partition;
 pub mod balance;
 pub mod brokers;

@@ -12,13 +12,14 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use super::clock::monotonic_clock;
 use super::long_work;
 use super::node::Node;
-use crate::config::BrokerConfig;
 use crate::controller::balance::coordinators::{missing_copies, missing_min_isr, spare_copies};
+use crate::controller::balance::elections::Elections;
 use crate::controller::balance::steps::{self, Steps, Task};
 use crate::controller::command::{Command, MarkBrokers, Reply};
-use crate::controller::elect_leaders::{away_from_preferred, without_candidates};
+use crate::controller::elect_leaders::without_candidates;
 use crate::controller::image::MetadataImage;
 use crate::controller::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
 use crate::types::{NodeId, PartitionId, TopicId};
@@ -26,71 +27,8 @@ use crate::types::{NodeId, PartitionId, TopicId};
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Of the time that planning takes: a large cluster is planned for more seldom.
 const PLANNING_SHARE: u32 = 20;
-/// Preferred leaders that come back in one command: others are decided between two of them.
+/// Preferred leaders that come back in one command.
 const ELECTIONS: u32 = 1_000;
-
-/// What is done again and again, with a time between.
-struct Repeated {
-    due: Instant,
-}
-
-impl Repeated {
-    fn is_due(&mut self, now: Instant, interval: Duration) -> bool {
-        let is_due = now >= self.due;
-        if is_due {
-            self.due = now.checked_add(interval).unwrap_or(now);
-        }
-        is_due
-    }
-}
-
-/// When partitions are looked through for those that should have another leader.
-struct Elections {
-    preferred: Repeated,
-    unclean: Repeated,
-}
-
-impl Elections {
-    fn begin(now: Instant, config: &BrokerConfig) -> Self {
-        Self {
-            // Whoever was elected with this leader has just begun: the first look comes after a whole interval.
-            preferred: Repeated {
-                due: now + Self::interval(config),
-            },
-            unclean: Repeated { due: now },
-        }
-    }
-
-    fn interval(config: &BrokerConfig) -> Duration {
-        let seconds = config.leader_imbalance_check_interval_seconds;
-        Duration::from_secs(u64::try_from(seconds).unwrap_or(1).max(1))
-    }
-
-    fn is_preferred_due(&mut self, now: Instant, config: &BrokerConfig) -> bool {
-        self.preferred.is_due(now, Self::interval(config)) && config.auto_leader_rebalance_enable
-    }
-
-    /// Whatever is said of preferred leaders.
-    fn is_unclean_due(&mut self, now: Instant, config: &BrokerConfig) -> bool {
-        let interval = config.unclean_leader_election_interval_ms;
-        let interval = Duration::from_millis(u64::try_from(interval).unwrap_or(1));
-        self.unclean.is_due(now, interval)
-    }
-}
-
-/// Leaders come back by one command after the other, until none has any effect: those that are left cannot lead now.
-struct ComingBack {
-    away: usize,
-}
-
-impl ComingBack {
-    const BEGINS: Self = Self { away: usize::MAX };
-
-    fn goes_on(&mut self, image: &MetadataImage) -> bool {
-        let before = std::mem::replace(&mut self.away, away_from_preferred(image));
-        self.away > 0 && self.away < before
-    }
-}
 
 struct Balancer {
     node: Arc<Node>,
@@ -105,7 +43,7 @@ struct Balancer {
 /// The task's life.
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     let mut balancer = Balancer {
-        elections: Elections::begin(Instant::now(), &node.config()),
+        elections: Elections::begin(monotonic_clock(), &node.config(), ELECTIONS),
         away_since: BTreeMap::new(),
         told: None,
         undecided: BTreeMap::new(),
@@ -130,36 +68,24 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
             continue;
         }
         if !led {
-            balancer.elections = Elections::begin(Instant::now(), &balancer.node.config());
+            balancer.elections =
+                Elections::begin(monotonic_clock(), &balancer.node.config(), ELECTIONS);
         }
         let started = Instant::now();
-        balancer.elect_uncleanly().await;
+        balancer.elect().await;
         long_work::for_partitions(balancer.node.metadata().partition_count(), || {
             balancer.name_undecided()
         });
-        balancer.elect_preferred().await;
         balancer.spread().await;
         pause = LOOK_EVERY.max(started.elapsed() * PLANNING_SHARE);
     }
 }
 
 impl Balancer {
-    async fn elect_preferred(&mut self) {
-        let config = self.node.config();
-        if !self.elections.is_preferred_due(Instant::now(), &config) {
-            return;
-        }
-        let mut leaders = ComingBack::BEGINS;
-        while leaders.goes_on(&self.node.metadata()) {
-            submit(&self.node, Command::RebalanceLeaders(ELECTIONS)).await;
-        }
-    }
-
-    /// Whoever may lead uncleanly mostly does so at once. This finds what a new controller's own file allows.
-    async fn elect_uncleanly(&mut self) {
-        let config = self.node.config();
-        if self.elections.is_unclean_due(Instant::now(), &config) {
-            submit(&self.node, Command::RebalanceLeaders(0)).await;
+    async fn elect(&mut self) {
+        let (config, now) = (self.node.config(), monotonic_clock());
+        while let Some(command) = self.elections.next(&self.node.metadata(), &config, now) {
+            submit(&self.node, command).await;
         }
     }
 
@@ -252,7 +178,7 @@ impl Balancer {
                 submit(&self.node, command).await;
             }
             if steps.is_settled {
-                self.elections.preferred.due = Instant::now();
+                self.elections.on_settled(monotonic_clock());
             }
         }
     }
@@ -307,71 +233,5 @@ async fn submit(node: &Node, command: Command) {
         }
         Ok(_) => {}
         Err(error) => tracing::debug!(%error, "the controller could not be asked"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::Origin;
-    use crate::controller::records::{PartitionChangeRecord, Record};
-    use crate::controller::testing::{cluster_of, commit, fence, make, run, topic};
-
-    #[test]
-    fn a_look_comes_after_its_interval_whenever_the_one_before_was() {
-        let start = Instant::now();
-        let at = |ms| start + Duration::from_millis(ms);
-        let mut looks = Repeated { due: start };
-        let interval = Duration::from_millis(100);
-        let due = [0, 1, 99, 100, 350, 449, 450].map(|ms| looks.is_due(at(ms), interval));
-        assert_eq!(due, [true, false, false, true, true, false, true]);
-    }
-
-    #[test]
-    fn partitions_get_an_unclean_leader_though_preferred_ones_stay_away() {
-        let start = Instant::now();
-        for enabled in [true, false] {
-            let mut config = BrokerConfig::default();
-            let (name, value) = ("auto.leader.rebalance.enable", enabled.to_string());
-            config.set_static(name, &value, Origin::File).unwrap();
-            let mut elections = Elections::begin(start, &config);
-            assert!(elections.is_unclean_due(start, &config));
-            assert!(!elections.is_preferred_due(start, &config));
-            let later = start + Elections::interval(&config);
-            assert!(elections.is_unclean_due(later, &config));
-            assert_eq!(elections.is_preferred_due(later, &config), enabled);
-        }
-    }
-
-    #[test]
-    fn all_leaders_come_back_that_can() {
-        const PARTITIONS: i32 = 2_500;
-        for (gone, commands, left) in [(None, 3, 0), (Some(1), 1, 1_250)] {
-            let mut image = cluster_of(&[(1, None), (2, None)]);
-            make(&mut image, vec![topic("t", PARTITIONS, 2)]);
-            let all = image.topic("t").unwrap();
-            let away = all.partitions().map(|(partition, state)| {
-                let mut change = PartitionChangeRecord::new(all.id, partition);
-                change.leader = Some(state.replicas[1]);
-                Record::PartitionChange(change)
-            });
-            let away: Vec<Record> = away.collect();
-            commit(&mut image, &away);
-            assert_eq!(away_from_preferred(&image), PARTITIONS as usize);
-            if let Some(gone) = gone {
-                fence(&mut image, gone);
-            }
-            let mut leaders = ComingBack::BEGINS;
-            let mut submitted = 0;
-            while leaders.goes_on(&image) {
-                run(&mut image, Command::RebalanceLeaders(ELECTIONS));
-                submitted += 1;
-            }
-            assert_eq!(
-                (submitted, leaders.away),
-                (commands, left),
-                "without {gone:?}"
-            );
-        }
     }
 }

@@ -16,11 +16,10 @@ use super::broker_connection::{
 };
 use super::node::Node;
 use crate::client::Client;
-use crate::controller::image::MetadataImage;
-use crate::types::{NodeId, Zxid};
+use crate::controller::addressee::{Addressee, LOOK_EVERY_MS};
+use crate::types::NodeId;
 
-/// So often it is looked whether the broker that is asked is still there.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const LOOK_EVERY: Duration = Duration::from_millis(LOOK_EVERY_MS);
 
 /// Connections to one broker that wait for the next request, at most.
 pub(super) const IDLE: usize = 16;
@@ -64,12 +63,10 @@ impl Node {
         request: &R,
     ) -> Result<R::Response, ConnectionError> {
         let timeout_ms = u64::try_from(self.config().request_timeout_ms).unwrap_or(0);
-        let epoch = || who_answers(&self.metadata(), to);
-        let asked = epoch();
+        let asked = Addressee::of(&self.metadata(), to);
         let answer = self.ask_within(to, request);
         let answer = tokio::time::timeout(Duration::from_millis(timeout_ms), answer);
-        let is_there = || asked.is_some() && epoch() == asked;
-        let answer = while_there(answer, is_there).await;
+        let answer = while_there(answer, || asked.is_there(&self.metadata())).await;
         let answer = answer.ok_or_else(|| io::Error::from(io::ErrorKind::HostUnreachable))?;
         answer.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
     }
@@ -105,12 +102,6 @@ impl Node {
     }
 }
 
-/// By its broker epoch. One that stops answers until it is fenced, and leads what nobody has taken over yet.
-fn who_answers(image: &MetadataImage, id: NodeId) -> Option<Zxid> {
-    let broker = image.broker(id).filter(|broker| !broker.fenced);
-    broker.map(|broker| broker.epoch)
-}
-
 /// `None` when who should answer is gone before he has.
 async fn while_there<T>(answer: impl Future<Output = T>, is_there: impl Fn() -> bool) -> Option<T> {
     let mut answer = pin!(answer);
@@ -129,30 +120,6 @@ mod tests {
     use tokio::time::{Instant, sleep};
 
     use super::*;
-    use crate::controller::command::{ChangeBroker, Command};
-    use crate::controller::testing::{cluster_of, fence, run};
-
-    #[test]
-    fn a_broker_answers_until_it_is_fenced() {
-        let mut image = cluster_of(&[(1, None), (2, None)]);
-        let epoch = image.broker(NodeId(2)).unwrap().epoch;
-        assert_eq!(who_answers(&image, NodeId(2)), Some(epoch));
-        let stops = ChangeBroker {
-            id: NodeId(2),
-            epoch,
-            fenced: None,
-            in_controlled_shutdown: Some(true),
-            offline_directories: None,
-            cordoned_directories: None,
-            gone_with: None,
-        };
-        run(&mut image, Command::ChangeBroker(stops));
-        assert!(!image.is_active(NodeId(2)));
-        assert_eq!(who_answers(&image, NodeId(2)), Some(epoch));
-        fence(&mut image, 2);
-        assert_eq!(who_answers(&image, NodeId(2)), None);
-        assert_eq!(who_answers(&image, NodeId(3)), None);
-    }
 
     #[tokio::test(start_paused = true)]
     async fn an_answer_is_waited_for_as_long_as_there_is_somebody_to_give_it() {

@@ -51,6 +51,12 @@ impl App {
         self.requests.get(&request).copied()
     }
 
+    /// What tells its cluster from any other: no request is asked of two, and this one was done first.
+    pub(crate) fn founding(&self) -> Option<u64> {
+        let first = self.requests.iter().min_by_key(|(_, zxid)| **zxid);
+        first.map(|(request, _)| *request)
+    }
+
     pub(crate) fn to_snapshot(&self) -> Bytes {
         let mut bytes = BytesMut::new();
         bytes.put_u64(self.state);

@@ -302,6 +302,7 @@ impl World {
 
     /// From here on everything works.
     pub(crate) fn faults_end(&mut self) -> Result<(), Violation> {
+        self.empty_former_disks();
         self.make_all_well();
         self.ask_everywhere()?;
         self.schedule(self.now, Event::Look);

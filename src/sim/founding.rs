@@ -17,7 +17,8 @@ use crate::zab::{Hello, Peer, Voters};
 /// As in `mutations`.
 pub(super) const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::FoundsUnasked, 3, 6),
-    (Mutation::AnyDiskVotes, 3, 3),
+    (Mutation::AnyDiskVotes, 3, 19),
+    (Mutation::FoundingUnmarked, 3, 103),
 ];
 /// It takes a failure at one moment, which chance does not find soon: `zab/tests/founding.rs` has it.
 pub(super) const BY_SCENARIO: Mutation = Mutation::DiskExchangedAtOnce;
@@ -36,8 +37,10 @@ impl World {
                 self.schedule(until, Event::Start(node));
             }
         }
-        if let Beginning::Grown { at } = self.plan.beginning {
-            self.schedule(at, Event::Grow);
+        match self.plan.beginning {
+            Beginning::Grown { at } => self.schedule(at, Event::Grow),
+            Beginning::Refounded { at } => self.schedule(at, Event::Refound),
+            Beginning::Given | Beginning::Founded => {}
         }
     }
 
@@ -163,4 +166,14 @@ fn there_is_one_cluster_in_whatever_order_it_comes_to_be() {
 #[test]
 fn every_mutation_of_founding_is_found() {
     super::mutations::find_all(FOUND, true);
+}
+
+#[test]
+#[ignore = "runs for DOHLE_SIM_SECONDS"]
+fn soak() {
+    super::soak::count(|seed| {
+        let run = run(seed, [3, 3, 5][seed as usize % 3]);
+        let violation = run.go().violation;
+        violation.map_or(Ok(()), |violation| Err(format!("{run}: {violation}")))
+    });
 }

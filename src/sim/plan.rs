@@ -42,6 +42,8 @@ pub(crate) enum Beginning {
     Founded,
     /// The same, but the first server was alone until then.
     Grown { at: u64 },
+    /// They find out as they come, and once more when all their disks are emptied. No other disk is.
+    Refounded { at: u64 },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -175,12 +177,29 @@ impl Plan {
         }
         let at = chance.below(plan.faults_until / 2);
         let grows = chance.permille(400);
+        if !grows && chance.permille(400) {
+            return plan.refounded(chance);
+        }
         let beginning = if grows {
             Beginning::Grown { at }
         } else {
             Beginning::Founded
         };
         Self { beginning, ..plan }
+    }
+
+    fn refounded(mut self, chance: &mut Chance) -> Self {
+        for (fault, weight) in Fault::ALL.iter().zip(&mut self.weights) {
+            if *fault == Fault::Wipe {
+                *weight = 0;
+            }
+        }
+        let at = chance.between(self.faults_until / 4, self.faults_until / 2);
+        Self {
+            beginning: Beginning::Refounded { at },
+            observers: self.observers.max(1),
+            ..self
+        }
     }
 
     /// For an ensemble that orders what others need: quick, for as long as they go on, and no disk is lost for good.

@@ -101,7 +101,10 @@ fn a_seed_is_the_same_run_to_the_byte() {
 #[ignore = "runs the seed of DOHLE_SIM_SEED"]
 fn replay() {
     let name: String = from_environment("DOHLE_SIM_MUTATION").unwrap_or_default();
-    let mutation = Mutation::ALL.into_iter().find(|m| format!("{m:?}") == name);
+    let mut all = Mutation::ALL
+        .into_iter()
+        .chain([Mutation::FoundingUnmarked]);
+    let mutation = all.find(|m| format!("{m:?}") == name);
     let run = Run {
         seed: from_environment("DOHLE_SIM_SEED").expect("DOHLE_SIM_SEED"),
         voters: from_environment("DOHLE_SIM_VOTERS").unwrap_or(3),

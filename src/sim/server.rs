@@ -31,6 +31,8 @@ pub(crate) struct Server {
     /// Of its disk; a wiped one has another.
     pub(crate) directory: Uuid,
     pub(crate) disk: SimDisk,
+    /// The mark of the cluster that its disk is of, once it has applied that.
+    pub(crate) founding: Option<u64>,
     /// Those that were taken out, as they were then.
     pub(crate) shelf: Vec<(Uuid, SimDisk)>,
     /// It is not started before.
@@ -90,6 +92,7 @@ impl Server {
             node,
             directory: Uuid::from_u64_pair(chance.next(), chance.next()),
             disk: SimDisk::default(),
+            founding: None,
             shelf: Vec::new(),
             away_until: 0,
             life: 0,
@@ -179,6 +182,13 @@ impl Server {
         self.shelf
             .push((self.directory, std::mem::take(&mut self.disk)));
         self.directory = Uuid::from_u64_pair(chance.next(), chance.next());
+        self.founding = None;
+    }
+
+    /// After it has applied something.
+    pub(crate) fn learn_founding(&mut self) {
+        let applied = || self.running.as_ref()?.app.founding();
+        self.founding = self.founding.or_else(applied);
     }
 
     /// The disk that was taken out last comes back, and the one there is goes.

@@ -1,5 +1,6 @@
-//! Seed after seed, for as long as there is time.
+//! Seed after seed: for as long as there is time, or until a mistake is found.
 
+use std::fmt::Debug;
 use std::str::FromStr;
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -35,4 +36,31 @@ pub(super) fn soak<S: Default + Send>(run: impl Fn(u64, &mut S) + Sync) -> Vec<S
         let seen = threads.into_iter().map(|thread| thread.join().unwrap());
         seen.collect()
     })
+}
+
+/// The same where nothing but the seeds is counted.
+pub(super) fn count(run: impl Fn(u64) -> Result<(), String> + Sync) {
+    let threads = soak(|seed, seeds: &mut u64| {
+        assert_eq!(run(seed), Ok(()), "seed {seed}");
+        *seeds += 1;
+    });
+    println!("{} seeds, 0 failed", threads.iter().sum::<u64>());
+}
+
+/// A mistake is found by the check that says `by`, and that seed finds nothing without it. The one that found it last is tried first: a change
+/// of the world gives seeds another meaning, and then the next ones are tried.
+pub(super) fn find<M: Copy + Debug + Default>(
+    mutation: M,
+    first: u64,
+    by: &str,
+    run: impl Fn(u64, M) -> Result<(), String>,
+) {
+    let seeds = from_environment("DOHLE_SIM_SEEDS").unwrap_or(400);
+    let found = (first..first + seeds).find_map(|seed| {
+        let why = run(seed, mutation).err()?;
+        why.contains(by).then_some((seed, why))
+    });
+    let (seed, why) = found.unwrap_or_else(|| panic!("{mutation:?} is not found"));
+    println!("{mutation:?} is found by seed {seed}: {why:.200}");
+    assert_eq!(run(seed, M::default()), Ok(()), "seed {seed}");
 }

@@ -7,7 +7,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use bytes::{Bytes, BytesMut};
-use uuid::Uuid;
 
 use super::app::{App, content_of};
 use super::brief::{brief, brief_message, brief_writes};
@@ -16,6 +15,7 @@ use super::clients::Client;
 use super::history::{History, Observation, Property, Violation, violated};
 use super::network::{Heard, Network, Way};
 use super::plan::{Beginning, Plan};
+use super::refounding::Former;
 use super::run::Run;
 use super::server::{Asked, Running, Server};
 use super::stats::Stats;
@@ -23,9 +23,7 @@ use crate::state_machine::Tick;
 use crate::types::{NodeId, Zxid};
 use crate::zab::codec;
 use crate::zab::mutation::Mutation;
-use crate::zab::{
-    Event as PeerEvent, Hello, Input, Message, PROTOCOL_VERSION, Ready, Voter, Voters, Write,
-};
+use crate::zab::{Event as PeerEvent, Input, Message, Ready, Voter, Voters, Write};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Event {
@@ -54,6 +52,8 @@ pub(crate) enum Event {
     FaultsEnd,
     /// A server that was alone becomes one of several.
     Grow,
+    /// All voters lose their disks.
+    Refound,
     Look,
 }
 
@@ -61,7 +61,7 @@ pub(crate) enum Event {
 pub(crate) struct World {
     pub(crate) plan: Plan,
     /// What is broken in every peer.
-    mutation: Mutation,
+    pub(crate) mutation: Mutation,
     pub(crate) chance: Chance,
     pub(crate) now: u64,
     events: BinaryHeap<Reverse<(u64, u64, u64)>>,
@@ -75,6 +75,7 @@ pub(crate) struct World {
     /// `ensemble.voters` of every server.
     pub(crate) configured: Voters,
     pub(crate) history: History,
+    pub(crate) former: Former,
     pub(crate) clients: Vec<Client>,
     pub(crate) next_request: u64,
     pub(crate) faults_over: bool,
@@ -118,6 +119,7 @@ impl World {
                 (NodeId(node), voter)
             })),
             history: History::default(),
+            former: Former::default(),
             clients: vec![Client::default(); plan.clients],
             next_request: 1,
             faults_over: false,
@@ -153,6 +155,13 @@ impl World {
         self.next_event += 1;
     }
 
+    pub(crate) fn cancel(&mut self, is_off: impl Fn(&Event) -> bool) {
+        self.pending.retain(|_, event| !is_off(event));
+        let pending = &self.pending;
+        self.events
+            .retain(|Reverse((.., number))| pending.contains_key(number));
+    }
+
     pub(crate) fn note(&mut self, what: impl FnOnce() -> String) {
         if let Some(trace) = self.trace.as_mut() {
             trace.push(format!("{:>10} {}", self.now, what()));
@@ -165,7 +174,7 @@ impl World {
 
     pub(crate) fn observe(&mut self, observation: Observation) -> Result<(), Violation> {
         self.note(|| format!("  {observation:?}"));
-        self.history.observe(observation)
+        self.judge(observation)
     }
 
     /// When something happens next.
@@ -227,6 +236,10 @@ impl World {
                 self.grow();
                 Ok(())
             }
+            Event::Refound => {
+                self.refound();
+                Ok(())
+            }
             Event::Look => self.look(),
         }
     }
@@ -251,7 +264,8 @@ impl World {
 
     fn start(&mut self, node: NodeId) -> Result<(), Violation> {
         let server = &self.servers[&node];
-        if server.running.is_some() || self.now < server.away_until && !self.faults_over {
+        let is_away = self.now < server.away_until && !self.faults_over;
+        if server.running.is_some() || is_away || self.waits_for_founding(node) {
             return Ok(());
         }
         let (configured, settings) = (self.configured_at(node), self.plan.settings.clone());
@@ -310,20 +324,11 @@ impl World {
             return Ok(());
         }
         let cut = self.network.is_cut(a, b) || self.network.is_cut(b, a);
-        let refused = || {
-            let of = |node: NodeId| self.hello(node);
-            let ask = |node: NodeId, hello: &Hello| {
-                let peer = &self.servers[&node].running.as_ref()?.peer;
-                let refusal = peer.admit(hello).err().map(|refusal| refusal.to_string());
-                refusal.or_else(|| self.keeps_out(peer, hello))
-            };
-            ask(a, &of(b)).or_else(|| ask(b, &of(a)))
-        };
         if !a_hears || !b_hears || cut {
             self.connect_in(10_000, a, b);
             return self.miss(a, b);
         }
-        if let Some(refusal) = refused() {
+        if let Some(refusal) = self.refusal(a, b).or_else(|| self.refusal(b, a)) {
             self.stats.refusals += 1;
             self.network.refuse(a, b, self.now, &mut self.chance);
             let reason: String = refusal.chars().take(60).collect();
@@ -346,22 +351,6 @@ impl World {
         let at = self.now + self.chance.between(least, least * 20);
         if self.connecting.insert((a.min(b), a.max(b))) {
             self.schedule(at, Event::Connect(a, b));
-        }
-    }
-
-    pub(super) fn hello(&self, node: NodeId) -> Hello {
-        let server = &self.servers[&node];
-        let running = server.running.as_ref();
-        let is_new = running.and_then(|r| r.peer.hello(Uuid::nil()).is_new);
-        Hello {
-            version: PROTOCOL_VERSION,
-            cluster_id: None,
-            is_new,
-            founding: None,
-            node,
-            directory: server.directory,
-            is_voter: self.configured.contains(node),
-            incarnation: Uuid::from_u128(server.life.into()),
         }
     }
 
@@ -521,6 +510,7 @@ impl World {
                 content: content_of(proposal),
             })?;
         }
+        self.server(node).learn_founding();
         for event in &events {
             self.note(|| format!("  {node}: {event:?}"));
             match event {

@@ -55,9 +55,12 @@ pub enum Mutation {
     AnyDiskVotes,
     /// The vote of a lost disk goes to the new one in one step: quorums of before and after need not meet.
     DiskExchangedAtOnce,
+    /// Servers know their cluster by its id alone, which `cluster.id` gives to every founding.
+    FoundingUnmarked,
 }
 
 impl Mutation {
+    /// Of the peer. `FoundingUnmarked` is one of its links.
     pub const ALL: [Mutation; 24] = [
         Mutation::TruncatedOnDiskOnly,
         Mutation::NewLeaderAckedEarly,

@@ -1,6 +1,7 @@
 //! The coordinator of each node, where it leads the partition: loaded some time after it was elected, gone with its reign.
 
 use super::mutation::Mutation;
+use super::patterns::{OTHER_TOPICS, in_another_dialect};
 use crate::config::{BrokerConfig, Origin};
 use crate::controller::command::{self, CreatePartitions, CreatePartitionsTopic};
 use crate::controller::image::MetadataImage;
@@ -13,6 +14,7 @@ use crate::runtime::coordinator::shard::{CoordinatorLog, LogAppend, RunningShard
 use crate::runtime::coordinator::shards::{LedPartition, read_state};
 use crate::sim::replication::cluster::Cluster;
 use crate::types::{AppendOrigin, LeaderEpoch, TimestampMs, TopicId};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot::Receiver;
@@ -86,7 +88,11 @@ pub(super) struct Coordinators {
 }
 
 impl Coordinators {
-    pub(super) fn new(nodes: usize, image: MetadataImage, mutation: Mutation) -> Self {
+    pub(super) fn new(nodes: usize, mut image: MetadataImage, mutation: Mutation) -> Self {
+        make(
+            &mut image,
+            OTHER_TOPICS.map(|name| topic(name, 1, 1)).into(),
+        );
         let session = super::world::SESSION_MS.to_string();
         let between_looks = match mutation {
             Mutation::RememberForEver => "1000000000",
@@ -131,6 +137,11 @@ impl Coordinators {
             id: topic.id,
             partitions: topic.partition_count() as i32,
         })
+    }
+
+    pub(super) fn ids_of(&self, topics: &[&str]) -> BTreeSet<TopicId> {
+        let ids = topics.iter().map(|name| self.image.topic_id(name).unwrap());
+        ids.collect()
     }
 
     pub(super) fn add_partition(&mut self) {
@@ -243,6 +254,12 @@ impl Coordinators {
                 if self.mutation == Mutation::LookForConsumersAlone =>
             {
                 shard.command(Command::Metadata(Arc::clone(&self.image)));
+            }
+            Request::ConsumerGroupHeartbeat(beat)
+                if self.mutation == Mutation::ReadAnotherDialect =>
+            {
+                let pattern = beat.subscribed_topic_regex.as_deref();
+                beat.subscribed_topic_regex = pattern.map(in_another_dialect);
             }
             _ => {}
         }

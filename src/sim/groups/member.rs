@@ -3,13 +3,14 @@
 //! It behaves as clients do: it reads what it owns from where that was committed, commits how far it is, and has nothing any more as
 //! soon as it hears that it may not. One request is on its way at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::coordinator::{TOPIC, Topic};
+use super::coordinator::{Coordinators, TOPIC, Topic};
 use super::history::History;
+use super::patterns::{OTHER_TOPICS, Pattern};
 use super::world::SESSION_MS;
 use crate::error::ErrorCode;
 use crate::group::command::*;
@@ -41,6 +42,27 @@ pub(super) enum About {
     Positions(TopicId, Vec<(i32, i64)>),
 }
 
+/// A subscription by a regular expression, as far as it is about the other topics than the one that all read.
+#[derive(Debug)]
+pub(super) struct ByPattern {
+    text: &'static str,
+    /// That it stands for, and that it does not.
+    pub(super) matched: BTreeSet<TopicId>,
+    unmatched: BTreeSet<TopicId>,
+    pub(super) owned: BTreeSet<TopicId>,
+}
+
+impl ByPattern {
+    fn gets(&mut self, assigned: &TopicPartitions) -> Result<(), String> {
+        let topics = assigned.keys().copied();
+        if let Some(topic) = topics.clone().find(|one| self.unmatched.contains(one)) {
+            return Err(format!("the pattern {} is taken for {topic}", self.text));
+        }
+        self.owned = topics.filter(|one| self.matched.contains(one)).collect();
+        Ok(())
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) group: Arc<str>,
@@ -48,6 +70,7 @@ pub(super) struct Member {
     /// Of a static member.
     instance: Option<Arc<str>>,
     topic: Topic,
+    pub(super) by_pattern: Option<ByPattern>,
     /// As the leader of a classic group: how many partitions it deals out; 0 where it goes by what the leader before it has dealt out.
     deals: Option<i32>,
     id: Arc<str>,
@@ -67,6 +90,7 @@ impl Member {
             is_classic,
             instance: None,
             topic,
+            by_pattern: None,
             deals: None,
             id: match is_classic {
                 true => "".into(),
@@ -82,6 +106,18 @@ impl Member {
     /// Whoever has the same name later takes its place.
     pub(super) fn named(mut self, instance: &str) -> Self {
         self.instance = Some(instance.into());
+        self
+    }
+
+    /// Of the consumer protocol, where the coordinator looks it up.
+    pub(super) fn subscribed_by(mut self, pattern: Pattern, coordinators: &Coordinators) -> Self {
+        let matched = coordinators.ids_of(pattern.topics);
+        self.by_pattern = Some(ByPattern {
+            text: pattern.text,
+            unmatched: &coordinators.ids_of(&OTHER_TOPICS) - &matched,
+            matched,
+            owned: BTreeSet::new(),
+        });
         self
     }
 
@@ -133,6 +169,7 @@ impl Member {
         match &self.phase {
             Phase::Out => {
                 self.owned.clear();
+                self.by_pattern.iter_mut().for_each(|by| by.owned.clear());
                 (self.join(chance), About::Membership)
             }
             Phase::Joined(members) => (self.sync(members), About::Membership),
@@ -212,6 +249,9 @@ impl Member {
         if !self.owned.is_empty() {
             owned.insert(self.topic.id, self.owned.keys().copied().collect());
         }
+        let others = self.by_pattern.iter().flat_map(|by| &by.owned);
+        owned.extend(others.map(|topic| (*topic, [0].into())));
+        let pattern = self.by_pattern.as_ref().map(|by| by.text.into());
         Request::ConsumerGroupHeartbeat(Box::new(ConsumerGroupHeartbeat {
             group_id: Arc::clone(&self.group),
             member_id: Arc::clone(&self.id),
@@ -222,8 +262,8 @@ impl Member {
             instance_id: self.instance.clone(),
             rack_id: None,
             rebalance_timeout_ms: if says_all { SESSION_MS * 2 } else { -1 },
-            subscribed_topic_names: says_all.then(|| vec![TOPIC.into()]),
-            subscribed_topic_regex: None,
+            subscribed_topic_names: (says_all && pattern.is_none()).then(|| vec![TOPIC.into()]),
+            subscribed_topic_regex: pattern.filter(|_| says_all),
             server_assignor: None,
             owned: Some(owned),
             client_id: "c".into(),
@@ -303,6 +343,12 @@ impl Member {
             }
             Reply::ConsumerGroupHeartbeat(beat) => {
                 self.says_all = beat.error != ErrorCode::None;
+                if let Some(by) = &mut self.by_pattern {
+                    if beat.error == ErrorCode::InvalidRegularExpression {
+                        return Err(format!("the pattern {} is refused", by.text));
+                    }
+                    beat.assignment.iter().try_for_each(|all| by.gets(all))?;
+                }
                 if beat.error == ErrorCode::None {
                     self.phase = Phase::In;
                     self.epoch = beat.member_epoch;

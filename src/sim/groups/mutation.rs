@@ -18,6 +18,8 @@ pub(super) enum Mutation {
     LookForConsumersAlone,
     /// What is remembered of a group is not looked through when that is gone.
     RememberForEver,
+    /// Regular expressions are read as the `regex` crate reads them.
+    ReadAnotherDialect,
 }
 
 impl Mutation {

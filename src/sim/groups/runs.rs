@@ -40,6 +40,12 @@ fn known_mistakes_are_found() {
     }
 }
 
+#[test]
+fn expressions_that_are_read_in_another_dialect_are_found() {
+    let play = |seed, mutation| run(seed, mutation).1;
+    soak::find(Mutation::ReadAnotherDialect, 1, "the pattern", play);
+}
+
 /// `DOHLE_SIM_SEED=7 cargo test --lib sim::groups::runs::replay -- --ignored --nocapture`
 #[test]
 #[ignore = "runs the seed of DOHLE_SIM_SEED"]

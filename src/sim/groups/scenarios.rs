@@ -4,6 +4,7 @@ use super::coordinator::{Coordinators, TOPIC};
 use super::history::History;
 use super::member::Member;
 use super::mutation::Mutation;
+use super::patterns::{PATTERNS, Pattern};
 use super::world::SESSION_MS;
 use crate::controller::testing::{cluster_of, make, topic};
 use crate::error::ErrorCode;
@@ -115,9 +116,18 @@ impl Scene {
 
     /// A member and its coordinator go on until it is so.
     fn goes_on(&mut self, member: &mut Member, is_so: impl Fn(&Member) -> bool) -> bool {
+        self.comes_to(member, is_so).unwrap()
+    }
+
+    /// The same, where what it is told may be wrong.
+    fn comes_to(
+        &mut self,
+        member: &mut Member,
+        is_so: impl Fn(&Member) -> bool,
+    ) -> Result<bool, String> {
         for _ in 0..300 {
             if is_so(member) {
-                return true;
+                return Ok(true);
             }
             self.passes(5);
             member.sees(self.coordinators.topic());
@@ -128,13 +138,12 @@ impl Scene {
             for _ in 0..100 {
                 self.passes(5);
                 if let Ok(reply) = reply.try_recv() {
-                    let heard = member.hear(about, reply, true, &mut self.history);
-                    heard.unwrap();
+                    member.hear(about, reply, true, &mut self.history)?;
                     break;
                 }
             }
         }
-        false
+        Ok(false)
     }
 }
 
@@ -216,6 +225,30 @@ fn a_group_is_deleted(scene: &mut Scene) -> Result<(), String> {
     match scene.coordinators.remembered() {
         0 => Ok(()),
         left => Err(format!("{left} groups are remembered")),
+    }
+}
+
+/// The only member of a group gets the topics that its expression stands for, and no others.
+fn a_member_subscribes_by(scene: &mut Scene, pattern: Pattern) -> Result<(), String> {
+    let member = Member::new(1, "g", false, scene.coordinators.topic());
+    let mut member = member.subscribed_by(pattern, &scene.coordinators);
+    let has_all = |member: &Member| {
+        let by = member.by_pattern.as_ref();
+        reads(PARTITIONS)(member) && by.is_some_and(|by| by.owned == by.matched)
+    };
+    match scene.comes_to(&mut member, has_all)? {
+        true => Ok(()),
+        false => Err(format!("topics are left out: {member:?}")),
+    }
+}
+
+#[test]
+fn each_expression_stands_for_its_topics_and_would_not_in_another_dialect() {
+    for pattern in PATTERNS {
+        let play = |mutation| a_member_subscribes_by(&mut Scene::new(mutation), pattern);
+        assert_eq!(play(Mutation::None), Ok(()));
+        let found = play(Mutation::ReadAnotherDialect).expect_err(pattern.text);
+        println!("{found:.200}");
     }
 }
 

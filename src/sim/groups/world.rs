@@ -9,6 +9,7 @@ use super::coordinator::{Coordinators, TOPIC, Topic};
 use super::history::History;
 use super::member::{About, Member};
 use super::mutation::Mutation;
+use super::patterns::PATTERNS;
 use crate::controller::testing::{cluster_of, make, topic};
 use crate::group::command::{Reply, Request};
 use crate::sim::chance::Chance;
@@ -27,12 +28,14 @@ const TOPIC_STAYS: u64 = 6_000;
 enum Speaks {
     Classic,
     Consumer,
+    /// The same, and it subscribes by any of the regular expressions.
+    Pattern,
     /// One or the other. It is a static member, and may change its mind when it comes back.
     Either,
 }
 
 /// By their groups: one is a group of consumers as long as one of those is in it.
-const MEMBERS: [(&str, Speaks); 12] = [
+const MEMBERS: [(&str, Speaks); 14] = [
     ("classic", Speaks::Classic),
     ("classic", Speaks::Classic),
     ("classic", Speaks::Classic),
@@ -45,8 +48,10 @@ const MEMBERS: [(&str, Speaks); 12] = [
     ("static", Speaks::Either),
     ("static", Speaks::Either),
     ("static", Speaks::Either),
+    ("pattern", Speaks::Pattern),
+    ("pattern", Speaks::Pattern),
 ];
-const GROUPS: usize = 4;
+const GROUPS: usize = 5;
 /// Whoever waits longer asks again; who joins waits for the others.
 const PATIENCE_MS: u64 = SESSION_MS as u64 * 3;
 
@@ -125,6 +130,10 @@ impl World {
         Client {
             member: match speaks {
                 Speaks::Either => member.named(&format!("i{at}")),
+                Speaks::Pattern => {
+                    let pattern = self.cluster.chance.pick(&PATTERNS).unwrap();
+                    member.subscribed_by(pattern, &self.coordinators)
+                }
                 _ => member,
             },
             knows: 0,
@@ -163,6 +172,15 @@ impl World {
         }
         readers.len() == GROUPS * topic.partitions as usize
             && readers.values().all(|count| *count == 1)
+            && self.are_patterns_served()
+    }
+
+    /// Whether every other topic that somebody's expression stands for is read by one member.
+    fn are_patterns_served(&self) -> bool {
+        let members = self.clients.iter().map(|client| &client.member);
+        let all = members.filter_map(|member| member.by_pattern.as_ref());
+        let mut matched = all.clone().flat_map(|by| &by.matched);
+        matched.all(|topic| all.clone().filter(|by| by.owned.contains(topic)).count() == 1)
     }
 
     fn step(&mut self) -> Result<(), String> {

@@ -15,6 +15,9 @@
 //! Metadata is ordered by a simulated ensemble (`ensemble`) in every second run, whose faults are then those of the nodes; in the others it is
 //! committed at once, which is quicker and leaves more room for the rest.
 //!
+//! `errands` are the requests of other brokers to the partition's leader. Two small worlds stand beside this one: `leaders` has many partitions and no
+//! logs, `mounts` one server whose disks are not all there when it starts.
+//!
 //! Not here: sockets, threads.
 
 mod broker;
@@ -23,7 +26,10 @@ pub(crate) mod cluster;
 mod consumer;
 mod controller;
 mod ensemble;
+mod errands;
 mod history;
+mod leaders;
+mod mounts;
 pub(crate) mod mutation;
 mod node;
 mod producer;

@@ -56,10 +56,20 @@ pub(in crate::sim) enum Mutation {
     StopWithoutLeave,
     /// Who starts again is taken to have what it acknowledged, though a replica in sync shows that it has more.
     BelieveTheDisk,
+    /// A request to another broker waits for its timeout, though that one was replaced long before.
+    WaitForTheReplaced,
+    /// One command brings preferred leaders back in each interval, however many are away.
+    ReturnSomeLeaders,
+    /// When a server that joins has its share, preferred leaders come back, whatever is said of them.
+    MoveLeadersOnJoining,
+    /// The first log directory is formatted before the others are looked at.
+    FormatBeforeLooking,
+    /// Whatever is named becomes a log directory.
+    TakeAnyFolder,
 }
 
 impl Mutation {
-    /// Those that chance finds, with the seed that found it last. What takes a rarer chain of events is among the scenarios.
+    /// Those that chance finds in this world, with the seed that found it last. What takes a rarer chain of events is among the scenarios.
     pub(super) const FOUND_BY_CHANCE: [(Mutation, u64); 10] = [
         (Mutation::TruncateToHighWatermark, 26),
         (Mutation::TruncateNothing, 3),

@@ -27,6 +27,7 @@ fn run(seed: u64, mutation: Mutation) -> (World, Result<(), String>) {
 #[test]
 fn nothing_acknowledged_is_lost_and_replicas_agree() {
     let (mut acknowledged, mut leaders, mut disks, mut minimums, mut topics) = (0, 0, 0, 0, 0);
+    let mut redirected = 0;
     for seed in 1..=40 {
         let (world, result) = run(seed, Mutation::None);
         assert_eq!(result, Ok(()), "seed {seed}");
@@ -35,6 +36,7 @@ fn nothing_acknowledged_is_lost_and_replicas_agree() {
         disks += world.cluster.disks;
         minimums += world.cluster.minimums;
         topics += world.cluster.topics;
+        redirected += world.errands.redirected;
     }
     println!(
         "{acknowledged} records acknowledged by {leaders} leaders, {disks} disks replaced, {minimums} other minimums, {topics} topics made again"
@@ -43,6 +45,7 @@ fn nothing_acknowledged_is_lost_and_replicas_agree() {
         acknowledged > 2_000 && leaders > 100 && disks > 5 && minimums > 10 && topics > 5,
         "too little happened"
     );
+    assert!(redirected > 20, "{redirected} requests lost their broker");
 }
 
 #[test]
@@ -69,6 +72,12 @@ fn known_mistakes_are_found() {
         println!("{mutation:?} is found by seed {found:?}");
         assert!(found.is_some(), "{mutation:?} is not found");
     }
+}
+
+#[test]
+fn a_broker_that_waits_for_one_that_was_replaced_is_found() {
+    let play = |seed, mutation| run(seed, mutation).1;
+    soak::find(Mutation::WaitForTheReplaced, 3, "still waits", play);
 }
 
 /// An empty follower begins within a batch, under a leader that has lost a deletion and its high watermark.

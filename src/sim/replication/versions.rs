@@ -9,7 +9,7 @@ use crate::types::{LeaderEpoch, NodeId, PartitionId, TimestampMs, TopicId};
 pub(in crate::sim) const TOPIC: &str = "t";
 
 pub(in crate::sim) struct Version {
-    pub(super) image: MetadataImage,
+    pub(in crate::sim) image: MetadataImage,
     /// From the one before.
     pub(super) delta: MetadataDelta,
     pub(super) at: TimestampMs,

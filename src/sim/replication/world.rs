@@ -1,4 +1,4 @@
-//! The cluster with those who use it: producers that number their batches and one that does not, and consumers.
+//! The cluster with those who use it: producers that number their batches and one that does not, consumers, and other brokers.
 
 use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::TryRecvError;
@@ -6,6 +6,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 use super::clients::Client;
 use super::cluster::Cluster;
 use super::consumer::Consumer;
+use super::errands::Errands;
 use super::history::History;
 use super::mutation::Mutation;
 use crate::protocol::compression::Compression;
@@ -33,6 +34,7 @@ pub(super) struct World {
     next_value: u64,
     clients: Vec<Client>,
     pub(super) consumers: Vec<Consumer>,
+    pub(super) errands: Errands,
 }
 
 impl World {
@@ -53,6 +55,7 @@ impl World {
 
     pub(super) fn with(cluster: Cluster) -> Self {
         Self {
+            errands: Errands::new(&cluster),
             cluster,
             history: History::default(),
             sent: Vec::new(),
@@ -123,6 +126,7 @@ impl World {
             }
         }
         self.hear()?;
+        self.errands.step(&self.cluster)?;
         let client = self.cluster.chance.below(PRODUCERS) as usize;
         self.clients[client].step(&mut self.cluster, &mut self.history)?;
         if self.cluster.chance.permille(100) {

@@ -1,0 +1,162 @@
+//! When the controller looks for partitions that should have another leader, and for how long it goes on. Pure: `runtime/balancer.rs` has the clock.
+//!
+//! Preferred leaders come back by one command after the other, until none has any effect: those that are left cannot lead now. Partitions
+//! without a leader are looked for whatever is said of preferred ones.
+
+use crate::config::BrokerConfig;
+use crate::controller::command::Command;
+use crate::controller::elect_leaders::away_from_preferred;
+use crate::controller::image::MetadataImage;
+use crate::state_machine::Tick;
+
+/// What is done again and again, with a time between.
+#[derive(Debug)]
+struct Repeated {
+    due: Tick,
+}
+
+impl Repeated {
+    fn is_due(&mut self, now: Tick, interval_ms: i64) -> bool {
+        let is_due = now >= self.due;
+        if is_due {
+            self.due = now.plus_ms(interval_ms.max(1));
+        }
+        is_due
+    }
+}
+
+/// Of one leader of the ensemble.
+#[derive(Debug)]
+pub(crate) struct Elections {
+    preferred: Repeated,
+    unclean: Repeated,
+    /// Preferred leaders that come back in one command: others are decided between two of them.
+    at_once: u32,
+    /// While they come back: how many were away before the last command.
+    away: Option<usize>,
+}
+
+impl Elections {
+    pub(crate) fn begin(now: Tick, config: &BrokerConfig, at_once: u32) -> Self {
+        Self {
+            // Whoever was elected with this leader has just begun: the first look comes after a whole interval.
+            preferred: Repeated {
+                due: now.plus_ms(interval_ms(config)),
+            },
+            unclean: Repeated { due: now },
+            at_once,
+            away: None,
+        }
+    }
+
+    /// Replicas have been spread: their preferred leaders need not wait for the interval.
+    pub(crate) fn on_settled(&mut self, now: Tick) {
+        self.preferred.due = now;
+    }
+
+    /// The next command of the look that began at `now`, to be asked for when the one before is decided. `None` ends the look.
+    pub(crate) fn next(
+        &mut self,
+        image: &MetadataImage,
+        config: &BrokerConfig,
+        now: Tick,
+    ) -> Option<Command> {
+        // Whoever may lead uncleanly mostly does so at once. This finds what a new controller's own file allows.
+        let unclean_ms = config.unclean_leader_election_interval_ms;
+        if self.unclean.is_due(now, unclean_ms) {
+            return Some(Command::RebalanceLeaders(0));
+        }
+        if self.preferred.is_due(now, interval_ms(config)) && config.auto_leader_rebalance_enable {
+            self.away = Some(usize::MAX);
+        }
+        let before = self.away?;
+        let away = away_from_preferred(image);
+        self.away = (0 < away && away < before).then_some(away);
+        self.away.map(|_| Command::RebalanceLeaders(self.at_once))
+    }
+}
+
+fn interval_ms(config: &BrokerConfig) -> i64 {
+    let seconds = config.leader_imbalance_check_interval_seconds;
+    seconds.saturating_mul(1_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Origin;
+    use crate::controller::records::{PartitionChangeRecord, Record};
+    use crate::controller::testing::{cluster_of, commit, fence, make, run, topic};
+
+    const AT_ONCE: u32 = 1_000;
+
+    /// Every partition is led by its second replica.
+    fn all_away(partitions: i32) -> MetadataImage {
+        let mut image = cluster_of(&[(1, None), (2, None)]);
+        make(&mut image, vec![topic("t", partitions, 2)]);
+        let all = image.topic("t").unwrap();
+        let away = all.partitions().map(|(partition, state)| {
+            let mut change = PartitionChangeRecord::new(all.id, partition);
+            change.leader = Some(state.replicas[1]);
+            Record::PartitionChange(change)
+        });
+        let away: Vec<Record> = away.collect();
+        commit(&mut image, &away);
+        assert_eq!(away_from_preferred(&image), partitions as usize);
+        image
+    }
+
+    /// How many preferred leaders each command of a look asks for.
+    fn look(
+        elections: &mut Elections,
+        image: &mut MetadataImage,
+        config: &BrokerConfig,
+        now: Tick,
+    ) -> Vec<u32> {
+        let mut asked = Vec::new();
+        while let Some(Command::RebalanceLeaders(most)) = elections.next(image, config, now) {
+            run(image, Command::RebalanceLeaders(most));
+            asked.push(most);
+        }
+        asked
+    }
+
+    #[test]
+    fn a_look_comes_after_its_interval_whenever_the_one_before_was() {
+        let mut looks = Repeated { due: Tick(0) };
+        let due = [0, 1, 99, 100, 350, 449, 450].map(|ms| looks.is_due(Tick(ms), 100));
+        assert_eq!(due, [true, false, false, true, true, false, true]);
+    }
+
+    #[test]
+    fn partitions_get_an_unclean_leader_though_preferred_ones_stay_away() {
+        for (enabled, expected) in [("true", &[0, AT_ONCE][..]), ("false", &[0])] {
+            let (mut image, mut config) = (all_away(2), BrokerConfig::default());
+            let name = "auto.leader.rebalance.enable";
+            config.set_static(name, enabled, Origin::File).unwrap();
+            let mut elections = Elections::begin(Tick(0), &config, AT_ONCE);
+            assert_eq!(look(&mut elections, &mut image, &config, Tick(0)), [0]);
+            let later = Tick(0).plus_ms(interval_ms(&config));
+            assert_eq!(look(&mut elections, &mut image, &config, later), expected);
+        }
+    }
+
+    #[test]
+    fn all_leaders_come_back_that_can() {
+        for (gone, commands, left) in [(None, 3, 0), (Some(1), 1, 1_250)] {
+            let (mut image, config) = (all_away(2_500), BrokerConfig::default());
+            if let Some(gone) = gone {
+                fence(&mut image, gone);
+            }
+            let mut elections = Elections::begin(Tick(0), &config, AT_ONCE);
+            look(&mut elections, &mut image, &config, Tick(0));
+            elections.on_settled(Tick(1));
+            let asked = look(&mut elections, &mut image, &config, Tick(1));
+            assert_eq!(
+                (asked.len(), away_from_preferred(&image)),
+                (commands, left),
+                "without {gone:?}"
+            );
+        }
+    }
+}

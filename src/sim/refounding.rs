@@ -1,0 +1,124 @@
+//! All voters lose their disks at once, and found another cluster under the same `cluster.id`. The observers still have the first one.
+//!
+//! They are away until every voter knows the mark of the new founding. From then on they come and go as anybody does, and must neither lose what they have nor
+//! take anything of the new cluster. When the faults are over somebody gives them empty disks, as their refusal says.
+
+use std::collections::BTreeSet;
+
+use uuid::Uuid;
+
+use super::disk::Luck;
+use super::history::{History, Observation, Property, Violation, violated};
+use super::plan::Beginning;
+use super::world::{Event, World};
+use crate::types::NodeId;
+use crate::zab::admission::is_of_same_founding;
+use crate::zab::mutation::Mutation;
+use crate::zab::{Hello, PROTOCOL_VERSION};
+
+/// `cluster.id`
+const CLUSTER_ID: &str = "the-same";
+
+/// The cluster that was there first.
+#[derive(Debug, Default)]
+pub(crate) struct Former {
+    history: History,
+    /// Whose disks still have it.
+    servers: BTreeSet<NodeId>,
+}
+
+impl World {
+    pub(super) fn refound(&mut self) {
+        self.note(|| "all voters get empty disks".into());
+        for node in self.nodes() {
+            self.crash(node, Luck::Everything);
+            if self.configured.contains(node) || self.servers[&node].founding.is_none() {
+                self.empty_disk(node);
+            } else {
+                self.former.servers.insert(node);
+            }
+        }
+        self.former.history = std::mem::take(&mut self.history);
+        // What clients have seen of the first cluster says nothing of the next.
+        self.cancel(|event| matches!(event, Event::Ask(..)));
+    }
+
+    fn empty_disk(&mut self, node: NodeId) {
+        let mut chance = self.chance.clone();
+        self.server(node).wipe(&mut chance);
+        self.chance = chance;
+    }
+
+    /// Whether a server of the former cluster stays away for another while.
+    pub(super) fn waits_for_founding(&mut self, node: NodeId) -> bool {
+        let mut voters = self.configured.nodes();
+        let waits = self.former.servers.contains(&node)
+            && voters.any(|voter| self.servers[&voter].founding.is_none());
+        drop(voters);
+        if waits {
+            let at = self.now + self.plan.settings.timeout_ms * 250;
+            self.schedule(at, Event::Start(node));
+        }
+        waits
+    }
+
+    /// Somebody has read why the servers of the former cluster are refused.
+    pub(super) fn empty_former_disks(&mut self) {
+        for node in std::mem::take(&mut self.former.servers) {
+            self.crash(node, Luck::Everything);
+            self.empty_disk(node);
+        }
+    }
+
+    /// Each server is held to the history of its own cluster.
+    pub(super) fn judge(&mut self, observation: Observation) -> Result<(), Violation> {
+        match observation {
+            Observation::Started { node, .. }
+            | Observation::Restored { node, .. }
+            | Observation::Delivered { node, .. }
+                if self.former.servers.contains(&node) =>
+            {
+                self.former.history.observe(observation).or_else(|found| {
+                    let why = format!("{node} takes another cluster for its own: {}", found.why);
+                    violated(Property::OneCluster, why)
+                })
+            }
+            Observation::Read { node, .. } if self.former.servers.contains(&node) => {
+                let why = format!("{node} answers a client by the leader of another cluster");
+                violated(Property::OneCluster, why)
+            }
+            _ => self.history.observe(observation),
+        }
+    }
+
+    /// What a server says first on a connection.
+    pub(super) fn hello(&self, node: NodeId) -> Hello {
+        let server = &self.servers[&node];
+        let running = server.running.as_ref();
+        let is_new = running.and_then(|r| r.peer.hello(Uuid::nil()).is_new);
+        let is_named = matches!(self.plan.beginning, Beginning::Refounded { .. });
+        let founding = server.founding.filter(|_| is_named);
+        Hello {
+            version: PROTOCOL_VERSION,
+            cluster_id: founding.map(|_| CLUSTER_ID.to_owned()),
+            is_new,
+            founding: founding.filter(|_| self.mutation != Mutation::FoundingUnmarked),
+            node,
+            directory: server.directory,
+            is_voter: self.configured.contains(node),
+            incarnation: Uuid::from_u128(server.life.into()),
+        }
+    }
+
+    /// Why a server does not let another one in, if it does not.
+    pub(super) fn refusal(&self, node: NodeId, other: NodeId) -> Option<String> {
+        let (peer, hello) = (
+            &self.servers[&node].running.as_ref()?.peer,
+            self.hello(other),
+        );
+        let admitted = peer.admit(&hello);
+        let admitted = admitted.and_then(|()| is_of_same_founding(&hello, &self.hello(node)));
+        let refusal = admitted.err().map(|refusal| refusal.to_string());
+        refusal.or_else(|| self.keeps_out(peer, &hello))
+    }
+}

@@ -1,0 +1,267 @@
+//! Who leads many partitions while servers go, come back and join: the real controller and what it does of its own accord, without any logs.
+//!
+//! With `auto.leader.rebalance.enable` every preferred replica leads an interval after it is in sync, however many there are. Without it a
+//! leader stays for as long as it is there and has a replica.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::mutation::Mutation;
+use super::versions::TOPIC;
+use crate::config::{BrokerConfig, Origin};
+use crate::controller::PartitionState;
+use crate::controller::balance::elections::Elections;
+use crate::controller::balance::steps;
+use crate::controller::command::{
+    AlterPartition, ChangeBroker, Command, InSyncReplica, PartitionIsr,
+};
+use crate::controller::image::MetadataImage;
+use crate::controller::testing::{cluster_of, make, registration, run, topic};
+use crate::sim::chance::Chance;
+use crate::sim::soak;
+use crate::state_machine::Tick;
+use crate::types::{LeaderEpoch, NodeId, PartitionId};
+
+/// In seconds, with a look in each.
+const INTERVAL: u64 = 5;
+const SECONDS: u64 = 120;
+/// Preferred leaders in one command: a thousand in a cluster that has many times that.
+const AT_ONCE: u32 = 2;
+const MOST_BROKERS: i32 = 6;
+
+struct World {
+    chance: Chance,
+    mutation: Mutation,
+    config: BrokerConfig,
+    image: MetadataImage,
+    elections: Elections,
+    second: u64,
+    /// Since which second a preferred replica could have led instead of the leader of an epoch, under this controller.
+    waiting: BTreeMap<(PartitionId, NodeId, LeaderEpoch), u64>,
+    /// How many leaders the controller has moved of its own accord.
+    returned: u64,
+}
+
+impl World {
+    fn new(seed: u64, mutation: Mutation) -> Self {
+        let mut chance = Chance::new(seed);
+        let options = [
+            (
+                "auto.leader.rebalance.enable",
+                chance.permille(600).to_string(),
+            ),
+            (
+                "leader.imbalance.check.interval.seconds",
+                INTERVAL.to_string(),
+            ),
+            ("unclean.leader.election.interval.ms", "3000".to_owned()),
+        ];
+        let mut config = BrokerConfig::default();
+        for (name, value) in options {
+            config.set_static(name, &value, Origin::File).unwrap();
+        }
+        let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
+        let (partitions, copies) = (chance.between(3, 30), chance.between(2, 3));
+        make(
+            &mut image,
+            vec![topic(TOPIC, partitions as i32, copies as i16)],
+        );
+        Self {
+            elections: Elections::begin(Tick(0), &config, AT_ONCE),
+            chance,
+            mutation,
+            config,
+            image,
+            second: 0,
+            waiting: BTreeMap::new(),
+            returned: 0,
+        }
+    }
+
+    fn run(&mut self) -> Result<(), String> {
+        while self.second < SECONDS {
+            self.second += 1;
+            self.disturb()?;
+            self.catch_up()?;
+            self.look()?;
+            self.judge()?;
+        }
+        Ok(())
+    }
+
+    fn now(&self) -> Tick {
+        Tick(self.second * 1_000)
+    }
+
+    fn states(&self) -> Vec<(PartitionId, PartitionState)> {
+        let all = self.image.topic(TOPIC).unwrap().partitions();
+        all.map(|(id, state)| (id, state.clone())).collect()
+    }
+
+    /// No command takes the lead from somebody who can go on with it, unless that was asked for.
+    fn decide(&mut self, command: Command) -> Result<(), String> {
+        let before = self.states();
+        run(&mut self.image, command);
+        for ((id, before), (_, after)) in before.iter().zip(self.states()) {
+            let leader = before.leader;
+            let can_go_on = self.image.is_active(leader) && after.replicas.contains(&leader);
+            if after.leader == leader || !can_go_on {
+                continue;
+            }
+            if !self.config.auto_leader_rebalance_enable {
+                return Err(format!(
+                    "partition {} is taken from node {leader}, though leaders are to stay",
+                    id.0
+                ));
+            }
+            self.returned += 1;
+        }
+        Ok(())
+    }
+
+    fn disturb(&mut self) -> Result<(), String> {
+        let brokers = self.image.brokers().count() as i32;
+        let id = NodeId(self.chance.between(1, brokers as u64) as i32);
+        let broker = self.image.broker(id).unwrap();
+        let change = ChangeBroker {
+            id,
+            epoch: broker.epoch,
+            fenced: Some(!broker.fenced),
+            in_controlled_shutdown: None,
+            offline_directories: None,
+            cordoned_directories: None,
+            gone_with: None,
+        };
+        match self.chance.below(40) {
+            0..=2 => self.decide(Command::ChangeBroker(change)),
+            3..=30 if broker.fenced => self.decide(Command::ChangeBroker(change)),
+            31 if brokers < MOST_BROKERS => {
+                self.decide(Command::RegisterBroker(registration(brokers + 1, None)))
+            }
+            32 => {
+                // Another one leads the ensemble, and counts anew.
+                self.elections = Elections::begin(self.now(), &self.config, AT_ONCE);
+                self.waiting.clear();
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Most leaders find all their followers in sync that are there.
+    fn catch_up(&mut self) -> Result<(), String> {
+        for (partition, state) in self.states() {
+            let there = state
+                .replicas
+                .iter()
+                .filter(|id| self.image.is_active(**id));
+            let there = there.map(|id| InSyncReplica {
+                id: *id,
+                epoch: None,
+            });
+            let new_isr: Vec<InSyncReplica> = there.collect();
+            let Some(leader) = self.image.broker(state.leader) else {
+                continue;
+            };
+            if new_isr.len() == state.isr.len() || self.chance.permille(300) {
+                continue;
+            }
+            self.decide(Command::AlterPartition(AlterPartition {
+                broker: leader.id,
+                broker_epoch: leader.epoch,
+                partitions: vec![PartitionIsr {
+                    topic_id: self.image.topic_id(TOPIC).unwrap(),
+                    partition,
+                    leader_epoch: state.leader_epoch,
+                    partition_epoch: state.partition_epoch,
+                    new_isr,
+                    recovering: false,
+                    on_disk: Some(true),
+                    lacks: None,
+                }],
+            }))?;
+        }
+        Ok(())
+    }
+
+    /// What the balancer does each second.
+    fn look(&mut self) -> Result<(), String> {
+        let (now, mut has_asked) = (self.now(), false);
+        while let Some(command) = self.elections.next(&self.image, &self.config, now) {
+            let is_preferred = matches!(command, Command::RebalanceLeaders(1..));
+            if !has_asked || self.mutation != Mutation::ReturnSomeLeaders {
+                self.decide(command)?;
+            }
+            has_asked |= is_preferred;
+        }
+        let Some(task) = steps::task(&self.image, &BTreeSet::new(), true) else {
+            return Ok(());
+        };
+        let steps = steps::next(&self.image, &task, 5, &|_, _| 0);
+        for command in steps.commands {
+            self.decide(command)?;
+        }
+        if steps.is_settled {
+            self.elections.on_settled(now);
+            if self.mutation == Mutation::MoveLeadersOnJoining {
+                self.decide(Command::RebalanceLeaders(u32::MAX))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn judge(&mut self) -> Result<(), String> {
+        let before = std::mem::take(&mut self.waiting);
+        for (id, state) in self.states() {
+            let preferred = state.replicas[0];
+            let could_lead = self.config.auto_leader_rebalance_enable
+                && state.isr.contains(&preferred)
+                && self.image.is_active(preferred)
+                && !state.is_reassigned();
+            if !could_lead || state.leader == preferred {
+                continue;
+            }
+            let who = (id, preferred, state.leader_epoch);
+            let since = before.get(&who).copied().unwrap_or(self.second);
+            self.waiting.insert(who, since);
+            if self.second > since + INTERVAL {
+                return Err(format!(
+                    "node {preferred} is preferred for partition {}, was in sync in second {since}, and does not lead it in second {}",
+                    id.0, self.second
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn play(seed: u64, mutation: Mutation) -> Result<(), String> {
+    World::new(seed, mutation).run()
+}
+
+#[test]
+fn preferred_leaders_come_back_within_an_interval_where_they_are_to() {
+    let mut returned = 0;
+    for seed in 1..=20 {
+        let mut world = World::new(seed, Mutation::None);
+        assert_eq!(world.run(), Ok(()), "seed {seed}");
+        returned += world.returned;
+    }
+    println!("{returned} leaders came back");
+    assert!(returned > 200, "too little happened");
+}
+
+#[test]
+fn known_mistakes_are_found() {
+    for (mutation, seed, by) in [
+        (Mutation::ReturnSomeLeaders, 1, "does not lead it"),
+        (Mutation::MoveLeadersOnJoining, 4, "leaders are to stay"),
+    ] {
+        soak::find(mutation, seed, by, play);
+    }
+}
+
+#[test]
+#[ignore = "runs for DOHLE_SIM_SECONDS"]
+fn soak() {
+    soak::count(|seed| play(seed, Mutation::None));
+}

@@ -1,0 +1,211 @@
+//! One server with several log directories, started again and again by somebody who forgets to mount a disk, mixes up their order, or names a
+//! folder of other files.
+//!
+//! A start that is refused writes to no directory and blames no good one. A server never comes up in another cluster, nor takes somebody's folder. In the
+//! end all its records are there.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use uuid::Uuid;
+
+use super::mutation::Mutation;
+use crate::disk::storage::{Storage, write_atomically};
+use crate::log::{Admitted, LogManager, OpenError, RecoveryProgress, ZAB_DIR, test_log};
+use crate::sim::chance::Chance;
+use crate::sim::disk::SimDisk;
+use crate::sim::soak;
+use crate::types::{NodeId, TopicId, TopicPartition};
+
+const ME: NodeId = NodeId(1);
+const STARTS: usize = 12;
+/// That was founded first.
+const CLUSTER: &str = "cluster-1";
+/// Somebody's, and no log directory.
+const ALBUM: &str = "/home/photos";
+
+struct World {
+    chance: Chance,
+    mutation: Mutation,
+    disk: SimDisk,
+    /// Whether other servers have the metadata, too.
+    has_others: bool,
+    /// `log.dirs` as it should be.
+    disks: Vec<PathBuf>,
+    clusters: u64,
+    /// Each in a log of its own.
+    records: i32,
+    refusals: u64,
+}
+
+impl World {
+    fn new(seed: u64, mutation: Mutation) -> Self {
+        let mut chance = Chance::new(seed);
+        let disk = SimDisk::default();
+        disk.create_dir_all(Path::new(ALBUM)).unwrap();
+        write_atomically(&disk, &Path::new(ALBUM).join("1.jpg"), b"a beach").unwrap();
+        let disks = (0..chance.between(2, 3)).map(|at| format!("/disk-{at}/data").into());
+        Self {
+            disks: disks.collect(),
+            has_others: chance.permille(300),
+            chance,
+            mutation,
+            disk,
+            clusters: 0,
+            records: 0,
+            refusals: 0,
+        }
+    }
+
+    fn run(&mut self) -> Result<(), String> {
+        self.attempt(&self.disks.clone())?;
+        for _ in 0..STARTS {
+            let dirs = self.named();
+            self.attempt(&dirs)?;
+        }
+        let written = self.records;
+        match self.attempt(&self.disks.clone())? {
+            Some(found) if found == i64::from(written) => Ok(()),
+            found => Err(format!("{found:?} of {written} records are there")),
+        }
+    }
+
+    /// What `log.dirs` comes to at a start. Where a disk is not mounted, there is an empty folder of another file system.
+    fn named(&mut self) -> Vec<PathBuf> {
+        let mut dirs = self.disks.clone();
+        let at = self.chance.below(dirs.len() as u64) as usize;
+        if self.chance.permille(500) {
+            dirs[at] = format!("/bare-{}/data", self.chance.next()).into();
+        }
+        match self.chance.below(8) {
+            0 => dirs.rotate_left(1),
+            1 => dirs.push(ALBUM.into()),
+            _ => {}
+        }
+        dirs
+    }
+
+    /// How many records the server finds, if it starts.
+    fn attempt(&mut self, dirs: &[PathBuf]) -> Result<Option<i64>, String> {
+        let before = self.formatted(dirs);
+        let refusal = match self.start(dirs) {
+            Ok((_, cluster)) if cluster != CLUSTER => {
+                return Err(format!("with {dirs:?} it is a server of {cluster}"));
+            }
+            Ok(_) if !self.formatted(&[ALBUM.into()]).is_empty() => {
+                return Err("somebody's album has become a log directory".to_owned());
+            }
+            Ok((logs, _)) => return Ok(Some(self.serve(&logs))),
+            Err(refusal) => refusal,
+        };
+        self.refusals += 1;
+        let blamed = match &refusal {
+            OpenError::Foreign { dir, .. } | OpenError::Filled { dir, .. } => Some(dir),
+            OpenError::Emptied { first, .. } => Some(first),
+            OpenError::NotFirst { .. } | OpenError::NoMetadata { .. } => None,
+            _ => return Err(format!("with {dirs:?} it does not start: {refusal}")),
+        };
+        if blamed.is_some_and(|dir| self.disks.contains(dir)) {
+            return Err(format!(
+                "whoever believes it empties a good disk: {refusal}"
+            ));
+        }
+        match self.formatted(dirs) == before {
+            true => Ok(None),
+            false => Err(format!("a directory was formatted, and then: {refusal}")),
+        }
+    }
+
+    fn formatted(&self, dirs: &[PathBuf]) -> Vec<PathBuf> {
+        let is_formatted = |dir: &&PathBuf| self.disk.exists(&dir.join("meta.properties"));
+        dirs.iter().filter(is_formatted).cloned().collect()
+    }
+
+    fn open(&self, dirs: &[PathBuf]) -> Result<LogManager, OpenError> {
+        let logs = LogManager::open(Arc::new(self.disk.clone()), dirs.to_vec())?;
+        Ok(logs.admitting(Admitted {
+            other_files: self.mutation == Mutation::TakeAnyFolder,
+            lost_metadata: self.has_others,
+        }))
+    }
+
+    /// In the order of a server's start, up to where it knows its cluster.
+    fn start(&mut self, dirs: &[PathBuf]) -> Result<(LogManager, String), OpenError> {
+        let logs = self.open(dirs)?;
+        if self.has_others {
+            logs.forget_lost_vote()?;
+        }
+        match self.mutation {
+            Mutation::FormatBeforeLooking => self.open(&dirs[..1])?.claim(ME, None)?,
+            _ => logs.claim(ME, None)?,
+        };
+        let cluster = self.join(&dirs[0].join(ZAB_DIR));
+        logs.claim(ME, Some(&cluster))?;
+        Ok((logs, cluster))
+    }
+
+    /// A server without metadata gets it from the others, or founds a cluster. Its id is all there is of it here, as the name of a file.
+    fn join(&mut self, zab: &Path) -> String {
+        self.disk.create_dir_all(zab).unwrap();
+        if let Some(file) = self.disk.list(zab).unwrap().pop() {
+            return file.name;
+        }
+        self.clusters = if self.has_others {
+            1
+        } else {
+            self.clusters + 1
+        };
+        let cluster = format!("cluster-{}", self.clusters);
+        write_atomically(&self.disk, &zab.join(&cluster), b"").unwrap();
+        cluster
+    }
+
+    /// Counts the records that there are, and writes one more to a good disk.
+    fn serve(&mut self, logs: &LogManager) -> i64 {
+        let found = logs.load(&|_| test_log::config(), 1, &RecoveryProgress::default());
+        let found = found.unwrap();
+        let good = logs.dirs().iter();
+        let good = good.filter(|dir| self.disks.iter().any(|disk| disk == dir.path()));
+        let dir = self.chance.pick(&good.collect::<Vec<_>>()).unwrap();
+        let (name, id) = (TopicPartition::new("t", self.records), Uuid::from_u128(5));
+        let log = logs.create(&name, TopicId(id), test_log::config(), dir);
+        let mut log = log.unwrap();
+        test_log::append(&mut log, &test_log::batch(0, 1, 8));
+        test_log::flush(&mut log);
+        self.records += 1;
+        found.iter().map(|one| one.log.log_end_offset().0).sum()
+    }
+}
+
+fn play(seed: u64, mutation: Mutation) -> Result<(), String> {
+    World::new(seed, mutation).run()
+}
+
+#[test]
+fn no_start_harms_or_blames_a_good_disk() {
+    let (mut records, mut refusals) = (0, 0);
+    for seed in 1..=30 {
+        let mut world = World::new(seed, Mutation::None);
+        assert_eq!(world.run(), Ok(()), "seed {seed}");
+        records += world.records;
+        refusals += world.refusals;
+    }
+    println!("{records} starts went well, and {refusals} were refused");
+    assert!(records > 150 && refusals > 60, "too little happened");
+}
+
+#[test]
+fn known_mistakes_are_found() {
+    for (mutation, seed, by) in [
+        (Mutation::FormatBeforeLooking, 1, "empties a good disk"),
+        (Mutation::TakeAnyFolder, 2, "somebody's album"),
+    ] {
+        soak::find(mutation, seed, by, play);
+    }
+}
+
+#[test]
+#[ignore = "runs for DOHLE_SIM_SECONDS"]
+fn soak() {
+    soak::count(|seed| play(seed, Mutation::None));
+}
