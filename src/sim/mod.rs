@@ -25,6 +25,8 @@ mod replication;
 mod run;
 mod server;
 #[cfg(test)]
+mod shares;
+#[cfg(test)]
 mod soak;
 mod stats;
 #[cfg(test)]

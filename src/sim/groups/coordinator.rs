@@ -8,6 +8,7 @@ use crate::controller::image::MetadataImage;
 use crate::controller::testing::{make, run, topic};
 use crate::error::ErrorCode;
 use crate::group::command::{Command, Reply, Request};
+use crate::group::streams::command::StreamsRequest;
 use crate::group::{GroupCoordinator, GroupCoordinatorState};
 use crate::runtime::coordinator::ShardMachine;
 use crate::runtime::coordinator::shard::{CoordinatorLog, LogAppend, RunningShard};
@@ -260,6 +261,11 @@ impl Coordinators {
             {
                 let pattern = beat.subscribed_topic_regex.as_deref();
                 beat.subscribed_topic_regex = pattern.map(in_another_dialect);
+            }
+            Request::Streams(StreamsRequest::Heartbeat(beat))
+                if self.mutation == Mutation::GiveAwayWhatIsHeld =>
+            {
+                beat.owned.iter_mut().for_each(BTreeSet::clear);
             }
             _ => {}
         }

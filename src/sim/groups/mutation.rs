@@ -20,6 +20,8 @@ pub(super) enum Mutation {
     RememberForEver,
     /// Regular expressions are read as the `regex` crate reads them.
     ReadAnotherDialect,
+    /// A thread that was told to give a task back is taken to have done so when it is heard of next.
+    GiveAwayWhatIsHeld,
 }
 
 impl Mutation {

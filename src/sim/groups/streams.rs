@@ -1,7 +1,7 @@
-//! A streams group whose coordinator dies and moves: threads join, commit for their tasks, lose answers and fall silent.
+//! A streams group whose coordinator dies and moves: threads join, commit for their tasks, take their time to close them, lose answers and fall silent.
 //!
-//! No task is given to two threads in one epoch. Once a task has gone to the next thread, no commit of the one before is taken. In the end every task
-//! has one owner.
+//! No task is given to two threads in one epoch, nor to the next thread while the one before runs it and cannot have been expelled. Once a task has gone
+//! to the next thread, no commit of the one before is taken. In the end every task has one owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use crate::group::streams::topology::{Subtopology, Topology};
 use crate::sim::chance::Chance;
 use crate::sim::replication::cluster::Cluster;
 use crate::sim::replication::mutation::Mutation as ClusterMutation;
+use crate::sim::soak;
 use crate::types::{LeaderEpoch, NodeId, Offset};
 
 const TASKS: i32 = 7;
@@ -34,6 +35,10 @@ struct Thread {
     id: u64,
     epoch: i32,
     owned: BTreeSet<i32>,
+    /// What it is to have. It has the rest until it has closed that.
+    assigned: BTreeSet<i32>,
+    /// Neither its session nor its time to give tasks back can have ended before.
+    sure_until: u64,
     /// How much of the metadata.
     knows: usize,
     silent_until: u64,
@@ -117,6 +122,9 @@ impl World {
             }
             1 | 2 => thread.silent_until = self.cluster.now + 2 * SESSION_MS as u64,
             _ => {}
+        }
+        if self.cluster.chance.permille(50) {
+            thread.owned.clone_from(&thread.assigned);
         }
         let acted = match thread.call.take() {
             Some(call) => self.listen(&mut thread, call),
@@ -203,7 +211,11 @@ impl World {
                 StreamsReply::Heartbeat(Ok(reply)) => {
                     thread.epoch = reply.member_epoch;
                     if let Some(duties) = reply.assignment {
-                        thread.owned = duties.iter().map(|(_, task)| task.partition).collect();
+                        thread.assigned = duties.iter().map(|(_, task)| task.partition).collect();
+                        thread.owned.extend(&thread.assigned);
+                    }
+                    if thread.owned == thread.assigned {
+                        thread.sure_until = call.since + SESSION_MS as u64;
                     }
                     return self.note(thread);
                 }
@@ -215,7 +227,7 @@ impl World {
         match error {
             ErrorCode::None | ErrorCode::StaleMemberEpoch => {}
             ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch => {
-                (thread.epoch, thread.owned) = (0, BTreeSet::new());
+                (thread.epoch, thread.owned, thread.assigned) = Default::default();
             }
             _ => thread.knows = self.cluster.tell(thread.knows),
         }
@@ -223,6 +235,12 @@ impl World {
     }
 
     fn note(&mut self, thread: &Thread) -> Result<(), String> {
+        let is_sure = |thread: &&Thread| thread.sure_until > self.cluster.now;
+        let mut others = self.threads.iter().filter(is_sure);
+        let other = others.find(|other| !other.owned.is_disjoint(&thread.owned));
+        if let Some(other) = other.filter(|_| is_sure(&thread)) {
+            return Err(format!("{thread:?} gets what {other:?} still runs"));
+        }
         for task in &thread.owned {
             let before = self.owners.insert((*task, thread.epoch), thread.id);
             if before.is_some_and(|before| before != thread.id) {
@@ -273,8 +291,22 @@ fn a_task_has_one_owner_whoever_coordinates() {
     assert!(late_commits > 0 && coordinators > 16, "too little happened");
 }
 
+fn play(seed: u64, mutation: Mutation) -> Result<(), String> {
+    World::new(seed, mutation).run()
+}
+
 #[test]
-fn a_coordinator_that_has_forgotten_the_group_is_found() {
-    let mut runs = (1..=20).map(|seed| World::new(seed, Mutation::AnswerBeforeLoad).run());
-    assert!(runs.any(|run| run.is_err()));
+fn known_mistakes_are_found() {
+    for (mutation, seed, by) in [
+        (Mutation::AnswerBeforeLoad, 1, "has task"),
+        (Mutation::GiveAwayWhatIsHeld, 1, "still runs"),
+    ] {
+        soak::find(mutation, seed, by, play);
+    }
+}
+
+#[test]
+#[ignore = "runs for DOHLE_SIM_SECONDS"]
+fn soak() {
+    soak::count(|seed| play(seed, Mutation::None));
 }

@@ -307,6 +307,20 @@ impl Cluster {
         }
     }
 
+    /// For who wants more leaders than chance gives: this one stands still, or dies. Where there is an ensemble, it is for that to say.
+    pub(in crate::sim) fn disturb_leader(&mut self) {
+        let Ok(at) = usize::try_from(self.state().leader.0 - 1) else {
+            return;
+        };
+        if self.is_calm || self.ensemble.is_some() || !self.nodes[at].is_running {
+            return;
+        }
+        match self.chance.permille(700) {
+            true => self.nodes[at].paused_until = self.now + self.chance.latency(SESSION_MS * 7),
+            false => self.crash(at),
+        }
+    }
+
     /// Whether what is acknowledged is on disk, and what was so before it had to be is there, too.
     fn is_durable(&self) -> bool {
         let options = self.image.configs(ConfigResourceType::Topic, TOPIC);

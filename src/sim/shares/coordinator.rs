@@ -1,0 +1,300 @@
+//! The share coordinator on whichever node leads its partition, and the way to it.
+//!
+//! A request that is on its way does not know that its sender has given up, or is dead. Who asks does as `runtime/share_state.rs` does: it asks
+//! again for a while, wherever it knows the coordinator to be.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::oneshot::{self, Receiver, Sender};
+
+use super::mutation::Mutation;
+use crate::config::{BrokerConfig, Origin};
+use crate::controller::addressee::Addressee;
+use crate::controller::image::MetadataImage;
+use crate::error::ErrorCode;
+use crate::group::share::coordinator::{
+    Asked, Command, Reply, Request, ShareCoordinator, ShareKey, ShareState,
+};
+use crate::runtime::coordinator::shards::{LedPartition, Shard, read_state};
+use crate::runtime::coordinator::{RunningShard, ShardMachine};
+use crate::sim::replication::cluster::Cluster;
+use crate::types::{LeaderEpoch, NodeId};
+
+/// `request.timeout.ms`
+const REQUEST_MS: u64 = 500;
+/// `share.coordinator.write.timeout.ms`
+const WRITE_MS: u64 = 800;
+const RETRY_MS: u64 = 50;
+
+struct Reign {
+    since: LeaderEpoch,
+    /// `None` while it loads.
+    shard: Option<Shard<ShareCoordinator>>,
+}
+
+enum Stage {
+    /// Until then nothing of it arrives.
+    OnItsWay(u64, Asked),
+    Asked(Receiver<Reply>),
+}
+
+/// A request and its answer.
+struct Exchange {
+    /// A node, and how often it had died.
+    to: (usize, u64),
+    stage: Stage,
+    back: Sender<Reply>,
+}
+
+pub(super) struct Coordinators {
+    /// Of a partition of `__share_group_state`.
+    pub(super) cluster: Cluster,
+    config: BrokerConfig,
+    image: Arc<MetadataImage>,
+    key: ShareKey,
+    reigns: Vec<Option<Reign>>,
+    exchanges: Vec<Exchange>,
+    mutation: Mutation,
+    /// A coordinator has been asked, or was loaded, since somebody looked.
+    has_changed: bool,
+    pub(super) loads: u64,
+}
+
+impl Coordinators {
+    /// For a group that reads the partition of another cluster.
+    pub(super) fn new(mut cluster: Cluster, read: &Cluster, mutation: Mutation) -> Self {
+        let updates = cluster.chance.pick(&[0, 3, 500]).unwrap();
+        let options = [
+            ("snapshot.update.records.per.snapshot", updates),
+            ("cold.partition.snapshot.interval.ms", 700),
+            ("write.timeout.ms", WRITE_MS),
+        ];
+        let mut config = BrokerConfig::default();
+        for (name, value) in options {
+            let (name, value) = (format!("share.coordinator.{name}"), value.to_string());
+            config.set_static(&name, &value, Origin::File).unwrap();
+        }
+        let first = &read.versions[0];
+        Self {
+            reigns: cluster.nodes.iter().map(|_| None).collect(),
+            cluster,
+            config,
+            image: Arc::new(first.image.clone()),
+            key: ShareKey::new("g", first.topic, 0),
+            exchanges: Vec::new(),
+            mutation,
+            has_changed: false,
+            loads: 0,
+        }
+    }
+
+    pub(super) fn step(&mut self) {
+        let goes_on = self.cluster.step();
+        for (node, reign) in self.cluster.nodes.iter().zip(&mut self.reigns) {
+            reign.take_if(|_| !node.is_running);
+        }
+        if let Some(at) = goes_on {
+            self.turn(at);
+        }
+        for exchange in std::mem::take(&mut self.exchanges) {
+            let left = self.carry(exchange);
+            self.exchanges.extend(left);
+        }
+    }
+
+    /// At what the coordinator has that is the latest, if there is one.
+    pub(super) fn look_at_changes(
+        &mut self,
+        look: impl FnOnce(&ShareState) -> Result<(), String>,
+    ) -> Result<(), String> {
+        if !std::mem::take(&mut self.has_changed) {
+            return Ok(());
+        }
+        let since = self.cluster.state().reign();
+        let mut reigns = self.reigns.iter().flatten();
+        let shard = reigns.find_map(|reign| reign.shard.as_ref().filter(|_| reign.since == since));
+        let seen = shard.and_then(|shard| shard.look(|hard, _| hard.get(&self.key).map(look)));
+        seen.unwrap_or(Ok(()))
+    }
+
+    /// What the coordinator of a node does by itself.
+    fn turn(&mut self, at: usize) {
+        let partition = self.cluster.nodes[at].partition.clone();
+        let since = partition.as_ref().and_then(|one| one.reign().ok());
+        let reign = &mut self.reigns[at];
+        if reign.as_ref().map(|reign| reign.since) != since {
+            if let Some(shard) = reign.take().and_then(|before| before.shard) {
+                shard.unload();
+            }
+            *reign = since.map(|since| Reign { since, shard: None });
+        }
+        let (Some(reign), Some(partition)) = (reign, partition) else {
+            return;
+        };
+        if let Some(shard) = &reign.shard {
+            shard.turn();
+        } else if self.cluster.chance.permille(300) {
+            let hard = read_state::<ShareCoordinator>(&partition).unwrap();
+            let soft = ShareCoordinator::begin(&self.config, reign.since);
+            let log = LedPartition::new(partition, reign.since);
+            let shard = RunningShard::new(log, ShareCoordinator::options(&self.config), hard, soft);
+            shard.command(Command::Metadata(Arc::clone(&self.image)));
+            reign.shard = Some(shard);
+            self.loads += 1;
+            self.has_changed = true;
+        }
+    }
+
+    /// One move of a request or its answer; what is left of it.
+    fn carry(&mut self, mut exchange: Exchange) -> Option<Exchange> {
+        let (to, deaths) = exchange.to;
+        let node = &self.cluster.nodes[to];
+        if !node.is_running || node.deaths != deaths {
+            return None;
+        }
+        if self.cluster.is_paused(to) {
+            return Some(exchange);
+        }
+        let reply = match &mut exchange.stage {
+            Stage::OnItsWay(until, _) if self.cluster.now < *until => return Some(exchange),
+            Stage::OnItsWay(_, asked) => match self.ask(to, asked.clone()) {
+                Ok(reply) => {
+                    exchange.stage = Stage::Asked(reply);
+                    return Some(exchange);
+                }
+                Err(error) => Err(error.into()),
+            },
+            Stage::Asked(reply) => match reply.try_recv() {
+                Ok(reply) => reply,
+                Err(TryRecvError::Empty) => return Some(exchange),
+                Err(TryRecvError::Closed) => return None,
+            },
+        };
+        if self.cluster.is_calm || !self.cluster.chance.permille(20) {
+            // Its sender may have given up.
+            let _ = exchange.back.send(reply);
+        }
+        None
+    }
+
+    fn ask(&mut self, at: usize, mut asked: Asked) -> Result<Receiver<Reply>, ErrorCode> {
+        let reign = self.reigns[at].as_ref().ok_or(ErrorCode::NotCoordinator)?;
+        let shard = reign.shard.as_ref();
+        let shard = shard.ok_or(ErrorCode::CoordinatorLoadInProgress)?;
+        let key = self.key.clone();
+        self.has_changed = true;
+        if self.mutation == Mutation::LetLateWritesGoBack {
+            go_back(shard, &key, &mut asked);
+        }
+        let reply = shard.ask(Request { key, asked });
+        reply.ok_or(ErrorCode::NotCoordinator)
+    }
+
+    /// `None` where the sender knows of no coordinator.
+    fn send(&mut self, knows: usize, asked: Asked, is_sure: bool) -> Option<Attempt> {
+        let cluster = &mut self.cluster;
+        let known = &cluster.versions[knows];
+        let leader = Some(known.state.leader).filter(|leader| *leader != NodeId::NONE)?;
+        let to = leader.0 as usize - 1;
+        let delay = match cluster.chance.below(100) {
+            _ if cluster.is_calm || is_sure => Some(0),
+            0 => None,
+            1..=3 => Some(cluster.chance.below(4 * REQUEST_MS)),
+            _ => Some(cluster.chance.below(5)),
+        };
+        let (back, reply) = oneshot::channel();
+        self.exchanges.extend(delay.map(|delay| Exchange {
+            to: (to, cluster.nodes[to].deaths),
+            stage: Stage::OnItsWay(cluster.now + delay, asked),
+            back,
+        }));
+        Some(Attempt {
+            addressee: Addressee::of(&known.image, leader),
+            until: cluster.now + REQUEST_MS,
+            reply,
+        })
+    }
+}
+
+/// Has the start of a write be stored, though a later one is.
+fn go_back(shard: &Shard<ShareCoordinator>, key: &ShareKey, asked: &mut Asked) {
+    if let Asked::Write(write) = asked
+        && let Some(known) = shard.look(|hard, _| hard.get(key).cloned())
+        && known.leader_epoch == write.leader_epoch
+        && known.start_offset > write.start_offset
+    {
+        let asked = Asked::Initialize {
+            state_epoch: known.state_epoch,
+            start_offset: write.start_offset,
+        };
+        let key = key.clone();
+        shard.ask(Request { key, asked });
+        write.batches.extend(known.batches());
+    }
+}
+
+struct Attempt {
+    addressee: Addressee,
+    until: u64,
+    reply: Receiver<Reply>,
+}
+
+/// Something that is asked of the coordinator, for as long as that is tried.
+pub(super) struct Call {
+    asked: Asked,
+    until: u64,
+    attempt: Option<Attempt>,
+    next_attempt: u64,
+}
+
+impl Call {
+    pub(super) fn new(asked: Asked, now: u64) -> Self {
+        Self {
+            asked,
+            until: now + WRITE_MS,
+            attempt: None,
+            next_attempt: now,
+        }
+    }
+
+    /// `knows`: how much of the metadata its sender does. `None` while it goes on.
+    pub(super) fn poll(&mut self, to: &mut Coordinators, knows: &mut usize) -> Option<Reply> {
+        let now = to.cluster.now;
+        *knows = to.cluster.tell(*knows);
+        let Some(attempt) = &mut self.attempt else {
+            if now < self.next_attempt {
+                return None;
+            }
+            // It comes before the group has any member, and never after.
+            let is_sure = matches!(self.asked, Asked::Initialize { .. });
+            self.attempt = to.send(*knows, self.asked.clone(), is_sure);
+            return match self.attempt {
+                Some(_) => None,
+                None => self.ends_with(Err(ErrorCode::CoordinatorNotAvailable.into()), now),
+            };
+        };
+        let is_there = attempt
+            .addressee
+            .is_there(&to.cluster.versions[*knows].image);
+        match attempt.reply.try_recv() {
+            Ok(reply) => self.ends_with(reply, now),
+            Err(_) if is_there && now < attempt.until => None,
+            Err(_) => self.ends_with(Err(ErrorCode::NetworkException.into()), now),
+        }
+    }
+
+    fn ends_with(&mut self, reply: Reply, now: u64) -> Option<Reply> {
+        (self.attempt, self.next_attempt) = (None, now + RETRY_MS);
+        let is_passing = reply.as_ref().is_err_and(|refused| {
+            matches!(
+                refused.error,
+                ErrorCode::NotCoordinator
+                    | ErrorCode::CoordinatorNotAvailable
+                    | ErrorCode::CoordinatorLoadInProgress
+                    | ErrorCode::NetworkException
+            )
+        });
+        (!is_passing || now >= self.until).then_some(reply)
+    }
+}

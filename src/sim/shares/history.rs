@@ -1,0 +1,219 @@
+//! Who was given which record and what became of it, and what must hold of that. It knows nothing of how a share partition works.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::group::share::coordinator::ShareState;
+use crate::group::share::partition::{AcknowledgeType, DeliveryState, Limits};
+
+/// Counts the times that a share partition was loaded.
+pub(super) type LeaderNumber = u64;
+
+/// A worker at a leader, at some time.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Visit<'a> {
+    pub(super) leader: LeaderNumber,
+    pub(super) worker: &'a Arc<str>,
+    pub(super) now: u64,
+}
+
+#[derive(Debug)]
+struct Lock {
+    worker: Arc<str>,
+    until: u64,
+    /// The delivery count that the worker was told.
+    count: i16,
+    /// Which of all deliveries it is.
+    delivery: u64,
+}
+
+/// What a worker said of a record while its lock held.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Word {
+    offset: i64,
+    kind: AcknowledgeType,
+    count: i16,
+    delivery: u64,
+}
+
+#[derive(Debug, Default)]
+struct Fate {
+    /// The last one that each leader gave.
+    locks: BTreeMap<LeaderNumber, Lock>,
+    deliveries: i16,
+    /// The last of all deliveries that was one of it.
+    latest: u64,
+    /// By somebody who had it, whether or not that was stored.
+    is_accepted: bool,
+    is_rejected: bool,
+    is_buried: bool,
+    /// Somebody was told that it is done with.
+    is_confirmed: bool,
+    /// The delivery count with which somebody was told that it is released.
+    released_at: i16,
+}
+
+impl Fate {
+    fn may_be_given_up(&self, limits: &Limits) -> bool {
+        self.is_rejected || self.deliveries >= limits.deliveries
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct History {
+    limits: Limits,
+    fates: BTreeMap<i64, Fate>,
+    pub(super) deliveries: u64,
+    pub(super) confirmed: u64,
+    pub(super) dead_letters: u64,
+}
+
+impl History {
+    pub(super) fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            fates: BTreeMap::new(),
+            deliveries: 0,
+            confirmed: 0,
+            dead_letters: 0,
+        }
+    }
+
+    /// `is_moved_away`: by a leader that has not heard that it has no replica any more.
+    pub(super) fn give(
+        &mut self,
+        visit: Visit<'_>,
+        (offset, count): (i64, i16),
+        is_moved_away: bool,
+    ) -> Result<(), String> {
+        let Visit { worker, now, .. } = visit;
+        let fate = self.fates.entry(offset).or_default();
+        self.deliveries += 1;
+        fate.deliveries = fate.deliveries.saturating_add(1);
+        let lock = Lock {
+            worker: Arc::clone(worker),
+            until: now + self.limits.lock_ms as u64,
+            count,
+            delivery: self.deliveries,
+        };
+        let before = fate.locks.insert(visit.leader, lock);
+        let given = |why: String| Err(format!("{now}: {worker} is given {offset}, {why}"));
+        if let Some(Lock { worker, until, .. }) = before.filter(|lock| lock.until > now) {
+            return given(format!(
+                "and so was {worker}, whose lock holds until {until}"
+            ));
+        }
+        if count > self.limits.deliveries.min(fate.deliveries) {
+            return given(format!("counted as delivery {count}"));
+        }
+        if is_moved_away {
+            return Ok(());
+        }
+        fate.latest = self.deliveries;
+        if fate.is_confirmed {
+            return given("whose acknowledgement was confirmed".to_owned());
+        }
+        if count <= fate.released_at {
+            let before = fate.released_at;
+            return given(format!(
+                "as delivery {count}, and delivery {before} was released"
+            ));
+        }
+        Ok(())
+    }
+
+    /// A leader takes what a worker says. `None` where nothing is promised to that worker.
+    pub(super) fn say(
+        &mut self,
+        visit: Visit<'_>,
+        offset: i64,
+        kind: AcknowledgeType,
+    ) -> Option<Word> {
+        let fate = self.fates.get_mut(&offset)?;
+        let lock = fate.locks.get_mut(&visit.leader);
+        let lock = lock.filter(|lock| lock.worker == *visit.worker)?;
+        let holds = lock.until > visit.now;
+        match kind {
+            AcknowledgeType::Accept => fate.is_accepted = true,
+            AcknowledgeType::Reject | AcknowledgeType::Gap => fate.is_rejected = true,
+            AcknowledgeType::Release => lock.until = 0,
+            AcknowledgeType::Renew if holds => lock.until = visit.now + self.limits.lock_ms as u64,
+            AcknowledgeType::Renew => {}
+        }
+        holds.then_some(Word {
+            offset,
+            kind,
+            count: lock.count,
+            delivery: lock.delivery,
+        })
+    }
+
+    /// The worker is told that it went well.
+    pub(super) fn confirm(&mut self, word: Word) -> Result<(), String> {
+        let fate = self.fates.entry(word.offset).or_default();
+        match word.kind {
+            AcknowledgeType::Renew => {}
+            AcknowledgeType::Release => fate.released_at = fate.released_at.max(word.count),
+            _ if fate.latest > word.delivery => {
+                return Err(format!("{word:?} is confirmed, and was delivered again"));
+            }
+            _ => {
+                fate.is_confirmed = true;
+                self.confirmed += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// A worker's connection has ended.
+    pub(super) fn leave(&mut self, visit: Visit<'_>) {
+        let fates = self.fates.values_mut();
+        let locks = fates.filter_map(|fate| fate.locks.get_mut(&visit.leader));
+        for lock in locks.filter(|lock| lock.worker == *visit.worker) {
+            lock.until = 0;
+        }
+    }
+
+    pub(super) fn bury(&mut self, offset: i64) -> Result<(), String> {
+        let fate = self.fates.entry(offset).or_default();
+        fate.is_buried = true;
+        self.dead_letters += 1;
+        match fate.may_be_given_up(&self.limits) {
+            true => Ok(()),
+            false => Err(format!("{offset} is a dead letter for no reason: {fate:?}")),
+        }
+    }
+
+    /// The leader may change at any moment, and the next one goes by what is stored.
+    pub(super) fn judge_stored(&self, stored: &ShareState) -> Result<(), String> {
+        let mut done = stored.batches();
+        done.retain(|batch| batch.state != DeliveryState::Available);
+        let is_done = |offset: &i64| {
+            done.iter()
+                .any(|one| (one.first..=one.last).contains(offset))
+        };
+        let mut fates = self.fates.range(stored.start_offset..);
+        match fates.find(|(offset, fate)| fate.is_confirmed && !is_done(*offset)) {
+            Some((offset, _)) => Err(format!(
+                "{offset} was confirmed, and the next leader would deliver it: {stored:?}"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// The group is done with everything below `end`.
+    pub(super) fn judge(&self, end: i64) -> Result<(), String> {
+        for offset in 0..end {
+            match self.fates.get(&offset) {
+                Some(fate) if fate.is_accepted => {}
+                Some(fate) if fate.may_be_given_up(&self.limits) => {
+                    if self.limits.buries && !fate.is_buried {
+                        return Err(format!("{offset} was given up, and has no dead letter"));
+                    }
+                }
+                fate => return Err(format!("{offset} is lost: {fate:?}")),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,296 @@
+//! The share partition on a node that leads, from its load to the end of that reign. It does by hand what `runtime/share_partitions` does with tasks:
+//! one write at a time, and workers are answered when what they said is stored.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot::Sender;
+
+use super::coordinator::{Call, Coordinators};
+use super::history::{History, LeaderNumber, Visit, Word};
+use super::mutation::Mutation;
+use crate::disk::storage::read_exact_at;
+use crate::error::ErrorCode;
+use crate::group::share::coordinator::{Answer, Asked, Reply, Write, merged};
+use crate::group::share::partition::{
+    AcknowledgeType, Acknowledgement, AcquiredRecords, Limits, ReadBatch, SharePartition, Wanted,
+};
+use crate::protocol::record_batch::Batches;
+use crate::runtime::partition::{Isolation, Partition, ReadRequest};
+use crate::state_machine::Tick;
+use crate::types::{LeaderEpoch, Offset};
+
+/// Dead letters take so long at most.
+const BURIAL_MS: u64 = 400;
+
+/// The records that a worker has got; none for an acknowledgement.
+pub(super) type Told = Result<Vec<AcquiredRecords>, ErrorCode>;
+
+/// What a leader has around it.
+pub(super) struct Around {
+    pub(super) coordinators: Coordinators,
+    pub(super) history: History,
+    pub(super) limits: Limits,
+    pub(super) mutation: Mutation,
+}
+
+impl Around {
+    fn now(&self) -> u64 {
+        self.coordinators.cluster.now
+    }
+}
+
+/// What a worker said, and where it waits for the answer.
+struct Said(Vec<Word>, Sender<Told>);
+
+impl Said {
+    fn answer(self, outcome: Result<(), ErrorCode>, history: &mut History) -> Result<(), String> {
+        let Said(words, back) = self;
+        if outcome.is_ok() {
+            words
+                .into_iter()
+                .try_for_each(|word| history.confirm(word))?;
+        }
+        // A worker that is gone needs no answer.
+        let _ = back.send(outcome.map(|()| Vec::new()));
+        Ok(())
+    }
+}
+
+pub(super) struct Leader {
+    number: LeaderNumber,
+    partition: Arc<Partition>,
+    reign: LeaderEpoch,
+    /// `None` while it loads.
+    pub(super) machine: Option<SharePartition>,
+    /// It could not be loaded, or is fenced: whoever comes next has it loaded anew.
+    is_over: bool,
+    state_epoch: i32,
+    /// How much of the coordinators' metadata.
+    knows: usize,
+    /// The load, or a write.
+    call: Option<Call>,
+    /// The number of the write that is on its way, and who waits for it.
+    writing: (u64, Vec<Said>),
+    /// Who waits for the next one.
+    said: Vec<Said>,
+    /// When dead letters will have been written, and of which offsets.
+    burial: Option<(u64, Vec<(i64, i64)>)>,
+}
+
+impl Leader {
+    pub(super) fn load(
+        number: LeaderNumber,
+        (partition, reign): (Arc<Partition>, LeaderEpoch),
+        around: &Around,
+    ) -> Self {
+        let leader_epoch = match around.mutation {
+            Mutation::LoadWithoutEpoch => -1,
+            _ => reign.0,
+        };
+        Self {
+            number,
+            partition,
+            reign,
+            machine: None,
+            is_over: false,
+            state_epoch: 0,
+            knows: 0,
+            call: Some(Call::new(Asked::Read { leader_epoch }, around.now())),
+            writing: (0, Vec::new()),
+            said: Vec::new(),
+            burial: None,
+        }
+    }
+
+    pub(super) fn serves(&self) -> bool {
+        !self.is_over && self.partition.reign() == Ok(self.reign)
+    }
+
+    /// Whether the group is done with everything below, and nothing is under way.
+    pub(super) fn has_finished(&self, end: i64) -> bool {
+        let machine = self.machine.as_ref();
+        machine.is_some_and(|machine| machine.start() == end) && self.burial.is_none()
+    }
+
+    /// What it does by itself.
+    pub(super) fn step(&mut self, around: &mut Around) -> Result<(), String> {
+        let call = self.call.as_mut();
+        let reply = call.and_then(|call| call.poll(&mut around.coordinators, &mut self.knows));
+        if let Some(reply) = reply {
+            self.call = None;
+            self.hear(reply, around)?;
+        }
+        let now = around.now();
+        let Some(machine) = &mut self.machine else {
+            return Ok(());
+        };
+        if around.mutation != Mutation::LockForEver {
+            machine.expire(&around.limits, Tick(now));
+        }
+        if self.call.is_none()
+            && let Some(write) = machine.take_write()
+        {
+            let asked = Asked::Write(Write {
+                state_epoch: self.state_epoch,
+                leader_epoch: self.reign.0,
+                start_offset: match around.mutation {
+                    Mutation::StoreWhatWasGiven => machine.next_fetch_offset(),
+                    _ => write.start,
+                },
+                complete: write.complete,
+                batches: merged(&write.batches),
+            });
+            self.call = Some(Call::new(asked, now));
+            self.writing = (write.number, std::mem::take(&mut self.said));
+        }
+        self.bury(around)
+    }
+
+    fn hear(&mut self, reply: Reply, around: &mut Around) -> Result<(), String> {
+        let Some(machine) = &mut self.machine else {
+            let Ok(Answer::State(state)) = reply else {
+                self.is_over = true;
+                return Ok(());
+            };
+            self.state_epoch = state.state_epoch;
+            self.machine = Some(match state.start_offset {
+                -1 => SharePartition::begin(0),
+                start => SharePartition::load(start, &state.batches)
+                    .map_err(|error| format!("{state:?} cannot be loaded: {error}"))?,
+            });
+            return Ok(());
+        };
+        let outcome = reply.map(|_| ()).map_err(|refused| refused.error);
+        let (number, said) = std::mem::take(&mut self.writing);
+        machine.written(number, outcome.is_ok(), &around.limits, Tick(around.now()));
+        self.is_over = outcome == Err(ErrorCode::FencedLeaderEpoch);
+        let mut said = said.into_iter();
+        said.try_for_each(|said| said.answer(outcome, &mut around.history))
+    }
+
+    fn bury(&mut self, around: &mut Around) -> Result<(), String> {
+        let (now, Some(machine)) = (around.now(), &mut self.machine) else {
+            return Ok(());
+        };
+        if let Some((_, dead)) = self.burial.take_if(|(until, _)| *until <= now) {
+            for (first, last) in dead {
+                (first..=last).try_for_each(|offset| around.history.bury(offset))?;
+                machine.buried(first, last);
+            }
+        }
+        if self.burial.is_none() && machine.to_bury().next().is_some() {
+            let dead = machine.to_bury().map(|(first, last, _)| (first, last));
+            let dead: Vec<(i64, i64)> = dead.collect();
+            if around.mutation == Mutation::ArchiveBeforeBurial {
+                for (first, last) in &dead {
+                    machine.buried(*first, *last);
+                }
+            }
+            let takes = around.coordinators.cluster.chance.below(BURIAL_MS);
+            self.burial = Some((now + takes, dead));
+        }
+        Ok(())
+    }
+
+    /// `is_moved_away`: its replica is, and it has not heard of that.
+    pub(super) fn fetch(
+        &mut self,
+        wanted: &Wanted,
+        is_moved_away: bool,
+        around: &mut Around,
+    ) -> Result<Told, String> {
+        if let Err(error) = self.partition.with_leader_log(LeaderEpoch::UNKNOWN, |_| ()) {
+            return Ok(Err(error));
+        }
+        let machine = self.machine.as_mut();
+        let Some(machine) = machine.filter(|machine| machine.can_acquire(&around.limits)) else {
+            return Ok(Ok(Vec::new()));
+        };
+        let (from, now) = (machine.next_fetch_offset(), around.now());
+        let read = batches(&self.partition, from);
+        let given = machine.acquire(from, &read, wanted, &around.limits, Tick(now));
+        let visit = self.visit(&wanted.member, now);
+        for part in &given {
+            for offset in part.first..=part.last {
+                let record = (offset, part.deliveries);
+                around.history.give(visit, record, is_moved_away)?;
+            }
+        }
+        Ok(Ok(given))
+    }
+
+    pub(super) fn acknowledge(
+        &mut self,
+        (worker, back): (&Arc<str>, Sender<Told>),
+        said: &[Acknowledgement],
+        around: &mut Around,
+    ) -> Result<(), String> {
+        let visit = self.visit(worker, around.now());
+        let Some(machine) = &mut self.machine else {
+            let _ = back.send(Err(ErrorCode::NotLeaderOrFollower));
+            return Ok(());
+        };
+        let mut heard = said.to_vec();
+        if around.mutation == Mutation::ForgetRenewals {
+            heard.retain(|one| one.types != [AcknowledgeType::Renew]);
+        }
+        if let Err(refused) = machine.acknowledge(worker, &heard, &around.limits, Tick(visit.now)) {
+            let _ = back.send(Err(refused.error));
+            return Ok(());
+        }
+        let each = said.iter().flat_map(|one| {
+            let kinds = one.types.iter().cycle();
+            (one.first..=one.last).zip(kinds)
+        });
+        let words = each.filter_map(|(offset, kind)| around.history.say(visit, offset, *kind));
+        let said = Said(words.collect(), back);
+        if !machine.has_news() || around.mutation == Mutation::ConfirmBeforeStoring {
+            return said.answer(Ok(()), &mut around.history);
+        }
+        self.said.push(said);
+        Ok(())
+    }
+
+    /// A worker's connection has ended.
+    pub(super) fn release(&mut self, worker: &Arc<str>, around: &mut Around) {
+        if let Some(machine) = &mut self.machine {
+            machine.release(worker, &around.limits);
+            let visit = self.visit(worker, around.now());
+            around.history.leave(visit);
+        }
+    }
+
+    fn visit<'a>(&self, worker: &'a Arc<str>, now: u64) -> Visit<'a> {
+        let leader = self.number;
+        Visit {
+            leader,
+            worker,
+            now,
+        }
+    }
+}
+
+/// A few that are committed, from an offset on.
+fn batches(partition: &Partition, from: i64) -> Vec<ReadBatch> {
+    let read = partition.read(ReadRequest {
+        offset: Offset(from),
+        max_bytes: 400,
+        min_one_batch: true,
+        isolation: Isolation::ReadUncommitted,
+        current_leader_epoch: LeaderEpoch::UNKNOWN,
+        last_fetched_epoch: LeaderEpoch::UNKNOWN,
+        any_replica: false,
+    });
+    let Some(slice) = read.ok().and_then(|read| read.slice) else {
+        return Vec::new();
+    };
+    let mut bytes = vec![0; slice.len as usize];
+    read_exact_at(&*slice.file, &mut bytes, slice.position).unwrap();
+    let whole = Batches::new(&bytes).map_while(Result::ok);
+    let read = whole.map(|(header, _)| ReadBatch {
+        first: header.base_offset.0,
+        last: header.last_offset().0,
+        is_aborted: false,
+    });
+    read.collect()
+}

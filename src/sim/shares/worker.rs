@@ -1,0 +1,99 @@
+//! A member of the share group: what it asks next, and what it makes of the answer.
+//!
+//! Some records are hopeless and always released, some are rejected, and some take longer than a lock holds. One request is on its way at a time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::leader::Told;
+use super::world::LOCK_MS;
+use crate::group::share::partition::{AcknowledgeType, Acknowledgement, Wanted};
+use crate::sim::chance::Chance;
+
+#[derive(Debug)]
+pub(super) enum Wish {
+    Fetch(Wanted),
+    Acknowledge(Vec<Acknowledgement>),
+}
+
+#[derive(Debug)]
+pub(super) struct Worker {
+    pub(super) id: Arc<str>,
+    /// Since when it has had each record.
+    held: BTreeMap<i64, u64>,
+    /// Those that its last request was the last word on.
+    settling: Vec<i64>,
+}
+
+impl Worker {
+    pub(super) fn new(number: u64) -> Self {
+        Self {
+            id: format!("w{number}").into(),
+            held: BTreeMap::new(),
+            settling: Vec::new(),
+        }
+    }
+
+    pub(super) fn next(&mut self, now: u64, chance: &mut Chance) -> Wish {
+        self.settling.clear();
+        if self.held.is_empty() || chance.permille(150) {
+            return Wish::Fetch(Wanted {
+                member: Arc::clone(&self.id),
+                records: chance.between(1, 8) as i64,
+                is_exact: chance.permille(500),
+                part: chance.between(1, 8) as i64,
+            });
+        }
+        let mut said: Vec<Acknowledgement> = Vec::new();
+        for (offset, since) in &self.held {
+            if chance.permille(100) {
+                continue;
+            }
+            let kind = verdict(*offset, now - since, chance);
+            if kind != AcknowledgeType::Renew {
+                self.settling.push(*offset);
+            }
+            match said.last_mut() {
+                Some(before) if before.last + 1 == *offset => {
+                    before.last = *offset;
+                    before.types.push(kind);
+                }
+                _ => said.push(Acknowledgement {
+                    first: *offset,
+                    last: *offset,
+                    types: vec![kind],
+                }),
+            }
+        }
+        for one in &mut said {
+            if one.types.iter().all(|kind| *kind == one.types[0]) {
+                one.types.truncate(1);
+            }
+        }
+        Wish::Acknowledge(said)
+    }
+
+    /// After an error it mostly lets go of all it has, and now and then says the same again.
+    pub(super) fn hear(&mut self, told: Told, now: u64, chance: &mut Chance) {
+        match told {
+            Ok(given) => {
+                let settled = &self.settling;
+                self.held.retain(|offset, _| !settled.contains(offset));
+                let offsets = given.iter().flat_map(|part| part.first..=part.last);
+                self.held.extend(offsets.map(|offset| (offset, now)));
+            }
+            Err(_) if chance.permille(300) => {}
+            Err(_) => self.held.clear(),
+        }
+    }
+}
+
+fn verdict(offset: i64, had_ms: u64, chance: &mut Chance) -> AcknowledgeType {
+    match offset % 29 {
+        3 => AcknowledgeType::Release,
+        11 | 12 => AcknowledgeType::Reject,
+        20 if had_ms < LOCK_MS * 3 / 2 => AcknowledgeType::Renew,
+        _ if chance.permille(80) => AcknowledgeType::Release,
+        _ => AcknowledgeType::Accept,
+    }
+}

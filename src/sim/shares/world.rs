@@ -1,0 +1,309 @@
+//! The two clusters on one clock, with a producer, the workers, and the way between those and the leaders.
+
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::oneshot::{self, Receiver};
+
+use super::coordinator::{Call, Coordinators};
+use super::history::History;
+use super::leader::{Around, Leader, Told};
+use super::mutation::Mutation;
+use super::worker::{Wish, Worker};
+use crate::error::ErrorCode;
+use crate::group::share::coordinator::Asked;
+use crate::group::share::partition::Limits;
+use crate::protocol::compression::Compression;
+use crate::protocol::record_batch::BatchBuilder;
+use crate::sim::chance::Chance;
+use crate::sim::replication::cluster::Cluster;
+use crate::sim::replication::mutation::Mutation as ClusterMutation;
+use crate::types::{NodeId, Offset};
+
+pub(super) const LOCK_MS: u64 = 600;
+const WORKERS: u64 = 4;
+/// A worker that waits longer gives its connection up.
+const PATIENCE_MS: u64 = 1_000;
+
+enum Stage {
+    /// Until then nothing of it arrives.
+    OnItsWay(u64, Wish),
+    Asked(Receiver<Told>),
+}
+
+struct Request {
+    since: u64,
+    stage: Stage,
+}
+
+struct Client {
+    worker: Worker,
+    /// How much of the metadata.
+    knows: usize,
+    /// The node that it is connected to, and how often that had died.
+    connection: Option<(usize, u64)>,
+    request: Option<Request>,
+    paused_until: u64,
+}
+
+impl Client {
+    fn new(number: u64) -> Self {
+        Self {
+            worker: Worker::new(number),
+            knows: 0,
+            connection: None,
+            request: None,
+            paused_until: 0,
+        }
+    }
+}
+
+pub(super) struct World {
+    /// Of the partition with the records.
+    pub(super) cluster: Cluster,
+    pub(super) around: Around,
+    /// By their nodes.
+    leaders: Vec<Option<Leader>>,
+    clients: Vec<Client>,
+    born: u64,
+    /// How often a share partition began to be loaded.
+    pub(super) loads: u64,
+}
+
+impl World {
+    pub(super) fn new(seed: u64, mutation: Mutation) -> Self {
+        let mut chance = Chance::new(seed);
+        let limits = Limits {
+            lock_ms: LOCK_MS as i64,
+            deliveries: chance.between(2, 5) as i16,
+            locks: chance.between(15, 80) as i64,
+            renews: true,
+            buries: chance.permille(600),
+            rest_ms: match chance.permille(500) || mutation == Mutation::LockForEver {
+                true => (0, 0),
+                false => (30, 200),
+            },
+        };
+        // One of them, or none, has its metadata ordered by an ensemble.
+        let [mut cluster, states] = [0, 2].map(|which| {
+            let (own, durable) = (Chance::new(chance.next()), chance.permille(700));
+            let cluster = Cluster::new(own, durable, ClusterMutation::None);
+            match seed % 4 == which {
+                true => cluster.with_ensemble(),
+                false => cluster,
+            }
+        });
+        if mutation == Mutation::GiveWithoutLease {
+            cluster.leases = None;
+        }
+        Self {
+            around: Around {
+                coordinators: Coordinators::new(states, &cluster, mutation),
+                history: History::new(limits),
+                limits,
+                mutation,
+            },
+            leaders: cluster.nodes.iter().map(|_| None).collect(),
+            cluster,
+            clients: (0..WORKERS).map(Client::new).collect(),
+            born: WORKERS,
+            loads: 0,
+        }
+    }
+
+    pub(super) fn run(&mut self, steps: u64) -> Result<(), String> {
+        self.initialize()?;
+        for _ in 0..steps {
+            self.step()?;
+        }
+        self.cluster.is_calm = true;
+        self.around.coordinators.cluster.is_calm = true;
+        for _ in 0..40_000 {
+            self.step()?;
+            if let Some(end) = self.finished_at() {
+                return self.around.history.judge(end);
+            }
+        }
+        let leaders = self.leaders.iter().flatten();
+        let machines: Vec<_> = leaders.map(|leader| &leader.machine).collect();
+        let (records, states) = (&self.cluster, &self.around.coordinators.cluster);
+        let (records, states) = (records.describe(), states.describe());
+        Err(format!(
+            "the records are not finished: {machines:?}, {records}, {states}"
+        ))
+    }
+
+    /// As the group's coordinator does before any member gets the partition.
+    fn initialize(&mut self) -> Result<(), String> {
+        let asked = Asked::Initialize {
+            state_epoch: 1,
+            start_offset: -1,
+        };
+        let (mut call, mut knows) = (Call::new(asked.clone(), self.cluster.now), 0);
+        for _ in 0..100_000 {
+            self.step_clusters()?;
+            match call.poll(&mut self.around.coordinators, &mut knows) {
+                Some(Ok(_)) => return Ok(()),
+                Some(Err(_)) => call = Call::new(asked.clone(), self.cluster.now),
+                None => {}
+            }
+        }
+        Err("the group cannot begin".to_owned())
+    }
+
+    /// Where the log ends, when the group has come there.
+    fn finished_at(&self) -> Option<i64> {
+        let at = usize::try_from(self.cluster.state().leader.0 - 1).ok()?;
+        let end = self.cluster.nodes[at].partition.as_ref()?.offsets().log_end;
+        let has_finished = self.leaders[at].as_ref()?.has_finished(end.0);
+        (has_finished && self.cluster.is_whole()).then_some(end.0)
+    }
+
+    fn step(&mut self) -> Result<(), String> {
+        self.step_clusters()?;
+        let states = &mut self.around.coordinators;
+        match self.cluster.chance.below(2_000) {
+            0..=2 => self.cluster.disturb_leader(),
+            3 => states.cluster.disturb_leader(),
+            _ => {}
+        }
+        let history = &self.around.history;
+        states.look_at_changes(|stored| history.judge_stored(stored))?;
+        let at = self.cluster.chance.below(WORKERS) as usize;
+        let mut client = self.clients.swap_remove(at);
+        match self.cluster.chance.below(600) {
+            _ if self.cluster.is_calm => {}
+            0 => {
+                self.disconnect(&mut client);
+                client = Client::new(self.born);
+                self.born += 1;
+            }
+            1 => client.paused_until = self.cluster.now + self.cluster.chance.below(3 * LOCK_MS),
+            _ => {}
+        }
+        let acted = self.act(&mut client);
+        self.clients.push(client);
+        acted
+    }
+
+    fn step_clusters(&mut self) -> Result<(), String> {
+        let goes_on = self.cluster.step();
+        let states = &mut self.around.coordinators;
+        states.cluster.pass(self.cluster.now - states.cluster.now);
+        states.step();
+        self.cluster.pass(states.cluster.now - self.cluster.now);
+        for (node, leader) in self.cluster.nodes.iter().zip(&mut self.leaders) {
+            leader.take_if(|leader| !node.is_running || !leader.serves());
+        }
+        let Some(at) = goes_on else { return Ok(()) };
+        if !self.cluster.is_calm && self.cluster.chance.permille(100) {
+            self.produce(at);
+        }
+        let leader = self.leaders[at].as_mut();
+        leader.map_or(Ok(()), |leader| leader.step(&mut self.around))
+    }
+
+    /// Whoever does not lead refuses it, and what is not committed may be gone again.
+    fn produce(&mut self, at: usize) {
+        let (topic, time) = (self.cluster.versions[0].topic, self.cluster.time());
+        let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+        for _ in 0..self.cluster.chance.between(1, 4) {
+            batch.append(time, None, Some(b"a job"), &[]);
+        }
+        let _ = self.cluster.nodes[at].produce(topic, &batch.build(), time);
+    }
+
+    fn act(&mut self, client: &mut Client) -> Result<(), String> {
+        let now = self.cluster.now;
+        if now < client.paused_until {
+            return Ok(());
+        }
+        let (Some(request), Some((to, deaths))) = (client.request.take(), client.connection) else {
+            self.ask(client);
+            return Ok(());
+        };
+        let Request { since, stage } = request;
+        let is_lost = !self.cluster.is_calm && self.cluster.chance.permille(3);
+        if is_lost || now > since + PATIENCE_MS || self.cluster.nodes[to].deaths != deaths {
+            self.disconnect(client);
+            self.tell(client, Err(ErrorCode::NetworkException));
+            return Ok(());
+        }
+        let stage = match stage {
+            Stage::OnItsWay(until, wish) if now >= until && !self.cluster.is_paused(to) => {
+                Stage::Asked(self.serve(to, &client.worker, wish)?)
+            }
+            Stage::Asked(mut told) => match told.try_recv() {
+                Err(TryRecvError::Empty) => Stage::Asked(told),
+                told => {
+                    self.tell(client, told.unwrap_or(Err(ErrorCode::NotLeaderOrFollower)));
+                    return Ok(());
+                }
+            },
+            stage => stage,
+        };
+        client.request = Some(Request { since, stage });
+        Ok(())
+    }
+
+    fn tell(&mut self, client: &mut Client, told: Told) {
+        if told.is_err() {
+            client.knows = self.cluster.tell(client.knows);
+        }
+        let Cluster { now, chance, .. } = &mut self.cluster;
+        client.worker.hear(told, *now, chance);
+    }
+
+    fn ask(&mut self, client: &mut Client) {
+        let cluster = &mut self.cluster;
+        let leader = cluster.versions[client.knows].state.leader;
+        if leader == NodeId::NONE || cluster.chance.permille(50) {
+            client.knows = cluster.tell(client.knows);
+            return;
+        }
+        let to = leader.0 as usize - 1;
+        client.connection = Some((to, cluster.nodes[to].deaths));
+        let is_slow = !cluster.is_calm && cluster.chance.permille(10);
+        let takes = cluster.chance.below(if is_slow { PATIENCE_MS } else { 3 });
+        let wish = client.worker.next(cluster.now, &mut cluster.chance);
+        client.request = Some(Request {
+            since: cluster.now,
+            stage: Stage::OnItsWay(cluster.now + takes, wish),
+        });
+    }
+
+    /// The leader notices that, or not.
+    fn disconnect(&mut self, client: &mut Client) {
+        if let Some((at, _)) = client.connection.take()
+            && !self.cluster.is_paused(at)
+            && self.cluster.chance.permille(500)
+            && let Some(leader) = &mut self.leaders[at]
+        {
+            leader.release(&client.worker.id, &mut self.around);
+        }
+    }
+
+    /// Where the answer will be. The first one to ask a leader has the share partition loaded.
+    fn serve(&mut self, at: usize, worker: &Worker, wish: Wish) -> Result<Receiver<Told>, String> {
+        let (back, told) = oneshot::channel();
+        let node = &self.cluster.nodes[at];
+        let partition = node.partition.clone();
+        let Some(led) = partition.and_then(|one| one.reign().ok().map(|reign| (one, reign))) else {
+            return Ok(told);
+        };
+        let leader = self.leaders[at].get_or_insert_with(|| {
+            self.loads += 1;
+            Leader::load(self.loads, led, &self.around)
+        });
+        match wish {
+            Wish::Fetch(wanted) => {
+                let mut unheard = self.cluster.versions[node.applied..].iter();
+                let me = NodeId(node.id);
+                let is_moved_away = unheard.any(|version| !version.state.replicas.contains(&me));
+                let _ = back.send(leader.fetch(&wanted, is_moved_away, &mut self.around)?);
+            }
+            Wish::Acknowledge(said) => {
+                leader.acknowledge((&worker.id, back), &said, &mut self.around)?;
+            }
+        }
+        Ok(told)
+    }
+}
