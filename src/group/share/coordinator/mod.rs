@@ -4,7 +4,7 @@
 //! updates, and after some of them a snapshot; everything before the oldest snapshot that somebody needs can be deleted.
 //!
 //! Invariants: of two leaders of a partition only the later one can write; nothing is taken for a share partition that was not initialized, nor
-//! from before its offsets were set anew.
+//! from before its offsets were set anew; no write sets its start back.
 
 mod records;
 mod state;
@@ -383,11 +383,17 @@ impl ShareCoordinatorShard {
                 if write.batches.iter().any(|batch| batch.last < batch.first) {
                     return Err(invalid("A batch ends before it begins."));
                 }
+                // Its sender has given it up, and later ones came first. What became of the records in between is forgotten.
+                let (start_offset, complete) =
+                    match (0..state.start_offset).contains(&write.start_offset) {
+                        true => (state.start_offset, state.complete),
+                        false => (write.start_offset, write.complete),
+                    };
                 let update = Update {
                     snapshot_epoch: state.snapshot_epoch,
                     leader_epoch: state.leader_epoch,
-                    start_offset: write.start_offset,
-                    complete: write.complete,
+                    start_offset,
+                    complete,
                     batches: merged(&write.batches),
                 };
                 (record(self.change(state, update, now)), Answer::Done)

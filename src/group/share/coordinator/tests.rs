@@ -125,6 +125,22 @@ fn what_is_written_is_read_by_the_next_leader_and_only_that_one_writes_on() {
 }
 
 #[test]
+fn a_write_that_comes_late_brings_no_record_back() {
+    let mut shard = Shard::new();
+    let begin = Asked::Initialize {
+        state_epoch: 3,
+        start_offset: 0,
+    };
+    shard.ask(begin).unwrap();
+    shard.write(1, 5, &[batch(5, 9, Acknowledged, 1)]).unwrap();
+    shard.write(1, 10, &[batch(12, 14, Available, 1)]).unwrap();
+    shard.write(1, 0, &[batch(0, 4, Acknowledged, 1)]).unwrap();
+    let state = shard.read(2);
+    let expected = (10, vec![batch(12, 14, Available, 1)]);
+    assert_eq!((state.start_offset, state.batches), expected);
+}
+
+#[test]
 fn offsets_that_are_set_anew_end_what_was_on_its_way() {
     let mut shard = Shard::new();
     let begin = |state_epoch, start_offset| Asked::Initialize {
