@@ -31,7 +31,7 @@ impl Mutation {
         (Mutation::ForgetRenewals, 1, "whose lock holds"),
         (Mutation::LockForEver, 1, "not finished"),
         (Mutation::StoreWhatWasGiven, 2, "is lost"),
-        (Mutation::ArchiveBeforeBurial, 10, "no dead letter"),
+        (Mutation::ArchiveBeforeBurial, 13, "no dead letter"),
         (Mutation::LetLateWritesGoBack, 1, "next leader would"),
     ];
 }
