@@ -29,9 +29,9 @@ impl Mutation {
         (Mutation::LoadWithoutEpoch, 3, "confirmed"),
         (Mutation::GiveWithoutLease, 7, "is given"),
         (Mutation::ForgetRenewals, 1, "whose lock holds"),
-        (Mutation::LockForEver, 1, "not finished"),
+        (Mutation::LockForEver, 4, "not finished"),
         (Mutation::StoreWhatWasGiven, 2, "is lost"),
         (Mutation::ArchiveBeforeBurial, 13, "no dead letter"),
-        (Mutation::LetLateWritesGoBack, 1, "next leader would"),
+        (Mutation::LetLateWritesGoBack, 2, "next leader would"),
     ];
 }
