@@ -124,6 +124,9 @@ pub(super) struct FlushesInFlight {
     cut_to: Option<Offset>,
     /// Shared by the parts for the journal that were gathered since the log was last cut; `None` where there are none.
     outdated: Option<Arc<AtomicBool>>,
+    /// The small files that they sync, and whether they sync names. A later flush may end first, so it does the same.
+    small_files: Vec<Arc<dyn File>>,
+    syncs_names: bool,
 }
 
 impl FlushesInFlight {
@@ -147,6 +150,8 @@ impl FlushesInFlight {
         self.count = self.count.saturating_sub(1);
         if self.count == 0 {
             self.cut_to = None;
+            self.small_files = Vec::new();
+            self.syncs_names = false;
         }
         up_to
     }
@@ -231,19 +236,21 @@ impl PartitionLog {
                 Err(error) => return Err(error),
             }
         }
-        rest.extend(self.unflushed_segments()?);
+        let segments = self.unflushed_segments()?;
         // Nothing can fail from here on. Indexes and snapshots go first: their segment is not read again
         // once the recovery point has passed it.
-        let mut files = std::mem::take(&mut self.unsynced);
-        files.append(&mut rest);
+        let small_files = &mut self.flushes.small_files;
+        small_files.extend(std::mem::take(&mut self.unsynced).into_iter().chain(rest));
+        let files = small_files.iter().cloned().chain(segments).collect();
         self.metadata_dirty = false;
         let mut dirs = Vec::new();
-        if std::mem::take(&mut self.names_dirty) {
+        if std::mem::take(&mut self.names_dirty) || self.flushes.syncs_names {
             dirs.push(self.dir.to_path_buf());
             dirs.push(self.parent_directory().to_owned());
         } else if epochs.is_some() {
             dirs.push(self.dir.to_path_buf());
         }
+        self.flushes.syncs_names = !dirs.is_empty();
         self.flushes.begin();
         Ok(FlushWork {
             storage: Arc::clone(&self.storage),

@@ -607,6 +607,35 @@ fn an_idle_clean_log_is_closed_without_a_write() {
 }
 
 #[test]
+fn a_flush_that_overtakes_another_leaves_nothing_to_it() {
+    use crate::disk::crash::{CrashStorage, Luck};
+    let disk = CrashStorage::default();
+    let storage: Arc<dyn Storage> = Arc::new(disk.clone());
+    let one_batch_each = LogConfig {
+        segment_bytes: batch(0, 1, 100).len() as u32,
+        ..config()
+    };
+    let mut log = log(&storage, one_batch_each);
+    append(&mut log, &batch(0, 1, 100));
+    flush(&mut log);
+    append(&mut log, &batch(0, 1, 100));
+    let slow = log.begin_flush().unwrap().unwrap();
+    flush(&mut log);
+    assert_eq!(log.recovery_point(), Offset(2));
+    let left = Arc::new(disk.after_crash(disk.steps(), Luck::Nothing));
+    let recovered = open(left, Path::new(DIR), open_log(config(), false, 0), &|_| {});
+    assert_eq!(recovered.unwrap().log_end_offset(), Offset(2));
+
+    // Once both have ended, a flush is one sync again.
+    let up_to = slow.up_to;
+    slow.run().unwrap();
+    log.finish_flush(up_to);
+    let syncs = disk.syncs();
+    log.begin_flush_of_all().unwrap().run().unwrap();
+    assert_eq!(disk.syncs(), syncs + 1);
+}
+
+#[test]
 fn what_was_not_flushed_is_not_closed_as_clean() {
     let storage = memory();
     let mut log = log(&storage, config());
