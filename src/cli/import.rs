@@ -19,12 +19,29 @@ pub struct ImportArgs {
     /// Copy every file, and share none with Kafka by a hard link
     #[arg(long)]
     copy: bool,
+    /// Import although this is not the voter with the lowest id. No other server of the cluster may import then
+    #[arg(long)]
+    only_here: bool,
     #[command(flatten)]
     pub(super) options: NodeArgs,
 }
 
+/// Each import makes a cluster of its own. So of the servers that are given the same command, one obeys.
+fn check_first(node: i32, voters: impl Iterator<Item = i32>) -> Result<(), String> {
+    match voters.min().filter(|first| *first != node) {
+        None => Ok(()),
+        Some(first) => Err(format!(
+            "only one server of a cluster imports: run this on node {first}, and start node {node} with an empty disk. To import here instead, add --only-here"
+        )),
+    }
+}
+
 pub(super) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String> {
     check_target(&config)?;
+    if !args.only_here {
+        let voters = config.ensemble_voters.iter();
+        check_first(config.node_id, voters.map(|voter| voter.node))?;
+    }
     let found = examine(&args.from)?;
     let advice = found.advice(&config)?;
     let advise = || advice.iter().for_each(|line| println_line(line));
@@ -51,4 +68,20 @@ pub(super) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
     ));
     advise();
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_server_of_a_cluster_imports() {
+        assert_eq!(check_first(7, [].into_iter()), Ok(()));
+        let told = [1, 2, 3].map(|node| check_first(node, [3, 1, 2].into_iter()));
+        let [first, others @ ..] = told;
+        assert_eq!(first, Ok(()));
+        for told in others {
+            assert!(told.unwrap_err().contains("run this on node 1"));
+        }
+    }
 }
