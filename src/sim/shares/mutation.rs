@@ -27,7 +27,7 @@ impl Mutation {
     pub(super) const FOUND: [(Mutation, u64, &str); 8] = [
         (Mutation::ConfirmBeforeStoring, 1, "confirmed"),
         (Mutation::LoadWithoutEpoch, 3, "confirmed"),
-        (Mutation::GiveWithoutLease, 7, "is given"),
+        (Mutation::GiveWithoutLease, 70, "is given"),
         (Mutation::ForgetRenewals, 1, "whose lock holds"),
         (Mutation::LockForEver, 4, "not finished"),
         (Mutation::StoreWhatWasGiven, 2, "is lost"),

@@ -36,6 +36,7 @@ struct Request {
 
 struct Client {
     worker: Worker,
+    is_even: bool,
     /// How much of the metadata.
     knows: usize,
     /// The node that it is connected to, and how often that had died.
@@ -48,6 +49,7 @@ impl Client {
     fn new(number: u64) -> Self {
         Self {
             worker: Worker::new(number),
+            is_even: number.is_multiple_of(2),
             knows: 0,
             connection: None,
             request: None,
@@ -64,6 +66,8 @@ pub(super) struct World {
     leaders: Vec<Option<Leader>>,
     clients: Vec<Client>,
     born: u64,
+    /// Half of the workers give up soon, and reach the next leader while the others still wait for one that is paused.
+    has_hasty_workers: bool,
     /// How often a share partition began to be loaded.
     pub(super) loads: u64,
 }
@@ -105,6 +109,7 @@ impl World {
             cluster,
             clients: (0..WORKERS).map(Client::new).collect(),
             born: WORKERS,
+            has_hasty_workers: seed.is_multiple_of(5),
             loads: 0,
         }
     }
@@ -222,7 +227,13 @@ impl World {
         };
         let Request { since, stage } = request;
         let is_lost = !self.cluster.is_calm && self.cluster.chance.permille(3);
-        if is_lost || now > since + PATIENCE_MS || self.cluster.nodes[to].deaths != deaths {
+        let is_hasty = self.has_hasty_workers && client.is_even && !self.cluster.is_calm;
+        let patience = if is_hasty {
+            PATIENCE_MS / 6
+        } else {
+            PATIENCE_MS
+        };
+        if is_lost || now > since + patience || self.cluster.nodes[to].deaths != deaths {
             self.disconnect(client);
             self.tell(client, Err(ErrorCode::NetworkException));
             return Ok(());
