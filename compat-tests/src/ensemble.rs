@@ -283,7 +283,13 @@ impl Nodes for Cluster {
     }
 
     fn signal(&self, node: u16, signal: Signal) -> Result<()> {
-        Ok(kill_process(self.pid(node)?, signal)?)
+        let pid = self.pid(node)?;
+        kill_process(pid, signal)?;
+        // On a busy machine its other threads go on until one of them has taken the signal.
+        wait::until("the node stands still", wait::SOON, || {
+            let stat = || fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
+            Ok((signal != Signal::STOP || stat()?.contains(") T ")).then_some(()))
+        })
     }
 
     fn log_tail(&self, node: u16) -> String {

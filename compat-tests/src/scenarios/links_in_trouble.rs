@@ -90,9 +90,9 @@ fn hasty() -> Result<()> {
     let promoted = link(&new, "promote old")?;
     ensure!(promoted.contains("b is this cluster's own"), "{promoted}");
     ensure!(values(&new, "a")? == "0 1 2 3 4");
-    // It shows where the group was before.
+    // It shows where the group was before. Here first: the link follows what moves there.
     let position = |broker| typed(broker, "groups reset readers --to end --json --yes");
-    let (there, here) = (position(&old)?, position(&new)?);
+    let (here, there) = (position(&new)?, position(&old)?);
     ensure!(
         there == here && here.contains('2'),
         "{there} has become {here}"

@@ -204,6 +204,10 @@ fn full_disk(_shared: &str) -> Result<()> {
         if round == 1 {
             broker.end(Signal::KILL)?;
             broker.launch().context("on a full disk")?;
+            // A start may find a little room. Segments would then be deleted only in the next round.
+            load(&producer, &topic, 1, &mut next, || {
+                Ok(metric(&broker, "dohle_log_dir_full", &dir)? > 0.0)
+            })?;
         }
         deleted = end - 200;
         let request = json!({"topic": topic, "partition": 0, "before": deleted});
