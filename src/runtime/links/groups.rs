@@ -164,7 +164,7 @@ impl Groups {
         if !groups.is_empty() && image.topic(CONSUMER_OFFSETS).is_none() {
             return Ok(self.make_offsets_topic(&image).await);
         }
-        let ours = self.to_ask_for(groups).await;
+        let ours = self.groups_to_ask_for(groups).await;
         let mut found = Vec::new();
         let mut partitions: BTreeSet<_> = self.there.keys().map(|key| key.1.clone()).collect();
         for (group, positions) in looking::positions(&self.client, ours, false).await {
@@ -198,7 +198,7 @@ impl Groups {
     }
 
     /// Those that are coordinated here. One that is not listed any more is asked for by its name: only its coordinator can say that it is deleted.
-    async fn to_ask_for(&mut self, mut groups: Vec<ListedGroup>) -> Vec<ListedGroup> {
+    async fn groups_to_ask_for(&mut self, mut groups: Vec<ListedGroup>) -> Vec<ListedGroup> {
         let node = &self.node;
         let is_ours = |group: &str| looking::coordinator_here(node, group) == Some(node.id.0);
         groups.retain(|group| is_ours(&group.group));

@@ -193,7 +193,7 @@ impl History {
                 .any(|one| (one.first..=one.last).contains(offset))
         };
         let mut fates = self.fates.range(stored.start_offset..);
-        match fates.find(|(offset, fate)| fate.is_confirmed && !is_done(*offset)) {
+        match fates.find(|(offset, fate)| fate.is_confirmed && !is_done(offset)) {
             Some((offset, _)) => Err(format!(
                 "{offset} was confirmed, and the next leader would deliver it: {stored:?}"
             )),
