@@ -144,5 +144,6 @@ def rows(few):
         ("move: a link beside MirrorMaker 2, 100 B", lambda b: copy(b, int(10_000_000 * few), 100), PAGE_CACHE, []),
         ("move: the cutover of 100 partitions", lambda b: cutover(b, 100), [], None),
         ("move: import of 10 GB", lambda b: imported(b, int(10_000_000 * few), 1), [], None),
-        ("move: import of 10,000 partitions", lambda b: imported(b, 10_000, int(10_000 * few)), [], None),
+        # Kafka writes no more than 10,000 records for one request, and the topic has one, too.
+        ("move: import of 10,000 partitions", lambda b: imported(b, 10_000, int(9_999 * few)), [], None),
     ]
