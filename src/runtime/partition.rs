@@ -7,6 +7,7 @@
 
 mod figures;
 mod flush;
+mod flushed_bytes;
 pub mod following;
 mod leadership;
 pub mod leading;
@@ -26,6 +27,7 @@ use tokio::sync::oneshot;
 
 pub use self::figures::{PartitionOffsets, TopicCounters};
 pub(super) use self::flush::FlushStep;
+use self::flushed_bytes::FlushedBytes;
 use self::following::Cut;
 use self::leading::Leading;
 use self::moving::FutureLog;
@@ -100,8 +102,7 @@ struct State {
     /// When the last of them came.
     appended_at: Option<Instant>,
     readable_bytes: u64,
-    /// `appended_bytes` when the flush in flight began.
-    flushing_bytes: u64,
+    flushed_bytes: FlushedBytes,
     queued_to_flush: bool,
     /// `flush.ms` runs for what was appended.
     flush_timer: bool,
@@ -160,7 +161,7 @@ impl Partition {
                 appended_bytes: 0,
                 appended_at: None,
                 readable_bytes: 0,
-                flushing_bytes: 0,
+                flushed_bytes: FlushedBytes::default(),
                 queued_to_flush: false,
                 flush_timer: false,
                 commits: VecDeque::new(),

@@ -48,7 +48,8 @@ impl Partition {
             let journal_bytes = if same { journal_bytes } else { 0 };
             state.queued_to_flush = false;
             state.flush_timer = false;
-            state.flushing_bytes = state.appended_bytes;
+            let end = state.log.log_end_offset();
+            state.flushed_bytes.begin(end, state.appended_bytes);
             if journal_bytes > 0
                 && let Some(part) = state.log.begin_journal(journal_bytes)?
             {

@@ -73,6 +73,7 @@ impl Partition {
             log_end: state.log.log_end_offset(),
             durable: state.log.durable_offset(),
         };
+        let flushed_bytes = state.flushed_bytes.below(mine.durable);
         let durable = state.config.durable_acks;
         self.queue_flush(state, durable);
         if state.leading.is_none() {
@@ -103,7 +104,7 @@ impl Partition {
                 leading.bytes_below(reached)
             }
             None if reached == mine.log_end => state.appended_bytes,
-            None => state.flushing_bytes,
+            None => flushed_bytes,
         };
         let more = readable.saturating_sub(state.readable_bytes);
         state.readable_bytes = readable.max(state.readable_bytes);

@@ -170,3 +170,37 @@ fn what_was_asked_of_the_same_leader_under_an_earlier_epoch_is_taken() {
     partition.on_metadata(&state, ME, &Arc::default());
     assert!(!take(before, 1) && take(state.leader_epoch, 1));
 }
+
+#[test]
+fn a_reader_is_woken_by_each_of_two_flushes_that_overlap() {
+    use futures_util::FutureExt as _;
+
+    use crate::runtime::fetch_waiter::FetchWaiter;
+    use crate::runtime::partition::{FlushStep, ReadRequest};
+
+    let partition = partition(&[("durable.acks", "true")]);
+    let flushes = [(); 2].map(|()| {
+        let appended = partition.append(&batch(1, 1, 10), AppendOrigin::Client, false, NOW);
+        appended.unwrap();
+        match partition.begin_flush(None, 0) {
+            Some(FlushStep::Files(work)) => work,
+            other => panic!("{other:?}"),
+        }
+    });
+    for (offset, work) in (0..).zip(flushes) {
+        let seen = partition.read(ReadRequest {
+            offset: Offset(offset),
+            max_bytes: 1000,
+            min_one_batch: true,
+            isolation: Isolation::ReadUncommitted,
+            current_leader_epoch: LeaderEpoch::UNKNOWN,
+            last_fetched_epoch: LeaderEpoch::UNKNOWN,
+            any_replica: false,
+        });
+        let waiter = Arc::new(FetchWaiter::new(1, Isolation::ReadUncommitted));
+        partition.watch(&waiter, &seen.unwrap());
+        assert_eq!(waiter.wait().now_or_never(), None, "{offset}");
+        partition.finish_flush(work.up_to, work.run());
+        assert_eq!(waiter.wait().now_or_never(), Some(()), "{offset}");
+    }
+}
