@@ -416,26 +416,43 @@ async fn what_was_written_comes_back_to_the_byte_across_a_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn produces_without_a_reply_are_carried_out_after_the_client_has_left() {
     let node = start(&[]).await;
-    create(&node, "t").await;
+    drop(produce_without_replies(&node, 50).await);
+    read_batches(&node, 50).await;
+    node.broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn produces_without_a_reply_are_carried_out_while_the_client_says_no_more() {
+    let node = start(&[("max.pipelined.requests.per.connection", "4")]).await;
+    let _silent = produce_without_replies(&node, 50).await;
+    read_batches(&node, 50).await;
+    node.broker.stop().await;
+}
+
+async fn produce_without_replies(node: &TestNode, count: i32) -> Client {
+    create(node, "t").await;
     let mut client = node.connect().await;
     let mut pipeline = BytesMut::new();
-    for n in 0..50 {
+    for n in 0..count {
         pipeline.extend(frame(0, 8, n, &produce("t", 0, &["x"])));
     }
     client.send(&pipeline).await;
-    drop(client);
+    client
+}
+
+/// Each fetch would wait longer than the test does.
+async fn read_batches(node: &TestNode, count: i64) {
     let mut reader = node.connect().await;
     let mut records = 0;
-    while records < 50 {
-        reader
-            .send(&frame(1, 11, 1, &fetch("t", records, 60_000)))
-            .await;
+    while records < count {
+        println!("{records} of {count} are read");
+        let request = fetch("t", records, 60_000);
+        reader.send(&frame(1, 11, 1, &request)).await;
         let (code, bytes) = fetched(reader.reply().await.1);
         assert_eq!(code, 0);
         records += dohle::protocol::record_batch::Batches::new(&bytes).count() as i64;
     }
-    assert_eq!(records, 50);
-    node.broker.stop().await;
+    assert_eq!(records, count);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

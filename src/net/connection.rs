@@ -224,6 +224,12 @@ impl Connection {
                 self.send(shutdown).await?;
                 continue;
             }
+            let goes_on = !stopping && !is_spent && self.refused.is_none();
+            if goes_on && self.may_start() && self.holds_whole_frame() {
+                // Requests without a reply have made room for it, and nothing more may come.
+                tokio::task::consume_budget().await;
+                continue;
+            }
             if self.pipeline.is_empty() {
                 if let Some(refused) = self.refused.take() {
                     return Err(refused);
