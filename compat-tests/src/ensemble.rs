@@ -175,13 +175,14 @@ impl Cluster {
             port,
             command: command.spawn().context("dohle cluster")?,
         };
-        wait::until("the cluster is ready", wait::SOON, || {
+        let ready = wait::until("the cluster is ready", wait::SOON, || {
             let said = fs::read_to_string(cluster.dir.join("cluster.log"))?;
             if let Some(status) = cluster.command.try_wait()? {
                 bail!("dohle cluster ended ({status}):\n{said}");
             }
             Ok(said.contains("bootstrap.servers=").then_some(()))
-        })?;
+        });
+        ready.with_context(|| cluster.state())?;
         Ok(cluster)
     }
 

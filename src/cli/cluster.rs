@@ -272,9 +272,33 @@ fn restart(nodes: &[Node]) -> Result<(), String> {
     }
     let children = nodes.iter().map(Node::start);
     let mut children: Vec<Child> = children.collect::<Result<_, _>>()?;
-    for (node, child) in nodes.iter().zip(&mut children) {
-        node.wait_until_ready(child)?;
+    wait_until_ready(nodes, &mut children, || false)?;
+    for node in nodes {
         println_line(&format!("node {} is ready", node.id));
+    }
+    Ok(())
+}
+
+/// Any node that ends meanwhile is named, for the others may be waiting for it.
+fn wait_until_ready(
+    nodes: &[Node],
+    children: &mut [Child],
+    mut is_interrupted: impl FnMut() -> bool,
+) -> Result<(), String> {
+    let until = Instant::now() + READY_WITHIN;
+    let failed = |node: &Node, why| Err(format!("node {} {why}:\n{}", node.id, node.last_words()));
+    for waited_for in nodes {
+        while !waited_for.is_ready() {
+            for (node, child) in nodes.iter().zip(children.iter_mut()) {
+                if let Ok(Some(status)) = child.try_wait() {
+                    return failed(node, format!("has ended ({status})"));
+                }
+            }
+            if Instant::now() > until || is_interrupted() {
+                return failed(waited_for, "is not ready".to_owned());
+            }
+            std::thread::sleep(LOOK_EVERY);
+        }
     }
     Ok(())
 }
@@ -454,23 +478,8 @@ impl Node {
         }
     }
 
-    fn wait_until_ready(&self, child: &mut Child) -> Result<(), String> {
-        let until = Instant::now() + READY_WITHIN;
-        loop {
-            if ask::get(&self.http, "/health/ready").is_ok_and(|answer| answer.status == 200) {
-                return Ok(());
-            }
-            let ended = child.try_wait().ok().flatten().is_some();
-            let why = match ended {
-                true => "has ended",
-                false if Instant::now() > until => "is not ready",
-                false => {
-                    std::thread::sleep(LOOK_EVERY);
-                    continue;
-                }
-            };
-            return Err(format!("node {} {why}:\n{}", self.id, self.last_words()));
-        }
+    fn is_ready(&self) -> bool {
+        ask::get(&self.http, "/health/ready").is_ok_and(|answer| answer.status == 200)
     }
 
     fn last_words(&self) -> String {
@@ -551,15 +560,36 @@ fn start(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<(), String> {
     served
 }
 
+/// Signals are obeyed from before the first node starts: none is left behind.
 fn serve(dir: &Path, nodes: &[Node], children: &mut Vec<Child>) -> Result<(), String> {
-    let started = Instant::now();
-    for node in nodes {
-        children.push(node.start()?);
-    }
-    for (node, child) in nodes.iter().zip(children.iter_mut()) {
-        node.wait_until_ready(child)?;
-    }
-    wait_for_the_end(nodes, children, &banner(dir, nodes, started.elapsed()))
+    use tokio::signal::unix::{SignalKind, signal};
+    let failed = |error: std::io::Error| error.to_string();
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(1).enable_all().build();
+    runtime.map_err(failed)?.block_on(async {
+        let mut term = signal(SignalKind::terminate()).map_err(failed)?;
+        let mut int = signal(SignalKind::interrupt()).map_err(failed)?;
+        let mut ended = signal(SignalKind::child()).map_err(failed)?;
+        let mut stop = tokio::spawn(async move {
+            tokio::select! {
+                _ = term.recv() => {}
+                _ = int.recv() => {}
+                () = super::signals::hangup() => {}
+            }
+        });
+        let started = Instant::now();
+        for node in nodes {
+            children.push(node.start()?);
+        }
+        tokio::task::block_in_place(|| wait_until_ready(nodes, children, || stop.is_finished()))?;
+        print_text(&banner(dir, nodes, started.elapsed()));
+        loop {
+            tokio::select! {
+                _ = &mut stop => return Ok(()),
+                _ = ended.recv() => tell_who_has_ended(nodes, children),
+            }
+        }
+    })
 }
 
 fn banner(dir: &Path, nodes: &[Node], took: Duration) -> String {
@@ -588,38 +618,16 @@ fn banner(dir: &Path, nodes: &[Node], took: Duration) -> String {
     )
 }
 
-/// Prints the banner once signals are obeyed, and says when a node ends meanwhile.
-fn wait_for_the_end(nodes: &[Node], children: &mut [Child], banner: &str) -> Result<(), String> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| error.to_string())?;
-    runtime.block_on(async {
-        use tokio::signal::unix::{SignalKind, signal};
-        let failed = |error: std::io::Error| error.to_string();
-        let mut term = signal(SignalKind::terminate()).map_err(failed)?;
-        let mut int = signal(SignalKind::interrupt()).map_err(failed)?;
-        let mut ended = signal(SignalKind::child()).map_err(failed)?;
-        let hangup = super::signals::hangup();
-        tokio::pin!(hangup);
-        print_text(banner);
-        loop {
-            tokio::select! {
-                _ = term.recv() => return Ok(()),
-                _ = int.recv() => return Ok(()),
-                () = &mut hangup => return Ok(()),
-                _ = ended.recv() => {
-                    for (node, child) in nodes.iter().zip(children.iter_mut()) {
-                        if let Ok(Some(status)) = child.try_wait()
-                            && fs::read_to_string(node.pid_file()).is_ok_and(|pid| pid.trim() == child.id().to_string())
-                        {
-                            println_line(&format!("node {} has ended: {status}", node.id));
-                        }
-                    }
-                }
-            }
+/// Not of those that were started again from elsewhere.
+fn tell_who_has_ended(nodes: &[Node], children: &mut [Child]) {
+    for (node, child) in nodes.iter().zip(children) {
+        let pid = fs::read_to_string(node.pid_file());
+        if let Ok(Some(status)) = child.try_wait()
+            && pid.is_ok_and(|pid| pid.trim() == child.id().to_string())
+        {
+            println_line(&format!("node {} has ended: {status}", node.id));
         }
-    })
+    }
 }
 
 fn show(dir: &Path) -> Result<(), String> {
