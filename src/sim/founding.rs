@@ -19,6 +19,7 @@ pub(super) const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::FoundsUnasked, 3, 6),
     (Mutation::AnyDiskVotes, 3, 19),
     (Mutation::FoundingUnmarked, 3, 103),
+    (Mutation::LinksJudgedOnce, 1, 9),
 ];
 /// It takes a failure at one moment, which chance does not find soon: `zab/tests/founding.rs` has it.
 pub(super) const BY_SCENARIO: Mutation = Mutation::DiskExchangedAtOnce;
@@ -72,6 +73,7 @@ impl World {
         let asks = self.plan.beginning != Beginning::Given;
         if let Some(running) = self.running(node).filter(|_| asks) {
             running.peer.meet(&hello);
+            running.hellos.insert(other, hello);
         }
     }
 
@@ -152,7 +154,7 @@ fn there_is_one_cluster_in_whatever_order_it_comes_to_be() {
         if steps >= 400_000 {
             break;
         }
-        let run = run(seed, [3, 3, 5][seed as usize % 3]);
+        let run = run(seed, [3, 3, 5, 1][seed as usize % 4]);
         let outcome = run.go();
         assert!(outcome.violation.is_none(), "{}", run.explain());
         steps += outcome.stats.steps;
@@ -172,7 +174,7 @@ fn every_mutation_of_founding_is_found() {
 #[ignore = "runs for DOHLE_SIM_SECONDS"]
 fn soak() {
     super::soak::count(|seed| {
-        let run = run(seed, [3, 3, 5][seed as usize % 3]);
+        let run = run(seed, [3, 3, 5, 1][seed as usize % 4]);
         let violation = run.go().violation;
         violation.map_or(Ok(()), |violation| Err(format!("{run}: {violation}")))
     });

@@ -1,7 +1,7 @@
 //! All voters lose their disks at once, and found another cluster under the same `cluster.id`. The observers still have the first one.
 //!
-//! They are away until every voter knows the mark of the new founding. From then on they come and go as anybody does, and must neither lose what they have nor
-//! take anything of the new cluster. When the faults are over somebody gives them empty disks, as their refusal says.
+//! Several voters found nothing once they have heard of it, so the observers are away until each knows the mark of the new founding. A single voter asks
+//! nobody, and they may meet it at any moment. They must neither lose what they have nor take anything of the new cluster. When the faults are over somebody gives them empty disks, as their refusal says.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,11 @@ use uuid::Uuid;
 
 use super::disk::Luck;
 use super::history::{History, Observation, Property, Violation, violated};
+use super::network::Notice;
 use super::plan::Beginning;
 use super::world::{Event, World};
 use crate::types::NodeId;
-use crate::zab::admission::is_of_same_founding;
+use crate::zab::admission::{Belonging, is_of_same_founding, why_link_ends};
 use crate::zab::mutation::Mutation;
 use crate::zab::{Hello, PROTOCOL_VERSION};
 
@@ -53,6 +54,7 @@ impl World {
     pub(super) fn waits_for_founding(&mut self, node: NodeId) -> bool {
         let mut voters = self.configured.nodes();
         let waits = self.former.servers.contains(&node)
+            && self.configured.len() > 1
             && voters.any(|voter| self.servers[&voter].founding.is_none());
         drop(voters);
         if waits {
@@ -107,6 +109,31 @@ impl World {
             directory: server.directory,
             is_voter: self.configured.contains(node),
             incarnation: Uuid::from_u128(server.life.into()),
+        }
+    }
+
+    /// As a driver does before it sends anything.
+    pub(super) fn judge_links_again(&mut self, node: NodeId) {
+        let is_named = matches!(self.plan.beginning, Beginning::Refounded { .. });
+        if !is_named || self.mutation == Mutation::LinksJudgedOnce {
+            return;
+        }
+        let hello = self.hello(node);
+        let Some(running) = self.running(node) else {
+            return;
+        };
+        let own = Belonging {
+            cluster_id: hello.cluster_id.as_deref(),
+            founding: hello.founding,
+            leads: running.peer.is_elected(),
+            voters: running.peer.voters(),
+        };
+        let ends = |_: &NodeId, theirs: &mut Hello| why_link_ends(theirs, own).is_some();
+        let ended: Vec<_> = running.hellos.extract_if(.., ends).collect();
+        for (other, _) in ended {
+            self.note(|| format!("{node} ends its link to {other}"));
+            let notices = [Notice::Soon; 2];
+            (self.network).reset(node, other, notices, self.now, &mut self.chance);
         }
     }
 

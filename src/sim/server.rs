@@ -56,6 +56,8 @@ pub(crate) struct Running {
     pub(crate) peer: Peer,
     pub(crate) log: ZabLog,
     pub(crate) app: App,
+    /// What the others said when their links came up.
+    pub(crate) hellos: BTreeMap<NodeId, crate::zab::Hello>,
     /// Not durable yet; the first is being written.
     pub(crate) writes: VecDeque<Persist>,
     /// By a leader, and not applied yet.
@@ -155,6 +157,7 @@ impl Server {
             peer,
             log,
             app,
+            hellos: BTreeMap::new(),
             writes: VecDeque::new(),
             proposed: BTreeMap::new(),
             asked: BTreeMap::new(),

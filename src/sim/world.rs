@@ -456,6 +456,7 @@ impl World {
     /// Does all that the peer wants, until it wants nothing more.
     pub(crate) fn settle(&mut self, node: NodeId) -> Result<(), Violation> {
         loop {
+            self.judge_links_again(node);
             let Some(running) = self.running(node) else {
                 return Ok(());
             };

@@ -118,9 +118,73 @@ pub fn is_of_same_founding(theirs: &Hello, own: &Hello) -> Result<(), Refusal> {
     }
 }
 
+/// What a server's own disk says of its cluster, and what it does now.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Belonging<'a> {
+    pub(crate) cluster_id: Option<&'a str>,
+    pub(crate) founding: Option<u64>,
+    /// It leads, or is elected to.
+    pub(crate) leads: bool,
+    pub(crate) voters: &'a Voters,
+}
+
+/// Why a link that is up has to end. A server that was new at the handshake had nothing to compare, so it compares when it knows its cluster.
+///
+/// Until then it leads no observer that has one: it may be founding another. Voters stay, for the founding needs them and they have said that they were new.
+pub(crate) fn why_link_ends(theirs: &Hello, own: Belonging<'_>) -> Option<&'static str> {
+    let Some(ours) = own.cluster_id else {
+        let is_observer = theirs.cluster_id.is_some() && !own.voters.contains(theirs.node);
+        let why = "it belongs to a cluster, and this server has not finished founding its own";
+        return (own.leads && is_observer).then_some(why);
+    };
+    let has_other_id = theirs.cluster_id.as_deref().is_some_and(|id| id != ours);
+    let mut marks = theirs.founding.zip(own.founding).into_iter();
+    let is_other = has_other_id || marks.any(|(one, other)| one != other);
+    is_other.then_some("it belongs to another cluster")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_is_judged_again_by_what_a_server_has_become() {
+        let voters = Voters::of([1, 2].map(NodeId));
+        let (new, first) = ((None, None), (Some("c"), Some(1)));
+        let (unmarked, second, other) =
+            ((Some("c"), None), (Some("c"), Some(2)), (Some("d"), None));
+        // The other's node and cluster, this server's, whether it leads, and whether the link stays.
+        let table = [
+            (9, new, new, true, true),
+            (9, first, new, false, true),
+            (9, first, new, true, false),
+            (2, first, new, true, true),
+            (9, new, first, true, true),
+            (9, first, first, true, true),
+            (9, unmarked, first, true, true),
+            (9, first, second, false, false),
+            (2, first, other, false, false),
+        ];
+        for case @ (node, theirs, (cluster_id, founding), leads, stays) in table {
+            let hello = Hello {
+                version: PROTOCOL_VERSION,
+                cluster_id: theirs.0.map(str::to_owned),
+                is_new: Some(false),
+                founding: theirs.1,
+                node: NodeId(node),
+                directory: Uuid::nil(),
+                is_voter: false,
+                incarnation: Uuid::nil(),
+            };
+            let own = Belonging {
+                cluster_id,
+                founding,
+                leads,
+                voters: &voters,
+            };
+            assert_eq!(why_link_ends(&hello, own).is_none(), stays, "{case:?}");
+        }
+    }
 
     #[test]
     fn each_refusal_has_its_reason() {

@@ -222,7 +222,12 @@ impl Situation<'_> {
         if let (Some(one), Some(other)) = (cluster, known.next()) {
             return Decision::Refuse(Conflict::Disagreement(one.to_owned(), other.to_owned()));
         }
-        let is_member = |answer: &Answer| matches!(answer, Answer::Said(Past::Member(_)));
+        // Where one voter is named, a new server speaks as a member, too: only an id tells of a cluster.
+        let is_only_voter = self.named.nodes().eq([self.node]);
+        let is_member = |answer: &Answer| match answer {
+            Answer::Said(Past::Member(cluster)) => cluster.is_some() || !is_only_voter,
+            _ => false,
+        };
         if self.answers.values().any(is_member) {
             return Decision::Join;
         }

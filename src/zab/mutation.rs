@@ -57,10 +57,12 @@ pub enum Mutation {
     DiskExchangedAtOnce,
     /// Servers know their cluster by its id alone, which `cluster.id` gives to every founding.
     FoundingUnmarked,
+    /// Servers compare their clusters at the handshake only, when one that founds has none yet.
+    LinksJudgedOnce,
 }
 
 impl Mutation {
-    /// Of the peer. `FoundingUnmarked` is one of its links.
+    /// Of the peer. `FoundingUnmarked` and `LinksJudgedOnce` are of its links.
     pub const ALL: [Mutation; 24] = [
         Mutation::TruncatedOnDiskOnly,
         Mutation::NewLeaderAckedEarly,

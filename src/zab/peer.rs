@@ -223,6 +223,11 @@ impl Peer {
         })
     }
 
+    /// It leads, or gathers its followers.
+    pub(crate) fn is_elected(&self) -> bool {
+        matches!(self.role, Role::Leading(_))
+    }
+
     /// Once the cluster has one.
     pub fn set_cluster_id(&mut self, cluster_id: String) {
         self.cluster_id = Some(cluster_id);

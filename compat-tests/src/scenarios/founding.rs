@@ -15,10 +15,14 @@ use crate::ensemble::{Cluster, Nodes as _};
 use crate::{binary, requests, wait};
 
 pub fn listed() -> Vec<Test> {
-    let scenarios: [(&str, OnBroker); 3] = [
+    let scenarios: [(&str, OnBroker); 4] = [
         ("a_replaced_disk_gets_its_vote_back", replaced),
         ("two_emptied_disks_wait_for_the_third", two_emptied),
         ("one_server_becomes_three", grown),
+        (
+            "brokers_do_not_follow_their_emptied_controller",
+            only_controller_emptied,
+        ),
     ];
     let test = |(name, scenario)| Test::new(format!("founding::{name}"), scenario).ours_only();
     scenarios.into_iter().map(test).collect()
@@ -33,6 +37,32 @@ fn create(address: &str, name: &str) -> Result<()> {
 /// Empties the disk of a node that does not run.
 fn empty(cluster: &Cluster, node: u16) -> Result<()> {
     Ok(fs::remove_dir_all(cluster.data_dir(node))?)
+}
+
+/// It asks nobody and founds a cluster, while the brokers are knocking already.
+fn only_controller_emptied(_shared: &str) -> Result<()> {
+    let cluster = Cluster::start_apart((2, 1), &["cluster.id=MkU3OEVBNTcwNTJENDM2Qk"])?;
+    create(&cluster.address(1), "kept")?;
+    let (disk, shelf) = (cluster.data_dir(3), cluster.node_dir(3).join("shelf"));
+    cluster.kill(3)?;
+    fs::rename(&disk, &shelf)?;
+    cluster.restart(3)?;
+    for node in [1, 2] {
+        let refused = wait::until("it says why it stays away", wait::SOON, || {
+            let log = cluster.log_tail(node);
+            ensure!(!log.contains("broke the protocol"), "{log}");
+            Ok(log.contains("founded on empty disks").then_some(()))
+        });
+        refused.with_context(|| cluster.state())?;
+    }
+    cluster.kill(3)?;
+    empty(&cluster, 3)?;
+    fs::rename(&shelf, &disk)?;
+    cluster.restart(3)?;
+    cluster.wait_until_whole()?;
+    let topics = requests::topics(&cluster.address(2), wait::SOON)?;
+    ensure!(format!("{topics:?}").contains("kept"), "{topics:?}");
+    Ok(())
 }
 
 /// Without waiting for it: it may not become ready.

@@ -63,7 +63,7 @@ impl Driver {
             );
             return Ok(());
         };
-        if self.incarnations.get(&from) == Some(&incarnation) {
+        if self.hellos.get(&from).map(|hello| hello.incarnation) == Some(incarnation) {
             self.decide(from, incarnation, seq, &asked)?;
         }
         Ok(())

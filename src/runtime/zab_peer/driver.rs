@@ -38,13 +38,12 @@ use crate::controller::{MetadataDelta, MetadataImage};
 use crate::runtime::bell::Bell;
 use crate::runtime::clock::clock_with_sleep;
 use crate::runtime::lease::HeldLease;
-use crate::runtime::monotonic_clock;
-use crate::runtime::zab_link::{Address, Identity, LinkError, LinkEvent, Outbound, ZabLink};
+use crate::runtime::log_limit::LogLimit;
+use crate::runtime::zab_link::{Outbound, ZabLink};
 use crate::security::token_bucket::Buckets;
 use crate::state_machine::Tick;
 use crate::types::{NodeId, Zxid};
-use crate::zab::founding::Decision;
-use crate::zab::{Event, Input, Peer, Proposal, ProposalKind, Ready, Voter};
+use crate::zab::{Event, Hello, Input, Peer, Proposal, ProposalKind, Ready};
 
 /// What one round takes in before it is written and sent: everybody's next flush shares it.
 const ROUND_MESSAGES: usize = 4096;
@@ -77,7 +76,9 @@ pub(super) struct Driver {
     pub(super) lease: Lease,
     pub(super) held: Arc<HeldLease>,
     /// Of the processes that are linked: a command counts only with the process it came from.
-    pub(super) incarnations: BTreeMap<NodeId, Uuid>,
+    pub(super) hellos: BTreeMap<NodeId, Hello>,
+    /// By this server's cluster, since it knows that.
+    pub(super) are_links_judged: bool,
     pub(super) leader: Option<NodeId>,
     pub(super) published: Arc<ArcSwap<MetadataImage>>,
     pub(super) shown: watch::Sender<Shown>,
@@ -95,6 +96,7 @@ pub(super) struct Driver {
     pub(super) waiting: Arc<ArcSwapOption<Waiting>>,
     /// Why there is no link to a server: the last that was heard of it.
     pub(super) refusals: BTreeMap<NodeId, String>,
+    pub(super) violations: LogLimit,
     pub(super) scratch: Scratch,
     /// Not yet said.
     pub(super) told: Vec<Told>,
@@ -147,23 +149,6 @@ pub(super) fn runtime() -> std::io::Result<Runtime> {
 }
 
 impl Driver {
-    /// Listens to the other servers, where there may be some.
-    pub(super) async fn link(&mut self, events: mpsc::Sender<Message>) -> Result<(), LinkError> {
-        if let Some(options) = self.options.links.clone() {
-            let metrics = Arc::clone(&self.options.metrics);
-            let image = Arc::clone(&self.published);
-            let links = ZabLink::start(options, self.identity(), image, events, metrics).await?;
-            self.links = Some(links);
-        }
-        Ok(())
-    }
-
-    pub(super) async fn unlink(&mut self) {
-        if let Some(links) = self.links.take() {
-            links.close().await;
-        }
-    }
-
     /// Until it is closed and what was asked before is done, or until an error.
     pub(super) async fn run(
         &mut self,
@@ -308,119 +293,13 @@ impl Driver {
         Ok(())
     }
 
-    fn on_link(&mut self, event: LinkEvent) -> Result<(), ZabPeerError> {
-        let now = self.now();
-        match event {
-            LinkEvent::Connected { hello, outbound } => {
-                // What was meant for the link before goes nowhere.
-                let ready = self.peer.ready();
-                self.take(ready)?;
-                let node = hello.node;
-                self.peer.meet(&hello);
-                self.refusals.remove(&node);
-                self.outbound.insert(node, outbound);
-                self.lost.find(node);
-                self.incarnations.insert(node, hello.incarnation);
-                self.sessions.on_connected(node, hello.incarnation);
-                self.peer.step(Input::Connected(node), now);
-                self.identify();
-                self.dial();
-            }
-            LinkEvent::Disconnected { node, by_other } => {
-                self.outbound.remove(&node);
-                self.lost.lose(node, monotonic_clock());
-                self.incarnations.remove(&node);
-                if by_other {
-                    self.sessions.on_closed(node, now);
-                } else {
-                    // It may live, and believe what it has heard last.
-                    self.sessions.on_lost(node, now.plus_ms(self.patience_ms()));
-                }
-                self.peer.step(Input::Disconnected(node), now);
-                // This node may be taken for gone there. A firewall can reset both sides.
-                if !by_other || self.peer.is_cut_off() {
-                    self.lease.give_up();
-                    self.held.set(Tick(0));
-                }
-            }
-            LinkEvent::Message {
-                from,
-                message,
-                room,
-            } => {
-                self.sessions.on_message(from, now);
-                self.peer.step(Input::Message { from, message }, now);
-                drop(room);
-            }
-            // The link's own task has said so.
-            LinkEvent::Refused {
-                node: Some(node),
-                cluster,
-                is_duplicate: false,
-                reason,
-                ..
-            } => {
-                self.refusals.insert(node, reason);
-                self.peer.miss(node, cluster);
-                self.dial();
-            }
-            LinkEvent::Refused { .. } => {}
-            // While this node starts, few of them wait.
-            LinkEvent::Tool(stream) => drop(self.tools.try_send(stream)),
-        }
-        Ok(())
-    }
-
-    /// What others are told, and what they are let in by.
-    fn identity(&self) -> Identity {
-        let mut hello = self.peer.hello(self.incarnation);
-        hello.founding = self.committed.founding().or(self.founding);
-        Identity {
-            hello,
-            voters: self.peer.voters().clone(),
-            is_current: self.has_joined(),
-        }
-    }
-
-    fn identify(&self) {
-        if let Some(links) = &self.links {
-            links.set_identity(self.identity());
-        }
-    }
-
-    /// Every voter, where `ensemble.voters` has it or else where the log has it: an observer finds the leader among them. Where one alone votes, or has no
-    /// address because it began alone, those that are named as well, and only them as long as it is they who are asked.
-    fn dial(&self) {
-        let Some(links) = &self.links else { return };
-        let status = self.peer.status();
-        let has_address = |(_, voter): &(NodeId, &Voter)| !voter.host.is_empty();
-        let all_placed = status.voters.iter().all(|voter| has_address(&voter));
-        let asks = matches!(self.peer.decision(), Decision::Wait(_)) && self.peer.rival().is_none();
-        let may_grow = asks || status.voters.len() == 1 || !all_placed;
-        let named = self.options.voters.iter();
-        let named = named.filter(|(node, _)| may_grow || status.voters.contains(*node));
-        let voters = status.voters.iter().filter(|_| !asks);
-        let mut servers: BTreeMap<NodeId, Vec<Address>> = BTreeMap::new();
-        for (node, voter) in named.chain(voters).filter(has_address) {
-            let (host, port) = (voter.host.clone(), voter.port);
-            let address = Address { host, port };
-            let known = servers.entry(node).or_default();
-            if node != status.node && !known.contains(&address) {
-                known.push(address);
-            }
-        }
-        links.dial(servers);
-    }
-
     /// Does everything there is to do now.
     fn advance(&mut self) -> Result<(), ZabPeerError> {
         let now = self.now();
         self.peer.step(Input::Tick, now);
         self.ask_for_lease();
         loop {
-            let ready = self.peer.ready();
-            let idle = ready.is_empty();
-            self.take(ready)?;
+            let idle = self.take_ready()?;
             let asked = self.decide_own()?;
             if idle && !asked {
                 break;
@@ -441,6 +320,15 @@ impl Driver {
         }
         self.show();
         Ok(())
+    }
+
+    /// Whether the peer wanted nothing.
+    pub(super) fn take_ready(&mut self) -> Result<bool, ZabPeerError> {
+        self.judge_links_again();
+        let ready = self.peer.ready();
+        let idle = ready.is_empty();
+        self.take(ready)?;
+        Ok(idle)
     }
 
     fn take(&mut self, ready: Ready) -> Result<(), ZabPeerError> {
@@ -519,8 +407,8 @@ impl Driver {
                 self.ask_syncs(0);
             }
             Event::LearnerConnected(node) => {
-                if let Some(incarnation) = self.incarnations.get(&node) {
-                    self.sessions.on_learner(node, *incarnation);
+                if let Some(hello) = self.hellos.get(&node) {
+                    self.sessions.on_learner(node, hello.incarnation);
                 }
             }
             // Its link has said so, and who has ended it.
@@ -540,7 +428,10 @@ impl Driver {
             // It has ended all before.
             Event::Refused(_) => {}
             Event::Violation { by, what } => {
-                tracing::error!(node = by.0, "another server broke the protocol: {what}");
+                if let Some(unlogged) = self.violations.admit(Instant::now()) {
+                    let node = by.0;
+                    tracing::error!(node, unlogged, "another server broke the protocol: {what}");
+                }
             }
         }
     }
@@ -687,7 +578,7 @@ impl Driver {
         }
     }
 
-    fn has_joined(&self) -> bool {
+    pub(super) fn has_joined(&self) -> bool {
         self.peer.is_current() && !self.committed.cluster_id().is_empty()
     }
 

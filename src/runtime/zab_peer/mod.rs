@@ -14,6 +14,7 @@
 mod asked;
 mod decisions;
 mod driver;
+mod linked;
 mod log_writer;
 mod lost;
 mod outage;
@@ -68,7 +69,7 @@ use crate::zab_log::{Opened, ZabLog, ZabLogError};
 const QUEUED_MESSAGES: usize = 4096;
 /// Commands that wait for room among the open ones.
 const QUEUED_ASKS: usize = 64;
-const QUEUED_TOOLS: usize = 16;
+const QUEUED_TOOLS: usize = 128;
 /// A command that no leader has answered by then is given up. Clients that give a time of their own wait no longer
 /// than that.
 const ANSWER_WITHIN_MS: i64 = 30_000;
@@ -544,7 +545,9 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         log,
         links: None,
         outbound: BTreeMap::new(),
-        incarnations: BTreeMap::new(),
+        hellos: BTreeMap::new(),
+        are_links_judged: false,
+        violations: crate::runtime::log_limit::LogLimit::seldom(),
         started: Instant::now(),
         speculative: MetadataImage::default(),
         buckets: Buckets::new(options.mutation_windows),

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::OpenLimits;
 use super::asked::{Answered, Asked};
+use crate::error::ErrorCode;
 use crate::state_machine::Tick;
 use crate::types::Zxid;
 
@@ -27,6 +28,8 @@ struct Waiting<T> {
     deadline: Tick,
     sent: bool,
     answer: Option<Answered>,
+    /// A leader has proposed this change of voters.
+    was_granted: bool,
 }
 
 #[derive(Debug)]
@@ -80,6 +83,7 @@ impl<T> Requests<T> {
             deadline,
             sent: false,
             answer: None,
+            was_granted: false,
         };
         self.waiting.insert(self.last_seq, waiting);
         Ok(())
@@ -122,7 +126,16 @@ impl<T> Requests<T> {
     /// The leader's answer to a command that changed nothing.
     pub(super) fn on_answer(&mut self, seq: u64, after: Zxid, reply: Answered) {
         if let Some(waiting) = self.waiting.get_mut(&seq).filter(|waiting| waiting.sent) {
-            waiting.answer = Some(reply);
+            let granted = Answered::VotersChanged(Ok(()));
+            waiting.was_granted |= reply == granted;
+            // A leader that removes itself goes as soon as that is committed. The next one finds it done.
+            let is_done = matches!(&reply, Answered::VotersChanged(Err(refusal))
+                if [ErrorCode::VoterNotFound, ErrorCode::DuplicateVoter].contains(&refusal.error));
+            waiting.answer = Some(if is_done && waiting.was_granted {
+                granted
+            } else {
+                reply
+            });
             self.answered.push_back((after, seq));
         }
     }
@@ -212,6 +225,20 @@ mod tests {
         requests.on_leader_gone();
         assert_eq!(seqs(&mut requests), [2, 3, 4]);
         assert_eq!(requests.on_committed(1), None, "it is answered once");
+    }
+
+    #[test]
+    fn a_change_of_voters_that_outlived_its_leader_has_succeeded() {
+        let gone = || Answered::VotersChanged(Err(ErrorCode::VoterNotFound.into()));
+        let mut requests = requests(&["granted", "never a voter"]);
+        seqs(&mut requests);
+        requests.on_answer(1, Zxid::new(1, 5), reply());
+        requests.on_leader_gone();
+        for seq in seqs(&mut requests) {
+            requests.on_answer(seq, Zxid::new(2, 1), gone());
+        }
+        let answers = requests.on_applied(Zxid::new(2, 1));
+        assert_eq!(answers, [("granted", reply()), ("never a voter", gone())]);
     }
 
     #[test]

@@ -527,3 +527,18 @@ fn a_server_that_was_alone_does_not_serve_beside_another_cluster() {
     assert!(peer.ready().events.contains(&Event::Refused(refused)));
     assert_eq!(peer.leader(), None);
 }
+
+#[test]
+fn the_only_voter_begins_although_its_disk_was_slow_at_first() {
+    let mut ensemble = Ensemble::new(1);
+    ensemble.stall(1);
+    for node in 1..=2 {
+        start(&mut ensemble, node, node as u128, named(&[1]));
+    }
+    ensemble.advance(10_000);
+    assert!(ensemble.leaders().is_empty());
+    ensemble.unstall(1);
+    ensemble.advance(10_000);
+    assert_eq!(ensemble.leader(), 1);
+    assert!(ensemble.peer(2).is_current());
+}
