@@ -4,6 +4,7 @@
 //! place of its empty ones; they are written alike. All of that happens in a folder within each log directory, whose content moves up when everything is there.
 
 mod kafka_dirs;
+mod kafka_indexes;
 mod kafka_log;
 mod kraft_image;
 mod kraft_log;

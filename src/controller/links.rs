@@ -233,6 +233,15 @@ pub(super) fn deleted(image: &MetadataImage, topic: &str) -> Option<Record> {
 
 fn reverse(image: &MetadataImage, reverse: &Reverse) -> Result<Vec<Record>, ApiError> {
     let link = known(image, &reverse.link)?;
+    let mut groups = image.links().groups_of(&link.name);
+    let has_own = image.links().has_promoted(&link.name)
+        || groups.any(|group| group.state == MirrorState::Own || group.is_read);
+    if reverse.returns == Returns::Finishing && !link.writes_back() && !has_own {
+        return refuse(format!(
+            "Nothing of link {} is promoted, so there is no way back to finish. Clients can stay at the other cluster",
+            link.name
+        ));
+    }
     let changed = Link {
         returns: Some(reverse.returns),
         ..(**link).clone()

@@ -22,6 +22,9 @@ pub fn listed() -> Vec<Test> {
         Test::new("moving::a_compacted_topic_goes_back_behind_a_stray", |_| {
             behind_a_stray()
         }),
+        Test::new("moving::a_late_batch_hides_no_compacted_record", |_| {
+            late_batch()
+        }),
         Test::new("moving::a_throttle_holds_until_it_is_lifted", |_| {
             throttle()
         }),
@@ -130,6 +133,31 @@ pub(super) fn shows(broker: &Broker, what: &str) -> Result<()> {
 
 fn comes<T: PartialEq>(what: &str, wanted: &T, found: impl Fn() -> Result<T>) -> Result<()> {
     wait::until(what, wait::SOON, || Ok((found()? == *wanted).then_some(())))
+}
+
+/// The leader before has read another record in this place, and its batch arrives when the next one has begun.
+fn late_batch() -> Result<()> {
+    let (old, new) = clusters()?;
+    typed(&old, "topics create c --config cleanup.policy=compact")?;
+    link(&new, &format!("create old --from {}", old.address))?;
+    link(&new, "promote old")?;
+    link(&new, "reverse old")?;
+    comes("it has begun", &0, || {
+        committed(&old, "dohle-link-old", "c")
+    })?;
+    let cluster = spoken::ask(&new.address, "DescribeCluster", 0, &json!({}))?;
+    let mark = format!("{} 0 ", cluster["cluster_id"].as_str().unwrap_or_default());
+    let producer = dohle::replication::returning::producer(&mark, 0);
+    let record = json!({"key": "k", "value": "late", "timestamp": "now"});
+    let batch = json!({"records": [record], "producer_id": producer.0});
+    let topic = json!({"name": "c", "partition_data": [{"records": batch}]});
+    let request = json!({"acks": -1, "timeout_ms": 30_000, "topic_data": [topic]});
+    settled(&old.address, "Produce", 9, &request)?;
+    typed(&new, "produce c --key k newest")?;
+    link(&new, "reverse old --finish")?;
+    let found = values(&old, "c")?;
+    ensure!(found == "late newest", "{found}");
+    Ok(())
 }
 
 /// The stray record leaves a gap in the numbers of the way back.

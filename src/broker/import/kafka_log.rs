@@ -2,9 +2,9 @@
 
 use std::fs::{self, File};
 use std::io::{BufReader, ErrorKind, Read};
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use super::kafka_indexes::Indexes;
 use super::{Result, at, entries, name_of};
 use crate::protocol::end_txn_marker::EndTxnMarker;
 use crate::protocol::record_batch::{BatchHeader, ensure_crc};
@@ -14,8 +14,6 @@ use crate::types::{TimestampMs, TopicId};
 const OVERHEAD: usize = 12;
 /// A batch that says it is larger is damaged.
 pub(super) const LARGEST_BATCH: usize = 1 << 30;
-const OFFSET_INDEX_ENTRY: u64 = 8;
-const TRANSACTION_INDEX_ENTRY: u64 = 34;
 
 pub(super) const EPOCHS: &str = "leader-epoch-checkpoint";
 pub(super) const IDENTITY: &str = "partition.metadata";
@@ -54,7 +52,7 @@ pub(super) struct Segment {
     bytes: u64,
     /// The greatest timestamp of its records; -1 where they have none.
     pub(super) newest: TimestampMs,
-    /// Its index of aborted transactions may lack some: all its indexes are made anew.
+    /// One of its indexes does not fit its batches: all of them are made anew.
     pub(super) is_doubted: bool,
 }
 
@@ -160,7 +158,11 @@ fn check_segment(path: &Path) -> Result<Segment> {
     let stem = name_of(path).trim_end_matches(".log").to_owned();
     let base = stem.parse().ok();
     let base: i64 = base.ok_or_else(|| format!("{}: no segment is called so", path.display()))?;
-    let (mut end, mut aborts, mut newest) = (base, 0, TimestampMs::NONE);
+    let (mut end, mut position, mut newest) = (base, 0, TimestampMs::NONE);
+    let [offsets, times, aborted] =
+        ["index", "timeindex", "txnindex"].map(|suffix| read_bytes(&path.with_extension(suffix)));
+    let mut indexes = Indexes::new(base, [offsets?, times?, aborted?]);
+    let last_indexed = indexes.last_position();
     let bytes = each_batch(path, |header, batch| {
         // No checksum covers it.
         if header.base_offset.0 < end {
@@ -168,26 +170,24 @@ fn check_segment(path: &Path) -> Result<Segment> {
         }
         end = header.next_offset().0;
         newest = newest.max(header.max_timestamp);
-        if header.is_control() {
-            let marker = EndTxnMarker::of_batch(batch).map_err(|error| error.to_string())?;
-            aborts += u64::from(marker.is_some_and(|marker| !marker.committed));
-        }
+        let marker = match header.is_control() {
+            true => EndTxnMarker::of_batch(batch).map_err(|error| error.to_string())?,
+            false => None,
+        };
+        indexes.see(
+            header,
+            position,
+            marker.is_some_and(|marker| !marker.committed),
+        );
+        position += batch.len() as u64;
         Ok(())
     })?;
-    let length = |suffix| fs::metadata(path.with_extension(suffix)).map_or(0, |file| file.len());
     // In a compacted log nothing else tells that a segment has lost its end.
-    let entries = length("index") / OFFSET_INDEX_ENTRY;
-    if let Some(last) = entries.checked_sub(1) {
-        let (index, mut position) = (path.with_extension("index"), [0; 4]);
-        let file = File::open(&index).map_err(at(&index))?;
-        let read = file.read_exact_at(&mut position, last * OFFSET_INDEX_ENTRY + 4);
-        read.map_err(at(&index))?;
-        if u64::from(u32::from_be_bytes(position)) >= bytes.max(1) {
-            return Err(format!(
-                "{}: it is shorter than its index says",
-                path.display()
-            ));
-        }
+    if last_indexed.is_some_and(|position| position >= bytes.max(1)) {
+        return Err(format!(
+            "{}: it is shorter than its index says",
+            path.display()
+        ));
     }
     Ok(Segment {
         stem,
@@ -195,7 +195,7 @@ fn check_segment(path: &Path) -> Result<Segment> {
         end,
         bytes,
         newest,
-        is_doubted: length("txnindex") < aborts * TRANSACTION_INDEX_ENTRY,
+        is_doubted: !indexes.fit(),
     })
 }
 
@@ -204,12 +204,17 @@ pub(super) fn damaged(path: &Path) -> String {
 }
 
 /// `None` where there is no such file.
-fn read_text(path: &Path) -> Result<Option<String>> {
-    match fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
+fn read_bytes(path: &Path) -> Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(at(path)(error)),
     }
+}
+
+fn read_text(path: &Path) -> Result<Option<String>> {
+    let text = read_bytes(path)?.map(String::from_utf8);
+    text.transpose().map_err(|_| damaged(path))
 }
 
 /// Of a checkpoint, without the version and the count at its head. `None` where there is no such file.

@@ -395,6 +395,16 @@ fn a_group_is_promoted_without_its_topics() {
 }
 
 #[test]
+fn there_is_no_way_back_to_finish_before_anything_has_moved() {
+    let mut image = linked(&[0]);
+    let (link, returns) = ("old".to_owned(), Returns::Finishing);
+    let finish = LinkCommand::Reverse(Reverse { link, returns });
+    assert!(ask(&mut image, finish.clone()).is_err());
+    ask(&mut image, promote(&[], true)).unwrap();
+    ask(&mut image, finish).unwrap();
+}
+
+#[test]
 fn a_link_that_writes_back_is_not_deleted() {
     let mut image = linked(&[0]);
     ask(&mut image, promote(&[], true)).unwrap();

@@ -4,7 +4,7 @@
 //! Two leaders may write at once for a moment: that cluster takes each record from one of them.
 //! A partition to which somebody else has written there stops by name, and the others go on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -120,6 +120,7 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
             stopped: BTreeMap::new(),
             lost: &mut lost,
             generations: &mut generations,
+            compared: BTreeSet::new(),
             is_overtaken: false,
         };
         let outcome = tokio::select! {
@@ -149,6 +150,8 @@ struct Writing<'a> {
     lost: &'a mut BTreeMap<TopicPartition, i64>,
     /// Of the producer of each partition, where it is not the first.
     generations: &'a mut BTreeMap<TopicPartition, u32>,
+    /// Compacted partitions whose first records were seen to have arrived.
+    compared: BTreeSet<TopicPartition>,
     /// A partition has got records there that this node has not seen arrive.
     is_overtaken: bool,
 }
@@ -351,11 +354,39 @@ impl<'a> Writing<'a> {
                 }
             } else if there == before.there + count {
                 let written = Written { here: next, there };
+                let Some(written) = self.arrived(partition, before, written).await? else {
+                    self.is_overtaken = true;
+                    continue;
+                };
                 self.written.insert(partition.clone(), written);
                 moved.insert(partition.clone(), written);
             }
         }
         Ok(moved)
+    }
+
+    /// How far a batch has really got. The leader before this one may have sent one with the same numbers, which the other cluster then takes for the same.
+    /// It has other records only if the two logs were compacted differently.
+    async fn arrived(
+        &mut self,
+        partition: &TopicPartition,
+        before: Written,
+        sent: Written,
+    ) -> Result<Option<Written>, ClientError> {
+        let is_empty = sent.there == before.there;
+        if is_empty || self.compared.contains(partition) || !is_compacted(self.node, partition) {
+            return Ok(Some(sent));
+        }
+        let leaders = self.there.leaders_of([partition].into_iter()).await?;
+        let Some(leader) = leaders.get(partition) else {
+            return Ok(None);
+        };
+        let (here, end) = (looking::own_client(self.node)?, (*leader, sent.there));
+        let found = self.resume(&here, partition, before, end).await?;
+        if found.is_some_and(|found| found.here > before.here) {
+            self.compared.insert(partition.clone());
+        }
+        Ok(found)
     }
 
     fn stop(&mut self, partition: &TopicPartition, why: String) {
