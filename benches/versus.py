@@ -10,6 +10,7 @@ import signal
 import sys
 
 import beside
+import beside_upkeep
 import cluster_work
 import ensemble_work
 import group_work
@@ -29,7 +30,7 @@ def main():
     for ending in (signal.SIGINT, signal.SIGTERM):
         signal.signal(ending, lambda number, _: sys.exit(128 + number))
     brokers = Suite("kafka", Dohle, Kafka,
-                    lambda few: [row for part in (work, group_work, scaling, beside, operating) for row in part.rows(few)],
+                    lambda few: [row for part in (work, group_work, scaling, beside, beside_upkeep, operating) for row in part.rows(few)],
                     work.floor, prepare_brokers)
     # What one broker shows of the machine holds for three.
     clusters = Suite("kafka", DohleCluster, KafkaCluster, cluster_work.rows, lambda _: {}, prepare_brokers)
