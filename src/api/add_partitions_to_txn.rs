@@ -18,9 +18,9 @@ use kafka_protocol::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResp
 
 use super::RequestContext;
 use super::txn_text::{fenced_before, transactional_id};
-use crate::runtime::txn_partitions::by_partition;
 use crate::controller::topics::is_internal;
 use crate::error::ErrorCode;
+use crate::runtime::txn_partitions::by_partition;
 use crate::security::authorizer::CLUSTER;
 use crate::security::{Operation, ResourceType};
 use crate::txn::command::{AddPartitions, Answer, Request};
@@ -61,10 +61,10 @@ async fn add(
         Err(errors) => errors,
     };
     let answered = by_partition(&answered);
-let topics = transaction.topics.iter().map(|topic| {
+    let topics = transaction.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|index| {
-let error = answered.get(&(topic.name.as_str(), *index)).copied();
-let error = error.unwrap_or(ErrorCode::UnknownServerError);
+            let error = answered.get(&(topic.name.as_str(), *index)).copied();
+            let error = error.unwrap_or(ErrorCode::UnknownServerError);
             AddPartitionsToTxnPartitionResult::default()
                 .with_partition_index(*index)
                 .with_partition_error_code(error.code())

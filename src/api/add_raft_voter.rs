@@ -38,7 +38,8 @@ async fn add(ctx: &RequestContext, request: AddRaftVoterRequest) -> Result<(), A
     check_voter("Add", request.voter_id, request.voter_directory_id)?;
     let mut listeners = request.listeners.iter();
     let Some(listener) = listeners.find(|listener| listener.name.as_str() == LISTENER) else {
-        let why = format!("Add voter request didn't include an endpoint of the listener {LISTENER}");
+        let why =
+            format!("Add voter request didn't include an endpoint of the listener {LISTENER}");
         return Err(ApiError::new(ErrorCode::InvalidRequest, why));
     };
     let voter = AddVoter {

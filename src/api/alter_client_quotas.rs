@@ -11,8 +11,8 @@ use super::submit::{message, submit, unexpected};
 use crate::controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
 use crate::controller::command::{ApiError, Command, Reply};
 use crate::controller::security_changes::{SecurityCommand, SecurityReply};
-use crate::security::quota::Limit;
 use crate::security::Operation;
+use crate::security::quota::Limit;
 
 pub(super) async fn handle(
     ctx: RequestContext,

@@ -9,7 +9,9 @@ use std::path::PathBuf;
 use kafka_protocol::messages::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
 };
-use kafka_protocol::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, TopicName};
+use kafka_protocol::messages::{
+    AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, TopicName,
+};
 
 use super::RequestContext;
 use crate::error::ErrorCode;
@@ -46,7 +48,10 @@ pub(super) async fn handle(
         let result = AlterReplicaLogDirPartitionResult::default()
             .with_partition_index(name.partition.0)
             .with_error_code(outcome.err().unwrap_or(ErrorCode::None).code());
-        topics.entry(name.topic.to_string()).or_default().push(result);
+        topics
+            .entry(name.topic.to_string())
+            .or_default()
+            .push(result);
     }
     let results = topics.into_iter().map(|(name, partitions)| {
         AlterReplicaLogDirTopicResult::default()
@@ -56,11 +61,20 @@ pub(super) async fn handle(
     AlterReplicaLogDirsResponse::default().with_results(results.collect())
 }
 
-fn alter(ctx: &RequestContext, name: &TopicPartition, dir: &std::path::Path) -> Result<(), ErrorCode> {
+fn alter(
+    ctx: &RequestContext,
+    name: &TopicPartition,
+    dir: &std::path::Path,
+) -> Result<(), ErrorCode> {
     let moved = ctx.node.partitions.alter_log_dir(name, dir, ctx.node.now());
-    moved.map_err(|code| match (code, ctx.node.metadata().partition(&name.topic, name.partition)) {
-        (ErrorCode::UnknownTopicOrPartition, Some(_)) => ErrorCode::ReplicaNotAvailable,
-        (code, _) => code,
+    moved.map_err(|code| {
+        match (
+            code,
+            ctx.node.metadata().partition(&name.topic, name.partition),
+        ) {
+            (ErrorCode::UnknownTopicOrPartition, Some(_)) => ErrorCode::ReplicaNotAvailable,
+            (code, _) => code,
+        }
     })
 }
 

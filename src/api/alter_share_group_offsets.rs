@@ -63,7 +63,10 @@ async fn alter(
             let unknown = Err(Refused::from(ErrorCode::UnknownTopicOrPartition));
             let outcome = match refused {
                 Some(error) => Err(error.into()),
-                None => made.get(&(id, one.partition_index)).cloned().unwrap_or(unknown),
+                None => made
+                    .get(&(id, one.partition_index))
+                    .cloned()
+                    .unwrap_or(unknown),
             };
             answer(one.partition_index, &outcome)
         });
@@ -104,8 +107,11 @@ fn there(ctx: &RequestContext, topic: &AlterShareGroupOffsetsRequestTopic) -> BT
     let known = known.filter(|_| may_not(ctx, &topic.topic_name).is_none());
     let count = known.map_or(0, |topic| topic.partition_count());
     let partitions = topic.partitions.iter();
-    let there = partitions.filter(|one| usize::try_from(one.partition_index).is_ok_and(|at| at < count));
-    there.map(|one| (one.partition_index, one.start_offset)).collect()
+    let there =
+        partitions.filter(|one| usize::try_from(one.partition_index).is_ok_and(|at| at < count));
+    there
+        .map(|one| (one.partition_index, one.start_offset))
+        .collect()
 }
 
 fn answer(index: i32, outcome: &Result<(), Refused>) -> AlterShareGroupOffsetsResponsePartition {

@@ -12,8 +12,8 @@ use super::submit::{message, submit, unexpected};
 use crate::controller::command::{ApiError, Command, Reply};
 use crate::controller::security_changes::{ScramChange, SecurityCommand, SecurityReply};
 use crate::protocol::messages::StrBytes;
-use crate::security::scram::{ScramCredential, ScramMechanism};
 use crate::security::Operation;
+use crate::security::scram::{ScramCredential, ScramMechanism};
 
 type Outcome = (String, Result<(), ApiError>);
 
@@ -81,5 +81,7 @@ fn all(changes: &[ScramChange], error: &ApiError) -> Vec<Outcome> {
     users.sort();
     users.dedup();
     let outcomes = users.into_iter();
-    outcomes.map(|user| (user.clone(), Err(error.clone()))).collect()
+    outcomes
+        .map(|user| (user.clone(), Err(error.clone())))
+        .collect()
 }

@@ -47,8 +47,13 @@ pub(super) async fn handle(
     if other_cluster || other_node {
         return refuse(ErrorCode::RebootstrapRequired);
     }
-    let wants_metrics = image.configs_of_kind(ConfigResourceType::ClientMetrics).next().is_some();
-    let apis = APIS.iter().filter(|api| wants_metrics || !TELEMETRY.contains(&api.key));
+    let wants_metrics = image
+        .configs_of_kind(ConfigResourceType::ClientMetrics)
+        .next()
+        .is_some();
+    let apis = APIS
+        .iter()
+        .filter(|api| wants_metrics || !TELEMETRY.contains(&api.key));
     let apis = apis.filter(|api| controller_port::serves(&ctx, api));
     ApiVersionsResponse {
         api_keys: apis.map(advertised).collect(),
@@ -117,9 +122,14 @@ fn advertised(api: &Api) -> ApiVersion {
 
 /// Letters and digits, with `-` and `.` between them.
 fn is_software_name(name: &str) -> bool {
-    let inner = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'.');
+    let inner = name
+        .bytes()
+        .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'.');
     let ends = [name.bytes().next(), name.bytes().next_back()];
-    inner && ends.iter().all(|end| end.is_some_and(|b| b.is_ascii_alphanumeric()))
+    inner
+        && ends
+            .iter()
+            .all(|end| end.is_some_and(|b| b.is_ascii_alphanumeric()))
 }
 
 #[cfg(test)]

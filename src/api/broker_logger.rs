@@ -45,7 +45,7 @@ fn check_name(me: NodeId, name: &str) -> Result<(), ApiError> {
 
 fn check(levels: &LogLevels, op: &AlterConfigOp) -> Result<(), ApiError> {
     let logger = op.name.as_str();
-    let exists = || match levels.exists(logger) {
+    let exists = || match levels.exists(&module(logger)) {
         true => Ok(()),
         false => Err(ApiError::new(
             ErrorCode::InvalidConfig,
@@ -88,7 +88,7 @@ fn check(levels: &LogLevels, op: &AlterConfigOp) -> Result<(), ApiError> {
 }
 
 fn apply(levels: &LogLevels, op: &AlterConfigOp) {
-    let logger = op.name.as_str();
+    let logger = &module(&op.name);
     match (op.op, op.value.as_deref()) {
         (OpType::Set, Some(level)) => {
             levels.set(logger, level);
@@ -115,13 +115,40 @@ pub(super) fn describe(
         Ok(id) if id != me.0 => invalid(format!(
             "Unexpected broker id, expected {me} but received {name}"
         )),
-        Ok(_) => Ok(ctx.node.log_levels.loggers()),
+        Ok(_) => Ok(both_ways(&ctx.node.log_levels)),
     }
+}
+
+/// Kafka's tool takes no colons in a key, and only loggers that are listed. So each has a name with dots, too.
+fn both_ways(levels: &LogLevels) -> BTreeMap<String, &'static str> {
+    let loggers = levels.loggers().into_iter();
+    let named = loggers.flat_map(|(name, level)| [(name.replace("::", "."), level), (name, level)]);
+    named.collect()
+}
+
+fn module(logger: &str) -> String {
+    logger.replace('.', "::")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_logger_is_named_with_dots_or_with_colons() {
+        let levels = LogLevels::detached("info").unwrap();
+        for (name, level) in [("dohle.net", "DEBUG"), ("dohle::net", "WARN")] {
+            let op = AlterConfigOp {
+                name: name.into(),
+                op: OpType::Set,
+                value: Some(level.into()),
+            };
+            assert_eq!(check(&levels, &op), Ok(()));
+            apply(&levels, &op);
+            let listed = both_ways(&levels);
+            assert_eq!([listed["dohle.net"], listed["dohle::net"]], [level; 2]);
+        }
+    }
 
     #[test]
     fn operations_are_refused_in_kafkas_words() {

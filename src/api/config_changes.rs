@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::RequestContext;
 use super::submit::unexpected;
+use super::{RequestContext, controller_port};
+use crate::config::broker::{is_of_listeners, validate_each};
 use crate::config::{BrokerConfig, ConfigOverrides};
 use crate::controller::command::ApiError;
 use crate::controller::records::ConfigResourceType;
@@ -145,12 +146,38 @@ pub(super) fn check_broker(
     name: &str,
     overrides: &ConfigOverrides,
 ) -> Result<(), ApiError> {
+    let is_other = name.parse().is_ok_and(|id: i32| id != ctx.node.id.0);
+    if is_other && controller_port::is_reached_by(ctx) {
+        let image = ctx.node.metadata();
+        let before = image.configs(ConfigResourceType::Broker, name);
+        return check_for_other(name, before, overrides);
+    }
     check_options(ctx.node.id, &ctx.node.config(), name, overrides)?;
     if name.is_empty() {
         return Ok(());
     }
     let checked = ctx.node.check_listeners(overrides);
     checked.map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error.to_string()))
+}
+
+/// Tools that name a controller send it the changes of every node. Only that node can try its listeners and their keys.
+fn check_for_other(
+    name: &str,
+    before: &ConfigOverrides,
+    after: &ConfigOverrides,
+) -> Result<(), ApiError> {
+    let invalid = |why: String| ApiError::new(ErrorCode::InvalidRequest, why);
+    let of_listeners = |overrides: &ConfigOverrides| -> Vec<(String, String)> {
+        let set = overrides.iter().filter(|(key, _)| is_of_listeners(key));
+        set.map(|(key, value)| (key.to_string(), value.to_string()))
+            .collect()
+    };
+    if of_listeners(before) != of_listeners(after) {
+        return Err(invalid(format!(
+            "Only broker {name} can check a change of its listeners. Name a broker with --bootstrap-server."
+        )));
+    }
+    validate_each(after, true).map_err(|error| invalid(error.to_string()))
 }
 
 fn check_options(
@@ -220,6 +247,32 @@ mod tests {
             told(&["a", "b"], &["a", "b"]).unwrap(),
             "INVALID_REQUEST: Null value not supported for : a, b"
         );
+    }
+
+    #[test]
+    fn a_controller_checks_what_it_can_for_another_node() {
+        let of = |set: &[(&str, &str)]| {
+            let mut overrides = ConfigOverrides::new();
+            for (key, value) in set {
+                overrides.insert(key, (*value).into());
+            }
+            overrides
+        };
+        let kept = ("listeners", "PLAINTEXT://b:1");
+        for (after, refusal) in [
+            (&[kept, ("log.cleaner.threads", "2")][..], None),
+            (&[kept, ("log.cleaner.threads", "x")], Some("Invalid value")),
+            (&[kept, ("node.id", "2")], Some("dynamically")),
+            (&[], Some("--bootstrap-server")),
+        ] {
+            let told = check_for_other("4", &of(&[kept]), &of(after)).err();
+            let told = told.map(|error| error.to_string());
+            assert_eq!(told.is_some(), refusal.is_some(), "{after:?}: {told:?}");
+            assert!(
+                told.zip(refusal)
+                    .is_none_or(|(told, part)| told.contains(part))
+            );
+        }
     }
 
     #[test]

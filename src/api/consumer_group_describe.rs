@@ -72,7 +72,13 @@ fn answer(group: &ConsumerGroupDescription, version: i16) -> DescribedGroup {
         .with_group_epoch(group.epoch)
         .with_assignment_epoch(group.assignment_epoch)
         .with_assignor_name(wire(group.assignor))
-        .with_members(group.members.iter().map(|one| member(one, version)).collect())
+        .with_members(
+            group
+                .members
+                .iter()
+                .map(|one| member(one, version))
+                .collect(),
+        )
 }
 
 fn member(member: &ConsumerMemberDescription, version: i16) -> Member {

@@ -73,9 +73,8 @@ fn check(ctx: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -> Resul
     match &request.server_assignor {
         Some(asked) if !offered.contains(&asked.as_str()) => {
             let known = offered.join(", ");
-            let why = format!(
-                "ServerAssignor {asked} is not supported. Supported assignors: {known}."
-            );
+            let why =
+                format!("ServerAssignor {asked} is not supported. Supported assignors: {known}.");
             Err(Refusal::new(ErrorCode::UnsupportedAssignor, why))
         }
         _ => Ok(()),
@@ -103,7 +102,11 @@ fn check_fields(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result
         0 if request.rebalance_timeout_ms == -1 => {
             refused("RebalanceTimeoutMs must be provided in first request.")
         }
-        0 if request.topic_partitions.as_ref().is_none_or(|owned| !owned.is_empty()) => {
+        0 if request
+            .topic_partitions
+            .as_ref()
+            .is_none_or(|owned| !owned.is_empty()) =>
+        {
             refused("TopicPartitions must be empty when (re-)joining.")
         }
         0 if request.subscribed_topic_names.is_none()

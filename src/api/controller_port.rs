@@ -2,6 +2,12 @@
 //! from admin clients. Records and groups are not.
 
 use super::RequestContext;
+use crate::config::{AuthorizerClass, BrokerConfig};
+use crate::controller::MetadataImage;
+use crate::controller::command::ApiError;
+use crate::controller::records::SecurityProtocol;
+use crate::error::ErrorCode;
+use crate::security::Operation;
 
 /// The name of its listener. Those of the options are in upper case.
 pub(crate) const NAME: &str = "controller";
@@ -37,13 +43,61 @@ pub(super) fn is_reached_by(ctx: &RequestContext) -> bool {
 
 /// Whether an API is served where the client has come in.
 pub(super) fn serves(ctx: &RequestContext, api: &super::Api) -> bool {
-    !is_reached_by(ctx) || SERVED.contains(&api.name)
+    if !is_reached_by(ctx) {
+        return true;
+    }
+    // Who is kept out gets as far as the reason.
+    let tells_why = ["ApiVersions", "DescribeCluster"].contains(&api.name);
+    tells_why || (SERVED.contains(&api.name) && !keeps_out(ctx))
+}
+
+/// Whether a tool may find the controllers here. Kafka's controllers ask for the same permission.
+pub(super) fn admit(ctx: &RequestContext) -> Result<(), ApiError> {
+    if !keeps_out(ctx) {
+        return ctx.authorize_cluster(Operation::Alter);
+    }
+    let why = "Clients of this cluster have to log in, and a controller's port takes no logins. Name a broker with --bootstrap-server.";
+    Err(ApiError::new(ErrorCode::ClusterAuthorizationFailed, why))
+}
+
+fn keeps_out(ctx: &RequestContext) -> bool {
+    is_closed(&ctx.node.config(), &ctx.node.metadata())
+}
+
+/// Everybody is anonymous at this port. Where logins alone protect the cluster, that would be a way around them.
+fn is_closed(config: &BrokerConfig, image: &MetadataImage) -> bool {
+    use SecurityProtocol::Plaintext;
+    // A controller on a server of its own has only the brokers' word, which does not say whether they ask for certificates.
+    let mut endpoints = image.brokers().flat_map(|broker| &broker.endpoints);
+    let has_logins = match config.listeners.is_empty() {
+        true => endpoints.any(|endpoint| endpoint.security_protocol != Plaintext),
+        false => config.knows_its_clients(),
+    };
+    has_logins && config.authorizer_class_name == AuthorizerClass::None
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::api::APIS;
+
+    #[test]
+    fn it_is_no_way_around_logins() {
+        const LOGIN: (&str, &str) = ("listeners", "SASL_PLAINTEXT://localhost:1");
+        const ACLS: (&str, &str) = (
+            "authorizer.class.name",
+            "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        );
+        for (options, expected) in [(&[][..], false), (&[LOGIN], true), (&[LOGIN, ACLS], false)] {
+            let mut config = BrokerConfig::default();
+            for (name, value) in options {
+                let set = config.set_static(name, value, crate::config::Origin::File);
+                set.unwrap();
+            }
+            let image = MetadataImage::default();
+            assert_eq!(is_closed(&config, &image), expected, "{options:?}");
+        }
+    }
 
     #[test]
     fn each_name_is_an_api() {

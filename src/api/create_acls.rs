@@ -56,7 +56,9 @@ async fn create(ctx: &RequestContext, acls: Vec<Acl>) -> Vec<Result<(), ApiError
 /// A range of addresses that is none.
 fn bad_range(host: &str) -> String {
     let most = if host.contains(':') { 128 } else { 32 };
-    let bits = host.split_once('/').and_then(|(_, bits)| bits.parse::<u32>().ok());
+    let bits = host
+        .split_once('/')
+        .and_then(|(_, bits)| bits.parse::<u32>().ok());
     match bits.filter(|bits| *bits > most) {
         Some(bits) => {
             format!("Invalid CIDR notation '{host}': Value [{bits}] not in range [0,{most}]")

@@ -71,7 +71,10 @@ struct Wanted {
 }
 
 /// With its password.
-async fn create(ctx: &RequestContext, wanted: Wanted) -> Result<(DelegationToken, Vec<u8>), ApiError> {
+async fn create(
+    ctx: &RequestContext,
+    wanted: Wanted,
+) -> Result<(DelegationToken, Vec<u8>), ApiError> {
     if !ctx.may_have_tokens {
         return Err(ErrorCode::DelegationTokenRequestNotAllowed.into());
     }
@@ -89,7 +92,9 @@ async fn create(ctx: &RequestContext, wanted: Wanted) -> Result<(DelegationToken
     let secret = secret.ok_or(ErrorCode::DelegationTokenAuthDisabled)?;
     let now_ms = ctx.node.now().0;
     let lifetime_ms = match wanted.max_lifetime_ms {
-        1.. => wanted.max_lifetime_ms.min(config.delegation_token_max_lifetime_ms),
+        1.. => wanted
+            .max_lifetime_ms
+            .min(config.delegation_token_max_lifetime_ms),
         _ => config.delegation_token_max_lifetime_ms,
     };
     let max_ms = now_ms.saturating_add(lifetime_ms);
@@ -106,7 +111,9 @@ async fn create(ctx: &RequestContext, wanted: Wanted) -> Result<(DelegationToken
         renewers: wanted.renewers,
         issued_ms: now_ms,
         max_ms,
-        expires_ms: now_ms.saturating_add(config.delegation_token_expiry_time_ms).min(max_ms),
+        expires_ms: now_ms
+            .saturating_add(config.delegation_token_expiry_time_ms)
+            .min(max_ms),
     };
     let command = TokenCommand::Create(token.clone());
     let command = Command::Security(SecurityCommand::Token(command));

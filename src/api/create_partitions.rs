@@ -61,8 +61,7 @@ pub(super) async fn handle(
     let (created, throttle_time_ms) = create(&ctx, topics, &request).await;
     let mut created = created.into_iter();
     let (mut answered, mut grown) = (BTreeSet::new(), Vec::new());
-    let mut response =
-        CreatePartitionsResponse::default().with_throttle_time_ms(throttle_time_ms);
+    let mut response = CreatePartitionsResponse::default().with_throttle_time_ms(throttle_time_ms);
     for (topic, refusal) in request.topics.iter().zip(refusals) {
         let outcome = match refusal {
             Some(refusal) => Err(refusal),

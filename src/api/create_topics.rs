@@ -13,8 +13,8 @@ use kafka_protocol::messages::create_topics_response::{
 use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
-use super::describe_quorum::METADATA_TOPIC;
 use super::RequestContext;
+use super::describe_quorum::METADATA_TOPIC;
 use super::submit::{message, submit_paid, tell_of_topics, unexpected};
 use crate::config::{BrokerConfig, ConfigOverrides, describe};
 use crate::controller::command::{
@@ -61,7 +61,9 @@ pub(super) async fn handle(
             if let Ok(created) = &outcome {
                 let (partitions, replicas) = (created.num_partitions, created.replication_factor);
                 let name = topic.name.as_str();
-                made.push(format!("{name} (partitions: {partitions}, replicas: {replicas})"));
+                made.push(format!(
+                    "{name} (partitions: {partitions}, replicas: {replicas})"
+                ));
             }
             response.topics.push(match outcome {
                 Ok(created) => success(&ctx, &config, topic, &created),

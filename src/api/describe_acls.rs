@@ -28,7 +28,7 @@ pub(super) async fn handle(
         Ok(filter) => {
             let image = ctx.node.metadata();
             let acls = image.security().acls().matching(&filter);
-response.with_resources(by_resource(acls.into_iter()))
+            response.with_resources(by_resource(acls.into_iter()))
         }
         // Nothing is of a kind that nobody knows.
         Err(error) if error.message.as_deref() == Some(UNKNOWN_PATTERN) => response,

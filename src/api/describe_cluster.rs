@@ -10,12 +10,13 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::shown_brokers::{controller, shown};
 use super::{BrokerHosts, RequestContext, controller_port, inside};
+use crate::config::BrokerConfig;
 use crate::controller::image::MetadataImage;
 use crate::error::ErrorCode;
 use crate::security::authorizer::CLUSTER;
 use crate::security::{Operation, ResourceType};
 use crate::types::NodeId;
-use crate::zab::Voters;
+use crate::zab::{Voter, Voters};
 
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
@@ -30,10 +31,18 @@ pub(super) async fn handle(
             .with_error_code(code.code())
             .with_error_message(Some(StrBytes::from_string(why)));
     }
+    if at_controller && let Err(denied) = controller_port::admit(&ctx) {
+        return DescribeClusterResponse::default()
+            .with_error_code(denied.error.code())
+            .with_error_message(super::submit::message(denied));
+    }
     let image = ctx.node.metadata();
     let reached = (&*ctx.listener, &ctx.broker_hosts);
     let (controller, brokers) = match ctx.node.ensemble_status().filter(|_| at_controller) {
-        Some(status) => voters(&status.voters, [ctx.node.controller_id(), ctx.node.id]),
+        Some(status) => {
+            let placed = placed(&status.voters, &ctx.node.config(), &ctx.broker_hosts);
+            voters(&placed, [ctx.node.controller_id(), ctx.node.id])
+        }
         None => (
             controller(&ctx, &image),
             brokers(&image, reached, request.include_fenced_brokers),
@@ -72,6 +81,26 @@ fn refusal(version: i16, endpoint_type: i8, at_controller: bool) -> Option<(Erro
         0 => Some((ErrorCode::InvalidRequest, why)),
         _ => Some((code, why)),
     }
+}
+
+/// A voter that has moved is where `ensemble.voters` has it. One that began alone has no address in the log: it is where the tool has reached it.
+fn placed(voters: &Voters, config: &BrokerConfig, hosts: &BrokerHosts) -> Voters {
+    let own = || {
+        let host = match hosts {
+            BrokerHosts::Published(host) => host.to_string(),
+            BrokerHosts::Reached(_, at) => at.to_string(),
+            BrokerHosts::Registered => return None,
+        };
+        Some(Voter::at(host, config.ensemble_listener.as_ref()?.port))
+    };
+    let placed = voters.iter().filter_map(|(node, logged)| {
+        let named = config.ensemble_voters.iter().find(|one| one.node == node.0);
+        let named = named.map(|named| Voter::at(named.host.clone(), named.port));
+        let logged = Some(logged.clone()).filter(|voter| !voter.host.is_empty());
+        let own = own().filter(|_| node.0 == config.node_id);
+        Some((node, named.or(logged).or(own)?))
+    });
+    Voters::new(placed)
 }
 
 /// The voters at their own ports, and the first wanted one among them as the controller. Any of them passes requests on to the leader.
@@ -126,6 +155,27 @@ mod tests {
             let (controller, shown) = voters(&all, [leader, asked].map(NodeId));
             assert_eq!((controller.0, shown.len()), (named, 3));
         }
+    }
+
+    #[test]
+    fn a_voter_is_named_where_it_can_be_reached() {
+        let mut config = BrokerConfig::default();
+        for (name, value) in [
+            ("ensemble.listener", ":91"),
+            ("ensemble.voters", "2@moved:92"),
+        ] {
+            let set = config.set_static(name, value, crate::config::Origin::File);
+            set.unwrap();
+        }
+        let of = |places: [(&str, u16); 3]| {
+            let voters = places.map(|(host, port)| Voter::at(host, port));
+            Voters::new((1..).map(NodeId).zip(voters))
+        };
+        let hosts = BrokerHosts::Reached(NodeId(1), [10, 0, 0, 1].into());
+        assert_eq!(
+            placed(&of([("", 0), ("old", 2), ("added", 3)]), &config, &hosts),
+            of([("10.0.0.1", 91), ("moved", 92), ("added", 3)])
+        );
     }
 
     #[test]

@@ -34,7 +34,10 @@ pub(super) async fn handle(
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
     let has_all = |image: &MetadataImage| {
-        let mut topics = request.resources.iter().filter(|resource| is_topic(resource));
+        let mut topics = request
+            .resources
+            .iter()
+            .filter(|resource| is_topic(resource));
         topics.all(|topic| image.topic_id(&topic.resource_name).is_some())
     };
     let image = ctx.node.metadata_with(has_all).await;

@@ -55,7 +55,11 @@ fn is_for(token: &DelegationToken, user: &TokenUser) -> bool {
 fn may_see(ctx: &RequestContext, token: &DelegationToken) -> bool {
     let owner = format!("{}:{}", token.owner.kind, token.owner.name);
     is_for(token, &TokenUser::from(&ctx.principal))
-        || ctx.may(Operation::Describe, ResourceType::DelegationToken, &token.id)
+        || ctx.may(
+            Operation::Describe,
+            ResourceType::DelegationToken,
+            &token.id,
+        )
         || ctx.authorize(Operation::DescribeTokens, ResourceType::User, &owner)
 }
 

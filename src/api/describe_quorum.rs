@@ -7,7 +7,9 @@
 use kafka_protocol::messages::describe_quorum_response::{
     Listener, Node as QuorumNode, PartitionData, ReplicaState, TopicData,
 };
-use kafka_protocol::messages::{BrokerId, DescribeQuorumRequest, DescribeQuorumResponse, TopicName};
+use kafka_protocol::messages::{
+    BrokerId, DescribeQuorumRequest, DescribeQuorumResponse, TopicName,
+};
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
@@ -54,9 +56,15 @@ fn in_version(version: i16, mut response: DescribeQuorumResponse) -> DescribeQuo
         return response;
     }
     response.nodes.clear();
-    let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+    let partitions = response
+        .topics
+        .iter_mut()
+        .flat_map(|topic| &mut topic.partitions);
     for partition in partitions {
-        let replicas = partition.current_voters.iter_mut().chain(&mut partition.observers);
+        let replicas = partition
+            .current_voters
+            .iter_mut()
+            .chain(&mut partition.observers);
         for replica in replicas {
             replica.replica_directory_id = Uuid::nil();
         }

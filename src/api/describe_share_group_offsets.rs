@@ -71,9 +71,9 @@ async fn describe(
         Some(topics) => named(ctx, topics, &mut answered),
         None => all(ctx, id).await?,
     };
-    let places = asked.iter().flat_map(|(topic, (_, partitions))| {
-        partitions.iter().map(|index| (*topic, *index))
-    });
+    let places = asked
+        .iter()
+        .flat_map(|(topic, (_, partitions))| partitions.iter().map(|index| (*topic, *index)));
     let places: Vec<Place> = places.collect();
     let progress = ctx.node.share_progress(id, places).await;
     let found = asked.into_iter().map(|(topic, (name, partitions))| {
@@ -116,7 +116,9 @@ fn named(
 }
 
 async fn all(ctx: &RequestContext, id: &Arc<str>) -> Result<Asked, ErrorCode> {
-    let known = ctx.node.share_group(id, ShareRequest::StateTopics(id.clone()));
+    let known = ctx
+        .node
+        .share_group(id, ShareRequest::StateTopics(id.clone()));
     let topics = match known.await {
         ShareReply::StateTopics(topics) => topics,
         ShareReply::Done(Err(refusal)) => return Err(refusal.error),

@@ -40,14 +40,25 @@ pub(super) async fn handle(
     let mut left = usize::try_from(limit).unwrap_or(1);
     let mut response = DescribeTopicPartitionsResponse::default();
     let mut denied = Vec::new();
-    let from = first_partition.as_ref().map(|(topic, _)| topic.clone()).unwrap_or_default();
-// Of all topics no more are looked at than the page takes.
-let every = image.topics_from(&from).take_while(|_| all).map(|topic| topic.name.to_string());
-let mut first = first_partition; for name in names.into_iter().chain(every) {
+    let from = first_partition
+        .as_ref()
+        .map(|(topic, _)| topic.clone())
+        .unwrap_or_default();
+    // Of all topics no more are looked at than the page takes.
+    let every = image
+        .topics_from(&from)
+        .take_while(|_| all)
+        .map(|topic| topic.name.to_string());
+    let mut first = first_partition;
+    for name in names.into_iter().chain(every) {
         let start = first.take().filter(|(topic, _)| *topic == name);
         if !ctx.authorize(Operation::Describe, ResourceType::Topic, &name) {
             if !all {
-                denied.push(empty_topic(&ctx, ErrorCode::TopicAuthorizationFailed, &name));
+                denied.push(empty_topic(
+                    &ctx,
+                    ErrorCode::TopicAuthorizationFailed,
+                    &name,
+                ));
             }
             continue;
         }
@@ -85,10 +96,13 @@ type PageStart = (BTreeSet<String>, Option<(String, usize)>);
 /// The named topics from the cursor on, and the partition to begin with; `None` for a request that
 /// contradicts itself.
 fn page_start(request: &DescribeTopicPartitionsRequest) -> Option<PageStart> {
-    let cursor_topic = request.cursor.as_ref().map(|cursor| cursor.topic_name.as_str());
+    let cursor_topic = request
+        .cursor
+        .as_ref()
+        .map(|cursor| cursor.topic_name.as_str());
     let from = cursor_topic.unwrap_or("");
-let named = request.topics.iter().map(|topic| topic.name.to_string());
-let names: BTreeSet<String> = named.filter(|name| name.as_str() >= from).collect();
+    let named = request.topics.iter().map(|topic| topic.name.to_string());
+    let names: BTreeSet<String> = named.filter(|name| name.as_str() >= from).collect();
     let Some(cursor) = &request.cursor else {
         return Some((names, None));
     };

@@ -21,8 +21,8 @@ use crate::error::ErrorCode;
 use crate::log::FetchedSlice;
 use crate::protocol::current_leader::NodeEndpoint;
 use crate::protocol::fetch::{
-    AbortedTransaction, DivergingEpoch, FetchPartitionResponse, FetchRequest, FetchResponse, FetchTopicResponse,
-    HasLength, KEY, Part,
+    AbortedTransaction, DivergingEpoch, FetchPartitionResponse, FetchRequest, FetchResponse,
+    FetchTopicResponse, HasLength, KEY, Part,
 };
 use crate::protocol::messages::StrBytes;
 use crate::replication::fetch_session::{
@@ -31,8 +31,8 @@ use crate::replication::fetch_session::{
 };
 use crate::replication::pace::Sent;
 use crate::runtime::client_activity::Activity;
+use crate::runtime::fetch::{FetchParams, FetchResult, FetchTarget, FetchingReplica, fetch};
 use crate::runtime::monotonic_clock;
-use crate::runtime::fetch::{FetchingReplica, FetchParams, FetchResult, FetchTarget, fetch};
 use crate::runtime::partition::{Isolation, Partition};
 use crate::security::authorizer::CLUSTER;
 use crate::security::quota::QuotaKey;
@@ -68,7 +68,8 @@ pub(super) async fn handle(
     let request_replica = request.replica_id;
     let from_follower = request_replica.0 >= 0;
     let mut params = params(&ctx, &request);
-    let is_paced = !from_follower && ctx.node.config().fetch_pacing_enable && ctx.activity.is_librdkafka();
+    let is_paced =
+        !from_follower && ctx.node.config().fetch_pacing_enable && ctx.activity.is_librdkafka();
     if is_paced {
         keep_pace(&ctx, &mut params).await;
     }
@@ -311,7 +312,11 @@ fn follower_of(
         let copies = observes || state.replicas.contains(&replica);
         other_epoch || (replica != ctx.node.id && copies)
     });
-    if may { Ok(partition) } else { Err(ErrorCode::NotLeaderOrFollower) }
+    if may {
+        Ok(partition)
+    } else {
+        Err(ErrorCode::NotLeaderOrFollower)
+    }
 }
 
 /// A session on its way through one fetch: however that ends, the cache gets it back.
@@ -397,7 +402,11 @@ impl<'a> InSession<'a> {
             if let Some((leader, endpoint)) = self.ctx.current_leader(name, id, partition.index) {
                 partition.current_leader = Some(leader);
                 // A follower knows where its leader is.
-                if !kind.from_follower && endpoints.iter().all(|known| known.node_id != endpoint.node_id) {
+                if !kind.from_follower
+                    && endpoints
+                        .iter()
+                        .all(|known| known.node_id != endpoint.node_id)
+                {
                     endpoints.push(endpoint);
                 }
             }

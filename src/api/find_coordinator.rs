@@ -61,7 +61,10 @@ async fn find(ctx: &RequestContext, key_type: i8, key: &str) -> Result<Found, Ap
         }
         TRANSACTION if !ctx.authorize(Operation::Describe, ResourceType::TransactionalId, key) => {
             let code = ErrorCode::TransactionalIdAuthorizationFailed;
-            Err(ApiError::new(code, "Transactional Id authorization failed."))
+            Err(ApiError::new(
+                code,
+                "Transactional Id authorization failed.",
+            ))
         }
         GROUP => {
             // A full disk is not told to transactional producers so: they would give up at once.
@@ -156,7 +159,9 @@ fn answer_one(found: Result<Found, ApiError>, version: i16) -> FindCoordinatorRe
                 .with_node_id(BrokerId(-1))
                 .with_port(-1)
                 .with_error_code(error.error.code()),
-            error.message.unwrap_or_else(|| error.error.name().to_owned()),
+            error
+                .message
+                .unwrap_or_else(|| error.error.name().to_owned()),
         ),
     };
     match version {
@@ -197,7 +202,10 @@ mod tests {
             port: 9092,
         };
         for version in 0..=6 {
-            for answer in [Ok(found.clone()), Err(ErrorCode::CoordinatorNotAvailable.into())] {
+            for answer in [
+                Ok(found.clone()),
+                Err(ErrorCode::CoordinatorNotAvailable.into()),
+            ] {
                 let response = match version {
                     ..=3 => answer_one(answer, version),
                     _ => FindCoordinatorResponse::default()

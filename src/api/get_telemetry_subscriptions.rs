@@ -26,7 +26,11 @@ pub(super) async fn handle(
     };
     let (image, client) = (ctx.node.metadata(), client(&ctx, id));
     let response = GetTelemetrySubscriptionsResponse::default();
-    match ctx.node.client_metrics.ask(&image, &client, monotonic_clock()) {
+    match ctx
+        .node
+        .client_metrics
+        .ask(&image, &client, monotonic_clock())
+    {
         Ok(wanted) => response
             .with_client_instance_id(id)
             .with_subscription_id(wanted.subscription_id)

@@ -15,11 +15,11 @@ use super::config_changes::{
     split,
 };
 use super::submit::{message, submit, unexpected};
+use crate::controller::ConfigSchema;
 use crate::controller::command::{
     AlterConfigOp, AlterResourceConfigs, ApiError, Command, IncrementalAlterConfigs, OpType, Reply,
 };
 use crate::controller::configs;
-use crate::controller::ConfigSchema;
 use crate::controller::delta::ConfigResource;
 use crate::controller::records::ConfigResourceType;
 use crate::controller::schema::OptionsTables;

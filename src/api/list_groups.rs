@@ -15,7 +15,11 @@ use crate::security::{Operation, ResourceType};
 pub(super) async fn handle(ctx: RequestContext, request: ListGroupsRequest) -> ListGroupsResponse {
     let filter = ListGroups {
         // As Kafka: of states the blanks around do not count.
-        states: request.states_filter.iter().map(|state| state.trim().into()).collect(),
+        states: request
+            .states_filter
+            .iter()
+            .map(|state| state.trim().into())
+            .collect(),
         types: request.types_filter.iter().map(shared).collect(),
     };
     let groups = match ctx.node.groups.list(filter).await {
@@ -62,8 +66,7 @@ mod tests {
             group_type: "classic",
         };
         for version in 0..=5 {
-            let response =
-                ListGroupsResponse::default().with_groups(vec![answer(&group, version)]);
+            let response = ListGroupsResponse::default().with_groups(vec![answer(&group, version)]);
             let mut bytes = BytesMut::new();
             response.encode(&mut bytes, version).unwrap();
             let back = ListGroupsResponse::decode(&mut bytes.freeze(), version).unwrap();

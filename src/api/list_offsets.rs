@@ -36,7 +36,10 @@ type Found = (TimestampMs, Offset, LeaderEpoch);
 
 const NOT_FOUND: Found = (TimestampMs::NONE, Offset(-1), LeaderEpoch::UNKNOWN);
 
-pub(super) async fn handle(ctx: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
+pub(super) async fn handle(
+    ctx: RequestContext,
+    request: ListOffsetsRequest,
+) -> ListOffsetsResponse {
     let partitions = || request.topics.iter().flat_map(|topic| &topic.partitions);
     let certain = match request.replica_id.0 == CONSUMER {
         true => {
@@ -81,9 +84,7 @@ fn answer_all(
                 .map(|asked| {
                     let found = if !allowed {
                         Err(ErrorCode::TopicAuthorizationFailed)
-                    } else if repeated
-                        .contains(&(topic.name.to_string(), asked.partition_index))
-                    {
+                    } else if repeated.contains(&(topic.name.to_string(), asked.partition_index)) {
                         Err(ErrorCode::InvalidRequest)
                     } else {
                         find(ctx, &topic.name, asked, (bound, certain))
@@ -295,7 +296,8 @@ mod tests {
     #[test]
     fn the_leader_epoch_is_left_to_the_versions_that_have_it() {
         let found = || Ok((TimestampMs(5), Offset(7), LeaderEpoch(3)));
-        let epoch = |version| answer(&ListOffsetsPartition::default(), found(), version).leader_epoch;
+        let epoch =
+            |version| answer(&ListOffsetsPartition::default(), found(), version).leader_epoch;
         assert_eq!((epoch(3), epoch(4)), (-1, 3));
     }
 }

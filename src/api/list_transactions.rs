@@ -149,7 +149,10 @@ mod tests {
             .clone()
             .with_state_filters(vec![text("Ongoing"), text("x")]);
         assert_eq!(found(&ongoing), [1, 3]);
-        assert_eq!(found(&any.clone().with_state_filters(vec![text("x")])), [0i64; 0]);
+        assert_eq!(
+            found(&any.clone().with_state_filters(vec![text("x")])),
+            [0i64; 0]
+        );
         // Longer than, not as long as.
         assert_eq!(found(&any.clone().with_duration_filter(100)), [1]);
         let ids = |pattern| {

@@ -20,12 +20,12 @@ use super::partition_view::{broker_ids, is_reachable, leader, offline_replicas};
 use super::shown_brokers::{controller, shown};
 use super::submit::{paid, received, tell_of_topics};
 use super::{Asked, RequestContext, RequestError, Response, all_topics, decode};
-use crate::runtime::long_work;
 use crate::controller::command::{Command, CreatableTopic, CreateTopics, Reply};
 use crate::controller::image::MetadataImage;
 use crate::controller::topic_image::{PartitionState, TopicImage};
 use crate::controller::topics::{is_internal, validate_name};
 use crate::error::ErrorCode;
+use crate::runtime::long_work;
 use crate::security::authorizer::CLUSTER;
 use crate::security::{Operation, ResourceType};
 use crate::types::{PartitionId, TopicId};
@@ -64,7 +64,11 @@ pub(super) async fn handle(
     }
     let (image, refused) = prepare(&ctx, &request, &wanted).await;
     let size = |topic: Option<&Arc<TopicImage>>| topic.map_or(1, |topic| topic.partition_count());
-let count = match &wanted { Wanted::All => image.partition_count(), Wanted::Names(names) => names.iter().map(|name| size(image.topic(name))).sum(), Wanted::Ids(ids) => ids.iter().map(|id| size(image.topic_by_id(*id))).sum(), };
+    let count = match &wanted {
+        Wanted::All => image.partition_count(),
+        Wanted::Names(names) => names.iter().map(|name| size(image.topic(name))).sum(),
+        Wanted::Ids(ids) => ids.iter().map(|id| size(image.topic_by_id(*id))).sum(),
+    };
     let answer = move || asked.reply(&describe_wanted(&ctx, &request, (wanted, refused), &image));
     if count < MANY_PARTITIONS {
         return answer();
@@ -113,7 +117,9 @@ fn describe_wanted(
         Wanted::Ids(ids) => ids.into_iter().map(|id| by_id(ctx, image, id)).collect(),
         Wanted::Names(names) => {
             let names = names.iter();
-            names.map(|name| by_name(ctx, image, name, refused.remove(name))).collect()
+            names
+                .map(|name| by_name(ctx, image, name, refused.remove(name)))
+                .collect()
         }
     };
     if request.include_topic_authorized_operations {
@@ -187,7 +193,13 @@ fn refuse(ctx: &RequestContext, request: &MetadataRequest, code: ErrorCode) -> M
         .map(|topic| {
             empty_topic(
                 code,
-                Some(topic.name.as_ref().map(|name| name.to_string()).unwrap_or_default()),
+                Some(
+                    topic
+                        .name
+                        .as_ref()
+                        .map(|name| name.to_string())
+                        .unwrap_or_default(),
+                ),
                 TopicId(topic.topic_id),
             )
         })
@@ -203,7 +215,9 @@ pub(super) fn with_brokers(ctx: &RequestContext) -> MetadataResponse {
     let brokers = alive.map(|(broker, endpoint)| {
         MetadataResponseBroker::default()
             .with_node_id(BrokerId(broker.id.0))
-            .with_host(StrBytes::from_string(ctx.broker_hosts.host(broker.id, endpoint)))
+            .with_host(StrBytes::from_string(
+                ctx.broker_hosts.host(broker.id, endpoint),
+            ))
             .with_port(i32::from(endpoint.port))
             .with_rack(broker.rack.clone().map(StrBytes::from_string))
     });
@@ -215,11 +229,7 @@ pub(super) fn with_brokers(ctx: &RequestContext) -> MetadataResponse {
 }
 
 /// Creates what is missing and may be created; why, where it could not be.
-async fn create_missing(
-    ctx: &RequestContext,
-    names: &BTreeSet<String>,
-    allowed: bool,
-) -> Refusals {
+async fn create_missing(ctx: &RequestContext, names: &BTreeSet<String>, allowed: bool) -> Refusals {
     let mut refused = Refusals::new();
     if !allowed || !ctx.node.config().auto_create_topics_enable {
         return refused;
@@ -270,7 +280,11 @@ async fn create_missing(
                     }
                 }
             }
-            tell_of_topics(ctx, "topics created by themselves (auto.create.topics.enable)", &made);
+            tell_of_topics(
+                ctx,
+                "topics created by themselves (auto.create.topics.enable)",
+                &made,
+            );
         }
         Ok(_) | Err(_) => {
             for name in missing {

@@ -5,26 +5,105 @@
 //! it first waits is done in the order in which its connection's requests came.
 
 mod acl_codes;
+mod add_offsets_to_txn;
+mod add_partitions_to_txn;
+mod add_raft_voter;
 mod all_topics;
+mod alter_client_quotas;
+mod alter_configs;
+mod alter_partition_reassignments;
+mod alter_replica_log_dirs;
+mod alter_share_group_offsets;
+mod alter_user_scram_credentials;
+mod api_versions;
 mod broker_hosts;
 mod broker_logger;
 mod config_changes;
+mod consumer_group_describe;
+mod consumer_group_heartbeat;
 mod context;
 pub(crate) mod controller_port;
+mod create_acls;
+mod create_delegation_token;
+mod create_partitions;
+mod create_topics;
+mod delete_acls;
+mod delete_groups;
+mod delete_records;
+mod delete_share_group_offsets;
+mod delete_share_group_state;
+mod delete_topics;
+mod describe_acls;
+mod describe_client_quotas;
+mod describe_cluster;
+mod describe_configs;
+mod describe_delegation_token;
+mod describe_groups;
+mod describe_log_dirs;
+mod describe_producers;
+mod describe_quorum;
+mod describe_share_group_offsets;
+mod describe_topic_partitions;
+mod describe_transactions;
+mod describe_user_scram_credentials;
+mod elect_leaders;
+mod end_txn;
+mod expire_delegation_token;
+mod fetch;
+mod find_coordinator;
+mod get_telemetry_subscriptions;
 mod group_text;
+mod heartbeat;
+mod incremental_alter_configs;
+mod init_producer_id;
+mod initialize_share_group_state;
 mod inside;
+mod join_group;
+mod leave_group;
+mod list_config_resources;
+mod list_groups;
+mod list_offsets;
+mod list_partition_reassignments;
+mod list_transactions;
 mod long_requests;
+mod metadata;
+mod offset_commit;
+mod offset_delete;
+mod offset_fetch;
+mod offset_for_leader_epoch;
 mod partition_view;
+mod produce;
+mod push_telemetry;
+mod read_share_group_state;
+mod read_share_group_state_summary;
 mod refused_batches;
+mod remove_raft_voter;
+mod renew_delegation_token;
 mod response;
+mod sasl_authenticate;
+mod sasl_handshake;
+mod share_acknowledge;
 mod share_acks;
+mod share_fetch;
+mod share_group_describe;
+mod share_group_heartbeat;
 mod share_offsets;
 mod share_states;
 mod shown_brokers;
+mod streams_group_describe;
+mod streams_group_heartbeat;
+mod streams_group_topology_description_update;
 mod streams_text;
 mod submit;
+mod sync_group;
 mod transactional_produce;
+mod txn_offset_commit;
 mod txn_text;
+mod unregister_broker;
+mod unregister_controller;
+mod update_features;
+mod write_share_group_state;
+mod write_txn_markers;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -169,8 +248,6 @@ macro_rules! row {
 
 macro_rules! apis {
     ($($key:literal $name:ident $min:literal..=$max:literal $module:ident: $($kind:ident)+;)*) => {
-        $(mod $module;)*
-
         /// Every API served, by key.
         pub static APIS: &[Api] = &[
             $(row!($key, $name, $min, $max, $module, $($kind)+),)*

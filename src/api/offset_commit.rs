@@ -128,21 +128,25 @@ pub(super) type Answered = Vec<(i32, ErrorCode)>;
 pub(super) struct Answers {
     by_id: bool,
     /// By name or by id, the other of them empty.
-topics: IndexMap<(StrBytes, Uuid), Answered>,
+    topics: IndexMap<(StrBytes, Uuid), Answered>,
 }
 
 impl Answers {
     pub(super) fn new(by_id: bool) -> Self {
         Self {
-            by_id, topics: IndexMap::new(),
+            by_id,
+            topics: IndexMap::new(),
         }
     }
 
     /// The answered partitions of a topic.
     fn of(&mut self, name: &StrBytes, id: Uuid) -> &mut Answered {
-let key = match self.by_id { true => (StrBytes::default(), id), false => (name.clone(), Uuid::nil()), };
-self.topics.entry(key).or_default()
-}
+        let key = match self.by_id {
+            true => (StrBytes::default(), id),
+            false => (name.clone(), Uuid::nil()),
+        };
+        self.topics.entry(key).or_default()
+    }
 
     pub(super) fn refuse(&mut self, topic: &OffsetCommitRequestTopic, error: ErrorCode) {
         let partitions = topic.partitions.iter();
@@ -159,9 +163,9 @@ self.topics.entry(key).or_default()
 
     /// Each topic by its name or its id, the other of them empty.
     pub(super) fn into_topics(self) -> impl Iterator<Item = (StrBytes, Uuid, Answered)> {
-let topics = self.topics.into_iter();
-topics.map(|((name, id), partitions)| (name, id, partitions))
-}
+        let topics = self.topics.into_iter();
+        topics.map(|((name, id), partitions)| (name, id, partitions))
+    }
 
     fn into_response(self) -> OffsetCommitResponse {
         let topics = self.into_topics().map(|(name, topic_id, partitions)| {

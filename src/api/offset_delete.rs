@@ -72,7 +72,7 @@ fn check(
 }
 
 fn merge(answers: &mut Answers, topic: Arc<str>, partitions: Vec<(i32, ErrorCode)>) {
-answers.entry(topic).or_default().extend(partitions);
+    answers.entry(topic).or_default().extend(partitions);
 }
 
 /// As Kafka orders it: first what was refused here, then what the group says. The group's error is the whole

@@ -97,7 +97,10 @@ async fn fetch(ctx: &RequestContext, group: AskedGroup, require_stable: bool) ->
         && reply.error.is_error()
     {
         let error = reply.error;
-        reply.topics = topics.into_iter().map(|topic| refuse(topic, error)).collect();
+        reply.topics = topics
+            .into_iter()
+            .map(|topic| refuse(topic, error))
+            .collect();
     }
     reply
 }
@@ -195,7 +198,9 @@ fn refuse(topic: OffsetFetchTopic, error: ErrorCode) -> OffsetFetchTopicReply {
 
 fn answer(replies: Vec<OffsetFetchReply>, version: i16) -> OffsetFetchResponse {
     if version >= 8 {
-        let groups = replies.into_iter().map(|reply| answer_group(reply, version));
+        let groups = replies
+            .into_iter()
+            .map(|reply| answer_group(reply, version));
         return OffsetFetchResponse {
             groups: groups.collect(),
             ..OffsetFetchResponse::default()
@@ -207,19 +212,21 @@ fn answer(replies: Vec<OffsetFetchReply>, version: i16) -> OffsetFetchResponse {
             response.error_code = reply.error.code();
         }
         for topic in reply.topics {
-            let partitions = topic.partitions.into_iter().map(|fetched| {
-                OffsetFetchResponsePartition {
-                    partition_index: fetched.partition,
-                    committed_offset: fetched.offset.0,
-                    committed_leader_epoch: match version {
-                        ..=4 => LeaderEpoch::UNKNOWN.0,
-                        _ => fetched.leader_epoch.0,
-                    },
-                    metadata: Some(wire(&fetched.metadata)),
-                    error_code: fetched.error.code(),
-                    ..OffsetFetchResponsePartition::default()
-                }
-            });
+            let partitions =
+                topic
+                    .partitions
+                    .into_iter()
+                    .map(|fetched| OffsetFetchResponsePartition {
+                        partition_index: fetched.partition,
+                        committed_offset: fetched.offset.0,
+                        committed_leader_epoch: match version {
+                            ..=4 => LeaderEpoch::UNKNOWN.0,
+                            _ => fetched.leader_epoch.0,
+                        },
+                        metadata: Some(wire(&fetched.metadata)),
+                        error_code: fetched.error.code(),
+                        ..OffsetFetchResponsePartition::default()
+                    });
             response.topics.push(OffsetFetchResponseTopic {
                 name: wire(&topic.name).into(),
                 partitions: partitions.collect(),
@@ -232,16 +239,18 @@ fn answer(replies: Vec<OffsetFetchReply>, version: i16) -> OffsetFetchResponse {
 
 fn answer_group(reply: OffsetFetchReply, version: i16) -> OffsetFetchResponseGroup {
     let topics = reply.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.into_iter().map(|fetched| {
-            OffsetFetchResponsePartitions {
-                partition_index: fetched.partition,
-                committed_offset: fetched.offset.0,
-                committed_leader_epoch: fetched.leader_epoch.0,
-                metadata: Some(wire(&fetched.metadata)),
-                error_code: fetched.error.code(),
-                ..OffsetFetchResponsePartitions::default()
-            }
-        });
+        let partitions =
+            topic
+                .partitions
+                .into_iter()
+                .map(|fetched| OffsetFetchResponsePartitions {
+                    partition_index: fetched.partition,
+                    committed_offset: fetched.offset.0,
+                    committed_leader_epoch: fetched.leader_epoch.0,
+                    metadata: Some(wire(&fetched.metadata)),
+                    error_code: fetched.error.code(),
+                    ..OffsetFetchResponsePartitions::default()
+                });
         let mut answered = OffsetFetchResponseTopics {
             partitions: partitions.collect(),
             ..OffsetFetchResponseTopics::default()

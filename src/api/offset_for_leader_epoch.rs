@@ -38,8 +38,8 @@ pub(super) async fn handle(
         .topics
         .into_iter()
         .map(|topic| {
-            let allowed = is_replica
-                || ctx.authorize(Operation::Describe, ResourceType::Topic, &topic.topic);
+            let allowed =
+                is_replica || ctx.authorize(Operation::Describe, ResourceType::Topic, &topic.topic);
             let partitions = topic
                 .partitions
                 .iter()
@@ -72,7 +72,9 @@ fn end_offset(
     asked: &OffsetForLeaderPartition,
     certain: &Certain,
 ) -> Result<(LeaderEpoch, Offset), ErrorCode> {
-    let partition = ctx.node.partition_by_name(topic, PartitionId(asked.partition))?;
+    let partition = ctx
+        .node
+        .partition_by_name(topic, PartitionId(asked.partition))?;
     let certain = certain.epoch_of(topic, partition.index);
     let (current, wanted) = (asked.current_leader_epoch, LeaderEpoch(asked.leader_epoch));
     partition.with_certain_log(LeaderEpoch(current), certain, |view| {

@@ -19,17 +19,17 @@ use super::partition_view::leader;
 use super::refused_batches::{Sequenced, Target};
 use super::transactional_produce::{self, Postponed, is_of_several, new_transaction};
 use super::{RequestContext, RequestError, Response};
-use crate::runtime::long_work;
 use crate::error::ErrorCode;
 use crate::log::AppendOrigin;
 use crate::protocol::current_leader::{CurrentLeader, NodeEndpoint};
 use crate::protocol::frame::encode_response;
 use crate::protocol::messages::StrBytes;
 use crate::protocol::produce::{
-    ProducePartition, ProducePartitionResponse, ProduceRequest, ProduceResponse, ProduceTopic,
-    ProduceTopicResponse, RecordError, KEY,
+    KEY, ProducePartition, ProducePartitionResponse, ProduceRequest, ProduceResponse, ProduceTopic,
+    ProduceTopicResponse, RecordError,
 };
 use crate::protocol::record_batch::{BatchError, is_transactional, next_batch, single_batch};
+use crate::runtime::long_work;
 use crate::runtime::partition::{CommitOutcome, Partition, ProduceError};
 use crate::runtime::txn_partitions::Unverified;
 use crate::security::quota::QuotaKey;
@@ -93,8 +93,13 @@ pub(super) async fn handle(
     let transactional_id = request.transactional_id.clone();
     let mut pending = Pending::default();
     // Each may have to make or open its files.
-let partitions = request.topics.iter().map(|topic| topic.partitions.len()).sum();
-let mut response = long_work::for_partitions(partitions, || append_all(&ctx, request, &mut pending));
+    let partitions = request
+        .topics
+        .iter()
+        .map(|topic| topic.partitions.len())
+        .sum();
+    let mut response =
+        long_work::for_partitions(partitions, || append_all(&ctx, request, &mut pending));
     if let Some(id) = transactional_id.filter(|_| !pending.postponed.is_empty()) {
         let postponed = std::mem::take(&mut pending.postponed);
         let waiting = &mut pending.committing;
@@ -235,7 +240,11 @@ const SEVERAL_PRODUCERS: &str = "Transactional records contained more than one p
 /// What is wrong with the request as a whole: one batch whose frame cannot be believed spoils all of them, as in Kafka.
 fn refuse_whole(ctx: &RequestContext, request: &ProduceRequest) -> Option<Refusal> {
     let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
-    let all_records = || partitions.clone().filter_map(|partition| partition.records.as_deref());
+    let all_records = || {
+        partitions
+            .clone()
+            .filter_map(|partition| partition.records.as_deref())
+    };
     for records in all_records() {
         match next_batch(records) {
             Ok(Some(batch)) if is_transactional(batch) => {
@@ -367,7 +376,13 @@ async fn append_postponed(
     let _unsettled = ctx.unsettled.hold();
     let verified = transactional_produce::verify(ctx, transactional_id, &postponed).await;
     long_work::for_partitions(postponed.len(), || {
-        append_verified(ctx, acks, postponed.into_iter().zip(verified), response, committing);
+        append_verified(
+            ctx,
+            acks,
+            postponed.into_iter().zip(verified),
+            response,
+            committing,
+        );
     });
 }
 
@@ -488,7 +503,10 @@ fn tell_leaders(ctx: &RequestContext, response: &mut ProduceResponse) {
 }
 
 fn add_endpoint(endpoints: &mut Vec<NodeEndpoint>, endpoint: NodeEndpoint) {
-    if endpoints.iter().all(|known| known.node_id != endpoint.node_id) {
+    if endpoints
+        .iter()
+        .all(|known| known.node_id != endpoint.node_id)
+    {
         endpoints.push(endpoint);
     }
 }

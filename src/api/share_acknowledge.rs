@@ -70,7 +70,11 @@ async fn serve(
                 ..LeaderIdAndEpoch::default()
             };
             let node_id = BrokerId(endpoint.node_id.0);
-            if response.node_endpoints.iter().all(|known| known.node_id != node_id) {
+            if response
+                .node_endpoints
+                .iter()
+                .all(|known| known.node_id != node_id)
+            {
                 response.node_endpoints.push(NodeEndpoint {
                     node_id,
                     host: endpoint.host,

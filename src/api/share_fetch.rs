@@ -44,7 +44,10 @@ pub(super) async fn handle(
             ..ShareFetchResponse::default()
         },
     };
-    let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+    let partitions = response
+        .responses
+        .iter()
+        .flat_map(|topic| &topic.partitions);
     let bytes: usize = partitions.map(|partition| partition.records.len()).sum();
     let rest_ms = ctx.used(QuotaKey::ConsumerByteRate, bytes as f64);
     response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
@@ -132,6 +135,18 @@ async fn begin(
     (epoch, max_wait_ms): (i32, i32),
     said: &Said,
 ) -> Result<(), ErrorCode> {
+    open_or_go_on(ctx, key, (epoch, max_wait_ms), said).await?;
+    let (shares, partitions) = (&ctx.node.shares, ctx.node.metadata().partition_count());
+    let limited = shares.sessions.lock().limit(key, partitions);
+    limited.inspect_err(|_| shares.close(&ctx.node, key))
+}
+
+async fn open_or_go_on(
+    ctx: &RequestContext,
+    key: &SessionKey,
+    (epoch, max_wait_ms): (i32, i32),
+    said: &Said,
+) -> Result<(), ErrorCode> {
     let shares = &ctx.node.shares;
     if epoch == INITIAL_EPOCH {
         if !said.words.is_empty() {
@@ -141,7 +156,10 @@ async fn begin(
         let places = said.listed.iter().map(|one| one.place);
         let connection = ctx.shares.id(&ctx.node);
         let limit = usize::try_from(limit).unwrap_or(0);
-        let opened = shares.sessions.lock().open(key.clone(), places, connection, limit);
+        let opened = shares
+            .sessions
+            .lock()
+            .open(key.clone(), places, connection, limit);
         if opened.is_err() {
             // Who is turned away comes back at once.
             let wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
@@ -151,7 +169,10 @@ async fn begin(
         }
         return opened;
     }
-    let continued = shares.sessions.lock().go_on(key, epoch, &said.listed, &said.forgotten);
+    let continued = shares
+        .sessions
+        .lock()
+        .go_on(key, epoch, &said.listed, &said.forgotten);
     let in_doubt = continued?;
     if !in_doubt.is_empty() {
         let assigned = ctx.node.share_assignment(key).await;
@@ -179,7 +200,10 @@ async fn fetch(ctx: &RequestContext, key: &SessionKey, request: &ShareFetchReque
     if allowed.is_empty() || request.max_records <= 0 || request.max_bytes <= 0 {
         return answers;
     }
-    let max_bytes = request.max_bytes.min(ctx.node.config().fetch_max_bytes).max(0);
+    let max_bytes = request
+        .max_bytes
+        .min(ctx.node.config().fetch_max_bytes)
+        .max(0);
     let at_least_0 = |value: i32| usize::try_from(value).unwrap_or(0);
     let fetch = ShareFetch {
         group: Arc::clone(&key.group),

@@ -38,7 +38,10 @@ pub(super) async fn handle(
         } else if id.is_empty() {
             ErrorCode::InvalidGroupId
         } else {
-            asked.entry(ctx.node.groups.partition_of(&id)).or_default().push(id);
+            asked
+                .entry(ctx.node.groups.partition_of(&id))
+                .or_default()
+                .push(id);
             continue;
         };
         groups.push(ShareGroupDescription::failed(id, error));
@@ -47,7 +50,10 @@ pub(super) async fn handle(
         let Some(first) = ids.first().cloned() else {
             continue;
         };
-        let described = ctx.node.share_group(&first, ShareRequest::Describe(ids)).await;
+        let described = ctx
+            .node
+            .share_group(&first, ShareRequest::Describe(ids))
+            .await;
         if let ShareReply::Describe(described) = described {
             groups.extend(described.into_iter().map(|group| only_visible(&ctx, group)));
         }

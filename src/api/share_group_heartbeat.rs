@@ -40,7 +40,9 @@ pub(super) async fn handle(
     let group = Arc::clone(&heartbeat.group_id);
     let request = ShareRequest::Heartbeat(heartbeat);
     let ShareReply::Heartbeat(mut reply) = ctx.node.share_group(&group, request).await else {
-        return answer(ShareGroupHeartbeatReply::failed(ErrorCode::UnknownServerError));
+        return answer(ShareGroupHeartbeatReply::failed(
+            ErrorCode::UnknownServerError,
+        ));
     };
     if let Some(initialize) = reply.initialize.take() {
         let node = Arc::clone(&ctx.node);

@@ -39,14 +39,20 @@ pub(super) async fn handle(
         match check_group(&ctx, Operation::Describe, &id) {
             Err(refusal) => groups.push(refused(&id, &refusal)),
             Ok(()) if id.is_empty() => groups.push(refused("", &plain(ErrorCode::InvalidGroupId))),
-            Ok(()) => asked.entry(ctx.node.groups.partition_of(&id)).or_default().push(id),
+            Ok(()) => asked
+                .entry(ctx.node.groups.partition_of(&id))
+                .or_default()
+                .push(id),
         }
     }
     for ids in asked.into_values() {
         let Some(first) = ids.first().cloned() else {
             continue;
         };
-        let reply = ctx.node.groups.streams(&first, StreamsRequest::Describe(ids));
+        let reply = ctx
+            .node
+            .groups
+            .streams(&first, StreamsRequest::Describe(ids));
         let Some(StreamsReply::Describe(described)) = reply.await else {
             continue;
         };

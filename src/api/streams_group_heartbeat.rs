@@ -101,7 +101,10 @@ fn check_topics(ctx: &RequestContext, topology: &Topology) -> Result<(), Refusal
     }
 }
 
-fn check(request: &StreamsGroupHeartbeatRequest, topology: Option<&Topology>) -> Result<(), Refusal> {
+fn check(
+    request: &StreamsGroupHeartbeatRequest,
+    topology: Option<&Topology>,
+) -> Result<(), Refusal> {
     let mut subtopologies = request.topology.iter().flat_map(|all| &all.subtopologies);
     if subtopologies.any(|one| !one.source_topic_regex.is_empty()) {
         let why = "Regular expressions for source topics are not supported yet.";
@@ -275,7 +278,10 @@ async fn create(ctx: &RequestContext, missing: &[InternalTopic]) -> Option<Strin
         let denied = names.filter(|t| !ctx.authorize(Operation::Create, ResourceType::Topic, t));
         let denied: Vec<String> = denied.map(str::to_owned).collect();
         if !denied.is_empty() {
-            return Some(format!("Unauthorized to CREATE on topics {}", some(&denied)));
+            return Some(format!(
+                "Unauthorized to CREATE on topics {}",
+                some(&denied)
+            ));
         }
     }
     let (mut topics, mut partitions) = (Vec::new(), 0);
@@ -290,7 +296,8 @@ async fn create(ctx: &RequestContext, missing: &[InternalTopic]) -> Option<Strin
         topics,
         validate_only: false,
     });
-    let (Ok(Reply::CreateTopics(results)), _) = submit_paid(ctx, command, CREATES_WITHIN_MS, 0).await
+    let (Ok(Reply::CreateTopics(results)), _) =
+        submit_paid(ctx, command, CREATES_WITHIN_MS, 0).await
     else {
         return None;
     };

@@ -32,7 +32,10 @@ pub(super) async fn handle(ctx: RequestContext, request: Request) -> Response {
 async fn update(ctx: &RequestContext, request: &Request) -> Result<(), Refusal> {
     check_group(ctx, Operation::Read, &request.group_id)?;
     let config = ctx.node.config();
-    if config.group_streams_topology_description_plugin_class.is_none() {
+    if config
+        .group_streams_topology_description_plugin_class
+        .is_none()
+    {
         let why = "The broker has no streams group topology description plugin configured.";
         return Err(Refusal::new(ErrorCode::UnsupportedVersion, why));
     }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use super::RequestContext;
-use crate::runtime::txn_partitions::by_partition;
 use crate::error::ErrorCode;
 use crate::protocol::end_txn_marker::EndTxnMarker;
 use crate::protocol::messages::write_txn_markers_request::WritableTxnMarker;
@@ -18,6 +17,7 @@ use crate::protocol::messages::write_txn_markers_response::{
 };
 use crate::protocol::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 use crate::runtime::txn_markers;
+use crate::runtime::txn_partitions::by_partition;
 use crate::security::authorizer::CLUSTER;
 use crate::security::{Operation, ResourceType};
 use crate::state_machine::TransactionEnd;
@@ -66,10 +66,10 @@ async fn write(
         false => Vec::new(),
     };
     let written = by_partition(&written);
-let topics = marker.topics.iter().map(|topic| {
+    let topics = marker.topics.iter().map(|topic| {
         let partitions = topic.partition_indexes.iter().map(|index| {
-let error = written.get(&(topic.name.as_str(), *index)).copied();
-let error = error.unwrap_or(ErrorCode::ClusterAuthorizationFailed);
+            let error = written.get(&(topic.name.as_str(), *index)).copied();
+            let error = error.unwrap_or(ErrorCode::ClusterAuthorizationFailed);
             WritableTxnMarkerPartitionResult {
                 partition_index: *index,
                 error_code: error.code(),

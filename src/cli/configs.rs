@@ -196,7 +196,11 @@ pub async fn alter(
         .with_resource_name(text(&resource.name))
         .with_configs(changes);
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![altered]);
-    let answer = client.ask(resource.to(To::Controller), &request).await?;
+    let to = match resource.kind == BROKER && client.asks_controllers().await? {
+        true => To::Controller,
+        false => resource.to(To::Controller),
+    };
+    let answer = client.ask(to, &request).await?;
     let mut results = answer.responses.iter();
     let refused =
         results.find_map(|result| Refusal::of(result.error_code, result.error_message.as_deref()));

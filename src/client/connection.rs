@@ -143,6 +143,10 @@ impl Connection {
         self.tell(request, version).await?;
         let api = api_of::<R>()?;
         let mut answer = self.read_frame().await?;
+        let is_to_this = answer.starts_with(&self.correlation_id.to_be_bytes());
+        if !is_to_this && is_refusal_of_ensemble(&answer) {
+            return Err(ConnectionError::Speaks(ENSEMBLE));
+        }
         if answer.len() < LENGTH_BYTES || answer.get_i32() != self.correlation_id {
             return Err(ConnectionError::NotToThis);
         }
@@ -233,6 +237,14 @@ fn api_of<R: Request>() -> Result<&'static schema::Api, ConnectionError> {
     schema::api(R::KEY).ok_or_else(|| ConnectionError::message("an API that does not exist"))
 }
 
+/// What servers of dohle speak among each other.
+pub(super) const ENSEMBLE: &str = "the ensemble's protocol";
+
+/// A tag, a code, and words that begin with who refuses.
+fn is_refusal_of_ensemble(frame: &[u8]) -> bool {
+    matches!(frame, [5, _, words @ ..] if words.starts_with(b"node "))
+}
+
 /// Who answers like this is no Kafka broker: as the length of a frame it would be far larger than any.
 fn stranger(first_bytes: [u8; LENGTH_BYTES]) -> Option<&'static str> {
     match &first_bytes {
@@ -252,5 +264,10 @@ mod tests {
         assert_eq!(stranger([0x15, 0x03, 0x03, 0]), Some("TLS"));
         assert_eq!(stranger(*b"HTTP"), Some("HTTP"));
         assert_eq!(stranger([0, 0, 1, 0]), None);
+        let refusal = crate::runtime::zab_link::handshake::Refusal::OtherAccount(7);
+        assert!(is_refusal_of_ensemble(
+            &refusal.frame(crate::types::NodeId(1))
+        ));
+        assert!(!is_refusal_of_ensemble(&[0, 0, 0, 5, 0, 0, 0, 0]));
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::ErrorKind;
 
-use super::connection::ConnectionError;
+use super::connection::{ConnectionError, ENSEMBLE};
 use super::login::LoginError;
 use super::versions::Unsupported;
 use crate::error::ErrorCode;
@@ -94,6 +94,9 @@ fn unreachable(error: &ConnectionError) -> String {
             ConnectionError::Speaks("TLS") => {
                 "this listener speaks TLS: security.protocol is SSL or SASL_SSL there".to_owned()
             }
+            ConnectionError::Speaks(ENSEMBLE) => {
+                "this controller's port is closed to tools, by a secret, by TLS or to this account: name a broker with --bootstrap-server".to_owned()
+            }
             ConnectionError::Speaks(other) => {
                 format!("this is no Kafka listener: it speaks {other}")
             }
@@ -108,7 +111,7 @@ fn unreachable(error: &ConnectionError) -> String {
             "no connection: a firewall or a wrong address (--bootstrap-server) keeps silent like this".to_owned()
         }
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
-            "it closed the connection: the listener may need a login, or TLS (security.protocol in --command-config)".to_owned()
+            "it closed the connection: the listener may need a login, or another security.protocol (--command-config)".to_owned()
         }
         _ => io.to_string(),
     }

@@ -99,6 +99,8 @@ struct Link {
 struct Brokers {
     addresses: BTreeMap<i32, Address>,
     controller: Option<i32>,
+    /// They were named at a controller's port.
+    are_controllers: bool,
 }
 
 #[derive(Debug)]
@@ -301,13 +303,24 @@ impl Client {
         Ok(self.brokers.lock().controller)
     }
 
+    /// Whether the address that was given is a controller's: no broker can be asked then.
+    pub async fn asks_controllers(&self) -> Result<bool, ClientError> {
+        self.controller().await?;
+        Ok(self.brokers.lock().are_controllers)
+    }
+
     async fn address_of(&self, broker: i32) -> Result<Address, ClientError> {
         let known = || self.brokers.lock().addresses.get(&broker).cloned();
         if let Some(address) = known() {
             return Ok(address);
         }
         self.metadata(Some(&[]), false).await?;
-        known().ok_or(ClientError::NoBroker(broker))
+        known().ok_or_else(|| match self.brokers.lock().are_controllers {
+            true => ClientError::Other(format!(
+                "node {broker} is no controller: name a broker with --bootstrap-server"
+            )),
+            false => ClientError::NoBroker(broker),
+        })
     }
 
     async fn connect(&self, address: &Address) -> Result<Link, ClientError> {
@@ -374,10 +387,12 @@ impl Client {
             .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
             .with_allow_auto_topic_creation(creates);
         let link = self.any_link().await?;
-        let answer = match link.version::<MetadataRequest>() {
-            Ok(version) => self.ask_over(link, &request, version).await?,
-            Err(_) if topics.is_some_and(<[_]>::is_empty) => self.controllers(link).await?,
-            Err(error) => return Err(error),
+        let are_controllers = link.is_to_controller();
+        let answer = if are_controllers && topics.is_some_and(<[_]>::is_empty) {
+            self.controllers(link).await?
+        } else {
+            let version = link.version::<MetadataRequest>()?;
+            self.ask_over(link, &request, version).await?
         };
         let brokers = answer.brokers.iter().filter_map(|broker| {
             let port = u16::try_from(broker.port).ok()?;
@@ -389,6 +404,7 @@ impl Client {
         *self.brokers.lock() = Brokers {
             addresses,
             controller: (controller >= 0).then_some(controller),
+            are_controllers,
         };
         Ok(answer)
     }
@@ -399,7 +415,7 @@ impl Client {
         let version = link.version::<DescribeClusterRequest>()?;
         let request = DescribeClusterRequest::default().with_endpoint_type(CONTROLLERS);
         let answer = self.ask_over(link, &request, version).await?;
-        if let Some(refusal) = Refusal::of(answer.error_code, None) {
+        if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
             return Err(refusal.about("the controllers"));
         }
         let brokers = answer.brokers.into_iter().map(|one| {
@@ -490,9 +506,22 @@ impl Link {
     }
 
     fn supported(&self, version: Result<i16, Unsupported>) -> Result<i16, ClientError> {
-        version.map_err(|error| ClientError::Unsupported {
-            address: shown(&self.address),
-            error,
+        let address = || shown(&self.address);
+        version.map_err(|error| match self.is_to_controller() {
+            true => ClientError::Other(format!(
+                "{}: this is a controller's port, which does not serve {}: name a broker with --bootstrap-server",
+                address(),
+                error.api
+            )),
+            false => ClientError::Unsupported {
+                address: address(),
+                error,
+            },
         })
+    }
+
+    fn is_to_controller(&self) -> bool {
+        let serves = |key| self.versions.newest(key).is_ok();
+        serves(DescribeClusterRequest::KEY) && !serves(MetadataRequest::KEY)
     }
 }

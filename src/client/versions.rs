@@ -23,7 +23,7 @@ pub struct BrokerVersions(BTreeMap<i16, Versions>);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the broker does not know {api} as this client speaks it (it has {theirs})")]
 pub struct Unsupported {
-    api: &'static str,
+    pub(super) api: &'static str,
     theirs: String,
 }
 

@@ -125,10 +125,9 @@ impl BrokerConfig {
 
     /// Whether another value of these options may be another way to let clients in.
     pub fn differs_in_listeners(&self, other: &BrokerConfig) -> bool {
-        let parts = ["listener", "ssl.", "sasl."];
         let of = |config: &BrokerConfig| -> BTreeMap<String, String> {
             let set = config.cluster.iter().chain(config.node.iter());
-            let set = set.filter(|(name, _)| parts.iter().any(|part| name.starts_with(part)));
+            let set = set.filter(|(name, _)| is_of_listeners(name));
             set.map(|(name, value)| (name.to_string(), value.to_string()))
                 .collect()
         };
@@ -261,6 +260,28 @@ pub fn validate_overrides(
     overrides: &ConfigOverrides,
     per_broker: bool,
 ) -> Result<(), InvalidConfig> {
+    validate_each(overrides, per_broker)?;
+    let changed = if per_broker {
+        base.with_dynamic(&base.cluster, overrides)
+    } else {
+        base.with_dynamic(overrides, &base.node)
+    };
+    together(&changed)?;
+    super::listener_rules::check_change(base, &changed)?;
+    cleaner_threads(base.log_cleaner_threads, changed.log_cleaner_threads)
+}
+
+/// Whether an option says where or how clients connect.
+pub(crate) fn is_of_listeners(name: &str) -> bool {
+    let parts = ["listener", "ssl.", "sasl."];
+    parts.iter().any(|part| name.starts_with(part))
+}
+
+/// As much of that as can be said without the broker's other options.
+pub(crate) fn validate_each(
+    overrides: &ConfigOverrides,
+    per_broker: bool,
+) -> Result<(), InvalidConfig> {
     // The singular name stands for the plural here.
     let here = |name: &str| spec(if name == "log.dir" { "log.dirs" } else { name });
     let change = |name: &str| match here(name) {
@@ -299,14 +320,7 @@ pub fn validate_overrides(
             },
         )?;
     }
-    let changed = if per_broker {
-        base.with_dynamic(&base.cluster, overrides)
-    } else {
-        base.with_dynamic(overrides, &base.node)
-    };
-    together(&changed)?;
-    super::listener_rules::check_change(base, &changed)?;
-    cleaner_threads(base.log_cleaner_threads, changed.log_cleaner_threads)
+    Ok(())
 }
 
 /// What Kafka says of a change that its parts refuse: the refusal is taken for the value.

@@ -401,7 +401,7 @@ mod tests {
             .count();
         assert_eq!(
             (entries.len() + internal, internal),
-            (GROUP_OPTIONS.len(), 8)
+            (GROUP_OPTIONS.len(), 6)
         );
         let find = |name: &str| entries.iter().find(|entry| entry.name == name).unwrap();
         let set = find("share.delivery.count.limit");

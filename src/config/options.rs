@@ -93,7 +93,7 @@ pub struct OptionSpec {
     pub doc: &'static str,
 }
 
-/// Options that Kafka keeps to itself, and those of groups that it lacks: taken, but shown only where they are set.
+/// Options that Kafka keeps to itself: taken, but shown only where they are set.
 const INTERNAL: &[&str] = &[
     "consumer.assignor.offload.enable",
     "group.consumer.regex.refresh.interval.ms",
@@ -108,8 +108,6 @@ const INTERNAL: &[&str] = &[
     "share.assignor.offload.enable",
     "share.coordinator.cold.partition.snapshot.interval.ms",
     "share.coordinator.state.topic.prune.interval.ms",
-    "share.redelivery.delay.max.ms",
-    "share.redelivery.delay.ms",
     "streams.acceptable.recovery.lag",
     "streams.assignor.offload.enable",
     "streams.num.warmup.replicas",

@@ -201,7 +201,7 @@ fn change(
     check_value_sizes(&overrides)?;
     check_name(resource)?;
     schema.validate(resource, &overrides)?;
-    check_existence(image, resource)?;
+    check_existence(image, resource, schema)?;
     Ok(records)
 }
 
@@ -266,7 +266,11 @@ fn check_name(resource: &ConfigResource) -> Result<(), ApiError> {
     }
 }
 
-fn check_existence(image: &MetadataImage, resource: &ConfigResource) -> Result<(), ApiError> {
+fn check_existence(
+    image: &MetadataImage,
+    resource: &ConfigResource,
+    schema: &dyn ConfigSchema,
+) -> Result<(), ApiError> {
     let name = resource.name.as_str();
     match resource.kind {
         ConfigResourceType::Topic if image.topic_id(name).is_none() => Err(ApiError::new(
@@ -277,6 +281,7 @@ fn check_existence(image: &MetadataImage, resource: &ConfigResource) -> Result<(
             let id = name.parse().map(NodeId).unwrap_or(NodeId::NONE);
             match image.broker(id) {
                 Some(_) => Ok(()),
+                None if schema.names_voter(id) => Ok(()),
                 None => Err(ApiError::new(
                     ErrorCode::BrokerIdNotRegistered,
                     format!("No node with id {id} found."),

@@ -91,6 +91,11 @@ pub trait ConfigSchema {
 
     /// What a list holds before anything was set.
     fn default_value(&self, kind: ConfigResourceType, key: &str) -> Option<String>;
+
+    /// Whether the options name this node as a voter. A controller on a server of its own has configs too, and no registration.
+    fn names_voter(&self, _node: NodeId) -> bool {
+        false
+    }
 }
 
 /// The records are to be committed together, then the reply may go.

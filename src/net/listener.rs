@@ -336,7 +336,13 @@ impl Listener {
             // Where the kernel cannot say, the client has gone.
             here: here.unwrap_or(peer.ip()),
         };
-        let broker_hosts = BrokerHosts::told(&config, meeting, Networks::now);
+        let broker_hosts = match BrokerHosts::told(&config, meeting, Networks::now) {
+            // Nobody registers this port.
+            BrokerHosts::Registered if matches!(self.socket, Entrance::Ensemble(_)) => {
+                BrokerHosts::Reached(self.node.id, meeting.here)
+            }
+            told => told,
+        };
         let node = Arc::clone(&self.node);
         let (listener, security) = (Arc::clone(&self.name), Arc::clone(&self.security));
         let shutdown = shutdown.clone();

@@ -47,6 +47,10 @@ impl ConfigSchema for LiveOptions {
     fn default_value(&self, kind: ConfigResourceType, key: &str) -> Option<String> {
         OptionsTables.default_value(kind, key)
     }
+
+    fn names_voter(&self, node: NodeId) -> bool {
+        voters(&self.0.load()).contains(node)
+    }
 }
 
 pub fn settings(config: &BrokerConfig) -> Settings {

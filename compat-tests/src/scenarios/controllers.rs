@@ -91,6 +91,25 @@ fn at_its_port(_shared: &str) -> Result<()> {
     let shown = ours("kafka-configs", other, &format!("{defaults} --describe"))?;
     ensure!(shown.contains("log.cleaner.threads=2"), "{shown}");
 
+    // One of them does not lead.
+    for (node, port) in [(1, other), (2, one)] {
+        let own = format!("--entity-type brokers --entity-name {node}");
+        let change = format!("{own} --alter --add-config max.connections=50{node}");
+        match node {
+            1 => theirs(tools::CONFIGS, port, &change)?,
+            _ => ours("kafka-configs", port, &change)?,
+        };
+        wait::until("the node has its option", wait::SOON, || {
+            let shown = ours("kafka-configs", port, &format!("{own} --describe"))?;
+            let option = format!("max.connections=50{node}");
+            Ok(shown.contains(&option).then_some(()))
+        })?;
+    }
+    let refused = ours("kafka-configs", one, "--entity-type topics --describe").err();
+    ensure!(
+        format!("{refused:?}").contains("name a broker"),
+        "{refused:?}"
+    );
     ensure!(
         requests::topics(one, wait::SOON).is_err(),
         "Metadata is served"

@@ -60,7 +60,12 @@ pub fn bytes_word(bytes: &[u8]) -> String {
 }
 
 /// Options that only dohle has.
-const OWN_OPTIONS: [&str; 2] = ["durable.acks", "log.durable.acks"];
+const OWN_OPTIONS: [&str; 4] = [
+    "durable.acks",
+    "log.durable.acks",
+    "share.redelivery.delay.ms",
+    "share.redelivery.delay.max.ms",
+];
 
 fn is_own_option(element: &Value) -> bool {
     let name = element.get("name").and_then(Value::as_str);

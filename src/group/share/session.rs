@@ -15,6 +15,8 @@ use crate::types::TopicId;
 
 pub const INITIAL_EPOCH: i32 = 0;
 pub const FINAL_EPOCH: i32 = -1;
+/// A member may know of new partitions before this broker does, and of deleted ones longer.
+const UNKNOWN_PARTITIONS: usize = 10_000;
 
 /// A member of a group.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,6 +96,16 @@ impl ShareSessions {
         }
         session.places.retain(|place, _| !forgotten.contains(place));
         Ok(in_doubt)
+    }
+
+    /// Ends a session that has gathered far more partitions than the cluster has. Its member begins another, with those that it really reads.
+    pub fn limit(&mut self, key: &SessionKey, partitions: usize) -> Result<(), ErrorCode> {
+        let most = partitions.saturating_add(UNKNOWN_PARTITIONS);
+        if self.0.get(key).is_some_and(|own| own.places.len() > most) {
+            self.0.remove(key);
+            return Err(ErrorCode::ShareSessionLimitReached);
+        }
+        Ok(())
     }
 
     /// The member reads this one, too.
@@ -210,6 +222,17 @@ mod tests {
             place,
             is_acknowledged,
         }
+    }
+
+    #[test]
+    fn a_session_does_not_gather_partitions_without_end() {
+        let (mut sessions, me) = (ShareSessions::default(), key("g", "a"));
+        let first = (0..10_000).map(place);
+        sessions.open(me.clone(), first, 7, 1).unwrap();
+        assert_eq!(sessions.limit(&me, 0), Ok(()));
+        sessions.go_on(&me, 1, &[listed(-1, false)], &[]).unwrap();
+        assert_eq!(sessions.limit(&me, 1), Ok(()));
+        assert!(sessions.limit(&me, 0).is_err() && sessions.is_empty());
     }
 
     #[test]

@@ -16,6 +16,7 @@ use super::dial::{Failure, in_time, refuse};
 use super::frame::LENGTH_LEN;
 use super::handshake::{Acceptor, Opening, Refusal, voters_frame, welcome_frame};
 use super::links::Claim;
+use super::owner::Owner;
 use super::{Address, Closed, LinkError, LinkEvent, LinkOptions, Shared, owner, pairs};
 use crate::runtime::listen::{listen, resolve};
 use crate::runtime::log_limit::LogLimit;
@@ -153,10 +154,10 @@ async fn welcome<E: From<LinkEvent> + Send + 'static>(
         let ends = (tcp.local_addr()?, tcp.peer_addr()?);
         let account = match knows_accounts {
             true => owner::check(ends.0, ends.1).await,
-            false => Ok(()),
+            false => Ok(Owner::Trusted),
         };
         // A secret or a certificate is what only servers have.
-        if account.is_ok() && !shared.options.is_secured() && is_tool(&tcp).await? {
+        if account == Ok(Owner::Trusted) && !shared.options.is_secured() && is_tool(&tcp).await? {
             // A driver that has no time for it hangs up, and the tool comes again.
             let _ = (shared.events).try_send(LinkEvent::Tool(tcp.into_std()?).into());
             return Ok(None);

@@ -10,30 +10,48 @@ use super::handshake::Refusal;
 /// The kernel's tables of connections, IPv4 and IPv6.
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 const ROOT: u32 = 0;
+/// The state of a connection that neither side has closed. Any other soon counts as root's.
+const ESTABLISHED: &str = "01";
 
-/// Whether it is this server's own account, or root's.
-pub(super) async fn check(ours: SocketAddr, theirs: SocketAddr) -> Result<(), Refusal> {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Owner {
+    /// This server's own account, or root's; or the system does not tell.
+    Trusted,
+    /// The tables do not show the other end. A tool is refused then: its request needs no answer to take effect, as a handshake does.
+    Unknown,
+}
+
+pub(super) async fn check(ours: SocketAddr, theirs: SocketAddr) -> Result<Owner, Refusal> {
     // The tables of a busy broker are long.
-    let looked = tokio::task::spawn_blocking(move || owner(ours, theirs)).await;
-    let own = rustix::process::geteuid().as_raw();
-    judge(looked.ok().flatten(), own)
+    let looked = tokio::task::spawn_blocking(move || {
+        let own = rustix::process::geteuid().as_raw();
+        // A table that changes while it is read may leave out a line.
+        match judge(&tables(), (ours, theirs), own) {
+            Ok(Owner::Unknown) => judge(&tables(), (ours, theirs), own),
+            judged => judged,
+        }
+    });
+    looked.await.unwrap_or(Ok(Owner::Unknown))
 }
 
-fn judge(other: Option<u32>, own: u32) -> Result<(), Refusal> {
-    match other {
-        Some(other) if other != ROOT && other != own => Err(Refusal::OtherAccount(other)),
-        _ => Ok(()),
-    }
+fn tables() -> String {
+    let tables = TABLES.iter().map(std::fs::read_to_string);
+    tables.flatten().collect()
 }
 
-fn owner(ours: SocketAddr, theirs: SocketAddr) -> Option<u32> {
-    let tables = TABLES
-        .iter()
-        .filter_map(|path| std::fs::read_to_string(path).ok());
+fn judge(
+    tables: &str,
+    (ours, theirs): (SocketAddr, SocketAddr),
+    own: u32,
+) -> Result<Owner, Refusal> {
     let ends = (canonical(theirs), canonical(ours));
-    tables
-        .into_iter()
-        .find_map(|table| table.lines().find_map(|line| owner_of(line, ends)))
+    // They tell nothing if they lack even the socket that listens.
+    let listens = |line: &str| line.split_whitespace().nth(1).and_then(address) == Some(ends.1);
+    match tables.lines().find_map(|line| owner_of(line, ends)) {
+        Some(other) if other != ROOT && other != own => Err(Refusal::OtherAccount(other)),
+        None if tables.lines().any(listens) => Ok(Owner::Unknown),
+        _ => Ok(Owner::Trusted),
+    }
 }
 
 fn canonical(address: SocketAddr) -> SocketAddr {
@@ -44,8 +62,9 @@ fn canonical(address: SocketAddr) -> SocketAddr {
 fn owner_of(line: &str, (from, to): (SocketAddr, SocketAddr)) -> Option<u32> {
     let mut fields = line.split_whitespace().skip(1);
     let ends = (address(fields.next()?)?, address(fields.next()?)?);
-    // State, queues, timer and retries are between.
-    let owner = fields.nth(4)?;
+    fields.next().filter(|state| *state == ESTABLISHED)?;
+    // Queues, timer and retries are between.
+    let owner = fields.nth(3)?;
     owner.parse().ok().filter(|_| ends == (from, to))
 }
 
@@ -93,12 +112,24 @@ mod tests {
         }
     }
 
+    #[cfg(target_endian = "little")]
     #[test]
-    fn another_account_is_refused() {
-        for known in [None, Some(ROOT), Some(1000)] {
-            assert_eq!(judge(known, 1000), Ok(()), "{known:?}");
+    fn another_account_is_refused_and_one_that_has_left_is_not_taken_for_root() {
+        const LISTENS: &str = "0: 0100007F:2390 00000000:0000 0A 0:0 0:0 0 1000\n";
+        let ends = ["127.0.0.1:9104", "127.0.0.1:48879"].map(|end| end.parse().unwrap());
+        let of = |state: &str, account: u32| {
+            format!("{LISTENS}1: 0100007F:BEEF 0100007F:2390 {state} 0:0 0:0 0 {account}\n")
+        };
+        for (tables, expected) in [
+            (String::new(), Ok(Owner::Trusted)),
+            (of("01", ROOT), Ok(Owner::Trusted)),
+            (of("01", 1000), Ok(Owner::Trusted)),
+            (of("01", 1001), Err(Refusal::OtherAccount(1001))),
+            (of("05", ROOT), Ok(Owner::Unknown)),
+            (LISTENS.to_owned(), Ok(Owner::Unknown)),
+        ] {
+            assert_eq!(judge(&tables, ends.into(), 1000), expected, "{tables}");
         }
-        assert_eq!(judge(Some(1001), 1000), Err(Refusal::OtherAccount(1001)));
     }
 
     #[tokio::test]
@@ -110,11 +141,10 @@ mod tests {
             let address = socket.local_addr().unwrap();
             let dialled = tokio::net::TcpStream::connect(address).await.unwrap();
             let (accepted, theirs) = socket.accept().await.unwrap();
-            let own = rustix::process::geteuid().as_raw();
-            assert_eq!(owner(address, theirs), Some(own), "{host}");
-            assert_eq!(owner(theirs, address), Some(own), "{host}");
-            assert_eq!(check(address, theirs).await, Ok(()));
-            drop((dialled, accepted));
+            assert_eq!(check(address, theirs).await, Ok(Owner::Trusted), "{host}");
+            drop(dialled);
+            assert_eq!(check(address, theirs).await, Ok(Owner::Unknown), "{host}");
+            drop(accepted);
         }
     }
 }
