@@ -145,7 +145,7 @@ fn late_batch() -> Result<()> {
     comes("it has begun", &0, || {
         committed(&old, "dohle-link-old", "c")
     })?;
-    let cluster = spoken::ask(&new.address, "DescribeCluster", 0, &json!({}))?;
+    let cluster: serde_json::Value = serde_json::from_str(&new.http_get("/ensemble")?)?;
     let mark = format!("{} 0 ", cluster["cluster_id"].as_str().unwrap_or_default());
     let producer = dohle::replication::returning::producer(&mark, 0);
     let record = json!({"key": "k", "value": "late", "timestamp": "now"});
@@ -170,9 +170,14 @@ fn behind_a_stray() -> Result<()> {
     link(&new, "reverse old --finish")?;
     typed(&old, "produce c --key stray stray")?;
     typed(&new, "produce c --key 1 1 2")?;
+    link(&new, "reverse old")?;
+    comes("they arrive", &4, || spoken::end(&old.address, "c"))?;
+    // This one comes while the way back runs.
+    typed(&old, "produce c --key stray stray")?;
+    typed(&new, "produce c --key 3 3")?;
     link(&new, "reverse old --finish")?;
     let found = values(&old, "c")?;
-    ensure!(found == "0 stray 1 2", "{found}");
+    ensure!(found == "0 stray 1 2 stray 3", "{found}");
     Ok(())
 }
 

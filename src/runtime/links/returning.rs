@@ -192,7 +192,12 @@ impl<'a> Writing<'a> {
                 sleep(LOOK_EVERY).await;
                 continue;
             }
-            let moved = self.write(reader.next().await?, &mut producers).await?;
+            let reads = reader.next().await?;
+            // What came after the end is not written back.
+            if !current(self.node, self.link).is_some_and(|link| link.writes_back()) {
+                return Ok(());
+            }
+            let moved = self.write(reads, &mut producers).await?;
             for (partition, written) in &moved {
                 reader.seen(partition, written.here);
             }
@@ -339,8 +344,15 @@ impl<'a> Writing<'a> {
             (Err(error), None) => return Err(error),
         };
         let mut moved = Noted::new();
-        for (partition, before, (next, count)) in sent {
+        for (partition, mut before, (next, count)) in sent {
             let index = partition.partition.0;
+            // A compacted partition goes on behind somebody else's records.
+            let first = placed.iter().find(|batch| batch.partition == index);
+            let further = first.filter(|batch| batch.first_offset > before.there);
+            if let Some(batch) = further.filter(|_| is_compacted(self.node, partition)) {
+                before.there = batch.first_offset;
+                self.compared.remove(partition);
+            }
             let Some(there) = end_of(&placed, index, before.there) else {
                 self.stop(partition, foreign(before, i64::MAX));
                 continue;
