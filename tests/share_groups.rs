@@ -20,7 +20,7 @@ use dohle::group::share::coordinator::{Answer, Asked, ShareKey, Write};
 use dohle::group::share::partition::{DeliveryState, StateBatch};
 use dohle::logging::LogLevels;
 use dohle::protocol::messages::{self as m, GroupId, StrBytes, TopicName};
-use dohle::types::TopicPartition;
+use dohle::types::{PartitionId, TopicPartition};
 use kafka_protocol::messages as k;
 
 /// Longer than anything here takes; a test that waits so long has failed.
@@ -80,6 +80,10 @@ async fn make_topic(client: &Client, name: &str, options: &[(&str, &str)]) {
 
 impl Queue {
     async fn start(options: &[(&str, &str)]) -> Self {
+        Self::start_with(&[], options).await
+    }
+
+    async fn start_with(of_broker: &[(&str, &str)], options: &[(&str, &str)]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut config = BrokerConfig::default();
         for (name, value) in [
@@ -88,7 +92,10 @@ impl Queue {
             ("http.listen", ""),
             ("offsets.topic.num.partitions", "1"),
             ("share.coordinator.state.topic.num.partitions", "1"),
-        ] {
+        ]
+        .into_iter()
+        .chain(of_broker.iter().copied())
+        {
             config.set_static(name, value, Origin::CommandLine).unwrap();
         }
         let levels = Arc::new(LogLevels::detached("error").unwrap());
@@ -96,6 +103,7 @@ impl Queue {
         let client = connect(&broker);
         make_topic(&client, "t", &[]).await;
         let options = [&[("share.auto.offset.reset", "earliest")], options].concat();
+        let options: std::collections::BTreeMap<&str, &str> = options.into_iter().collect();
         let configs = options.iter().map(|(name, value)| {
             let config = k::incremental_alter_configs_request::AlterableConfig::default();
             config.with_name(text(name)).with_value(Some(text(value)))
@@ -149,6 +157,15 @@ impl Queue {
             producer.add(&record).unwrap();
         }
         producer.flush(&mut Vec::new()).await.unwrap();
+    }
+
+    async fn delete_before(&self, offset: i64) {
+        let partition = k::delete_records_request::DeleteRecordsPartition::default();
+        let topic = k::delete_records_request::DeleteRecordsTopic::default()
+            .with_name(TopicName(text("t")))
+            .with_partitions(vec![partition.with_offset(offset)]);
+        let request = k::DeleteRecordsRequest::default().with_topics(vec![topic]);
+        self.client.ask(NODE, &request).await.unwrap();
     }
 
     fn member(&self) -> Member {
@@ -340,12 +357,7 @@ async fn what_is_read_is_counted_and_what_is_deleted_unread_is_no_lag() {
     member.say(0, 2, &[ACCEPT]).await;
     queue.write(&[1; 4]).await;
     queue.lags(4).await;
-    let partition = k::delete_records_request::DeleteRecordsPartition::default().with_offset(7);
-    let topic = k::delete_records_request::DeleteRecordsTopic::default()
-        .with_name(TopicName(text("t")))
-        .with_partitions(vec![partition]);
-    let request = k::DeleteRecordsRequest::default().with_topics(vec![topic]);
-    queue.client.ask(NODE, &request).await.unwrap();
+    queue.delete_before(7).await;
     assert_eq!(member.fetch(Duration::ZERO).await, []);
     queue.lags(0).await;
 }
@@ -394,4 +406,101 @@ async fn the_client_of_the_commands_shows_a_share_group_and_sets_it_back() {
     queue.client.set_share_offsets("g", &at(1)).await.unwrap();
     queue.lags(4).await;
     assert_eq!(queue.member().fetch(LONG).await, [(1, 4, 1)]);
+}
+
+const MAKES_QUEUES: (&str, &str) = ("errors.deadletterqueue.auto.create.topics.enable", "true");
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_is_made_and_gets_the_records_that_are_still_there_from_no_new_producer() {
+    let copies = ("errors.deadletterqueue.copy.record.enable", "true");
+    let queue = Queue::start_with(&[MAKES_QUEUES], &[HAS_QUEUE, copies]).await;
+    queue.write(&[1, 2, 3]).await;
+    let mut member = queue.member();
+    assert_eq!(member.fetch(LONG).await, [(0, 2, 1)]);
+    queue.delete_before(2).await;
+    member.say(0, 2, &[REJECT]).await;
+    for (result, count) in [("written", 1), ("without_record", 2)] {
+        let line = format!(r#"dohle_dead_letters_total{{result="{result}"}} {count}"#);
+        queue.shows(&line).await;
+    }
+    let sizes = queue.letters().await.into_iter().map(|(size, _)| size);
+    assert_eq!(sizes.collect::<Vec<_>>(), [None, None, Some(3)]);
+    let letters = queue.broker.node.partition_by_name("dlq.t", PartitionId(0));
+    assert!(letters.unwrap().producers().unwrap().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_that_can_never_be_made_holds_up_nobody() {
+    let misnamed = (HAS_QUEUE.0, "dlq.my jobs");
+    let queue = Queue::start_with(&[MAKES_QUEUES], &[misnamed]).await;
+    queue.write(&[1]).await;
+    let mut member = queue.member();
+    assert_eq!(member.fetch(LONG).await, [(0, 0, 1)]);
+    member.say(0, 0, &[REJECT]).await;
+    queue
+        .shows(r#"dohle_dead_letters_total{result="lost"} 1"#)
+        .await;
+    queue.lags(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_deleted_group_has_left_does_not_move_a_new_one() {
+    let queue = Queue::start(&[]).await;
+    queue.write(&[1; 4]).await;
+    let mut member = queue.member();
+    assert_eq!(member.fetch(LONG).await, [(0, 3, 1)]);
+    member.say(0, 1, &[ACCEPT]).await;
+    let request = m::DeleteGroupsRequest {
+        groups_names: vec![GroupId(text("g"))],
+        ..Default::default()
+    };
+    let deleted = queue.client.ask(NODE, &request).await.unwrap();
+    assert_eq!(deleted.results[0].error_code, 0);
+    let start = [(TopicPartition::new("t", 0), 0)].into();
+    queue.client.set_share_offsets("g", &start).await.unwrap();
+    drop(member);
+    let shares = &queue.broker.node.shares;
+    until("it is let go of", async || {
+        shares.known(&queue.key).is_none().then_some(())
+    })
+    .await;
+    assert_eq!(queue.member().fetch(LONG).await, [(0, 3, 1)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_that_reads_what_is_committed_gets_nothing_aborted_or_open() {
+    let queue = Queue::start(&[("share.isolation.level", "read_committed")]).await;
+    let write = async || {
+        let producer = Producer::new(&queue.client, "t", ProducerOptions::default());
+        let mut producer = producer.await.unwrap();
+        // It aborts what the one before has left open.
+        producer.in_transactions("writer").await.unwrap();
+        producer.add(&NewRecord::default()).unwrap();
+        producer.flush(&mut Vec::new()).await.unwrap();
+        producer
+    };
+    let _aborted = write().await;
+    let mut open = write().await;
+    let mut member = queue.member();
+    // Markers are given out, and clients pass over them.
+    assert_eq!(member.fetch(LONG).await, [(1, 1, 1)]);
+    assert_eq!(member.fetch(Duration::ZERO).await, []);
+    open.commit().await.unwrap();
+    assert_eq!(member.fetch(LONG).await, [(2, 3, 1)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_may_begin_an_hour_ago() {
+    let queue = Queue::start(&[("share.auto.offset.reset", "by_duration:PT1H")]).await;
+    let producer = Producer::new(&queue.client, "t", ProducerOptions::default());
+    let mut producer = producer.await.unwrap();
+    for minutes in [120, 61, 59, 0] {
+        let record = NewRecord {
+            timestamp: Some(queue.broker.node.now().0 - minutes * 60_000),
+            ..NewRecord::default()
+        };
+        producer.add(&record).unwrap();
+        producer.flush(&mut Vec::new()).await.unwrap();
+    }
+    assert_eq!(queue.member().fetch(LONG).await, [(2, 3, 1)]);
 }

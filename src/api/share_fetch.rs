@@ -173,7 +173,8 @@ async fn open_or_go_on(
         .sessions
         .lock()
         .go_on(key, epoch, &said.listed, &said.forgotten);
-    let in_doubt = continued?;
+    let mut in_doubt = continued?;
+    in_doubt.extend(shares.sessions.lock().doubts_due(key, shares.now()));
     if !in_doubt.is_empty() {
         let assigned = ctx.node.share_assignment(key).await;
         let mut sessions = shares.sessions.lock();
@@ -181,6 +182,8 @@ async fn open_or_go_on(
             // Where nobody can be asked: a member that waits for ever would be worse.
             if assigned.as_ref().is_none_or(|all| all.contains(&place)) {
                 sessions.add(key, place);
+            } else {
+                sessions.doubt(key, place, shares.now());
             }
         }
     }

@@ -100,6 +100,19 @@ impl<'a> Producer<'a> {
         topic: &str,
         options: ProducerOptions,
     ) -> Result<Self, ClientError> {
+        let mut producer = Self::without_id(client, topic, options).await?;
+        if options.acks == Acks::All {
+            producer.id = producer.new_id().await?;
+        }
+        Ok(producer)
+    }
+
+    /// The same for who writes once, and does not mind a record twice: brokers keep each id for a day.
+    pub(crate) async fn without_id(
+        client: &'a Client,
+        topic: &str,
+        options: ProducerOptions,
+    ) -> Result<Self, ClientError> {
         let mut producer = Self {
             client,
             topic: topic.to_owned(),
@@ -119,9 +132,6 @@ impl<'a> Producer<'a> {
             false => client.topic(topic, false).await,
         };
         producer.learn(&found?);
-        if options.acks == Acks::All {
-            producer.id = producer.new_id().await?;
-        }
         Ok(producer)
     }
 

@@ -98,7 +98,7 @@ pub fn unavailable(why: Option<String>) -> ApiError {
     }
 }
 
-/// A full disk has its own code, which librdkafka shows with the reason.
+/// A full disk has its own code, which librdkafka shows with the reason. So has a name that no waiting makes right.
 fn why_not_made(reply: Reply) -> ApiError {
     let refused = match reply {
         Reply::CreateTopics(made) => made.into_iter().find_map(Result::err),
@@ -106,6 +106,7 @@ fn why_not_made(reply: Reply) -> ApiError {
     };
     match refused {
         Some(error) if error.error == ErrorCode::KafkaStorageError => error,
+        Some(error) if error.error == ErrorCode::InvalidTopicException => error,
         error => unavailable(error.and_then(|error| error.message)),
     }
 }

@@ -1,6 +1,7 @@
 //! Members of a share group are killed with records in their hands: what one has nobody else gets, until it is dead; then the others do.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -11,13 +12,14 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 
+use super::explain::Asker;
 use super::groups::fill;
 use super::{Run, Test, of_client, only_when_long};
 use crate::broker::Broker;
 use crate::client::{CLIENTS, Client, Feature};
 use crate::driver::Driver;
 use crate::wire::{Incoming, Outgoing};
-use crate::{paths, wait};
+use crate::{paths, tools, wait};
 
 /// Half of the 30 seconds for which a member has a record: it had it for a while before it was heard of here.
 const SURELY_HELD: Duration = Duration::from_secs(15);
@@ -50,8 +52,62 @@ pub fn listed() -> Vec<Test> {
             })
         });
         tests.push(test.needs(client.needs).ours_only());
+        let test = Test::new("share_groups::kafkas_tools_work_unchanged", |_| by_tools());
+        tests.push(test.needs(client.needs).ours_only());
     }
     tests
+}
+
+fn by_tools() -> Result<()> {
+    let broker = Broker::start(&[
+        "offsets.topic.num.partitions=1",
+        "share.coordinator.state.topic.num.partitions=1",
+    ])?;
+    let address = &broker.address;
+    let asker = Asker {
+        address: address.clone(),
+    };
+    for command in [
+        "topics create jobs",
+        "configs set group/g share.auto.offset.reset=earliest",
+        "produce jobs a b c",
+    ] {
+        asker.types(command)?;
+    }
+    let line = |words: &str| format!("--bootstrap-server {address} --group g {words}");
+    let groups = |words: &str| {
+        let line = line(words);
+        tools::ok(
+            tools::SHARE_GROUPS,
+            &line.split(' ').collect::<Vec<_>>(),
+            "",
+        )
+    };
+    let work = |tool, words: &str| {
+        let line = line(words);
+        tools::start(tool, &line.split(' ').collect::<Vec<_>>(), Stdio::null())
+    };
+    // The last column is the lag.
+    let is_done = || {
+        let shown = groups("--describe")?;
+        ensure!(shown.split_whitespace().last() == Some("0"), "{shown}");
+        Ok(())
+    };
+    let read = work(
+        tools::CONSOLE_SHARE_CONSUMER,
+        "--topic jobs --max-messages 3",
+    )?;
+    ensure!(read == "a\nb\nc\n", "{read}");
+    is_done()?;
+    groups("--reset-offsets --topic jobs --to-earliest --execute")?;
+    work(
+        tools::SHARE_CONSUMER_PERF,
+        "--topic jobs --num-records 3 --timeout 60000",
+    )?;
+    is_done()?;
+    let deleted = groups("--delete")?;
+    ensure!(deleted.contains("successful"), "{deleted}");
+    Ok(())
 }
 
 type Place = (i32, i64);

@@ -16,7 +16,7 @@ use super::{Test, only_when_long};
 use crate::client::{CLIENTS, Client, Feature};
 use crate::driver::Driver;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::spoken::{self, each, number};
+use crate::spoken::{self, each};
 use crate::{wait, workers};
 
 const RECORDS: usize = 100_000;
@@ -194,20 +194,45 @@ impl Group {
             cluster.restart(node)?;
             cluster.wait_until_whole()?;
         }
-        wait::until("the group has nothing left", 3 * wait::SOON, || {
+        let ended = wait::until("the group has nothing left", 3 * wait::SOON, || {
             thread::sleep(Duration::from_millis(200));
-            Ok((finished(cluster)? == RECORDS as i64).then_some(()))
-        })
+            Ok(has_finished(cluster)?.then_some(()))
+        });
+        ended.with_context(|| how_it_stands(cluster))
     }
 }
 
-/// The sum of the group's start offsets.
-fn finished(cluster: &Cluster) -> Result<i64> {
+/// Asked while the members still run.
+fn how_it_stands(cluster: &Cluster) -> String {
+    let ask = |api, version, request: Value| {
+        let at = cluster.address(spoken::coordinator(&cluster.address(1), 0, "g")?);
+        spoken::ask(&at, api, version, &request)
+    };
+    let offsets = json!({"groups": [{"group_id": "g", "topics": null}]});
+    let offsets = ask("DescribeShareGroupOffsets", 1, offsets);
+    let members = ask("ShareGroupDescribe", 1, json!({"group_ids": ["g"]}));
+    let mut told = [offsets, members]
+        .map(|answer| match answer {
+            Ok(answer) => answer.to_string(),
+            Err(error) => format!("{error:#}"),
+        })
+        .to_vec();
+    for node in 1..=cluster.nodes {
+        let metrics = cluster.http_get(node, "/metrics").unwrap_or_default();
+        let lines = metrics.lines().filter(|line| !line.starts_with('#'));
+        let lines = lines.filter(|line| line.starts_with("dohle_share"));
+        told.extend(lines.map(|line| format!("node {node}: {line}")));
+    }
+    told.join("\n")
+}
+
+/// By its lag: as in Kafka, a start offset is stored before the acknowledgements that come with it count.
+fn has_finished(cluster: &Cluster) -> Result<bool> {
     let at = cluster.address(spoken::coordinator(&cluster.address(1), 0, "g")?);
     let request = json!({"groups": [{"group_id": "g", "topics": null}]});
-    let answer = spoken::ask(&at, "DescribeShareGroupOffsets", 0, &request)?;
+    let answer = spoken::ask(&at, "DescribeShareGroupOffsets", 1, &request)?;
     let partitions = each(&answer["groups"][0]["topics"][0]["partitions"]);
-    Ok(partitions.map(|one| number(&one["start_offset"])).sum())
+    Ok(partitions.filter(|one| one["lag"] == 0).count() == PARTITIONS as usize)
 }
 
 /// Each with its reason.

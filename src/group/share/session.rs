@@ -11,12 +11,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::error::ErrorCode;
+use crate::state_machine::Tick;
 use crate::types::TopicId;
 
 pub const INITIAL_EPOCH: i32 = 0;
 pub const FINAL_EPOCH: i32 = -1;
 /// A member may know of new partitions before this broker does, and of deleted ones longer.
 const UNKNOWN_PARTITIONS: usize = 10_000;
+/// Each wait is twice the one before. Together they are longer than a member can go without a heartbeat.
+const DOUBTS: u32 = 7;
+const FIRST_DOUBT_MS: i64 = 1_000;
 
 /// A member of a group.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +45,8 @@ struct Session {
     places: BTreeMap<Place, bool>,
     /// How often it has read.
     reads: usize,
+    /// What was in doubt and not the member's: how often that was so, and when it is asked about again.
+    doubted: BTreeMap<Place, (u32, Tick)>,
     connection: u64,
 }
 
@@ -64,6 +70,7 @@ impl ShareSessions {
             epoch: 1,
             places: places.map(|place| (place, true)).collect(),
             reads: 0,
+            doubted: BTreeMap::new(),
             connection,
         };
         self.0.insert(key, session);
@@ -94,14 +101,40 @@ impl ShareSessions {
                 false => in_doubt.push(*place),
             }
         }
-        session.places.retain(|place, _| !forgotten.contains(place));
+        for place in forgotten {
+            session.places.remove(place);
+            session.doubted.remove(place);
+        }
         Ok(in_doubt)
+    }
+
+    /// The group's coordinator does not give this partition to the member. It may do so again before the member has heard of that, and the member lists
+    /// nothing twice. So it is asked again a few times.
+    pub(crate) fn doubt(&mut self, key: &SessionKey, place: Place, now: Tick) {
+        let Some(session) = self.0.get_mut(key) else {
+            return;
+        };
+        let times = session.doubted.remove(&place).map_or(0, |(times, _)| times);
+        if times < DOUBTS {
+            let again = now.plus_ms(FIRST_DOUBT_MS << times);
+            session.doubted.insert(place, (times + 1, again));
+        }
+    }
+
+    pub(crate) fn doubts_due(&self, key: &SessionKey, now: Tick) -> Vec<Place> {
+        let doubted = self.0.get(key).into_iter().flat_map(|own| &own.doubted);
+        let due = doubted.filter(|(_, (_, again))| *again <= now);
+        due.map(|(place, _)| *place).collect()
     }
 
     /// Ends a session that has gathered far more partitions than the cluster has. Its member begins another, with those that it really reads.
     pub fn limit(&mut self, key: &SessionKey, partitions: usize) -> Result<(), ErrorCode> {
         let most = partitions.saturating_add(UNKNOWN_PARTITIONS);
-        if self.0.get(key).is_some_and(|own| own.places.len() > most) {
+        if self
+            .0
+            .get(key)
+            .is_some_and(|own| own.places.len() + own.doubted.len() > most)
+        {
             self.0.remove(key);
             return Err(ErrorCode::ShareSessionLimitReached);
         }
@@ -112,6 +145,7 @@ impl ShareSessions {
     pub fn add(&mut self, key: &SessionKey, place: Place) {
         if let Some(session) = self.0.get_mut(key) {
             session.places.insert(place, true);
+            session.doubted.remove(&place);
         }
     }
 
@@ -233,6 +267,24 @@ mod tests {
         sessions.go_on(&me, 1, &[listed(-1, false)], &[]).unwrap();
         assert_eq!(sessions.limit(&me, 1), Ok(()));
         assert!(sessions.limit(&me, 0).is_err() && sessions.is_empty());
+    }
+
+    #[test]
+    fn what_was_in_doubt_is_asked_about_again_for_a_while() {
+        let (mut sessions, me) = (ShareSessions::default(), key("g", "a"));
+        sessions.open(me.clone(), [].into_iter(), 7, 1).unwrap();
+        (0..3).for_each(|index| sessions.doubt(&me, place(index), Tick(0)));
+        sessions.add(&me, place(1));
+        sessions.go_on(&me, 1, &[], &[place(2)]).unwrap();
+        let mut asked = Vec::new();
+        for second in 0..1_000 {
+            for due in sessions.doubts_due(&me, Tick(second * 1_000)) {
+                assert_eq!(due, place(0));
+                sessions.doubt(&me, due, Tick(second * 1_000));
+                asked.push(second);
+            }
+        }
+        assert_eq!(asked, [1, 3, 7, 15, 31, 63, 127]);
     }
 
     #[test]

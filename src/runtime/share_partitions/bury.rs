@@ -3,24 +3,19 @@
 //! They are archived afterwards. A queue that is out of reach is waited for; one that is not there, or refuses a letter, does not hold up the group. What is
 //! interrupted is done again, so that a dead letter may be there twice.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::ShareOptions;
-use super::fetch::bytes_of;
+use super::copies::{self, Copies, Copy};
 use super::led::LedShare;
-use crate::client::{ClientError, Fetched, NewRecord, Producer, ProducerOptions, each_record};
+use crate::client::{Client, ClientError, NewRecord, Producer, ProducerOptions};
 use crate::config::topic;
 use crate::controller::command::{ApiError, ConfigEntry};
 use crate::controller::records::ConfigResourceType;
 use crate::error::ErrorCode;
 use crate::protocol::record::Header;
 use crate::runtime::node::Node;
-use crate::runtime::partition::{Isolation, ReadRequest};
-use crate::types::{LeaderEpoch, Offset, TopicPartition};
 
 /// After so long it is begun again, by the group's options and the brokers of that time.
 const WITHIN: Duration = Duration::from_secs(30);
@@ -28,11 +23,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Letters are sent together up to about so many bytes, and so many of them.
 const BATCH_BYTES: usize = 128 << 10;
 const BATCH_LETTERS: i64 = 1_000;
-const READ_BYTES: usize = 1 << 20;
 /// What the topic of a dead letter queue has to have set.
 const IS_QUEUE: &str = "errors.deadletterqueue.group.enable";
-/// Headers of dead letters begin so.
-const OURS: &[u8] = b"__dlq.errors.";
 
 /// Records that are alike: first, last, and how often they were delivered.
 pub(super) type Dead = (i64, i64, i16);
@@ -57,6 +49,8 @@ enum NotBuried {
     NoWay(String),
     #[error(transparent)]
     Client(#[from] ClientError),
+    #[error("their log cannot be read: {0}")]
+    Unread(ErrorCode),
     #[error("it takes too long")]
     TooLong,
 }
@@ -71,7 +65,7 @@ impl NotBuried {
             // A broker that has just started again has another key.
             Self::Client(ClientError::Connection { .. } | ClientError::Login { .. }) => true,
             Self::Client(error) => error.is_retriable(),
-            Self::TooLong => true,
+            Self::Unread(_) | Self::TooLong => true,
         }
     }
 }
@@ -80,7 +74,7 @@ impl NotBuried {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Buried {
     Written,
-    /// The letter says where it is: with its copy it was too large.
+    /// The letter says where it is: it is gone, or with its copy the letter was too large.
     WithoutRecord,
     Lost,
 }
@@ -102,6 +96,8 @@ struct Letter {
     offset: i64,
     context: [(&'static str, String); 6],
     copy: Option<Copy>,
+    /// It was to have one.
+    lacks_copy: bool,
 }
 
 /// A partition of the dead letter queue.
@@ -183,8 +179,13 @@ impl LedShare {
         match written.await.unwrap_or(Err(NotBuried::TooLong)) {
             Ok(()) => {}
             Err(error) if error.is_passing() => {
-                tracing::warn!(group, partition = %self.partition, %error, "records that a share group has given up wait for its dead letter queue");
+                if let Some(unlogged) = node.shares.unburied.admit(std::time::Instant::now()) {
+                    tracing::warn!(group, partition = %self.partition, %error, unlogged, "records that a share group has given up wait for its dead letter queue");
+                }
+                node.shares.carrier.lock().take();
                 tokio::time::sleep(RETRY_AFTER).await;
+                // Its group may be deleted meanwhile.
+                self.end_if_outdated(node).await;
             }
             Err(error) => {
                 tracing::warn!(group, partition = %self.partition, %error, "records that a share group has given up are archived without a dead letter");
@@ -224,13 +225,13 @@ impl LedShare {
         let partitions = image.topic(&name).map_or(1, |one| one.partition_count());
         let own = image.configs(ConfigResourceType::Topic, &name);
         let max_bytes = topic::resolve(&node.config(), own).max_message_bytes;
-        let client = node.client();
-        let client = client.map_err(|error| NotBuried::NoWay(error.to_string()))?;
+        let client = carrier(node)?;
         let mut queue = Queue {
-            producer: Producer::new(&client, &name, ProducerOptions::default()).await?,
+            producer: Producer::without_id(&client, &name, ProducerOptions::default()).await?,
             partition: self.key.partition % i32::try_from(partitions).unwrap_or(1).max(1),
             max_bytes: usize::try_from(max_bytes).unwrap_or(0),
         };
+        let wants_copies = options.config.errors_deadletterqueue_copy_record_enable;
         let (mut letters, mut bytes) = (Vec::new(), 0);
         for (first, last, deliveries) in dead.iter().copied() {
             let why = match self.with(|machine| machine.is_rejected(first, &options.limits)) {
@@ -242,8 +243,11 @@ impl LedShare {
             let mut next = first;
             while next <= last {
                 let last = last.min(next + BATCH_LETTERS - 1);
-                let mut records = match options.config.errors_deadletterqueue_copy_record_enable {
-                    true => self.records_from(next, last).await,
+                let mut records = match wants_copies {
+                    true => {
+                        let read = copies::read(&self.partition, (next, last), queue.max_bytes);
+                        read.await.map_err(NotBuried::Unread)?
+                    }
                     false => Copies::default(),
                 };
                 bytes += records.copies.values().map(Copy::bytes).sum::<usize>();
@@ -251,6 +255,7 @@ impl LedShare {
                 letters.extend((next..until).map(|offset| Letter {
                     offset,
                     context: self.context(offset, deliveries, why),
+                    lacks_copy: wants_copies && !records.copies.contains_key(&offset),
                     copy: records.copies.remove(&offset),
                 }));
                 if bytes >= BATCH_BYTES || letters.len() as i64 >= BATCH_LETTERS {
@@ -279,8 +284,14 @@ impl LedShare {
                 continue;
             };
             lost += usize::from(how == Buried::Lost);
-            for row in part.chunk_by(|a, b| a.offset + 1 == b.offset) {
+            for row in
+                part.chunk_by(|a, b| a.offset + 1 == b.offset && a.lacks_copy == b.lacks_copy)
+            {
                 if let (Some(first), Some(last)) = (row.first(), row.last()) {
+                    let how = match how {
+                        Buried::Written if first.lacks_copy => Buried::WithoutRecord,
+                        how => how,
+                    };
                     self.buried(node, (first.offset, last.offset), how);
                 }
             }
@@ -302,84 +313,16 @@ impl LedShare {
             ("__dlq.errors.message", why.to_owned()),
         ]
     }
+}
 
-    /// What can be read of them now. A record that is gone leaves a letter without one.
-    async fn records_from(&self, first: i64, last: i64) -> Copies {
-        let request = ReadRequest {
-            offset: Offset(first),
-            max_bytes: READ_BYTES,
-            min_one_batch: true,
-            isolation: Isolation::ReadUncommitted,
-            current_leader_epoch: LeaderEpoch::UNKNOWN,
-            last_fetched_epoch: LeaderEpoch::UNKNOWN,
-            any_replica: false,
-        };
-        let partition = Arc::clone(&self.partition);
-        let read = tokio::task::spawn_blocking(move || partition.read(request)).await;
-        let Ok(Ok(outcome)) = read else {
-            return Copies::default();
-        };
-        let Some(slice) = &outcome.slice else {
-            return Copies::default();
-        };
-        match bytes_of(slice).await {
-            Ok(records) => copies(records, (first, last), &self.partition.topic),
-            Err(_) => Copies::default(),
-        }
+fn carrier(node: &Node) -> Result<Arc<Client>, NotBuried> {
+    let mut kept = node.shares.carrier.lock();
+    if let Some(client) = &*kept {
+        return Ok(Arc::clone(client));
     }
-}
-
-/// Records by their offsets, up to `until`; where that is not said, the rest cannot be read.
-#[derive(Default)]
-struct Copies {
-    copies: BTreeMap<i64, Copy>,
-    until: Option<i64>,
-}
-
-struct Copy {
-    key: Option<Vec<u8>>,
-    value: Option<Vec<u8>>,
-    headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-}
-
-impl Copy {
-    fn bytes(&self) -> usize {
-        let len = |part: &Option<Vec<u8>>| part.as_ref().map_or(0, Vec::len);
-        let headers = self.headers.iter();
-        let headers = headers.map(|(key, value)| key.len() + len(value));
-        len(&self.key) + len(&self.value) + headers.sum::<usize>()
-    }
-}
-
-fn copies(records: Bytes, (first, last): (i64, i64), topic: &Arc<str>) -> Copies {
-    let fetched = Fetched {
-        partition: TopicPartition::new(Arc::clone(topic), 0),
-        from: first,
-        until: last + 1,
-        committed: false,
-        aborted: Vec::new(),
-        records,
-    };
-    let mut copies = BTreeMap::new();
-    let next = each_record(&fetched, |_, record| {
-        let headers = record
-            .headers
-            .filter(|header| !header.key.starts_with(OURS));
-        let copy = Copy {
-            key: record.key.map(<[u8]>::to_vec),
-            value: record.value.map(<[u8]>::to_vec),
-            headers: headers
-                .map(|header| (header.key.to_vec(), header.value.map(<[u8]>::to_vec)))
-                .collect(),
-        };
-        copies.insert(record.offset.0, copy);
-        std::ops::ControlFlow::Continue(())
-    });
-    let until = next
-        .ok()
-        .filter(|next| *next > first)
-        .map(|next| next.min(last + 1));
-    Copies { copies, until }
+    let client = node.client();
+    let client = client.map_err(|error| NotBuried::NoWay(error.to_string()))?;
+    Ok(Arc::clone(kept.insert(Arc::new(client))))
 }
 
 /// The topic, which is made where that is allowed.

@@ -223,7 +223,15 @@ impl LedShare {
         }
         while let Some(step) = self.next_step(&shares, &node) {
             match step {
-                Step::Store(write, said) => self.store((&shares, &node), write, said).await,
+                Step::Store(write, said) => {
+                    // Nobody of the group may be here any more, and a new group of its id may have the same epoch.
+                    if said.is_empty() && !shares.sessions.lock().has_group(&self.key.group) {
+                        self.end_if_outdated(&node).await;
+                    }
+                    if self.serves(self.reign) {
+                        self.store((&shares, &node), write, said).await;
+                    }
+                }
                 Step::Bury(dead) => {
                     let (share, node) = (Arc::clone(&self), Arc::clone(&node));
                     tokio::spawn(async move {

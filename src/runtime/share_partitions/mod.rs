@@ -8,6 +8,7 @@
 
 mod bury;
 mod connection;
+mod copies;
 mod fetch;
 mod led;
 
@@ -27,6 +28,7 @@ use super::clock;
 use super::log_limit::LogLimit;
 use super::node::Node;
 use super::partition::Partition;
+use crate::client::Client;
 use crate::config::{GroupConfig, group};
 use crate::controller::delta::MetadataDelta;
 use crate::controller::features::SHARE_VERSION;
@@ -54,6 +56,9 @@ pub struct SharePartitions {
     letters: Mutex<BTreeMap<Buried, u64>>,
     /// Of share partitions that cannot be loaded.
     unloaded: LogLimit,
+    /// Carries dead letters, until it fails or the brokers change.
+    carrier: Mutex<Option<Arc<Client>>>,
+    unburied: LogLimit,
 }
 
 impl SharePartitions {
@@ -66,6 +71,8 @@ impl SharePartitions {
             tally: Mutex::default(),
             letters: Mutex::new(Buried::ALL.map(|buried| (buried, 0)).into()),
             unloaded: LogLimit::default(),
+            carrier: Mutex::default(),
+            unburied: LogLimit::default(),
         })
     }
 
@@ -159,6 +166,9 @@ impl SharePartitions {
 
     /// Acts on a commit, after the partitions have: what is led elsewhere now is served there.
     pub fn apply(&self, image: &MetadataImage, delta: &MetadataDelta) {
+        if !delta.brokers.is_empty() {
+            self.carrier.lock().take();
+        }
         if delta.topics.is_empty() {
             return;
         }

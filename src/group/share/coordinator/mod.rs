@@ -378,7 +378,10 @@ impl ShareCoordinatorShard {
                     "Write operation on uninitialized share partition not allowed.",
                 ))?;
                 check_leader_epoch(state, write.leader_epoch)?;
-                check_state_epoch(known, write.state_epoch)?;
+                // A greater one is of a group of this id that was deleted.
+                if ![-1, state.state_epoch].contains(&write.state_epoch) {
+                    return Err(ErrorCode::FencedStateEpoch.into());
+                }
                 self.exists(key)?;
                 if write.batches.iter().any(|batch| batch.last < batch.first) {
                     return Err(invalid("A batch ends before it begins."));
