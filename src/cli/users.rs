@@ -160,8 +160,10 @@ pub async fn credentials(
 ) -> Result<Vec<(String, ScramMechanism, i32)>, ClientError> {
     use dohle::error::ErrorCode::ResourceNotFound;
     use dohle::protocol::messages::describe_user_scram_credentials_request::UserName;
+    // No names are all, too. Without a list Kafka fails to refuse it, and never answers.
     let named = user.map(|user| vec![UserName::default().with_name(text(user))]);
-    let request = DescribeUserScramCredentialsRequest::default().with_users(named);
+    let request =
+        DescribeUserScramCredentialsRequest::default().with_users(Some(named.unwrap_or_default()));
     let answer = client.ask(To::Any, &request).await?;
     if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
         return Err(refusal.about("the users"));

@@ -393,8 +393,11 @@ fn raise_epoch(image: &MetadataImage, raise: RaiseEpoch) -> Option<Record> {
 }
 
 fn take_report(image: &MetadataImage, report: &Report) -> Option<Record> {
-    let (known, _) = mirrored(image, &report.topic).ok()?;
     let new = report.trouble;
+    let known = match new.trouble {
+        Trouble::Passed => image.links().topic(&report.topic)?,
+        _ => mirrored(image, &report.topic).ok()?.0,
+    };
     let mut topic = (**known).clone();
     let kind = (new.partition, new.trouble);
     let mut old = topic.troubles.iter_mut();

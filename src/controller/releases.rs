@@ -5,6 +5,7 @@
 
 use crate::controller::command::Command;
 use crate::controller::image::MetadataImage;
+use crate::controller::links::{LinkCommand, Trouble};
 use crate::types::NodeId;
 
 /// Replicas, elections, reassignments, logins, ACLs and quotas. Before it servers said nothing.
@@ -15,7 +16,7 @@ const LINKS: u32 = 3;
 const SHARE_GROUPS: u32 = 4;
 /// Streams groups: an older coordinator would pass over their records, and take them for classic ones.
 const STREAMS_GROUPS: u32 = 5;
-/// A link notes which of its promoted topics were deleted.
+/// A link notes which of its promoted topics were deleted, and where its way back has passed records.
 const DELETED_OF_LINKS: u32 = 6;
 
 /// What this release reads.
@@ -51,6 +52,11 @@ impl Command {
             | Self::MarkBrokers(_)
             | Self::Security(_)
             | Self::Paid(_) => REPLICAS,
+            Self::Link(LinkCommand::Report(report))
+                if report.trouble.trouble == Trouble::Passed =>
+            {
+                DELETED_OF_LINKS
+            }
             Self::Link(_) => LINKS,
         }
     }

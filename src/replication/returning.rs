@@ -48,12 +48,12 @@ pub fn sequence(own_from: i64, written: Written) -> i32 {
 pub type Digest = (i64, u64);
 
 /// The other cluster has records behind what is noted. They may have been written back just before a crash, or be somebody else's: taking those for ours would skip records.
-/// Given the next records of both, says how far they are the same; `None` where they are not.
+/// Given the next records of both, says how far they are the same; `None` where the first ones differ.
 pub fn recognize(noted: Written, there: &[Digest], here: &[Digest]) -> Option<Written> {
     let mut written = noted;
     for (theirs, ours) in there.iter().zip(here) {
         if *theirs != (written.there, ours.1) {
-            return None;
+            break;
         }
         written = Written {
             here: ours.0 + 1,
@@ -61,6 +61,14 @@ pub fn recognize(noted: Written, there: &[Digest], here: &[Digest]) -> Option<Wr
         };
     }
     (written != noted).then_some(written)
+}
+
+/// Where the comparison goes on in a compacted partition whose next records there are not these: at the next one that is, or behind all of them.
+pub(crate) fn behind_others(there: &[Digest], here: &[Digest]) -> Option<i64> {
+    let next = here.first().map(|ours| ours.1);
+    let same = there.iter().find(|theirs| Some(theirs.1) == next);
+    let behind = there.last().map(|last| last.0 + 1);
+    same.map(|same| same.0).or(behind)
 }
 
 /// How it is found out where a group goes on there.
@@ -116,13 +124,16 @@ mod tests {
             ),
             // Somebody else has written there.
             (&[(115, 1)], None),
-            (&[(115, 7), (117, 8)], None),
+            (&[(115, 7), (117, 8)], Some(at(121, 116))),
             (&[], None),
         ];
         for (theirs, expected) in table {
             assert_eq!(recognize(at(120, 115), theirs, &ours), expected);
         }
         assert_eq!(recognize(at(120, 115), &[(115, 7)], &[]), None);
+        assert_eq!(behind_others(&[(115, 1), (116, 7)], &ours), Some(116));
+        assert_eq!(behind_others(&[(115, 1), (116, 8)], &ours), Some(117));
+        assert_eq!(behind_others(&[], &ours), None);
     }
 
     #[test]

@@ -178,7 +178,13 @@ fn behind_a_stray() -> Result<()> {
     link(&new, "reverse old --finish")?;
     let found = values(&old, "c")?;
     ensure!(found == "0 stray 1 2 stray 3", "{found}");
-    Ok(())
+    shows(
+        &new,
+        "c-0: from offset 1 on the other cluster may have records",
+    )?;
+    // Offset 3 is the record 2 there, and behind it here.
+    spoken::commit(&old.address, "late", "c", 3)?;
+    comes("it skips nothing", &1, || committed(&new, "late", "c"))
 }
 
 fn throttle() -> Result<()> {

@@ -2,7 +2,7 @@
 //!
 //! No checksum covers them, and a wrong entry would hide records or show aborted ones. Those that do not fit are left behind, and the server makes them anew.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Buf as _;
 
@@ -12,6 +12,14 @@ const OFFSET_ENTRY: usize = 8;
 const TIME_ENTRY: usize = 12;
 const TRANSACTION_ENTRY: usize = 34;
 
+/// What the batches of a log have shown so far, by producer. Earlier ones may be deleted or compacted away.
+#[derive(Debug, Default)]
+pub(super) struct Transactions {
+    /// The first offset of an open one.
+    open: BTreeMap<i64, i64>,
+    last_marker: BTreeMap<i64, i64>,
+}
+
 /// The entries that no batch has borne out yet.
 #[derive(Debug)]
 pub(super) struct Indexes {
@@ -19,8 +27,8 @@ pub(super) struct Indexes {
     offsets: VecDeque<(i64, u64)>,
     /// The greatest timestamp up to an offset.
     times: VecDeque<(i64, i64)>,
-    /// A producer, its first offset, and its marker's.
-    aborted: VecDeque<(i64, i64, i64)>,
+    /// A producer, its first offset, its marker's, and the last stable offset then.
+    aborted: VecDeque<[i64; 4]>,
     /// The greatest timestamp of all, if there is an index that has to know it.
     last_time: Option<i64>,
     newest: i64,
@@ -43,7 +51,7 @@ impl Indexes {
         let times: VecDeque<_> = times.collect();
         let aborted = aborted.chunks_exact(TRANSACTION_ENTRY).map(|mut entry| {
             let _version = entry.get_i16();
-            (entry.get_i64(), entry.get_i64(), entry.get_i64())
+            [(); 4].map(|()| entry.get_i64())
         });
         Self {
             offsets: offsets.collect(),
@@ -60,8 +68,13 @@ impl Indexes {
         self.offsets.back().map(|last| last.1)
     }
 
-    /// The next batch.
-    pub(super) fn see(&mut self, header: &BatchHeader, position: u64, is_abort: bool) {
+    /// The next batch. `marker` says whether it commits, if it is one.
+    pub(super) fn see(
+        &mut self,
+        (header, position): (&BatchHeader, u64),
+        marker: Option<bool>,
+        transactions: &mut Transactions,
+    ) {
         let (first, last) = (header.base_offset.0, header.last_offset().0);
         self.newest = self.newest.max(header.max_timestamp.0);
         while let Some((offset, at)) = self.offsets.pop_front_if(|entry| entry.1 <= position) {
@@ -71,12 +84,28 @@ impl Indexes {
         while let Some((time, offset)) = self.times.pop_front_if(|entry| entry.1 <= last) {
             self.fits &= time == self.newest && offset >= first;
         }
-        if is_abort {
-            let entry = self.aborted.pop_front();
-            self.fits &= entry.is_some_and(|(producer, from, marker)| {
-                (producer, marker) == (header.producer_id.0, last) && (0..=marker).contains(&from)
-            });
-        }
+        let producer = header.producer_id.0;
+        let Some(commits) = marker else {
+            if header.is_transactional() && !header.is_control() {
+                transactions.open.entry(producer).or_insert(first);
+            }
+            return;
+        };
+        let begun = transactions.open.remove(&producer);
+        let earliest = transactions
+            .last_marker
+            .insert(producer, last)
+            .map_or(0, |at| at + 1);
+        self.fits &= match self.aborted.pop_front_if(|[_, _, at, _]| *at == last) {
+            Some([of, from, _, stable_then]) => {
+                let open = transactions.open.values();
+                let stable = open.fold(last + 1, |least, at| least.min(*at));
+                let covers = (earliest..=begun.unwrap_or(last)).contains(&from);
+                !commits && of == producer && covers && stable_then <= stable
+            }
+            // The cleaner drops the entry of a transaction that has no records left.
+            None => commits || begun.is_none(),
+        };
     }
 
     /// After the last batch.
@@ -92,26 +121,28 @@ mod tests {
     use super::*;
     use crate::protocol::compression::Compression;
     use crate::protocol::record_batch::BatchBuilder;
-    use crate::types::{Offset, TimestampMs};
+    use crate::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 
-    /// Batches of 100 bytes with the offsets 10, 11 and 12 and the timestamps 5, 9 and 7. The last one aborts.
-    fn fit(offsets: &[(u32, u32)], times: &[(i64, u32)], markers: &[i64]) -> bool {
+    /// Batches of 100 bytes with the offsets 10, 11 and 12 and the timestamps 5, 9 and 7. The last one aborts the second.
+    fn fit(offsets: &[(u32, u32)], times: &[(i64, u32)], aborted: &[[i64; 4]]) -> bool {
         let offsets = offsets.iter().flat_map(|(offset, at)| [*offset, *at]);
         let offsets = offsets.flat_map(u32::to_be_bytes).collect();
         let times = times
             .iter()
             .flat_map(|(time, at)| [&time.to_be_bytes()[..], &at.to_be_bytes()].concat());
-        let aborted = markers.iter().flat_map(|marker| {
-            let numbers = [-1, 10, *marker, 13].map(i64::to_be_bytes).concat();
-            [vec![0, 0], numbers].concat()
-        });
+        let aborted = aborted
+            .iter()
+            .flat_map(|entry| [vec![0, 0], entry.map(i64::to_be_bytes).concat()].concat());
         let files = [offsets, times.collect(), aborted.collect()];
-        let mut indexes = Indexes::new(10, files.map(Some));
+        let (mut indexes, mut open) = (Indexes::new(10, files.map(Some)), Transactions::default());
         for (number, time) in (0..).zip([5, 9, 7]) {
-            let mut batch = BatchBuilder::new(Offset(10 + number), Compression::None);
+            let batch = BatchBuilder::new(Offset(10 + number), Compression::None);
+            let batch = batch.producer(ProducerId(7), ProducerEpoch(0), 0);
+            let mut batch = batch.transactional(number > 0);
             batch.append(TimestampMs(time), None, None, &[]);
             let header = BatchHeader::parse(&batch.build()).unwrap();
-            indexes.see(&header, number as u64 * 100, number == 2);
+            let marker = (number == 2).then_some(false);
+            indexes.see((&header, number as u64 * 100), marker, &mut open);
         }
         indexes.fit()
     }
@@ -119,9 +150,10 @@ mod tests {
     #[test]
     fn each_entry_is_held_against_the_batches() {
         let (offsets, times) = ([(1, 100), (2, 200)], [(5, 0), (9, 1)]);
-        assert!(fit(&offsets, &times, &[12]));
+        let abort = [7, 11, 12, 13];
+        assert!(fit(&offsets, &times, &[abort]));
         assert!(
-            fit(&[(2, 100)], &[(9, 1)], &[12]),
+            fit(&[(2, 100)], &[(9, 1)], &[abort]),
             "two batches in one append"
         );
         for wrong in [
@@ -130,13 +162,16 @@ mod tests {
             &[(1, 100), (0, 0)],
             &[(2, 300)],
         ] {
-            assert!(!fit(wrong, &times, &[12]), "{wrong:?}");
+            assert!(!fit(wrong, &times, &[abort]), "{wrong:?}");
         }
         for wrong in [&[][..], &[(5, 0)], &[(5, 1), (9, 2)], &[(9, 1), (9, 7)]] {
-            assert!(!fit(&offsets, wrong, &[12]), "{wrong:?}");
+            assert!(!fit(&offsets, wrong, &[abort]), "{wrong:?}");
         }
-        for wrong in [&[][..], &[11], &[12, 12]] {
-            assert!(!fit(&offsets, &times, wrong), "{wrong:?}");
+        assert!(!fit(&offsets, &times, &[]) && !fit(&offsets, &times, &[abort, abort]));
+        for field in 0..4 {
+            let mut wrong = abort;
+            wrong[field] += 1;
+            assert!(!fit(&offsets, &times, &[wrong]), "{wrong:?}");
         }
     }
 }

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use super::kafka_indexes::Indexes;
+use super::kafka_indexes::{Indexes, Transactions};
 use super::{Result, at, entries, name_of};
 use crate::protocol::end_txn_marker::EndTxnMarker;
 use crate::protocol::record_batch::{BatchHeader, ensure_crc};
@@ -102,9 +102,9 @@ impl KafkaLog {
 
     /// Reads all of it. `may_have_gaps`: its topic is compacted.
     pub(super) fn check(&mut self, may_have_gaps: bool) -> Result<()> {
-        let files = entries(&self.dir)?;
+        let (files, mut transactions) = (entries(&self.dir)?, Transactions::default());
         for file in files.iter().filter(|file| name_of(file).ends_with(".log")) {
-            self.segments.push(check_segment(file)?);
+            self.segments.push(check_segment(file, &mut transactions)?);
         }
         let missing = |from: i64, to: i64| {
             let (dir, last) = (self.dir.display(), to - 1);
@@ -154,7 +154,7 @@ impl KafkaLog {
     }
 }
 
-fn check_segment(path: &Path) -> Result<Segment> {
+fn check_segment(path: &Path, transactions: &mut Transactions) -> Result<Segment> {
     let stem = name_of(path).trim_end_matches(".log").to_owned();
     let base = stem.parse().ok();
     let base: i64 = base.ok_or_else(|| format!("{}: no segment is called so", path.display()))?;
@@ -175,9 +175,9 @@ fn check_segment(path: &Path) -> Result<Segment> {
             false => None,
         };
         indexes.see(
-            header,
-            position,
-            marker.is_some_and(|marker| !marker.committed),
+            (header, position),
+            marker.map(|marker| marker.committed),
+            transactions,
         );
         position += batch.len() as u64;
         Ok(())

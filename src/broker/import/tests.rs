@@ -6,9 +6,8 @@ use super::kafka_dirs::{CLEAN, METADATA, closed, read};
 use super::kafka_log::{CHECKPOINTS, EPOCHS, IDENTITY};
 use super::*;
 use crate::protocol::compression::Compression;
-use crate::protocol::end_txn_marker::EndTxnMarker;
 use crate::protocol::record_batch::BatchBuilder;
-use crate::types::{Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use crate::types::{Offset, TimestampMs, TopicId};
 
 const A: Uuid = Uuid::from_u128(1);
 const B: Uuid = Uuid::from_u128(2);
@@ -232,18 +231,8 @@ fn what_is_damaged_or_half_there_is_refused_by_name() {
 #[test]
 fn only_what_nobody_writes_again_is_shared_with_kafka() {
     let dir = kafka(1, 3, &[]);
-    // The last segment has an abort, and no index of it.
-    let abort = EndTxnMarker {
-        committed: false,
-        coordinator_epoch: 0,
-    };
-    let mut marker = abort.to_batch(ProducerId(1), ProducerEpoch(0), TimestampMs(1));
-    marker[..8].copy_from_slice(&5_i64.to_be_bytes());
-    write(
-        dir.path(),
-        &segment(4),
-        [batch(4, &[b"v".to_vec()]), marker].concat(),
-    );
+    // The last segment has an index of an abort that is not in it.
+    write(dir.path(), &segment(4).replace("log", "txnindex"), [0; 34]);
     let indexes = [2, 4].map(|base| segment(base).replace("log", "index"));
     for index in &indexes {
         write(dir.path(), index, "");

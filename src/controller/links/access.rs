@@ -1,4 +1,4 @@
-//! ACLs and quotas that come by a link. Metadata remembers which the link has made: only these go again when the source removes them.
+//! ACLs and quotas that come by a link. Metadata remembers which the source has had: only these go when the source removes them.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -89,9 +89,9 @@ pub fn here(image: &MetadataImage) -> BTreeSet<Grant> {
 
 /// What is to change here when the source has these. What the link has made and somebody has changed here stays so.
 pub fn changes(image: &MetadataImage, link: &str, source: &BTreeSet<Grant>) -> Option<Bring> {
-    let here = here(image);
     let brought: BTreeSet<&Grant> = image.links().brought(link).collect();
-    let is_new = |grant: &&Grant| !here.contains(*grant) && !brought.contains(*grant);
+    // One that is here already may be of an earlier link, or of an import.
+    let is_new = |grant: &&Grant| !brought.contains(*grant);
     let new: Vec<Grant> = source.iter().filter(is_new).cloned().collect();
     let gone = brought.iter().filter(|grant| !source.contains(**grant));
     let gone: Vec<Grant> = gone.map(|grant| (*grant).clone()).collect();

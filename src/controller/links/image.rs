@@ -207,12 +207,15 @@ pub enum Trouble {
     /// The source has batches that cannot be kept as they are.
     #[n(3)]
     Unreadable,
+    /// The way back has gone on behind records at the source that it does not know as its own.
+    #[n(4)]
+    Passed,
 }
 
 impl Trouble {
     /// Whether nothing more is copied.
     pub fn stops(self) -> bool {
-        self != Self::Missed
+        !matches!(self, Self::Missed | Self::Passed)
     }
 }
 
@@ -228,6 +231,9 @@ impl PartitionTrouble {
             Trouble::Missed => format!(
                 "the source has deleted offsets {from} to {} before they were copied",
                 to.0 - 1
+            ),
+            Trouble::Passed => format!(
+                "from offset {from} on the other cluster may have records that are not here: the way back went on behind them"
             ),
             Trouble::MadeAgain => {
                 "the topic was deleted at the source, and another one has its name".to_owned()
@@ -245,6 +251,14 @@ impl LinkedTopic {
         let at = usize::try_from(partition.0).ok()?;
         let from = self.own_from.get(at).copied().unwrap_or(0);
         (self.state == MirrorState::Own && from >= 0).then_some(from)
+    }
+
+    /// From which offset on the source has other records than those that were written back, if it may have any.
+    pub(crate) fn passed_at(&self, partition: PartitionId) -> Option<i64> {
+        let troubles = self.troubles.iter();
+        let passed =
+            troubles.filter(|of| (of.partition, of.trouble) == (partition, Trouble::Passed));
+        passed.map(|of| of.from.0).min()
     }
 
     /// Why it cannot be promoted without a loss.

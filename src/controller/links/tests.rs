@@ -430,12 +430,12 @@ fn acl(user: &str) -> Acl {
 }
 
 #[test]
-fn what_a_link_has_granted_follows_its_source_and_nothing_else_does() {
+fn what_the_source_has_granted_follows_it_and_nothing_else_does() {
     use crate::controller::links::access::{Grant, changes};
     use crate::controller::security_changes::SecurityCommand;
 
     let mut image = linked(&[0]);
-    let own = SecurityCommand::CreateAcls(vec![acl("own")]);
+    let own = SecurityCommand::CreateAcls(vec![acl("own"), acl("both")]);
     run(&mut image, Command::Security(own));
     let quota = |limit: f64| Grant::Quota {
         entity: vec![("user".to_owned(), Some("a".to_owned()))],
@@ -451,8 +451,9 @@ fn what_a_link_has_granted_follows_its_source_and_nothing_else_does() {
         access::here(&image).into_iter().collect::<Vec<_>>()
     };
     let (a, own) = (Grant::Acl(acl("a")), Grant::Acl(acl("own")));
-    let all = vec![a.clone(), own.clone(), quota(5.0)];
-    assert_eq!(follow(all.clone()), all);
+    let both = Grant::Acl(acl("both"));
+    let here = follow(vec![a.clone(), both.clone(), quota(5.0)]);
+    assert_eq!(here, [a, both, own.clone(), quota(5.0)]);
     assert_eq!(follow(vec![quota(7.0)]), [own.clone(), quota(7.0)]);
     assert_eq!(follow(Vec::new()), [own]);
 }

@@ -75,6 +75,15 @@ pub(super) async fn follow(
         let refused = submit(node, LinkCommand::Bring(bring)).await.err();
         notes.extend(refused.map(|why| Note::Fails(format!("ACLs and quotas: {why}"))));
     }
+    let brought = image.links().brought(&link.name);
+    let revoked = brought.filter(|grant| !found.grants.contains(grant));
+    let here = access::here(&image);
+    if !follows && revoked.into_iter().any(|grant| here.contains(grant)) {
+        let name = &link.name;
+        notes.push(Note::Lacks(format!(
+            "ACLs or quotas that the other cluster has removed since the promotion still hold here: dohle link access {name} lists them"
+        )));
+    }
     // Names of users are not for everybody who may see how far a link is.
     if !found.by_hand.is_empty() {
         let name = &link.name;
@@ -99,7 +108,7 @@ pub async fn of(node: &Arc<Node>, name: &str, applies: bool) -> Result<Access, S
         by_hand: found.by_hand,
     };
     if !found.is_partial {
-        // It may have been taken back there, and a link removes only what it has made.
+        // It may have been taken back there since the first promotion.
         let more = here.difference(&found.grants);
         let more = more.map(|grant| format!("only here, not at the other cluster: {grant}"));
         shown.by_hand.extend(more);
@@ -226,7 +235,8 @@ async fn quotas(client: &Client, found: &mut Found) -> Result<(), ClientError> {
 
 /// Their passwords stay where they are.
 async fn users(node: &Node, client: &Client, found: &mut Found) -> Result<(), ClientError> {
-    let request = DescribeUserScramCredentialsRequest::default().with_users(None);
+    // No names are all, too. Without a list Kafka fails to refuse it, and never answers.
+    let request = DescribeUserScramCredentialsRequest::default().with_users(Some(Vec::new()));
     let answer = client.ask(To::Any, &request).await?;
     if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
         return Err(refusal.about("SCRAM users"));

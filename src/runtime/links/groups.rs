@@ -243,7 +243,10 @@ impl Groups {
             let linked = image.links().topic(&partition.topic)?;
             is_at_source(linked, &source).ok()?;
             let end = match (linked.state, returned.get(&partition)) {
-                (MirrorState::Own, Some(written)) => written.there,
+                (MirrorState::Own, Some(written)) => {
+                    let passed = linked.passed_at(partition.partition);
+                    passed.map_or(written.there, |at| at.min(written.there))
+                }
                 (MirrorState::Own, None) => linked.own_from(partition.partition)?,
                 // Its offsets there are of other records by now.
                 _ if linked.why_stopped().is_some() => return None,

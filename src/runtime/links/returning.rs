@@ -13,20 +13,22 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::looking::{self, NOTES};
-use super::{Part, current};
+use super::{Part, current, submit};
 use crate::client::{
     Client, ClientError, Committed, Fetched, NewRecord, Placed, Position, Producer,
     ProducerOptions, Read, Reader, When, each_record,
 };
-use crate::controller::links::{Link, Note, Returns};
+use crate::controller::links::{
+    Link, LinkCommand, Note, PartitionTrouble, Report, Returns, Trouble,
+};
 use crate::controller::records::ConfigResourceType;
 use crate::error::ErrorCode;
 use crate::protocol::compression::Compression;
 use crate::protocol::record::Header;
 use crate::replication::mirrored_offsets::Owner;
-use crate::replication::returning::{self, Digest, Written, recognize};
+use crate::replication::returning::{self, Digest, Written, behind_others, recognize};
 use crate::runtime::node::Node;
-use crate::types::TopicPartition;
+use crate::types::{Offset, TopicPartition};
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// A partition that has stopped is looked at again so often.
@@ -271,14 +273,38 @@ impl<'a> Writing<'a> {
             match recognize(written, &theirs, &ours) {
                 Some(further) => written = further,
                 // A cleaner may have removed what would be compared. Nothing here is skipped: some records may arrive twice.
-                None if is_compacted(self.node, partition) && !theirs.is_empty() => {
-                    tracing::warn!(%partition, "records at the other cluster cannot be compared with these any more: some may be written back twice");
-                    written.there = end;
+                None if is_compacted(self.node, partition) => {
+                    let Some(behind) = behind_others(&theirs, &ours) else {
+                        return Ok(None);
+                    };
+                    self.pass(partition, written.there).await;
+                    written.there = behind;
                 }
                 None => return Ok(None),
             }
         }
         Ok(Some(written).filter(|written| written.there == end))
+    }
+
+    /// Offsets there are no longer the same as here, or lower, and somebody may miss the records in between.
+    async fn pass(&self, partition: &TopicPartition, from: i64) {
+        let image = self.node.metadata();
+        let linked = image.links().topic(&partition.topic);
+        if linked.is_none_or(|linked| linked.passed_at(partition.partition).is_some()) {
+            return;
+        }
+        let trouble = PartitionTrouble {
+            partition: partition.partition,
+            trouble: Trouble::Passed,
+            from: Offset(from),
+            to: Offset(from),
+        };
+        tracing::warn!(%partition, "{}", trouble.what());
+        let topic = partition.topic.to_string();
+        let report = LinkCommand::Report(Report { topic, trouble });
+        if let Err(why) = submit(self.node, report).await {
+            tracing::warn!(%partition, why, "that cannot be noted for dohle link status");
+        }
     }
 
     /// Writes what was read, and says which partitions have got how far by that.
@@ -350,6 +376,7 @@ impl<'a> Writing<'a> {
             let first = placed.iter().find(|batch| batch.partition == index);
             let further = first.filter(|batch| batch.first_offset > before.there);
             if let Some(batch) = further.filter(|_| is_compacted(self.node, partition)) {
+                self.pass(partition, before.there).await;
                 before.there = batch.first_offset;
                 self.compared.remove(partition);
             }
