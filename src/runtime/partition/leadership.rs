@@ -109,7 +109,8 @@ impl Partition {
         let more = readable.saturating_sub(state.readable_bytes);
         state.readable_bytes = readable.max(state.readable_bytes);
         for reader in &state.readers {
-            match is_inherited {
+            // Far behind the log's end the bytes are known only roughly.
+            match is_inherited || more == 0 {
                 true => reader.wake(),
                 false => reader.bytes_readable(more),
             }
