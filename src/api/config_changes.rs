@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::submit::unexpected;
 use super::{RequestContext, controller_port};
-use crate::config::broker::{is_of_listeners, validate_each};
+use crate::config::broker::{is_of_listeners, validate_overrides};
 use crate::config::{BrokerConfig, ConfigOverrides};
 use crate::controller::command::ApiError;
 use crate::controller::records::ConfigResourceType;
@@ -150,7 +150,7 @@ pub(super) fn check_broker(
     if is_other && controller_port::is_reached_by(ctx) {
         let image = ctx.node.metadata();
         let before = image.configs(ConfigResourceType::Broker, name);
-        return check_for_other(name, before, overrides);
+        return check_for_other(&ctx.node.config(), name, (before, overrides));
     }
     check_options(ctx.node.id, &ctx.node.config(), name, overrides)?;
     if name.is_empty() {
@@ -160,24 +160,29 @@ pub(super) fn check_broker(
     checked.map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error.to_string()))
 }
 
-/// Tools that name a controller send it the changes of every node. Only that node can try its listeners and their keys.
+/// Tools that name a controller send it the changes of every node. What changes is tried with this node's options, but only that node can try its
+/// listeners and directories.
 fn check_for_other(
+    config: &BrokerConfig,
     name: &str,
-    before: &ConfigOverrides,
-    after: &ConfigOverrides,
+    (before, after): (&ConfigOverrides, &ConfigOverrides),
 ) -> Result<(), ApiError> {
     let invalid = |why: String| ApiError::new(ErrorCode::InvalidRequest, why);
-    let of_listeners = |overrides: &ConfigOverrides| -> Vec<(String, String)> {
-        let set = overrides.iter().filter(|(key, _)| is_of_listeners(key));
-        set.map(|(key, value)| (key.to_string(), value.to_string()))
-            .collect()
-    };
-    if of_listeners(before) != of_listeners(after) {
+    let set = after
+        .iter()
+        .filter(|(key, value)| before.get(key) != Some(*value));
+    let set: ConfigOverrides = set
+        .map(|(key, value)| (key.to_string(), value.to_string()))
+        .collect();
+    let removed = before.keys().filter(|key| !after.contains_key(key));
+    let mut changed = set.keys().chain(removed);
+    let own = changed.find(|key| is_of_listeners(key));
+    if let Some(key) = own.or_else(|| set.keys().find(|key| key.as_str() == "cordoned.log.dirs")) {
         return Err(invalid(format!(
-            "Only broker {name} can check a change of its listeners. Name a broker with --bootstrap-server."
+            "Only broker {name} can check a change of {key}. Name a broker with --bootstrap-server."
         )));
     }
-    validate_each(after, true).map_err(|error| invalid(error.to_string()))
+    validate_overrides(config, &set, true).map_err(|error| invalid(error.to_string()))
 }
 
 fn check_options(
@@ -198,7 +203,7 @@ fn check_options(
             Ok(_) => {}
         }
     }
-    crate::config::broker::validate_overrides(config, overrides, !name.is_empty())
+    validate_overrides(config, overrides, !name.is_empty())
         .map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error.to_string()))
 }
 
@@ -263,9 +268,19 @@ mod tests {
             (&[kept, ("log.cleaner.threads", "2")][..], None),
             (&[kept, ("log.cleaner.threads", "x")], Some("Invalid value")),
             (&[kept, ("node.id", "2")], Some("dynamically")),
+            (&[kept, ("log.cleaner.threads", "9")], Some("double")),
+            (
+                &[kept, ("max.connections.per.ip", "0")],
+                Some("max.connections.per.ip"),
+            ),
+            (
+                &[kept, ("cordoned.log.dirs", "/a")],
+                Some("--bootstrap-server"),
+            ),
             (&[], Some("--bootstrap-server")),
         ] {
-            let told = check_for_other("4", &of(&[kept]), &of(after)).err();
+            let told =
+                check_for_other(&BrokerConfig::default(), "4", (&of(&[kept]), &of(after))).err();
             let told = told.map(|error| error.to_string());
             assert_eq!(told.is_some(), refusal.is_some(), "{after:?}: {told:?}");
             assert!(

@@ -73,7 +73,8 @@ fn is_closed(config: &BrokerConfig, image: &MetadataImage) -> bool {
         true => endpoints.any(|endpoint| endpoint.security_protocol != Plaintext),
         false => config.knows_its_clients(),
     };
-    has_logins && config.authorizer_class_name == AuthorizerClass::None
+    let has_acls = config.authorizer_class_name != AuthorizerClass::None;
+    has_logins && (!has_acls || config.allow_everyone_if_no_acl_found)
 }
 
 #[cfg(test)]
@@ -88,7 +89,13 @@ mod tests {
             "authorizer.class.name",
             "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         );
-        for (options, expected) in [(&[][..], false), (&[LOGIN], true), (&[LOGIN, ACLS], false)] {
+        const LAX: (&str, &str) = ("allow.everyone.if.no.acl.found", "true");
+        for (options, expected) in [
+            (&[LOGIN, ACLS, LAX][..], true),
+            (&[], false),
+            (&[LOGIN], true),
+            (&[LOGIN, ACLS], false),
+        ] {
             let mut config = BrokerConfig::default();
             for (name, value) in options {
                 let set = config.set_static(name, value, crate::config::Origin::File);

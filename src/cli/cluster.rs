@@ -4,6 +4,7 @@
 //! each other by, `node-N` holds node N's options, data, log and process id. So other commands with the same directory find the nodes, whoever
 //! started them. Only a process that runs with a node's own options file is ever ended.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::ops::RangeInclusive;
@@ -294,7 +295,10 @@ fn wait_until_ready(
                     return failed(node, format!("has ended ({status})"));
                 }
             }
-            if Instant::now() > until || is_interrupted() {
+            if is_interrupted() {
+                return Ok(());
+            }
+            if Instant::now() > until {
                 return failed(waited_for, "is not ready".to_owned());
             }
             std::thread::sleep(LOOK_EVERY);
@@ -582,11 +586,15 @@ fn serve(dir: &Path, nodes: &[Node], children: &mut Vec<Child>) -> Result<(), St
             children.push(node.start()?);
         }
         tokio::task::block_in_place(|| wait_until_ready(nodes, children, || stop.is_finished()))?;
+        if stop.is_finished() {
+            return Ok(());
+        }
         print_text(&banner(dir, nodes, started.elapsed()));
+        let mut told = BTreeSet::new();
         loop {
             tokio::select! {
                 _ = &mut stop => return Ok(()),
-                _ = ended.recv() => tell_who_has_ended(nodes, children),
+                _ = ended.recv() => tell_who_has_ended(nodes, children, &mut told),
             }
         }
     })
@@ -619,11 +627,12 @@ fn banner(dir: &Path, nodes: &[Node], took: Duration) -> String {
 }
 
 /// Not of those that were started again from elsewhere.
-fn tell_who_has_ended(nodes: &[Node], children: &mut [Child]) {
+fn tell_who_has_ended(nodes: &[Node], children: &mut [Child], told: &mut BTreeSet<u16>) {
     for (node, child) in nodes.iter().zip(children) {
         let pid = fs::read_to_string(node.pid_file());
         if let Ok(Some(status)) = child.try_wait()
             && pid.is_ok_and(|pid| pid.trim() == child.id().to_string())
+            && told.insert(node.id)
         {
             println_line(&format!("node {} has ended: {status}", node.id));
         }

@@ -111,7 +111,7 @@ fn unreachable(error: &ConnectionError) -> String {
             "no connection: a firewall or a wrong address (--bootstrap-server) keeps silent like this".to_owned()
         }
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
-            "it closed the connection: the listener may need a login, or another security.protocol (--command-config)".to_owned()
+            "it closed the connection: the listener may need a login, or another security.protocol (--command-config), or the server still waits for its cluster".to_owned()
         }
         _ => io.to_string(),
     }

@@ -278,10 +278,7 @@ pub(crate) fn is_of_listeners(name: &str) -> bool {
 }
 
 /// As much of that as can be said without the broker's other options.
-pub(crate) fn validate_each(
-    overrides: &ConfigOverrides,
-    per_broker: bool,
-) -> Result<(), InvalidConfig> {
+fn validate_each(overrides: &ConfigOverrides, per_broker: bool) -> Result<(), InvalidConfig> {
     // The singular name stands for the plural here.
     let here = |name: &str| spec(if name == "log.dir" { "log.dirs" } else { name });
     let change = |name: &str| match here(name) {
