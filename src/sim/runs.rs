@@ -103,7 +103,7 @@ fn replay() {
     let name: String = from_environment("DOHLE_SIM_MUTATION").unwrap_or_default();
     let mut all = Mutation::ALL
         .into_iter()
-        .chain([Mutation::FoundingUnmarked]);
+        .chain([Mutation::FoundingUnmarked, Mutation::LinksJudgedOnce]);
     let mutation = all.find(|m| format!("{m:?}") == name);
     let run = Run {
         seed: from_environment("DOHLE_SIM_SEED").expect("DOHLE_SIM_SEED"),

@@ -50,6 +50,8 @@ struct Call {
     since: u64,
     /// It commits for a task that was known to be another's by then.
     is_late: bool,
+    /// What the thread had when it asked. The coordinator does not know what it has closed since.
+    owned: BTreeSet<i32>,
     reply: Receiver<Reply>,
 }
 
@@ -163,6 +165,7 @@ impl World {
                 thread.call = Some(Call {
                     since,
                     is_late,
+                    owned: thread.owned.clone(),
                     reply,
                 });
             }
@@ -214,7 +217,7 @@ impl World {
                         thread.assigned = duties.iter().map(|(_, task)| task.partition).collect();
                         thread.owned.extend(&thread.assigned);
                     }
-                    if thread.owned == thread.assigned {
+                    if call.owned.is_subset(&thread.assigned) {
                         thread.sure_until = call.since + SESSION_MS as u64;
                     }
                     return self.note(thread);
@@ -293,6 +296,12 @@ fn a_task_has_one_owner_whoever_coordinates() {
 
 fn play(seed: u64, mutation: Mutation) -> Result<(), String> {
     World::new(seed, mutation).run()
+}
+
+/// A thread closes a task while its heartbeat is under way, falls silent, and is expelled for that task.
+#[test]
+fn a_task_counts_as_given_back_when_the_coordinator_hears_of_it() {
+    assert_eq!(play(7_000_050, Mutation::None), Ok(()));
 }
 
 #[test]

@@ -53,6 +53,8 @@ pub(in crate::sim) struct Cluster {
     pub(super) is_unclean: bool,
     /// The reigns of such leaders, until the history has heard of them.
     pub(super) unclean: Vec<(TopicId, LeaderEpoch)>,
+    /// Who has last asked to yield, and in which state of the partition.
+    pub(super) yielding: Option<(NodeId, i32)>,
     /// Machines get each other's disks now and then.
     pub(super) mixes_up_disks: bool,
     /// Which two have them just now.
@@ -107,6 +109,7 @@ impl Cluster {
             remakes_topics: false,
             topics: 0,
             is_unclean: false,
+            yielding: None,
             unclean: Vec::new(),
             mixes_up_disks: false,
             mixed_up: None,
@@ -386,7 +389,9 @@ impl Cluster {
             .nodes
             .iter()
             .all(|node| node.id == me.0 || self.is_told_of_disk(node));
-        let mut have_everything = state.isr.iter().chain(state.elr().iter());
+        // One that is about to yield counts for the controller no more.
+        let stays = |id: &&NodeId| self.yielding != Some((**id, state.partition_epoch));
+        let mut have_everything = state.isr.iter().chain(state.elr().iter()).filter(stays);
         if self.is_durable() && self.loses_disks && are_known && have_everything.any(|id| *id != me)
         {
             let which = self.chance.below(4) as usize;

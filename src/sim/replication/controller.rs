@@ -103,6 +103,9 @@ impl Cluster {
             return false;
         };
         let id = NodeId(self.nodes[at].id);
+        if wanted.lacks.is_some() {
+            self.yielding = Some((id, wanted.partition_epoch));
+        }
         let replicas = wanted.isr.iter().map(|(id, epoch)| InSyncReplica {
             id: *id,
             epoch: u64::try_from(*epoch).ok().map(Zxid),

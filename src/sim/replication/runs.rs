@@ -86,6 +86,12 @@ fn a_log_may_begin_again_before_its_start() {
     assert_eq!(run(1_885_578_812_457_226, Mutation::None).1, Ok(()));
 }
 
+/// A leader yields to the only other replica with everything, whose disk must not be lost in that moment.
+#[test]
+fn a_yield_may_be_on_its_way_when_the_power_goes() {
+    assert_eq!(run(7_000_190, Mutation::None).1, Ok(()));
+}
+
 /// `DOHLE_SIM_SEED=7 cargo test sim::replication::runs::replay -- --ignored --nocapture`
 #[test]
 #[ignore = "runs the seed of DOHLE_SIM_SEED"]
