@@ -166,6 +166,11 @@ fn there_is_one_cluster_in_whatever_order_it_comes_to_be() {
 }
 
 #[test]
+fn a_first_proposal_that_was_passed_over_holds_up_no_founding() {
+    assert_eq!(run(7_001_613, 3).go().violation, None);
+}
+
+#[test]
 fn every_mutation_of_founding_is_found() {
     super::mutations::find_all(FOUND, true);
 }

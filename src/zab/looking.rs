@@ -117,6 +117,9 @@ impl Peer {
             // Whatever it wanted of this server before is over.
             self.early_infos.remove(&from);
         }
+        if let Standing::Looking(Some(vote)) = notification.standing {
+            self.learn_of_false_start(from, vote);
+        }
         let round = self.election.round();
         if matches!(notification.standing, Standing::Leading { epoch: 1.. }) {
             self.learn_of_cluster(from);

@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use crate::types::{NodeId, Zxid};
 use crate::zab::admission::Hello;
+use crate::zab::election::Vote;
 use crate::zab::founding::{Answer, Conflict, Decision, Missing, Own, Past, Situation};
 use crate::zab::message::Standing;
 use crate::zab::peer::{Peer, Role};
@@ -67,6 +68,19 @@ impl Peer {
         let answer = self.answers.get_mut(&node);
         if let Some(answer @ Answer::Said(Past::New | Past::Untold)) = answer {
             *answer = Answer::Said(Past::Member(None));
+            self.reconsider();
+        }
+    }
+
+    /// A founding was interrupted: that server has its first proposal, and this one has begun a later epoch without it. So the proposal was never
+    /// committed. That server cannot lead this one, which would wait for it as for a member.
+    pub(super) fn learn_of_false_start(&mut self, node: NodeId, vote: Vote) {
+        let is_passed_over = vote.candidate == node && vote.current_epoch < self.epochs.current;
+        if is_passed_over
+            && self.is_new()
+            && let Some(answer @ Answer::Said(Past::Member(None))) = self.answers.get_mut(&node)
+        {
+            *answer = Answer::Said(Past::New);
             self.reconsider();
         }
     }

@@ -542,3 +542,22 @@ fn the_only_voter_begins_although_its_disk_was_slow_at_first() {
     assert_eq!(ensemble.leader(), 1);
     assert!(ensemble.peer(2).is_current());
 }
+
+/// 3 has written the first proposal. The others have begun the next epoch without it, and were stopped before they proposed anything.
+#[test]
+fn a_founding_that_was_interrupted_twice_comes_to_an_end() {
+    let mut ensemble = Ensemble::new(3);
+    for node in 1..=3 {
+        let disk = match node {
+            3 => Disk::with(1, 1, &[(1, 1)]),
+            _ => Disk::with(2, 2, &[]),
+        };
+        ensemble.install(node, disk);
+        one_of_three(&mut ensemble, node, node as u128);
+    }
+    ensemble.settle();
+    let leader = ensemble.leader();
+    ensemble.propose(leader, "a");
+    ensemble.run();
+    assert_eq!(ensemble.image(), "a");
+}
