@@ -445,7 +445,6 @@ async fn read_batches(node: &TestNode, count: i64) {
     let mut reader = node.connect().await;
     let mut records = 0;
     while records < count {
-        println!("{records} of {count} are read");
         let request = fetch("t", records, 60_000);
         reader.send(&frame(1, 11, 1, &request)).await;
         let (code, bytes) = fetched(reader.reply().await.1);
