@@ -51,7 +51,7 @@ impl App {
         self.requests.get(&request).copied()
     }
 
-    /// What tells its cluster from any other: no request is asked of two, and this one was done first.
+    /// What stands for the mark of its founding: the request that was done first.
     pub(crate) fn founding(&self) -> Option<u64> {
         let first = self.requests.iter().min_by_key(|(_, zxid)| **zxid);
         first.map(|(request, _)| *request)

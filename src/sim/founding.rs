@@ -171,6 +171,11 @@ fn a_first_proposal_that_was_passed_over_holds_up_no_founding() {
 }
 
 #[test]
+fn two_clusters_may_begin_with_the_same_request() {
+    assert_eq!(run(9_001_474, 5).go().violation, None);
+}
+
+#[test]
 fn every_mutation_of_founding_is_found() {
     super::mutations::find_all(FOUND, true);
 }

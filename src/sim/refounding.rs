@@ -99,7 +99,10 @@ impl World {
         let running = server.running.as_ref();
         let is_new = running.and_then(|r| r.peer.hello(Uuid::nil()).is_new);
         let is_named = matches!(self.plan.beginning, Beginning::Refounded { .. });
-        let founding = server.founding.filter(|_| is_named);
+        // A client may ask both clusters the same first, and a real mark is random.
+        let is_former = u64::from(self.former.servers.contains(&node));
+        let founding = server.founding.map(|first| 2 * first + is_former);
+        let founding = founding.filter(|_| is_named);
         Hello {
             version: PROTOCOL_VERSION,
             cluster_id: founding.map(|_| CLUSTER_ID.to_owned()),
