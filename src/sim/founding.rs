@@ -6,7 +6,7 @@
 //! anybody's help.
 
 use super::disk::Luck;
-use super::history::Violation;
+use super::history::{History, Violation};
 use super::plan::Beginning;
 use super::run::Run;
 use super::world::{Event, World};
@@ -49,6 +49,16 @@ impl World {
     pub(super) fn grow(&mut self) {
         self.note(|| "1 is one of several from now on".into());
         self.crash(NodeId(1), Luck::Everything);
+    }
+
+    /// The first server was stopped before its first proposal reached any disk: there has been no cluster, and its epoch is free.
+    pub(super) fn forget_false_start(&mut self, node: NodeId) {
+        let is_grown = matches!(self.plan.beginning, Beginning::Grown { .. });
+        let mut running = self.servers.values().filter_map(|one| one.running.as_ref());
+        let is_first = is_grown && node == NodeId(1) && self.history.is_false_start_of(node);
+        if is_first && running.all(|one| one.peer.is_new()) {
+            self.history = History::default();
+        }
     }
 
     /// `ensemble.voters` of a server that starts now.
@@ -173,6 +183,11 @@ fn a_first_proposal_that_was_passed_over_holds_up_no_founding() {
 #[test]
 fn two_clusters_may_begin_with_the_same_request() {
     assert_eq!(run(9_001_474, 5).go().violation, None);
+}
+
+#[test]
+fn a_server_that_led_alone_and_wrote_nothing_founds_with_the_others() {
+    assert_eq!(run(9_001_862, 5).go().violation, None);
 }
 
 #[test]

@@ -258,6 +258,12 @@ impl History {
         self.delivered_ever.remove(&node);
     }
 
+    /// Nobody has delivered anything, and only this server has led.
+    pub(crate) fn is_false_start_of(&self, node: NodeId) -> bool {
+        let mut leaders = self.established.values();
+        self.order.is_empty() && !self.established.is_empty() && leaders.all(|one| *one == node)
+    }
+
     fn set_delivered(&mut self, node: NodeId, delivered: usize) {
         self.delivered.insert(node, delivered);
         let ever = self.delivered_ever.entry(node).or_default();

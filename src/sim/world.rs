@@ -284,6 +284,7 @@ impl World {
         };
         let life = self.servers[&node].life;
         self.note(|| format!("{node} starts for the {life}. time at {zxid:#x}"));
+        self.forget_false_start(node);
         self.observe(Observation::Started {
             node,
             zxid,
