@@ -191,6 +191,11 @@ fn a_server_that_led_alone_and_wrote_nothing_founds_with_the_others() {
 }
 
 #[test]
+fn a_leader_that_was_lost_after_newleader_does_not_count_as_new() {
+    assert_eq!(run(9_002_952, 3).go().violation, None);
+}
+
+#[test]
 fn every_mutation_of_founding_is_found() {
     super::mutations::find_all(FOUND, true);
 }

@@ -391,6 +391,10 @@ impl Peer {
         if self.rival.take().is_some() {
             self.decide_again();
         }
+        // From here on the leader may found a cluster without a word to this server. That it was new no longer counts.
+        if self.is_new() {
+            self.learn_of_cluster(leader);
+        }
         let message = Message::Ack(Zxid::new(epoch, 0));
         if mutated!(self, NewLeaderAckedEarly) {
             self.send(leader, message);

@@ -73,9 +73,11 @@ impl Peer {
     }
 
     /// A founding was interrupted: that server has its first proposal, and this one has begun a later epoch without it. So the proposal was never
-    /// committed. That server cannot lead this one, which would wait for it as for a member.
+    /// committed. That server cannot lead this one, which would wait for it as for a member. The same holds for a leader that gave up before its first
+    /// proposal.
     pub(super) fn learn_of_false_start(&mut self, node: NodeId, vote: Vote) {
-        let is_passed_over = vote.candidate == node && vote.current_epoch < self.epochs.current;
+        let has_no_claim = vote.current_epoch < self.epochs.current || vote.last_zxid == Zxid::ZERO;
+        let is_passed_over = vote.candidate == node && has_no_claim;
         if is_passed_over
             && self.is_new()
             && let Some(answer @ Answer::Said(Past::Member(None))) = self.answers.get_mut(&node)
