@@ -36,6 +36,10 @@ groups:
         for: 30m
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.dir }} on {{ $labels.instance }} will be full within two days"}
+      - alert: MetadataDamaged
+        expr: dohle_metadata_damage_total > 0
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} has found damaged metadata ({{ $labels.kind }}) since its start: read its log and check its disk"}
       - alert: ServerNotReady
         expr: dohle_ready == 0
         for: 5m

@@ -40,6 +40,7 @@ use crate::runtime::links::{self, Links};
 use crate::runtime::listen::{listen, resolve};
 use crate::runtime::log_cleaner::LogCleaner;
 use crate::runtime::maintenance::{self, MaintenanceStop};
+use crate::runtime::metadata_repair;
 use crate::runtime::partitions::{Partitions, TopicConfigs};
 use crate::runtime::readiness::{Phase, Readiness};
 use crate::runtime::replica_fetcher::{FetcherParts, ReplicaFetchers};
@@ -230,11 +231,13 @@ async fn start_node(
     });
     let files = share_files(&config);
     logs.limit_open_files(files.segments_beside(0));
+    metadata_repair::run::<BrokerError>(&logs, &RealStorage, me, has_others, &shown.metrics)?;
     if has_others {
         logs.forget_lost_vote()?;
     }
     // The directory that a voter votes with has its id before there is a cluster.
     let directories = logs.claim(me, None)?;
+    logs.copy_identities(&RealStorage);
     let mut options = peer_options(&config, me, &logs, &directories, &shown.metrics)?;
     let shared_config = Arc::new(ArcSwap::from_pointee(config.clone()));
     options.schema = Arc::new(zab_settings::LiveOptions(Arc::clone(&shared_config)));
@@ -245,6 +248,7 @@ async fn start_node(
     let image = join(&metadata, shown).await?;
     is_wanted(&config, image.cluster_id())?;
     let directories = logs.claim(me, Some(image.cluster_id()))?;
+    logs.copy_identities(&RealStorage);
     shared_config.store(Arc::new(dynamic(&config, &image, me)));
     let broker_config = shared_config.load_full();
     let configs = TopicConfigs::new(&image, &broker_config);

@@ -23,6 +23,20 @@ pub(super) fn leave_to_others(image: &MetadataImage, chance: uuid::Uuid) -> Opti
     is_common.then(|| go_on_from(image, next)).flatten()
 }
 
+/// More ids than a cluster issues under one leader.
+const MIN_SKIPPED: i64 = 1 << 32;
+const BITS_OF_SKIP: u32 = 36;
+
+/// Precedes the first block of every leader but the founder. The metadata may have been restored from a backup, which
+/// nothing in it shows, and producers may still use ids that were issued after the backup. The skip is random, because the
+/// leaders after the backup have skipped from the same id.
+pub(crate) fn skip_ahead(image: &MetadataImage, chance: u64) -> Option<Record> {
+    let blocks = (chance % (1 << BITS_OF_SKIP)) as i64 / i64::from(BLOCK_SIZE);
+    let skipped = (MIN_SKIPPED / i64::from(BLOCK_SIZE) + blocks) * i64::from(BLOCK_SIZE);
+    let next = image.next_producer_id().0.checked_add(skipped)?;
+    go_on_from(image, ProducerId(next))
+}
+
 /// All ids below are taken. Nothing, where they are here, too.
 pub(super) fn go_on_from(image: &MetadataImage, next: ProducerId) -> Option<Record> {
     (next > image.next_producer_id()).then_some(Record::ProducerIds(ProducerIdsRecord {
@@ -84,6 +98,20 @@ mod tests {
         image.next_producer_id = ProducerId(i64::MAX - 999);
         let error = allocate(&image, &command).unwrap_err();
         assert_eq!(error.error, ErrorCode::UnknownServerError);
+    }
+
+    #[test]
+    fn a_skip_is_long_and_differs_between_leaders() {
+        let mut image = cluster_of(&[(1, None)]);
+        let next = |image: &MetadataImage, chance| match skip_ahead(image, chance)? {
+            Record::ProducerIds(record) => Some(record.next_producer_id.0),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(next(&image, 0), Some(4_294_967_000));
+        assert_eq!(next(&image, 5_500), Some(4_294_972_000));
+        assert!(next(&image, u64::MAX).unwrap() < 1 << 37);
+        image.next_producer_id = ProducerId(i64::MAX - 5_000);
+        assert_eq!(next(&image, 0), None);
     }
 
     #[test]

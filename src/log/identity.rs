@@ -10,8 +10,16 @@ use super::checkpoint;
 use super::log_manager::{LogManager, OpenError, ZAB_DIR};
 use crate::disk::log_dir::META_PROPERTIES;
 use crate::disk::storage::{Storage, write_atomically};
+use crate::types::NodeId;
 
-const LOCK: &str = ".lock";
+/// How the names of the files start that hold promises or history.
+const ENSEMBLE_FILES: [&str; 5] = [
+    "acceptedEpoch",
+    "currentEpoch",
+    "extent",
+    "log.",
+    "snapshot.",
+];
 
 impl LogManager {
     /// The cluster that one of the directories belongs to.
@@ -22,6 +30,15 @@ impl LogManager {
             known = known.or_else(|| value(&text, "cluster.id"));
         }
         Ok(known)
+    }
+
+    /// The directory that holds the metadata, if its `meta.properties` names this node.
+    pub(crate) fn own_first_dir(&self, node: NodeId) -> Result<Option<&Path>, OpenError> {
+        let Some(dir) = self.dirs().first().map(|dir| dir.path()) else {
+            return Ok(None);
+        };
+        let owner = value(&read(&**self.storage(), dir)?, "node.id");
+        Ok((owner == Some(node.to_string())).then_some(dir))
     }
 
     /// For a server that has others to take the metadata from; to be asked before `claim`. One that is alone is refused there.
@@ -72,7 +89,10 @@ fn has_ensemble(storage: &dyn Storage, zab: &Path) -> Result<bool, OpenError> {
         return Ok(false);
     }
     let files = storage.list(zab).map_err(OpenError::at(zab))?;
-    Ok(files.iter().any(|file| file.name != LOCK))
+    let is_ensembles = |name: &str| {
+        ENSEMBLE_FILES.iter().any(|start| name.starts_with(start)) && !name.ends_with(".tmp")
+    };
+    Ok(files.iter().any(|file| is_ensembles(&file.name)))
 }
 
 #[cfg(test)]
@@ -81,7 +101,6 @@ mod tests {
 
     use super::*;
     use crate::disk::memory::MemStorage;
-    use crate::types::NodeId;
 
     #[test]
     fn a_disk_that_lost_its_promises_is_another_disk() {

@@ -28,6 +28,7 @@ mod log_config;
 mod log_manager;
 mod log_segment;
 mod log_validator;
+mod meta_copy;
 #[cfg(test)]
 mod model_tests;
 mod offset_index;

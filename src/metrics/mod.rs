@@ -401,6 +401,10 @@ impl Metrics {
         self.count(table::METADATA_REWRITES, kind);
     }
 
+    pub(crate) fn metadata_damaged(&self, kind: &'static str) {
+        self.count(table::METADATA_DAMAGE, kind);
+    }
+
     pub fn zab_link_up(&self) {
         self.zab_links.increment(1.0);
     }
@@ -463,6 +467,7 @@ mod tests {
         metrics.metadata_persisted(Duration::from_millis(2));
         metrics.metadata_log_bytes(512);
         metrics.metadata_rewritten("truncate");
+        metrics.metadata_damaged("files");
         metrics.zab_link_up();
         let ms = Duration::from_millis;
         let stages = Stages {

@@ -123,6 +123,7 @@ metrics! {
     METADATA_PERSIST_DURATION: Histogram "dohle_metadata_persist_duration_seconds" [] "One write and flush of metadata transactions";
     METADATA_LOG_BYTES: Gauge "dohle_metadata_log_bytes" [] "Bytes of metadata transactions that a restart would read behind its snapshot";
     METADATA_REWRITES: Counter "dohle_metadata_log_rewrites_total" ["kind"] "How often a leader has cut this server's metadata history (truncate) or replaced it (install)";
+    METADATA_DAMAGE: Counter "dohle_metadata_damage_total" ["kind"] "How often this node has found its metadata damaged since its start: ZAB files (files), meta.properties (identity), or a history that differs from the leader's (diverged)";
     METADATA_ZXID: Gauge "dohle_metadata_applied_zxid" [] "The last metadata transaction applied here";
     ZAB_ROLE: Gauge "dohle_zab_role" ["role"] "1 for what this node is in the ensemble: leader, follower, observer or looking";
     ZAB_EPOCH: Gauge "dohle_zab_epoch" [] "The epoch whose history this node has";

@@ -39,6 +39,7 @@ pub(crate) mod log_limit;
 pub mod log_maker;
 pub(crate) mod long_work;
 pub mod maintenance;
+pub(crate) mod metadata_repair;
 pub mod networks;
 mod node;
 pub mod partition;

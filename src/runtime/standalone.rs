@@ -2,16 +2,21 @@
 //! only voter when that is confirmed.
 
 use std::fmt::Write as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::config::BrokerConfig;
 use crate::config::broker::absolute;
+use crate::controller::snapshot::{RecordsError, decode_records, encode_records};
+use crate::controller::{MetadataDelta, MetadataImage, restore};
 use crate::disk::storage::{RealStorage, Storage};
 use crate::log::{LogManager, OpenError, ZAB_DIR};
-use crate::types::{NodeId, TopicId};
+use crate::types::{NodeId, TopicId, Zxid};
 use crate::zab::standalone::stand_alone;
-use crate::zab::{Recovered, Voters};
-use crate::zab_log::{Opened, ZabLog, ZabLogError};
+use crate::zab::{Proposal, ProposalKind, Voters, Write};
+use crate::zab_log::inspection::{Inspection, inspect};
+use crate::zab_log::repair::{Source, repair};
+use crate::zab_log::{ZabLog, ZabLogError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum StandaloneError {
@@ -32,10 +37,10 @@ pub struct Survivor {
     directory: TopicId,
     cluster: Option<String>,
     named: Vec<i32>,
-    log: ZabLog,
-    recovered: Recovered,
+    dir: PathBuf,
+    inspection: Inspection,
     /// Holds the locks.
-    _logs: LogManager,
+    logs: LogManager,
 }
 
 impl Survivor {
@@ -44,22 +49,21 @@ impl Survivor {
         let storage: Arc<dyn Storage> = Arc::new(RealStorage);
         let log_dirs = config.log_dirs.iter().map(|dir| absolute(dir));
         let logs = LogManager::open(storage, log_dirs.collect())?;
+        logs.restore_identities(&RealStorage, node)?;
         let directories = logs.claim(node, None)?;
         let (first, directory) = (logs.dirs().first(), directories.first());
         let (Some(first), Some(directory)) = (first, directory) else {
             return Err(StandaloneError::NoDirectory);
         };
         let dir = first.path().join(ZAB_DIR);
-        let Opened { log, recovered, .. } =
-            ZabLog::open(Arc::clone(logs.storage()), &dir, rand::random())?;
         Ok(Self {
             node,
             directory: *directory,
             cluster: logs.known_cluster()?,
             named: config.ensemble_voters.iter().map(|v| v.node).collect(),
-            log,
-            recovered,
-            _logs: logs,
+            inspection: inspect(&RealStorage, &dir)?,
+            dir,
+            logs,
         })
     }
 
@@ -68,7 +72,16 @@ impl Survivor {
         let node = self.node;
         let mut text = String::new();
         // Writing to a string cannot fail.
-        let _ = match self.recovered.newest_voters() {
+        for finding in &self.inspection.findings {
+            let (path, why) = (finding.path.display(), &finding.why);
+            let _ = writeln!(text, "{path} is damaged: {why}.");
+        }
+        if self.inspection.doubt.is_some() {
+            text.push_str(
+                "Only the intact part of the metadata is kept. Later changes are lost.\n",
+            );
+        }
+        let _ = match self.inspection.recovered.newest_voters() {
             Some(voters) => self.describe_member(&voters, &mut text),
             None => {
                 let others = self.named.iter().filter(|other| **other != node.0);
@@ -92,7 +105,7 @@ impl Survivor {
 
     fn describe_member(&self, voters: &Voters, text: &mut String) -> std::fmt::Result {
         let node = self.node;
-        let last = self.recovered.last_zxid();
+        let last = self.inspection.recovered.last_zxid();
         let cluster = match &self.cluster {
             Some(cluster) => format!("cluster {cluster}"),
             None => "a cluster that has no id yet".to_owned(),
@@ -120,11 +133,52 @@ Until as many replicas are in sync as min.insync.replicas asks for, the newest r
     }
 
     /// The next start leads alone.
-    pub fn stand_alone(mut self) -> Result<(), StandaloneError> {
+    pub fn stand_alone(self) -> Result<(), StandaloneError> {
         let chance = rand::random();
-        let writes = stand_alone(&self.recovered, self.node, self.directory.0, chance);
-        let writes = writes.ok_or(StandaloneError::Epochs)?;
-        Ok(self.log.persist(&writes)?)
+        let writes = stand_alone(
+            &self.inspection.recovered,
+            self.node,
+            self.directory.0,
+            chance,
+        );
+        let mut writes = writes.ok_or(StandaloneError::Epochs)?;
+        let image = self.image().map_err(|error| ZabLogError::Io {
+            path: self.dir.clone(),
+            source: std::io::Error::other(error),
+        })?;
+        let records = restore::skip_leader_epochs(&image, chance);
+        for write in &mut writes {
+            if let Write::Append(proposals) = write
+                && let Some(last) = proposals.last().filter(|_| !records.is_empty())
+            {
+                let mut payload = Vec::new();
+                encode_records(&records, &mut payload);
+                proposals.push(Proposal::data(Zxid(last.zxid.0 + 1), payload));
+            }
+        }
+        repair(
+            &RealStorage,
+            &self.dir,
+            &self.inspection,
+            Source::LossAccepted,
+        )?;
+        let mut opened = ZabLog::open(Arc::clone(self.logs.storage()), &self.dir, rand::random())?;
+        opened.log.track_extent(&opened.recovered)?;
+        opened.log.persist(&writes)?;
+        Ok(opened.log.flush_extent()?)
+    }
+
+    /// The metadata once the whole log is committed.
+    fn image(&self) -> Result<MetadataImage, RecordsError> {
+        let recovered = &self.inspection.recovered;
+        let body = self.inspection.snapshot.as_deref().unwrap_or_default();
+        let mut image = MetadataImage::from_snapshot(body, recovered.snapshot)?;
+        let proposals = recovered.proposals.iter();
+        for proposal in proposals.filter(|proposal| proposal.kind == ProposalKind::Data) {
+            let records = decode_records(&proposal.payload)?;
+            image.replay_all(proposal.zxid, &records, &mut MetadataDelta::default())?;
+        }
+        Ok(image)
     }
 }
 
@@ -150,7 +204,7 @@ mod tests {
         assert!(Survivor::open(&config).is_err(), "one at a time");
         survivor.stand_alone().unwrap();
         let survivor = Survivor::open(&config).unwrap();
-        let voters = survivor.recovered.newest_voters().unwrap();
+        let voters = survivor.inspection.recovered.newest_voters().unwrap();
         assert_eq!(voters.nodes().collect::<Vec<_>>(), [NodeId(1)]);
         let told = survivor.describe();
         assert!(told.contains("The voters are 1; from now on"), "{told}");

@@ -57,6 +57,8 @@ struct Content {
     now: Vec<u8>,
     durable: Vec<u8>,
     unsynced: Vec<Change>,
+    /// Every read fails.
+    is_unreadable: bool,
 }
 
 #[derive(Debug, Default)]
@@ -200,6 +202,23 @@ impl SimDisk {
         self.0.lock().left = Some(changes);
     }
 
+    /// The files of a directory, as the running machine sees them.
+    pub(crate) fn files_in(&self, dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+        let disk = self.0.lock();
+        let files = disk.names.files.iter();
+        let files = files.filter(|(path, _)| path.parent() == Some(dir));
+        files
+            .map(|(path, at)| (path.clone(), disk.contents[*at].now.clone()))
+            .collect()
+    }
+
+    /// Reads of this file fail from now on, under whatever name.
+    pub(crate) fn make_unreadable(&self, path: &Path) {
+        let mut disk = self.0.lock();
+        let content = disk.names.files[path];
+        disk.contents[content].is_unreadable = true;
+    }
+
     /// What lies below a directory of the root is gone: its disk is another one.
     pub(crate) fn replace(&self, path: &Path) {
         let mut guard = self.0.lock();
@@ -246,6 +265,7 @@ impl SimDisk {
                 now: left.clone(),
                 durable: left,
                 unsynced: Vec::new(),
+                is_unreadable: content.is_unreadable,
             });
         }
         after.durable_names = after.names.clone();
@@ -375,6 +395,9 @@ impl File for SimFile {
 
     fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
         let disk = self.disk.0.lock();
+        if disk.contents[self.content].is_unreadable {
+            return Err(rustix::io::Errno::IO.into());
+        }
         let now = &disk.contents[self.content].now;
         let rest = now.get(position as usize..).unwrap_or_default();
         let n = rest.len().min(buf.len());

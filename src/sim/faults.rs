@@ -44,7 +44,7 @@ impl World {
     }
 
     /// How long a fault lasts, in microseconds: sometimes less than anybody's patience, sometimes more.
-    fn a_while(&mut self) -> u64 {
+    pub(super) fn a_while(&mut self) -> u64 {
         let timeout = self.plan.settings.timeout_ms * 1000;
         let spread = self.chance.between(1, 40);
         timeout * spread / 10
@@ -131,7 +131,7 @@ impl World {
         self.chance.pick(&notices).expect("there are some")
     }
 
-    fn cut_power(&mut self, node: NodeId) {
+    pub(super) fn cut_power(&mut self, node: NodeId) {
         let luck = [Luck::Some, Luck::Some, Luck::Nothing, Luck::Everything];
         let luck = self.chance.pick(&luck).expect("there are some");
         self.crash(node, luck);
@@ -394,7 +394,11 @@ impl World {
                 return Some(format!("{node} does not run"));
             };
             leaders += usize::from(running.peer.is_leading());
-            if !self.history.has_all(*node) {
+            if self.damages.is_forked {
+                if let Some(other) = self.differs_from(&running.app) {
+                    return Some(format!("{node} and {other} have different states"));
+                }
+            } else if !self.history.has_all(*node) {
                 let (has, last) = (running.app.zxid, self.history.last());
                 return Some(format!("{node} has delivered {has:#x}, not {last:#x}"));
             }

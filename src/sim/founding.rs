@@ -197,7 +197,7 @@ fn a_leader_that_was_lost_after_newleader_does_not_count_as_new() {
 
 #[test]
 fn every_mutation_of_founding_is_found() {
-    super::mutations::find_all(FOUND, true);
+    super::mutations::find_all(FOUND, run);
 }
 
 #[test]

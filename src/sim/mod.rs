@@ -11,6 +11,7 @@ mod app;
 mod brief;
 mod chance;
 mod clients;
+mod damage;
 mod disk;
 mod faults;
 mod founding;

@@ -37,26 +37,24 @@ const FOUND: &[(Mutation, i32, u64)] = &[
 const SEEDS: u64 = 10_000;
 
 /// `DOHLE_SIM_MUTATION` names one of them, `DOHLE_SIM_SEED` and `DOHLE_SIM_SEEDS` say where to look for it.
-pub(super) fn find_all(listed: &[(Mutation, i32, u64)], founds: bool) {
+pub(super) fn find_all(listed: &[(Mutation, i32, u64)], run_of: fn(u64, i32) -> Run) {
     let only: String = from_environment("DOHLE_SIM_MUTATION").unwrap_or_default();
     let asked = listed.iter();
     let missed: Vec<_> = asked
         .filter(|(mutation, ..)| format!("{mutation:?}").contains(&only))
-        .filter(|(mutation, voters, seed)| !find(*mutation, *voters, *seed, founds))
+        .filter(|(mutation, voters, seed)| !find(*mutation, *voters, *seed, run_of))
         .collect();
     assert!(missed.is_empty(), "{missed:?}");
 }
 
-fn find(mutation: Mutation, voters: i32, first: u64, founds: bool) -> bool {
+fn find(mutation: Mutation, voters: i32, first: u64, run_of: fn(u64, i32) -> Run) -> bool {
     let first = from_environment("DOHLE_SIM_SEED").unwrap_or(first);
     let voters = from_environment("DOHLE_SIM_VOTERS").unwrap_or(voters);
     let seeds = from_environment("DOHLE_SIM_SEEDS").unwrap_or(SEEDS);
     for seed in first..first + seeds {
         let run = Run {
-            seed,
-            voters,
             mutation,
-            founds,
+            ..run_of(seed, voters)
         };
         let outcome = run.go();
         if let Some(violation) = outcome.violation {
@@ -84,5 +82,5 @@ fn every_mutation_is_found() {
             "{mutation:?}"
         );
     }
-    find_all(FOUND, false);
+    find_all(FOUND, Run::new);
 }

@@ -75,6 +75,7 @@ impl World {
     /// Each server is held to the history of its own cluster.
     pub(super) fn judge(&mut self, observation: Observation) -> Result<(), Violation> {
         match observation {
+            _ if self.damages.is_forked => Ok(()),
             Observation::Started { node, .. }
             | Observation::Restored { node, .. }
             | Observation::Delivered { node, .. }

@@ -16,6 +16,8 @@ pub(crate) struct Run {
     pub(crate) mutation: Mutation,
     /// Whether its voters have to find out that they are to begin (`sim::founding`).
     pub(crate) founds: bool,
+    /// Whether files are damaged or outdated (`sim::damage`).
+    pub(crate) damages: bool,
 }
 
 #[derive(Debug)]
@@ -35,6 +37,7 @@ impl Run {
             voters,
             mutation: Mutation::None,
             founds: false,
+            damages: false,
         }
     }
 
@@ -97,10 +100,14 @@ impl fmt::Display for Run {
             voters,
             mutation,
             founds,
+            damages,
         } = self;
         write!(f, "DOHLE_SIM_SEED={seed} DOHLE_SIM_VOTERS={voters}")?;
         if *founds {
             write!(f, " DOHLE_SIM_FOUNDS=true")?;
+        }
+        if *damages {
+            write!(f, " DOHLE_SIM_DAMAGES=true")?;
         }
         match mutation {
             Mutation::None => Ok(()),

@@ -103,13 +103,15 @@ fn replay() {
     let name: String = from_environment("DOHLE_SIM_MUTATION").unwrap_or_default();
     let mut all = Mutation::ALL
         .into_iter()
-        .chain([Mutation::FoundingUnmarked, Mutation::LinksJudgedOnce]);
+        .chain([Mutation::FoundingUnmarked, Mutation::LinksJudgedOnce])
+        .chain(super::damage::FOUND.iter().map(|(mutation, ..)| *mutation));
     let mutation = all.find(|m| format!("{m:?}") == name);
     let run = Run {
         seed: from_environment("DOHLE_SIM_SEED").expect("DOHLE_SIM_SEED"),
         voters: from_environment("DOHLE_SIM_VOTERS").unwrap_or(3),
         mutation: mutation.unwrap_or_default(),
         founds: from_environment("DOHLE_SIM_FOUNDS").unwrap_or(false),
+        damages: from_environment("DOHLE_SIM_DAMAGES").unwrap_or(false),
     };
     println!("{}", run.explain());
 }
@@ -121,6 +123,7 @@ fn soak() {
     let threads = soak::soak(|seed, summary: &mut Summary| {
         let run = Run {
             founds: seed % 4 == 3,
+            damages: seed % 4 == 2,
             ..Run::new(seed, [3, 5, 7][(seed % 3) as usize])
         };
         let outcome = run.go();

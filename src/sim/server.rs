@@ -21,7 +21,7 @@ use crate::types::{NodeId, Zxid};
 use crate::zab::{Peer, PeerOptions, Persist, Settings, Snapshot, Voters};
 use crate::zab_log::{Opened, SnapshotWriter, ZabLog, ZabLogError};
 
-const DIR: &str = "/data/zab";
+pub(super) const DIR: &str = "/data/zab";
 /// Enough for a few batches: the sixteen-fold of it in production takes time to write and shows nothing more.
 const PREALLOCATED_BYTES: usize = 2048;
 
@@ -37,6 +37,8 @@ pub(crate) struct Server {
     pub(crate) shelf: Vec<(Uuid, SimDisk)>,
     /// It is not started before.
     pub(crate) away_until: u64,
+    /// Whether it checks its files and its history, as a node does. Otherwise it stands for an earlier release.
+    pub(crate) has_checks: bool,
     /// Counts its starts.
     pub(crate) life: u64,
     pub(crate) running: Option<Running>,
@@ -97,6 +99,7 @@ impl Server {
             founding: None,
             shelf: Vec::new(),
             away_until: 0,
+            has_checks: false,
             life: 0,
             running: None,
             paused_until: 0,
@@ -152,7 +155,12 @@ impl Server {
             seed: chance.next(),
             ..PeerOptions::new(self.node, voters.clone())
         };
-        let peer = Peer::new(options, recovered).map_err(|e| e.to_string())?;
+        let doubt = self.has_checks.then(|| log.track_extent(&recovered));
+        let doubt = doubt.transpose().map_err(|e| e.to_string())?;
+        let mut peer = Peer::new(options, recovered).map_err(|e| e.to_string())?;
+        if let Some(doubt) = doubt {
+            peer.enable_checks(doubt, log.take_earlier_digests());
+        }
         Ok(self.running.insert(Running {
             peer,
             log,

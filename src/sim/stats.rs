@@ -17,6 +17,8 @@ pub(crate) struct Stats {
     pub(crate) reconfigurations: u64,
     pub(crate) wipes: u64,
     pub(crate) refusals: u64,
+    pub(crate) damaged_files: u64,
+    pub(crate) divergences: u64,
     /// Of virtual time.
     pub(crate) microseconds: u64,
 }
@@ -37,6 +39,8 @@ impl Stats {
             reconfigurations,
             wipes,
             refusals,
+            damaged_files,
+            divergences,
             microseconds,
         } = *other;
         self.steps += steps;
@@ -52,6 +56,8 @@ impl Stats {
         self.reconfigurations += reconfigurations;
         self.wipes += wipes;
         self.refusals += refusals;
+        self.damaged_files += damaged_files;
+        self.divergences += divergences;
         self.microseconds += microseconds;
     }
 }
@@ -72,6 +78,8 @@ impl fmt::Display for Stats {
             (self.reconfigurations, "reconfigurations"),
             (self.wipes, "wipes"),
             (self.refusals, "refusals"),
+            (self.damaged_files, "damaged files"),
+            (self.divergences, "divergences"),
             (self.microseconds / 1_000_000, "s of virtual time"),
         ];
         let words: Vec<String> = numbers

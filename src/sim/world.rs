@@ -12,6 +12,7 @@ use super::app::{App, content_of};
 use super::brief::{brief, brief_message, brief_writes};
 use super::chance::Chance;
 use super::clients::Client;
+use super::damage::Damages;
 use super::history::{History, Observation, Property, Violation, violated};
 use super::network::{Heard, Network, Way};
 use super::plan::{Beginning, Plan};
@@ -54,6 +55,8 @@ pub(crate) enum Event {
     Grow,
     /// All voters lose their disks.
     Refound,
+    /// The next storage fault.
+    Damage,
     Look,
 }
 
@@ -76,6 +79,7 @@ pub(crate) struct World {
     pub(crate) configured: Voters,
     pub(crate) history: History,
     pub(crate) former: Former,
+    pub(crate) damages: Damages,
     pub(crate) clients: Vec<Client>,
     pub(crate) next_request: u64,
     pub(crate) faults_over: bool,
@@ -93,6 +97,9 @@ const PATIENCE: u64 = 120_000_000;
 impl World {
     pub(crate) fn new(run: Run, traced: bool) -> Self {
         let mut chance = Chance::new(run.seed);
+        if run.damages {
+            return Self::with_damage(run, chance, traced);
+        }
         let plan = match run.founds {
             true => Plan::of_a_founding(run.voters, &mut chance),
             false => Plan::new(run.voters, &mut chance),
@@ -120,6 +127,7 @@ impl World {
             })),
             history: History::default(),
             former: Former::default(),
+            damages: Damages::default(),
             clients: vec![Client::default(); plan.clients],
             next_request: 1,
             faults_over: false,
@@ -240,6 +248,7 @@ impl World {
                 self.refound();
                 Ok(())
             }
+            Event::Damage => self.damage(),
             Event::Look => self.look(),
         }
     }
@@ -271,6 +280,7 @@ impl World {
         let (configured, settings) = (self.configured_at(node), self.plan.settings.clone());
         let asks = self.plan.beginning != Beginning::Given;
         let (mut chance, mutation) = (Chance::new(self.chance.next()), self.mutation);
+        self.repair(node)?;
         let started = self
             .server(node)
             .start(&configured, &settings, asks, &mut chance);
@@ -461,7 +471,10 @@ impl World {
             let Some(running) = self.running(node) else {
                 return Ok(());
             };
-            let ready = running.peer.ready();
+            let (ready, diverged) = (running.peer.ready(), running.peer.take_divergence());
+            if diverged.is_some() {
+                self.on_divergence(node)?;
+            }
             if ready.is_empty() {
                 break;
             }

@@ -10,6 +10,8 @@
 
 use crate::state_machine::Tick;
 use crate::types::{NodeId, Zxid};
+use crate::zab::checksums::Digest;
+use crate::zab::extension::Extension;
 use crate::zab::founding::Conflict;
 use crate::zab::history::{Synchronization, follows};
 use crate::zab::message::{LearnerInfo, Message, Proposal};
@@ -25,6 +27,8 @@ pub(super) struct Following {
     /// Of LEADERINFO.
     epoch: u32,
     last_heard: Tick,
+    /// This node's history differs from the leader's, whose snapshot will replace it.
+    has_diverged: bool,
 }
 
 #[derive(Debug)]
@@ -74,6 +78,7 @@ impl Peer {
             stage: FollowingStage::Discovery,
             epoch: 0,
             last_heard: self.now,
+            has_diverged: false,
         });
         let info = LearnerInfo {
             attempt: self.attempt,
@@ -127,6 +132,7 @@ impl Peer {
             return Ok(());
         };
         use FollowingStage as Stage;
+        let has_diverged = following.has_diverged;
         match (&mut following.stage, message) {
             (Stage::Discovery, Message::LeaderInfo { attempt, epoch }) => {
                 if attempt == self.attempt {
@@ -137,6 +143,14 @@ impl Peer {
             // Of an attempt before. To answer even a ping would speak for a promise that is over.
             (Stage::Discovery, _) => Ok(()),
             (_, Message::Ping { round, committed }) => self.on_ping(round, committed),
+            // Sent before the leader learned of the divergence.
+            (
+                Stage::EpochAccepted,
+                Message::Diff
+                | Message::Trunc { .. }
+                | Message::Propose(_)
+                | Message::NewLeader { .. },
+            ) if has_diverged => Ok(()),
             (Stage::EpochAccepted, Message::Diff) => self.on_trunc(self.history.last()),
             (Stage::EpochAccepted, Message::Trunc { to }) => self.on_trunc(to),
             (
@@ -148,7 +162,8 @@ impl Peer {
                     checksum,
                 },
             ) => {
-                if zxid <= self.history.last() || length > self.settings.max_snapshot_bytes {
+                let is_too_old = zxid <= self.history.last() && !has_diverged;
+                if is_too_old || length > self.settings.max_snapshot_bytes {
                     return Err(Violation("a snapshot that is too old or too large"));
                 }
                 let receiver = Receiver::new(zxid, voters, length, checksum);
@@ -230,6 +245,7 @@ impl Peer {
             self.epochs.accepted = epoch;
             self.disk.write(Write::AcceptedEpoch(epoch));
         }
+        promised &= self.may_support(leader);
         promised |= mutated!(self, EpochPromisedTwice);
         let message = Message::AckEpoch {
             attempt: self.attempt,
@@ -242,6 +258,31 @@ impl Peer {
         } else {
             self.send_when_durable(leader, message);
         }
+    }
+
+    /// DIFF or TRUNC follows, and assumes that both histories are equal up to `common`.
+    pub(super) fn on_checksums(&mut self, from: NodeId, common: Zxid, sums: &[Digest]) {
+        let (Role::Following(following), Some(digests)) = (&self.role, &self.digests) else {
+            return;
+        };
+        let is_expected = matches!(following.stage, FollowingStage::EpochAccepted);
+        if following.leader != from || !is_expected || mutated!(self, ChecksumsIgnored) {
+            return;
+        }
+        let last = self.history.last();
+        // A leader has every proposal of its own epoch, and every committed one.
+        let lacks_proposals =
+            common < last && last.epoch() == following.epoch || common < self.history.delivered();
+        let differs = lacks_proposals
+            || self.history.synchronization(common) != Synchronization::Diff
+            || digests.differ_from(common, sums);
+        if !differs || self.ends_overruled() {
+            return;
+        }
+        if let Role::Following(following) = &mut self.role {
+            following.has_diverged = true;
+        }
+        self.send_extension(from, &Extension::WantsSnapshot);
     }
 
     /// Whether the leader has gone on alone from an older history, and others may have agreed upon what would be given up here, delivered
@@ -299,6 +340,9 @@ impl Peer {
             return Ok(());
         }
         self.history.truncate(to);
+        if let Some(digests) = &mut self.digests {
+            digests.truncate(to);
+        }
         if self.configurations.truncate(to) {
             self.ready.events.push(Event::VotersChanged);
         }
@@ -312,7 +356,7 @@ impl Peer {
         let FollowingStage::Snapshot(receiver) = &mut following.stage else {
             return Ok(());
         };
-        let leader = following.leader;
+        let (leader, has_diverged) = (following.leader, following.has_diverged);
         let position = receiver.received();
         if !receiver.is_complete() {
             if position > 0 {
@@ -324,6 +368,17 @@ impl Peer {
             return Err(Violation("a snapshot whose checksum is wrong"));
         };
         self.set_stage(FollowingStage::Synchronization);
+        if has_diverged {
+            self.diverged_from = Some(leader);
+            self.history.forget_delivered();
+            self.committed = Zxid::ZERO;
+            // The epoch was that of the other history, and the snapshot may lack part of its initial history.
+            self.epochs.current = 0;
+            self.disk.write(Write::CurrentEpoch(0));
+        }
+        if let Some(digests) = &mut self.digests {
+            digests.clear();
+        }
         self.history.install(zxid);
         self.configurations.install(zxid, voters.clone());
         self.ready.events.push(Event::VotersChanged);
@@ -384,7 +439,8 @@ impl Peer {
         }
         following.stage = FollowingStage::NewLeader;
         let leader = following.leader;
-        if self.epochs.current != epoch {
+        // The write also ends the doubt on disk.
+        if self.inquiry.take().is_some() || self.epochs.current != epoch {
             self.epochs.current = epoch;
             self.disk.write(Write::CurrentEpoch(epoch));
         }

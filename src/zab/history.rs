@@ -97,6 +97,11 @@ impl History {
         self.bytes = 0;
     }
 
+    /// Takes back all deliveries, before the snapshot of a different history is installed.
+    pub(super) fn forget_delivered(&mut self) {
+        self.delivered = Zxid::ZERO;
+    }
+
     pub fn on_restored(&mut self, zxid: Zxid) {
         self.delivered = self.delivered.max(zxid);
     }

@@ -253,6 +253,7 @@ impl Peer {
         let acked = acked.filter(|(_, l)| matches!(l.stage, Stage::EpochAcked { .. }));
         let acked: Vec<NodeId> = acked.map(|(node, _)| *node).collect();
         self.epochs.current = epoch;
+        self.inquiry = None;
         self.disk.write(Write::CurrentEpoch(epoch));
         self.send_when_durable(self.id, Message::Ack(Zxid::new(epoch, 0)));
         for node in acked {

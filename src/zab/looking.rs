@@ -77,7 +77,8 @@ impl Peer {
     fn may_lead(&self) -> bool {
         let newest = self.configurations.newest_zxid();
         let before = Zxid(newest.0.saturating_sub(1));
-        self.is_voter() || newest > self.committed && self.votes_in(self.configurations.at(before))
+        let was_voter = newest > self.committed && self.votes_in(self.configurations.at(before));
+        (self.is_voter() || was_voter) && self.may_support(self.id)
     }
 
     /// Where this server stands.
@@ -111,6 +112,10 @@ impl Peer {
         if let Err(conflict) = self.hear(from, notification.standing) {
             self.end(conflict);
             return;
+        }
+        if self.note_standing(from, notification.standing) && matches!(self.role, Role::Looking(_))
+        {
+            self.elect();
         }
         let is_looking = matches!(notification.standing, Standing::Looking(_));
         if is_looking {
@@ -184,7 +189,8 @@ impl Peer {
     /// By somebody who was told to go on alone (`standalone`), and whose history is not on this disk.
     pub(super) fn is_overruled(&self, epoch: u32) -> bool {
         let last = self.history.last().epoch();
-        is_leap(self.epochs.current.max(last), epoch)
+        let lost = self.doubt().map_or(0, |doubt| doubt.limit.epoch);
+        is_leap(self.epochs.current.max(last).max(lost), epoch)
     }
 
     fn tell(&mut self, node: NodeId) {
@@ -205,9 +211,6 @@ impl Peer {
             return;
         }
         let lost_vote = !self.is_voter() && self.voters().contains(self.id);
-        let Role::Looking(looking) = &mut self.role else {
-            return;
-        };
         let links = &self.links;
         let has_link = |node| links.contains(&node);
         let verdict = if lost_vote {
@@ -220,6 +223,17 @@ impl Peer {
         } else {
             let voters = self.configurations.newest();
             self.election.verdict(self.id, voters, has_link)
+        };
+        let verdict = match verdict {
+            Verdict::Quorum(node) | Verdict::Unanimous(node) | Verdict::Joined(node)
+                if !self.may_support(node) =>
+            {
+                Verdict::Open
+            }
+            verdict => verdict,
+        };
+        let Role::Looking(looking) = &mut self.role else {
+            return;
         };
         match verdict {
             Verdict::Open => looking.deciding = None,
@@ -238,7 +252,10 @@ impl Peer {
     }
 
     fn decide(&mut self, candidate: NodeId) {
-        if candidate == self.id {
+        if !self.may_support(candidate) {
+            // A report has raised the requirement since the verdict.
+            self.elect();
+        } else if candidate == self.id {
             self.lead();
         } else {
             self.follow(candidate);

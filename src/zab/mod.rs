@@ -32,9 +32,12 @@ macro_rules! mutated {
 
 pub mod admission;
 mod broadcast;
+pub(crate) mod checksums;
 pub mod codec;
 mod disk;
+pub(crate) mod doubt;
 pub mod election;
+mod extension;
 mod following;
 pub mod founding;
 #[cfg(any(test, fuzzing))]

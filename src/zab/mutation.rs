@@ -59,6 +59,16 @@ pub enum Mutation {
     FoundingUnmarked,
     /// Servers compare their clusters at the handshake only, when one that founds has none yet.
     LinksJudgedOnce,
+    /// A log that has lost its end passes for complete, because nothing records how long it was.
+    ExtentUnchecked,
+    /// An invalid last batch is always taken for a write that was never acknowledged.
+    TornTailTrusted,
+    /// The intact prefix of a damaged log counts in elections.
+    DamagedHistoryVotes,
+    /// A node with a damaged file refuses to start.
+    DamageRefused,
+    /// Histories with equal zxids are taken for equal.
+    ChecksumsIgnored,
 }
 
 impl Mutation {

@@ -13,7 +13,9 @@ use crate::state_machine::Tick;
 use crate::types::{NodeId, Zxid};
 use crate::zab::Recovered;
 use crate::zab::admission::{Hello, PROTOCOL_VERSION, Refusal, admit};
+use crate::zab::checksums::Digests;
 use crate::zab::disk::Disk;
+use crate::zab::doubt::Inquiry;
 use crate::zab::election::Election;
 use crate::zab::following::Following;
 use crate::zab::founding::{Answer, Conflict, Decision};
@@ -96,6 +98,14 @@ pub struct Peer {
     /// From this peer to itself.
     pub(super) inbox: VecDeque<Message>,
     pub(super) ready: Ready,
+    /// While this node may have lost proposals that it acknowledged.
+    pub(super) inquiry: Option<Inquiry>,
+    /// `None` until `enable_checks`.
+    pub(super) digests: Option<Digests>,
+    /// Connected nodes that read extensions.
+    pub(super) greeted_by: BTreeSet<NodeId>,
+    /// For `take_divergence`.
+    pub(super) diverged_from: Option<NodeId>,
     #[cfg(test)]
     pub mutation: crate::zab::mutation::Mutation,
 }
@@ -152,6 +162,10 @@ impl Peer {
             early_infos: BTreeMap::new(),
             inbox: VecDeque::new(),
             ready: Ready::default(),
+            inquiry: None,
+            digests: None,
+            greeted_by: BTreeSet::new(),
+            diverged_from: None,
             #[cfg(test)]
             mutation: crate::zab::mutation::Mutation::None,
         })
@@ -211,7 +225,7 @@ impl Peer {
     /// Not of a cluster that it has only heard of: who votes there is not known yet.
     pub fn is_voter(&self) -> bool {
         self.votes_in(self.counting_voters())
-            && (!self.is_new() || self.decision == Decision::Found)
+            && (!self.is_new() || self.decision == Decision::Found || self.is_damaged())
     }
 
     /// Whether it is one of them, with this disk: who was recorded with another is not the one that promised and
@@ -289,6 +303,11 @@ impl Peer {
         self.drain_inbox();
     }
 
+    /// The leader whose history differs from this node's. Returned once, together with the `ready` that replaces the history.
+    pub(crate) fn take_divergence(&mut self) -> Option<NodeId> {
+        self.diverged_from.take()
+    }
+
     /// Everything there is to do, once.
     pub fn ready(&mut self) -> Ready {
         self.ready.persist = self.disk.take(self.history.last());
@@ -353,6 +372,7 @@ impl Peer {
             self.on_disconnected(node);
         }
         self.links.insert(node);
+        self.greet(node);
         self.unheard.insert(node);
         self.reconsider();
         let notification = self.notification();
@@ -362,6 +382,7 @@ impl Peer {
 
     fn on_disconnected(&mut self, node: NodeId) {
         self.links.remove(&node);
+        self.greeted_by.remove(&node);
         self.unheard.remove(&node);
         // What was to go over that connection must not go over the next.
         self.ready.send.retain(|(to, _)| *to != node);
@@ -380,7 +401,7 @@ impl Peer {
     }
 
     fn on_message(&mut self, from: NodeId, message: Message) {
-        if !self.links.contains(&from) {
+        if !self.links.contains(&from) || self.on_extension(from, &message) {
             return;
         }
         match message {
@@ -445,6 +466,9 @@ impl Peer {
             self.ready.events.push(Event::VotersChanged);
         }
         self.history.append(proposal.clone());
+        if let Some(digests) = &mut self.digests {
+            digests.push(&proposal, |zxid| self.history.reaches(zxid));
+        }
         if is_written {
             self.disk.append(proposal);
         }

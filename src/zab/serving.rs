@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use crate::types::{NodeId, Zxid};
+use crate::zab::extension::Extension;
 use crate::zab::history::Synchronization;
 use crate::zab::learner::{Stage, Transfer};
 use crate::zab::message::Message;
@@ -25,20 +26,42 @@ impl Peer {
         match self.history.synchronization(last_zxid) {
             Synchronization::Diff => {
                 learner.cursor = last_zxid;
+                self.send_checksums(node, last_zxid);
                 self.send(node, Message::Diff);
                 self.send_history(node);
             }
             Synchronization::Trunc(to) => {
                 learner.cursor = to;
+                self.send_checksums(node, to);
                 self.send(node, Message::Trunc { to });
                 self.send_history(node);
             }
-            Synchronization::Snap => {
-                learner.stage = Stage::AwaitsSnapshot;
-                // What is applied now, or later: behind it nothing may go.
-                learner.cursor = self.history.delivered();
-                self.want_snapshot();
-            }
+            Synchronization::Snap => self.begin_snapshot(node),
+        }
+    }
+
+    fn send_checksums(&mut self, node: NodeId, common: Zxid) {
+        if let Some(digests) = &self.digests {
+            let sums = digests.running(common);
+            self.send_extension(node, &Extension::Checksums { common, sums });
+        }
+    }
+
+    /// The learner has rejected DIFF or TRUNC, and ignores the proposals and the NEWLEADER that followed.
+    pub(super) fn on_wants_snapshot(&mut self, node: NodeId) {
+        let stage = self.learner(node).map(|learner| &learner.stage);
+        if matches!(stage, Some(Stage::NewLeader { is_acked: false })) {
+            self.begin_snapshot(node);
+        }
+    }
+
+    fn begin_snapshot(&mut self, node: NodeId) {
+        let delivered = self.history.delivered();
+        if let Some(learner) = self.leading().and_then(|l| l.learners.get_mut(&node)) {
+            learner.stage = Stage::AwaitsSnapshot;
+            // The snapshot is of this zxid or a later one, so the history after it must stay in memory.
+            learner.cursor = delivered;
+            self.want_snapshot();
         }
     }
 

@@ -109,7 +109,7 @@ impl Peer {
     /// What others are told: it would found a cluster with them. One that is to begin alone asks nobody and is waited for by
     /// nobody: it is as good as in its cluster.
     pub(super) fn would_found(&self) -> bool {
-        self.is_new() && self.named.len() > 1
+        self.is_new() && self.named.len() > 1 && !self.is_damaged()
     }
 
     /// What this server does, and why.
@@ -152,8 +152,10 @@ impl Peer {
     /// not before it has heard its rival.
     pub(super) fn is_led_by(&self, from: NodeId, standing: Standing) -> bool {
         let Some(rival) = self.rival else {
+            // A node in doubt helps to elect few candidates, but an established leader has all that was committed.
+            let joins = |epoch| self.is_overruled(epoch) || self.doubt().is_some();
             return self.takes_part()
-                && matches!(standing, Standing::Leading { epoch } if self.is_overruled(epoch));
+                && matches!(standing, Standing::Leading { epoch: epoch @ 1.. } if joins(epoch));
         };
         if self.votes_alone() {
             return false;
@@ -202,7 +204,7 @@ impl Peer {
 
     /// By its own disk: nobody can be elected without it.
     pub(super) fn votes_alone(&self) -> bool {
-        !self.is_new() && self.voters().nodes().eq([self.id])
+        !self.is_new() && !self.is_damaged() && self.voters().nodes().eq([self.id])
     }
 
     /// The first word of a server that has just been linked, or any while a rival is waited for. One that votes alone and hears of another

@@ -8,17 +8,22 @@
 //!
 //! Wherever a crash comes, what is there afterwards is the history before a write or the one after it;
 //! in the middle of a truncation it may be cut less than it was to be.
+//!
+//! A node starts with `inspection` and `repair`, which deal with damage, and then opens the log and tracks its `extent`.
 
+mod extent;
+pub(crate) mod inspection;
+mod line;
 mod look;
 mod place;
 pub mod recovery;
+pub(crate) mod repair;
 mod rewrite;
 pub mod segment;
 pub mod snapshot;
 mod spares;
 
 use std::collections::VecDeque;
-use std::fmt::Display;
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +31,9 @@ use std::sync::Arc;
 use crate::disk::block_writer::BlockWriter;
 use crate::disk::storage::{Lock, OpenMode, Storage, write_privately};
 use crate::types::Zxid;
-use crate::zab::{Proposal, Rival, Write};
+use crate::zab::checksums::Digest;
+use crate::zab::{Proposal, Write};
+use extent::ExtentFile;
 use place::Place;
 use segment::Stamp;
 use spares::Spares;
@@ -70,6 +77,10 @@ pub struct ZabLog {
     /// How much is written ahead with zeroes.
     preallocated: usize,
     failed: bool,
+    /// `None` until `track_extent`.
+    extent: Option<ExtentFile>,
+    /// Of the proposals up to the snapshot that were still in the log when it was opened.
+    earlier_digests: Vec<Digest>,
     /// Against another process.
     _lock: Lock,
 }
@@ -96,31 +107,29 @@ impl ZabLog {
         if self.failed {
             return Err(ZabLogError::Failed);
         }
-        let written = writes.iter().try_for_each(|write| self.persist_one(write));
+        let written = writes.iter().try_for_each(|write| {
+            self.lower_extent(write)?;
+            self.persist_one(write)?;
+            self.raise_extent(write)
+        });
         self.failed = written.is_err();
         written
     }
 
     fn persist_one(&mut self, write: &Write) -> Result<(), ZabLogError> {
         match write {
-            Write::AcceptedEpoch(epoch) => self.write_line(ACCEPTED_EPOCH, epoch),
-            Write::CurrentEpoch(epoch) => self.write_line(CURRENT_EPOCH, epoch),
-            Write::Rival(rival) => {
-                let Rival {
-                    node,
-                    current_epoch,
-                } = rival;
-                self.write_line(RIVAL, &format!("{node} {current_epoch}"))
-            }
+            Write::AcceptedEpoch(epoch) => self.write_line(ACCEPTED_EPOCH, &epoch.to_string()),
+            Write::CurrentEpoch(epoch) => self.write_line(CURRENT_EPOCH, &epoch.to_string()),
+            Write::Rival(rival) => self.write_line(RIVAL, &line::encode_rival(*rival)),
             Write::Append(proposals) => self.append(proposals),
             Write::Truncate(zxid) => self.truncate(*zxid),
             Write::Install(snapshot) => self.install(snapshot),
         }
     }
 
-    fn write_line(&self, name: &str, line: &dyn Display) -> Result<(), ZabLogError> {
+    fn write_line(&self, name: &str, value: &str) -> Result<(), ZabLogError> {
         let path = self.dir.join(name);
-        write_privately(&*self.storage, &path, format!("{line}\n").as_bytes())
+        write_privately(&*self.storage, &path, line::encode(value).as_bytes())
             .map_err(|error| ZabLogError::io(&path, error))
     }
 
@@ -180,7 +189,12 @@ impl ZabLog {
 
     /// A segment that is followed by another ends with its last batch: whatever else a start finds there is damage.
     fn finish_last(&self) -> Result<(), ZabLogError> {
-        let Some(last) = self.segments.back() else {
+        // The next snapshot makes up for a file that was deleted, and until then a restart notices the gap.
+        let Some(last) = self
+            .segments
+            .back()
+            .filter(|last| self.storage.exists(&last.path))
+        else {
             return Ok(());
         };
         let finish = || {
@@ -211,6 +225,11 @@ impl ZabLog {
         OpenSegment::open(&*self.storage, path, header.stamp, &bytes, written)
     }
 
+    /// For `Peer::enable_checks`.
+    pub(crate) fn take_earlier_digests(&mut self) -> Vec<Digest> {
+        std::mem::take(&mut self.earlier_digests)
+    }
+
     /// The log that a restart would replay, in bytes.
     pub fn bytes_since_snapshot(&self) -> u64 {
         self.bytes_since_snapshot
@@ -239,12 +258,7 @@ impl ZabLog {
         let generation = self.taking.take().unwrap_or(self.generation);
         if generation != self.generation {
             // A leader's was installed meanwhile: this one is of a history that is over, and gone if one was at its place before.
-            return match self.remove_snapshot(Place { generation, zxid }) {
-                Err(ZabLogError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {
-                    Ok(())
-                }
-                removed => removed,
-            };
+            return self.remove_snapshot(Place { generation, zxid });
         }
         if self.snapshots.back() != Some(&zxid) {
             // One at the same place has replaced the one before.
@@ -273,7 +287,7 @@ impl ZabLog {
 
     /// No restart needs it.
     fn retire(&mut self, segment: &SegmentInfo) -> Result<(), ZabLogError> {
-        if !self.spares.has_room() {
+        if !self.spares.has_room() || !self.storage.exists(&segment.path) {
             return self.remove(&segment.path);
         }
         let place = Place {
@@ -290,10 +304,18 @@ impl ZabLog {
         self.remove(&self.dir.join(place.name(snapshot::PREFIX)))
     }
 
+    fn snapshot_path(&self, zxid: Zxid) -> PathBuf {
+        let generation = self.generation;
+        self.dir
+            .join(Place { generation, zxid }.name(snapshot::PREFIX))
+    }
+
+    /// A file that is already missing is no error.
     fn remove(&self, path: &Path) -> Result<(), ZabLogError> {
-        self.storage
-            .remove_file(path)
-            .map_err(|error| ZabLogError::io(path, error))
+        match self.storage.remove_file(path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(ZabLogError::io(path, error)),
+            _ => Ok(()),
+        }
     }
 }
 

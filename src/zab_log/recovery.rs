@@ -1,8 +1,6 @@
-//! Opening a peer's directory: what is whole is taken, a torn end is cut off, damage is refused.
+//! Opens a peer's directory: reads the history, truncates a torn tail, and refuses damage that `repair` has not dealt with.
 //!
-//! Files of an older generation than the newest snapshot's are what a crash left of a history that was replaced: they
-//! go. Refusing is the only safe answer to damage: what is missing may have been committed, and a
-//! server that starts without it would bring deleted topics back or hand out producer ids twice.
+//! Files of an older generation than the newest snapshot's are left over from a replaced history, and are deleted.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,14 +11,15 @@ use bytes::Bytes;
 
 use crate::disk::log_dir_storage::in_words;
 use crate::disk::storage::{OpenMode, Storage};
-use crate::types::{NodeId, Zxid};
+use crate::types::Zxid;
+use crate::zab::checksums::Digest;
 use crate::zab::{Proposal, Recovered, Rival, Voters, follows};
 use crate::zab_log::place::Place;
 use crate::zab_log::segment::{self, Header, HeaderError, Tail};
 use crate::zab_log::spares::{self, Spares};
 use crate::zab_log::{
     ACCEPTED_EPOCH, CURRENT_EPOCH, LOCK, LOG_PREFIX, OpenSegment, PREALLOCATED_BYTES, RIVAL,
-    SegmentInfo, ZabLog, snapshot,
+    SegmentInfo, ZabLog, line, snapshot,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -28,8 +27,8 @@ pub enum ZabLogError {
     #[error("{}: {}", path.display(), in_words(source))]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "the metadata in {} is damaged: {why}. The server does not start, for committed changes would be lost. Put the file back from a backup; in an ensemble of several servers, remove the directory {} and the server takes everything from the others",
-        path.display(), dir.display()
+        "the metadata in {} is damaged: {why}. If the cluster has other voters, start this node with ensemble.voters set, and it resynchronizes from them. Otherwise restore {} from a backup, or run dohle standalone to continue with the intact part and lose the later changes",
+        path.display(), dir.parent().unwrap_or(dir).display()
     )]
     Damaged {
         path: PathBuf,
@@ -111,6 +110,7 @@ impl ZabLog {
             generation: names.generation,
             last: Zxid::ZERO,
             bytes: 0,
+            digests: Vec::new(),
         };
         let mut segments = VecDeque::new();
         let mut open = None;
@@ -137,6 +137,12 @@ impl ZabLog {
         }
         storage.sync_dir(dir).map_err(at_dir)?;
         let (recovered, bytes_since_snapshot) = (reader.recovered, reader.bytes);
+        let reaches_snapshot = reader.digests.last().is_some_and(|d| d.zxid == newest.zxid);
+        let earlier_digests = if reaches_snapshot {
+            reader.digests
+        } else {
+            Vec::new()
+        };
         let log = ZabLog {
             storage,
             dir: dir.to_owned(),
@@ -153,6 +159,8 @@ impl ZabLog {
             bytes_since_snapshot,
             preallocated: PREALLOCATED_BYTES,
             failed: false,
+            extent: None,
+            earlier_digests,
             _lock: lock,
         };
         Ok(Opened {
@@ -279,37 +287,27 @@ fn remove(storage: &dyn Storage, path: &Path) -> Result<(), ZabLogError> {
 }
 
 fn read_epoch(storage: &dyn Storage, path: &Path) -> Result<u32, ZabLogError> {
-    let Some(line) = read_line(storage, path)? else {
+    let Some(bytes) = read_if_present(storage, path)? else {
         return Ok(0);
     };
-    line.parse()
-        .map_err(|_| ZabLogError::damaged(path, "it does not hold an epoch"))
+    line::decode_epoch(&bytes)
+        .ok_or_else(|| ZabLogError::damaged(path, "it does not hold an epoch"))
 }
 
 fn read_rival(storage: &dyn Storage, path: &Path) -> Result<Option<Rival>, ZabLogError> {
-    let Some(line) = read_line(storage, path)? else {
-        return Ok(None);
-    };
-    let rival = line.split_once(' ').and_then(|(node, epoch)| {
-        Some(Rival {
-            node: NodeId(node.parse().ok()?),
-            current_epoch: epoch.parse().ok()?,
-        })
-    });
-    let why = "it does not hold a node and an epoch";
-    rival
-        .map(Some)
-        .ok_or_else(|| ZabLogError::damaged(path, why))
+    let invalid = || ZabLogError::damaged(path, "it does not hold a node and an epoch");
+    let bytes = read_if_present(storage, path)?;
+    let rival = bytes.map(|bytes| line::decode_rival(&bytes).ok_or_else(invalid));
+    rival.transpose()
 }
 
-/// `None` where there is no such file.
-fn read_line(storage: &dyn Storage, path: &Path) -> Result<Option<String>, ZabLogError> {
-    if !storage.exists(path) {
-        return Ok(None);
-    }
-    let bytes = snapshot::read_file(storage, path).map_err(|error| ZabLogError::io(path, error))?;
-    let text = String::from_utf8_lossy(&bytes);
-    Ok(Some(text.trim_end().to_owned()))
+fn read_if_present(storage: &dyn Storage, path: &Path) -> Result<Option<Vec<u8>>, ZabLogError> {
+    let bytes = storage
+        .exists(path)
+        .then(|| snapshot::read_file(storage, path));
+    bytes
+        .transpose()
+        .map_err(|error| ZabLogError::io(path, error))
 }
 
 struct LogReader<'a> {
@@ -320,6 +318,8 @@ struct LogReader<'a> {
     last: Zxid,
     /// Of segments that hold something newer than the snapshot.
     bytes: u64,
+    /// Of the last run of consecutive proposals that the snapshot covers.
+    digests: Vec<Digest>,
 }
 
 impl LogReader<'_> {
@@ -405,10 +405,15 @@ impl LogReader<'_> {
             if !in_order {
                 return Err(ZabLogError::hole(path, expected, zxid));
             }
-            self.last = zxid;
+            let before = std::mem::replace(&mut self.last, zxid);
             if zxid > self.recovered.snapshot {
                 self.recovered.proposals.push(proposal);
+                continue;
             }
+            if zxid.0 - 1 != before.0 {
+                self.digests.clear();
+            }
+            self.digests.push(Digest::of(&proposal));
         }
         Ok(())
     }

@@ -33,6 +33,11 @@ impl ZabLog {
         let segment = segment.clone();
         self.open = None;
         let (bytes, header) = self.read_segment(&segment)?;
+        let intact = segment::scan(&bytes, header.stamp);
+        if intact.proposals.last().is_none_or(|last| last.zxid < zxid) {
+            let why = format!("the batch at byte {} is invalid", intact.end);
+            return Err(ZabLogError::damaged(&segment.path, why));
+        }
         let cut = segment::cut(&bytes, header.stamp, zxid);
         write_privately(&*self.storage, &segment.path, &cut)
             .map_err(|error| ZabLogError::io(&segment.path, error))?;

@@ -224,6 +224,45 @@ fn decode_body(body: &[u8], into: &mut Vec<Proposal>) -> Option<()> {
     Some(())
 }
 
+/// The highest zxid of any valid batch from `position` on.
+pub(super) fn highest_zxid(segment: &[u8], mut position: usize, stamp: Stamp) -> Zxid {
+    let mut highest = Zxid::ZERO;
+    while position < segment.len() {
+        let mut batch = Vec::new();
+        let next = batch_at(segment, position, stamp, Some(&mut batch));
+        position = next.unwrap_or(position + ALIGNMENT);
+        highest = highest.max(batch.last().map_or(Zxid::ZERO, |last| last.zxid));
+    }
+    highest
+}
+
+/// How many proposals the invalid batch at `position` may hold; `u32::MAX` if that is unknown. `None` if no batch starts
+/// there: a reused file has bytes of its earlier content after the last batch.
+pub(super) fn torn_proposals(segment: &[u8], position: usize, stamp: Stamp) -> Option<u32> {
+    const MAX_FLIPPED_BITS: u32 = 4;
+    let marker = u32_at(segment, position).filter(|marker| *marker != 0)?;
+    if (marker ^ stamp.marker).count_ones() > MAX_FLIPPED_BITS {
+        return None;
+    }
+    let len = u32_at(segment, position + 4).unwrap_or(0) as usize;
+    let stated = u32_at(segment, position + 8).unwrap_or(0);
+    // The stated count may be the damaged part, so the proposals are counted too.
+    let (mut at, mut counted) = (position + BATCH_HEADER_LEN, 0);
+    let end = at.saturating_add(len);
+    while at < end
+        && u64_at(segment, at).is_some_and(|zxid| zxid != 0)
+        && let Some(word) = u32_at(segment, at + 8)
+    {
+        at += 12 + (word as usize & MAX_BODY_LEN);
+        counted += 1;
+    }
+    Some(if stated == 0 {
+        u32::MAX
+    } else {
+        stated.max(counted)
+    })
+}
+
 /// The segment without what is behind `zxid`. Batches that end before stay as they are.
 pub fn cut(segment: &[u8], stamp: Stamp, zxid: Zxid) -> Vec<u8> {
     let mut end = HEADER_LEN;

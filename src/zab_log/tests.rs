@@ -3,7 +3,7 @@ use bytes::Bytes;
 use super::*;
 use crate::disk::storage::{File, RealStorage};
 use crate::types::NodeId;
-use crate::zab::{ProposalKind, Recovered, Snapshot, Voter, Voters};
+use crate::zab::{ProposalKind, Recovered, Rival, Snapshot, Voter, Voters};
 
 const SALT: u32 = 7;
 

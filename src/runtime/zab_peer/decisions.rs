@@ -14,7 +14,9 @@ use crate::controller::command::{ApiError, Command, FormatCluster, Reply};
 use crate::controller::lease;
 use crate::controller::records::{Record, RequestRecord};
 use crate::controller::snapshot::encode_records;
-use crate::controller::{Environment, MetadataDelta, Mutations, decide, features};
+use crate::controller::{
+    Environment, MetadataDelta, Mutations, decide, features, founding_mark, producer_ids,
+};
 use crate::error::ErrorCode;
 use crate::types::{NodeId, TopicId, Zxid};
 use crate::zab::{Change, ReconfigError, Request, Voter, Voters};
@@ -38,6 +40,7 @@ impl Driver {
         let mut any = false;
         if leader == me {
             any |= self.format()?;
+            any |= self.mark_founding()?;
             for command in self.sessions.due(&self.speculative, self.now()) {
                 self.propose(&command, None)?;
                 any = true;
@@ -143,6 +146,12 @@ impl Driver {
         command: &Command,
         asked: Option<(NodeId, Uuid, u64)>,
     ) -> Result<Option<Reply>, ZabPeerError> {
+        if self.must_skip_producer_ids && matches!(command, Command::AllocateProducerIds(_)) {
+            self.must_skip_producer_ids = false;
+            if let Some(skip) = producer_ids::skip_ahead(&self.speculative, rand::random()) {
+                self.propose_records(vec![skip])?;
+            }
+        }
         let now = self.now();
         let decision = decide(
             &self.speculative,
@@ -166,19 +175,39 @@ impl Driver {
                 reply: Some(decision.reply),
             }));
         }
+        self.propose_records(records)?;
+        Ok(None)
+    }
+
+    fn propose_records(&mut self, records: Vec<Record>) -> Result<(), ZabPeerError> {
         let payload = self
             .scratch
             .encoded(|bytes| encode_records(&records, bytes));
         let Ok(zxid) = self.peer.propose(payload) else {
             // The epoch's counters are used up. Whoever asked asks again after the election.
-            return Ok(None);
+            return Ok(());
         };
         self.options.metrics.metadata_proposed();
         self.speculative
             .replay_all(zxid, &records, &mut MetadataDelta::default())
             .map_err(|error| ZabPeerError::Records(zxid, error.into()))?;
         self.proposed.push_back((zxid, records, Instant::now()));
-        Ok(None)
+        Ok(())
+    }
+
+    /// Returns whether the mark was proposed.
+    fn mark_founding(&mut self) -> Result<bool, ZabPeerError> {
+        let is_due = self.speculative.founding().is_none() && self.peer.is_leading();
+        if !is_due || !self.peer.are_voters_upgraded() {
+            return Ok(false);
+        }
+        let directories = self.peer.voters().iter().map(|(_, voter)| voter.directory);
+        let Some(mark) = founding_mark::decide(&self.speculative, directories) else {
+            return Ok(false);
+        };
+        tracing::info!("all nodes are upgraded; adding the cluster's founding mark");
+        self.propose_records(vec![mark])?;
+        Ok(true)
     }
 
     /// A cluster that is new gets its name from its first leader.

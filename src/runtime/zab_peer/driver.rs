@@ -44,6 +44,7 @@ use crate::security::token_bucket::Buckets;
 use crate::state_machine::Tick;
 use crate::types::{NodeId, Zxid};
 use crate::zab::{Event, Hello, Input, Peer, Proposal, ProposalKind, Ready};
+use crate::zab_log::ZabLogError;
 
 /// What one round takes in before it is written and sent: everybody's next flush shares it.
 const ROUND_MESSAGES: usize = 4096;
@@ -87,6 +88,10 @@ pub(super) struct Driver {
     pub(super) cluster_known: bool,
     /// As the log has it, before that is applied.
     pub(super) founding: Option<u64>,
+    /// This leader has not issued producer ids yet, and did not found the cluster.
+    pub(super) must_skip_producer_ids: bool,
+    /// The leader whose snapshot is being written over a different history.
+    pub(super) diverged_from: Option<NodeId>,
     /// For how long there was no leader.
     pub(super) looking_since: Option<Instant>,
     pub(super) outage: Outage,
@@ -312,7 +317,7 @@ impl Driver {
         self.told
             .extend(expired.map(|waiter| Told::Synced(waiter, Err(SubmitError::TimedOut))));
         self.bell.say(&mut self.told);
-        if self.snapshots.is_due() {
+        if self.snapshots.is_due() && self.diverged_from.is_none() {
             let image = self.published.load_full();
             let voters = self.peer.voters_at(image.applied()).clone();
             let writer = self.log.before_snapshot();
@@ -336,6 +341,11 @@ impl Driver {
             if let Some(outbound) = self.outbound.get(&to) {
                 outbound.send(&message);
             }
+        }
+        if let Some(leader) = self.peer.take_divergence() {
+            self.diverged_from = Some(leader);
+            self.options.metrics.metadata_damaged("diverged");
+            self.log.quarantine(leader);
         }
         if let Some(persist) = ready.persist {
             self.log.persist(persist);
@@ -389,6 +399,7 @@ impl Driver {
                 self.on_elected();
                 // All of the epoch's initial history was applied before.
                 self.speculative = self.committed.clone();
+                self.must_skip_producer_ids = !self.committed.cluster_id().is_empty();
                 let missed = i64::try_from(self.options.zab.timeout_ms).unwrap_or(i64::MAX);
                 let timeout = self.patience_ms();
                 self.sessions
@@ -517,6 +528,12 @@ impl Driver {
 
     /// The leader's snapshot takes the place of all that was applied here.
     fn restore(&mut self, zxid: Zxid, body: &[u8]) -> Result<(), ZabPeerError> {
+        if self.diverged_from.take().is_some() && self.shown.borrow().joined {
+            // Partitions and coordinators have acted on the other history, and their epochs cannot go back.
+            let why = "its history differed from the leader's and was replaced. Restart this node";
+            let (path, source) = (self.options.dir.clone(), std::io::Error::other(why));
+            return Err(ZabLogError::Io { path, source }.into());
+        }
         let image = MetadataImage::from_snapshot(body, zxid)
             .map_err(|error| ZabPeerError::Records(zxid, error))?;
         let delta = MetadataDelta::between(&self.committed, &image);
@@ -534,6 +551,10 @@ impl Driver {
 
     /// A new node learns where it is by what it applies first.
     fn learn_cluster(&mut self) {
+        if self.committed.founding().is_some() && self.founding != self.committed.founding() {
+            self.founding = self.committed.founding();
+            self.identify();
+        }
         let cluster_id = self.committed.cluster_id();
         if self.cluster_known || cluster_id.is_empty() {
             return;

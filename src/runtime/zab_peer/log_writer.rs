@@ -4,22 +4,29 @@
 //! which only it can read. After an error nothing is written any more: the node stops.
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::metrics::Metrics;
-use crate::types::Zxid;
+use crate::types::{NodeId, Zxid};
 use crate::zab::{Persist, Receipt, Write};
 use crate::zab_log::{SnapshotWriter, ZabLog, ZabLogError};
 
 /// One flush takes no more than about this much; the log refuses a write beyond a GiB.
 const FLUSH_BYTES: usize = 16 << 20;
 
+/// The file `extent` is flushed after this long without a write, so that commits rarely wait for it.
+const EXTENT_IDLE: Duration = Duration::from_millis(100);
+/// Under constant load it lags no longer than this.
+const EXTENT_MAX_LAG: Duration = Duration::from_secs(1);
+
 enum Work {
     Persist(Persist),
     BeforeSnapshot(Sender<SnapshotWriter>),
     AfterSnapshot(Zxid),
+    /// This leader's history is about to replace a different one.
+    Quarantine(NodeId),
 }
 
 /// What the peer's thread hears of the log's.
@@ -67,6 +74,10 @@ impl LogWriter {
         self.send(Work::AfterSnapshot(zxid));
     }
 
+    pub(super) fn quarantine(&self, leader: NodeId) {
+        self.send(Work::Quarantine(leader));
+    }
+
     /// The thread may have ended by an error, which it has told.
     fn send(&self, work: Work) {
         if let Some(queue) = &self.work {
@@ -88,7 +99,13 @@ impl Drop for LogWriter {
 }
 
 fn run(mut log: ZabLog, queue: &Receiver<Work>, metrics: &Metrics, told: impl Fn(Written)) {
-    while let Ok(first) = queue.recv() {
+    let mut lagging_since = Instant::now();
+    loop {
+        let first = match next_work(&mut log, queue, &mut lagging_since) {
+            Ok(Some(work)) => work,
+            Ok(None) => return,
+            Err(error) => return told(Written::Failed(error)),
+        };
         // Whoever is about to ask for more shares this flush. Where a core is free it costs nothing.
         std::thread::yield_now();
         let mut writes = Vec::new();
@@ -119,6 +136,7 @@ fn run(mut log: ZabLog, queue: &Receiver<Work>, metrics: &Metrics, told: impl Fn
                             let _ = writer.send(log.snapshot_writer());
                             Ok(())
                         }
+                        Work::Quarantine(leader) => quarantine(&log, leader),
                         Work::Persist(_) => Ok(()),
                     });
                 }
@@ -130,6 +148,36 @@ fn run(mut log: ZabLog, queue: &Receiver<Work>, metrics: &Metrics, told: impl Fn
             return;
         }
     }
+}
+
+/// `None` once the queue is closed. Flushes the file `extent` while it waits.
+fn next_work(
+    log: &mut ZabLog,
+    queue: &Receiver<Work>,
+    lagging_since: &mut Instant,
+) -> Result<Option<Work>, ZabLogError> {
+    if log.has_unflushed_extent() {
+        if lagging_since.elapsed() < EXTENT_MAX_LAG {
+            match queue.recv_timeout(EXTENT_IDLE) {
+                Ok(work) => return Ok(Some(work)),
+                Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {}
+            }
+        }
+        log.flush_extent()?;
+    }
+    let work = queue.recv().ok();
+    *lagging_since = Instant::now();
+    Ok(work)
+}
+
+fn quarantine(log: &ZabLog, leader: NodeId) -> Result<(), ZabLogError> {
+    let kept_in = log.quarantine()?;
+    tracing::error!(
+        leader = leader.0,
+        kept_in = %kept_in.display(),
+        "metadata history differs from the leader's; replacing it. A node was probably restored from an old copy, and committed changes may be lost"
+    );
+    Ok(())
 }
 
 fn flush(
@@ -176,7 +224,6 @@ fn join(before: &mut Vec<Write>, more: Vec<Write>) -> usize {
 mod tests {
     use super::*;
     use crate::disk::storage::RealStorage;
-    use crate::types::NodeId;
     use crate::zab::{Snapshot, Voter, Voters};
 
     /// As on a server that has joined with an empty disk and then runs for long.

@@ -465,14 +465,17 @@ fn compare_voters(peer: &Peer, options: &ZabPeerOptions) -> Result<(), Conflict>
     Ok(())
 }
 
-/// Of a cluster whose first records are still in the log.
+/// The founding mark, if the log holds it: among the first records, or in a short proposal of its own after an upgrade.
 fn founding_in(proposals: &[zab::Proposal]) -> Option<u64> {
+    const FIRST: usize = 8;
+    const SHORT_BYTES: usize = 128;
     let changes = proposals
         .iter()
         .filter(|one| one.kind == zab::ProposalKind::Data);
     let mut records = changes
-        .take(8)
-        .flat_map(|one| decode_records(&one.payload).unwrap_or_default());
+        .enumerate()
+        .filter(|(index, one)| *index < FIRST || one.payload.len() <= SHORT_BYTES)
+        .flat_map(|(_, one)| decode_records(&one.payload).unwrap_or_default());
     records.find_map(|record| match record {
         Record::Cluster(cluster) => cluster.founding,
         _ => None,
@@ -483,7 +486,7 @@ fn founding_in(proposals: &[zab::Proposal]) -> Option<u64> {
 /// milliseconds when there is little to read. A new ensemble becomes a new cluster.
 pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerError> {
     let Opened {
-        log,
+        mut log,
         recovered,
         snapshot,
     } = ZabLog::open(options.storage.clone(), &options.dir, rand::random())?;
@@ -497,10 +500,11 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
     let cluster_id = Some(committed.cluster_id()).filter(|id| !id.is_empty());
     let cluster_id = cluster_id.map(str::to_owned);
     // Only a server that has joined knows that the first records of its log were committed.
-    let founding = options
-        .cluster_id
-        .as_ref()
-        .and_then(|_| founding_in(&recovered.proposals));
+    let founding = options.cluster_id.as_ref().and_then(|_| {
+        committed
+            .founding()
+            .or_else(|| founding_in(&recovered.proposals))
+    });
     let peer_options = PeerOptions {
         directory: options.directory,
         cluster_id: cluster_id.clone().or_else(|| options.cluster_id.clone()),
@@ -510,7 +514,9 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         seed: rand::random(),
         ..PeerOptions::new(options.node, options.voters.clone())
     };
-    let peer = Peer::new(peer_options, recovered)?;
+    let doubt = log.track_extent(&recovered)?;
+    let mut peer = Peer::new(peer_options, recovered)?;
+    peer.enable_checks(doubt, log.take_earlier_digests());
     compare_voters(&peer, &options)?;
 
     let (queue, messages) = mpsc::channel(QUEUED_MESSAGES);
@@ -576,6 +582,8 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         ),
         cluster_known: cluster_id.is_some(),
         founding,
+        must_skip_producer_ids: false,
+        diverged_from: None,
         scratch: Default::default(),
         told: Vec::new(),
         bell: Bell::start(Told::tell).map_err(ZabPeerError::Thread)?,

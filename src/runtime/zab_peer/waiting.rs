@@ -57,6 +57,12 @@ impl Waiting {
             (Decision::Wait(_), false, _) => {
                 "it has a cluster, and asks the servers that ensemble.voters names beside it whether they have another"
             }
+            _ if peer.is_damaged() => {
+                "its metadata files were damaged, so it waits for a voter that has the lost changes. If no such voter is left, run dohle standalone on the node with the most recent change"
+            }
+            _ if peer.doubt().is_some() => {
+                "its last metadata write is incomplete and may have been committed, so it waits for a voter that has this write, or for all voters. If a voter is lost for good, run dohle standalone on the node with the most recent change"
+            }
             (_, true, Some(_)) => {
                 "its disk is new, and the cluster that it joins has no leader: a quorum of the voters has to be there with the disks that they had; if those are lost for good, dohle standalone on a server that has its own disk is the way forward"
             }

@@ -1,0 +1,56 @@
+//! The records that `dohle standalone` adds to a disk that may be a backup.
+//!
+//! Clients remember the highest leader epoch that they have seen, and ignore metadata with a lower one. Consumers also rely
+//! on a new epoch to notice that a log was truncated. So every partition continues far above the epoch in the backup.
+
+use crate::controller::image::MetadataImage;
+use crate::controller::records::{PartitionChangeRecord, Record};
+use crate::types::LeaderEpoch;
+
+/// More leader changes than a partition sees between two backups.
+const SKIPPED_LEADER_EPOCHS: i32 = 1 << 16;
+
+/// `chance` keeps two restores of the same backup apart. Mirrored partitions keep the epochs of their source.
+pub(crate) fn skip_leader_epochs(image: &MetadataImage, chance: u16) -> Vec<Record> {
+    let skipped = SKIPPED_LEADER_EPOCHS + i32::from(chance);
+    let mut records = Vec::new();
+    for topic in image.topics() {
+        for (index, state) in topic.partitions().filter(|(_, state)| !state.is_mirrored()) {
+            let mut change = PartitionChangeRecord::new(topic.id, index);
+            change.begin_epoch(state.leader);
+            let epoch = state.leader_epoch.0.checked_add(skipped);
+            change.epoch_at_least = epoch.filter(|epoch| *epoch < i32::MAX / 2).map(LeaderEpoch);
+            records.push(Record::PartitionChange(change));
+        }
+    }
+    records
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::command::{Command, CreateTopics};
+    use crate::controller::delta::MetadataDelta;
+    use crate::controller::testing::{cluster_of, run, topic};
+    use crate::types::{PartitionId, Zxid};
+
+    #[test]
+    fn leader_epochs_rise_and_leaders_stay() {
+        let mut image = cluster_of(&[(1, None), (2, None)]);
+        let create = CreateTopics {
+            topics: vec![topic("t", 2, 2)],
+            validate_only: false,
+        };
+        run(&mut image, Command::CreateTopics(create));
+        let before = image.clone();
+        let (zxid, records) = (Zxid(image.applied().0 + 1), skip_leader_epochs(&image, 7));
+        image
+            .replay_all(zxid, &records, &mut MetadataDelta::default())
+            .unwrap();
+        for index in [0, 1].map(PartitionId) {
+            let [old, new] = [&before, &image].map(|image| image.partition("t", index).unwrap());
+            assert_eq!(new.leader_epoch.0, old.leader_epoch.0 + 65_543);
+            assert_eq!((new.leader, &new.isr), (old.leader, &old.isr));
+        }
+    }
+}

@@ -1,0 +1,324 @@
+//! The storage fault model of the ensemble: flipped bits, zeroed blocks, truncated, missing, outdated and unreadable files,
+//! together with all other faults. The next node is damaged only after the previous one has resynchronized.
+//!
+//! In some runs a whole disk is set back instead, so that an epoch is used twice. Committed changes are lost then, whatever
+//! the nodes do. Such a run checks only that all nodes end with the same state.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::app::App;
+use super::chance::Chance;
+use super::disk::{Luck, SimDisk};
+use super::history::{Property, Violation, violated};
+use super::plan::{Beginning, Fault, Plan};
+use super::run::Run;
+use super::server::DIR;
+use super::world::{Event, World};
+use crate::disk::storage::{Storage, write_atomically};
+use crate::types::{NodeId, Zxid};
+use crate::zab::mutation::Mutation;
+use crate::zab_log::inspection::inspect;
+use crate::zab_log::repair::{Source, repair};
+
+/// As in `mutations`.
+pub(super) const FOUND: &[(Mutation, i32, u64)] = &[
+    (Mutation::ExtentUnchecked, 3, 1),
+    (Mutation::TornTailTrusted, 3, 1),
+    (Mutation::DamagedHistoryVotes, 3, 1),
+    (Mutation::DamageRefused, 3, 1),
+    (Mutation::ChecksumsIgnored, 3, 1),
+];
+
+const BLOCK_BYTES: usize = 512;
+
+type Files = BTreeMap<PathBuf, Vec<u8>>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Damage {
+    FlippedBit,
+    /// In the last batch, after a power cut that has set the extent back.
+    FlippedTail,
+    ZeroedBlock,
+    Truncated,
+    Missing,
+    Outdated,
+    Unreadable,
+}
+
+const DAMAGES: [Damage; 7] = [
+    Damage::FlippedBit,
+    Damage::FlippedTail,
+    Damage::ZeroedBlock,
+    Damage::Truncated,
+    Damage::Missing,
+    Damage::Outdated,
+    Damage::Unreadable,
+];
+
+#[derive(Debug, Default)]
+pub(crate) struct Damages {
+    /// The run sets a whole disk back, and damages no file.
+    forks: bool,
+    /// That has happened.
+    pub(super) is_forked: bool,
+    /// The node that was damaged last.
+    victim: Option<NodeId>,
+    /// Each node's files at some earlier time.
+    copies: BTreeMap<NodeId, Files>,
+}
+
+impl World {
+    pub(super) fn with_damage(run: Run, mut chance: Chance, traced: bool) -> Self {
+        let mut plan = Plan::new(run.voters, &mut chance);
+        let forks = run.voters == 3 && chance.permille(200);
+        let founds = chance.permille(500);
+        for (fault, weight) in Fault::ALL.iter().zip(&mut plan.weights) {
+            // A lost disk would be a second fault, and a node without other voters cannot resynchronize.
+            if matches!(fault, Fault::Wipe | Fault::Reconfigure) {
+                *weight = 0;
+            }
+        }
+        if founds {
+            plan.beginning = Beginning::Founded;
+        }
+        plan.faults_until += 20 * plan.settings.timeout_ms * 1000;
+        let mut world = Self::of(plan, chance, run.mutation, traced);
+        world.damages.forks = forks;
+        for server in world.servers.values_mut() {
+            server.has_checks = true;
+        }
+        world.schedule(100_000, Event::Damage);
+        world
+    }
+
+    pub(super) fn damage(&mut self) -> Result<(), Violation> {
+        if self.faults_over || self.damages.is_forked {
+            return Ok(());
+        }
+        if self.damages.forks {
+            self.fork();
+            return Ok(());
+        }
+        let next = self.now + self.a_while() / 2;
+        self.schedule(next, Event::Damage);
+        let nodes = self.nodes();
+        let node = self.chance.pick(&nodes).expect("there are servers");
+        if self.chance.permille(200) {
+            let files = self.files_of(node);
+            self.damages.copies.insert(node, files);
+        } else if self.is_current(node)
+            && self.damages.victim.is_none_or(|last| self.is_current(last))
+        {
+            self.damage_file(node);
+        }
+        Ok(())
+    }
+
+    fn is_current(&self, node: NodeId) -> bool {
+        let running = self.servers[&node].running.as_ref();
+        running.is_some_and(|running| running.peer.is_current() && running.app.zxid > Zxid::ZERO)
+    }
+
+    fn files_of(&self, node: NodeId) -> Files {
+        self.servers[&node].disk.files_in(Path::new(DIR))
+    }
+
+    fn damage_file(&mut self, node: NodeId) {
+        let damage = self.chance.pick(&DAMAGES).expect("there are some");
+        match damage {
+            Damage::FlippedTail => self.crash(node, Luck::Nothing),
+            Damage::FlippedBit if self.chance.permille(500) => self.cut_power(node),
+            _ => self.crash(node, Luck::Everything),
+        }
+        // The other holders of the newest changes are often away when the damaged node returns.
+        if self.chance.permille(500) {
+            let nodes = self.nodes();
+            let other = self.chance.pick(&nodes).expect("there are servers");
+            self.crash(other, Luck::Everything);
+        }
+        let files = self.files_of(node);
+        let paths: Vec<&PathBuf> = files.keys().collect();
+        let is_segment = |path: &&PathBuf| path.to_string_lossy().contains("/log.");
+        let path = match damage == Damage::FlippedTail || self.chance.permille(400) {
+            true => paths.iter().copied().rfind(is_segment),
+            false => self.chance.pick(&paths),
+        };
+        let Some(path) = path else { return };
+        self.note(|| format!("{node}: {damage:?} {}", path.display()));
+        self.stats.damaged_files += 1;
+        self.damages.victim = Some(node);
+        self.history.forget(node);
+        let mut bytes = files[path].clone();
+        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+        let at = match damage {
+            Damage::FlippedTail => used,
+            _ => self.chance.below(used as u64 + 1) as usize,
+        };
+        let disk = self.servers[&node].disk.clone();
+        match damage {
+            Damage::FlippedBit | Damage::FlippedTail => {
+                if let Some(byte) = bytes.get_mut(at) {
+                    *byte ^= 1 << self.chance.below(8);
+                }
+            }
+            Damage::ZeroedBlock => {
+                let block = bytes.chunks_mut(BLOCK_BYTES).nth(at / BLOCK_BYTES);
+                block.unwrap_or_default().fill(0);
+            }
+            Damage::Truncated => bytes.truncate(at),
+            Damage::Outdated => {
+                let copy = self
+                    .damages
+                    .copies
+                    .get(&node)
+                    .and_then(|copy| copy.get(path));
+                bytes = copy.cloned().unwrap_or(bytes);
+            }
+            Damage::Missing => return disk.remove_file(path).expect("it was listed"),
+            Damage::Unreadable => return disk.make_unreadable(path),
+        }
+        write_atomically(&disk, path, &bytes).expect("the disk works");
+    }
+
+    /// First call: node 1 is copied, and node 2 stops. Second call: node 1 is set back to the copy, and starts with node 2
+    /// while node 3 is away.
+    fn fork(&mut self) {
+        let (restored, early, intact) = (NodeId(1), NodeId(2), NodeId(3));
+        let timeout = self.plan.settings.timeout_ms * 1000;
+        let Some(copy) = self.damages.copies.remove(&restored) else {
+            let is_due = self.nodes().into_iter().all(|node| self.is_current(node));
+            let next = self.now + if is_due { 8 * timeout } else { timeout / 2 };
+            if is_due {
+                self.damages
+                    .copies
+                    .insert(restored, self.files_of(restored));
+                self.keep_away(early, next);
+            }
+            self.schedule(next, Event::Damage);
+            return;
+        };
+        self.note(|| format!("{restored} is restored from an old copy"));
+        self.damages.is_forked = true;
+        self.keep_away(intact, self.now + 8 * timeout);
+        // Observers that ran on would refuse to follow the restored voters.
+        for node in self.nodes() {
+            self.crash(node, Luck::Everything);
+        }
+        let disk = SimDisk::default();
+        disk.create_dir_all(Path::new(DIR)).expect("the disk works");
+        for (path, bytes) in copy {
+            write_atomically(&disk, &path, &bytes).expect("the disk works");
+        }
+        self.server(restored).disk = disk;
+    }
+
+    fn keep_away(&mut self, node: NodeId, until: u64) {
+        self.crash(node, Luck::Everything);
+        self.server(node).away_until = until;
+        self.schedule(until, Event::Start(node));
+    }
+
+    /// A running node with another state.
+    pub(super) fn differs_from(&self, app: &App) -> Option<NodeId> {
+        let mut servers = self.servers.values();
+        let other = servers.find(|server| server.running.as_ref().is_some_and(|r| r.app != *app));
+        other.map(|server| server.node)
+    }
+
+    pub(super) fn on_divergence(&mut self, node: NodeId) -> Result<(), Violation> {
+        self.stats.divergences += 1;
+        match self.damages.is_forked {
+            true => Ok(()),
+            false => violated(
+                Property::Sanity,
+                format!("{node} finds a divergence, and there is none"),
+            ),
+        }
+    }
+
+    /// Before a start. Sometimes the power fails during a first attempt.
+    pub(super) fn repair(&mut self, node: NodeId) -> Result<(), Violation> {
+        if !self.servers[&node].has_checks || self.mutation == Mutation::DamageRefused {
+            return Ok(());
+        }
+        let dir = Path::new(DIR);
+        let attempt = |disk: &SimDisk| {
+            let inspection = inspect(disk, dir)?;
+            repair(disk, dir, &inspection, Source::Peers).map(|_| inspection)
+        };
+        let mut disk = self.servers[&node].disk.clone();
+        if self.mutation == Mutation::ExtentUnchecked {
+            let forgotten = inspect(&disk, dir)
+                .is_ok_and(|found| !found.findings.is_empty() && found.doubt.is_some());
+            let extent = dir.join("extent");
+            if forgotten && disk.exists(&dir.join("acceptedEpoch")) && disk.exists(&extent) {
+                disk.remove_file(&extent).expect("it exists");
+            }
+        }
+        if self.chance.permille(200) {
+            disk.stop_after(self.chance.below(40) as usize);
+            let _ = attempt(&disk);
+            disk = disk.after_crash(Luck::Some, &mut self.chance);
+            self.server(node).disk = disk.clone();
+        }
+        let inspection = match attempt(&disk) {
+            Ok(inspection) => inspection,
+            Err(error) => {
+                return violated(Property::Sanity, format!("{node} is not repaired: {error}"));
+            }
+        };
+        let (findings, doubt) = (&inspection.findings, inspection.doubt);
+        self.note(|| format!("{node} finds {findings:?}, {doubt:x?}"));
+        if inspection.is_promise_lost && self.mutation == Mutation::ExtentUnchecked {
+            // Such a node gets a new directory id, and that is not the mistake to be found.
+            self.settled = true;
+        } else if inspection.is_promise_lost
+            || !findings.is_empty() && self.damages.victim != Some(node)
+        {
+            return violated(
+                Property::Sanity,
+                format!("{node} overestimates its damage: {findings:?}"),
+            );
+        }
+        Ok(())
+    }
+}
+
+fn run(seed: u64, voters: i32) -> Run {
+    Run {
+        damages: true,
+        ..Run::new(seed, voters)
+    }
+}
+
+#[test]
+fn one_bad_disk_loses_nothing_and_heals() {
+    let mut sum = super::stats::Stats::default();
+    for seed in 1.. {
+        if sum.steps >= 400_000 {
+            break;
+        }
+        let run = run(seed, [3, 3, 5][seed as usize % 3]);
+        let outcome = run.go();
+        assert!(outcome.violation.is_none(), "{}", run.explain());
+        sum.add(&outcome.stats);
+    }
+    println!("{sum}");
+    assert!(sum.damaged_files > 50, "{sum}");
+}
+
+#[test]
+fn every_mutation_of_damage_is_found() {
+    super::mutations::find_all(FOUND, run);
+}
+
+#[test]
+#[ignore = "runs for DOHLE_SIM_SECONDS"]
+fn soak() {
+    super::soak::count(|seed| {
+        let run = run(seed, [3, 3, 5][seed as usize % 3]);
+        let violation = run.go().violation;
+        violation.map_or(Ok(()), |violation| Err(format!("{run}: {violation}")))
+    });
+}

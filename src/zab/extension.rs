@@ -1,0 +1,171 @@
+//! Messages added after version 1 of the protocol, in a form that earlier releases tolerate.
+//!
+//! An extension travels as an ANSWER with a zxid that no proposal has. GREETING is the first message on a link. At that
+//! point the receiver neither follows nor leads the sender, so an earlier release drops it. The other extensions go only
+//! to nodes that have sent a greeting. Unknown tags and trailing bytes are ignored. Numbers are big-endian.
+//!
+//! ```text
+//! GREETING       1 | currentEpoch u32 | last zxid u64
+//! CHECKSUMS      2 | common zxid u64 | count u8 | for each: first zxid u64 | checksum u32
+//! WANTS_SNAPSHOT 3
+//! ```
+
+use bytes::{Buf, BufMut, BytesMut};
+
+use crate::types::{NodeId, Zxid};
+use crate::zab::checksums::{Digest, Digests};
+use crate::zab::doubt::{Doubt, Inquiry, Position};
+use crate::zab::message::Message;
+use crate::zab::peer::Peer;
+
+const MARK: Zxid = Zxid(u64::MAX);
+const GREETING: u8 = 1;
+const CHECKSUMS: u8 = 2;
+const WANTS_SNAPSHOT: u8 = 3;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Extension {
+    /// The sender reads extensions, and its history ends here.
+    Greeting(Position),
+    /// From the leader, before DIFF or TRUNC: running checksums of its history that end at `common`.
+    Checksums { common: Zxid, sums: Vec<Digest> },
+    /// To the leader: the histories differ, so DIFF and TRUNC cannot help.
+    WantsSnapshot,
+}
+
+impl Extension {
+    fn encode(&self) -> Message {
+        let mut payload = BytesMut::new();
+        match self {
+            Self::Greeting(position) => {
+                payload.put_u8(GREETING);
+                payload.put_u32(position.epoch);
+                payload.put_u64(position.last.0);
+            }
+            Self::Checksums { common, sums } => {
+                payload.put_u8(CHECKSUMS);
+                payload.put_u64(common.0);
+                payload.put_u8(sums.len() as u8);
+                for sum in sums {
+                    payload.put_u64(sum.zxid.0);
+                    payload.put_u32(sum.crc);
+                }
+            }
+            Self::WantsSnapshot => payload.put_u8(WANTS_SNAPSHOT),
+        }
+        Message::Answer {
+            seq: 0,
+            after: MARK,
+            payload: payload.freeze(),
+        }
+    }
+
+    fn decode(mut payload: &[u8]) -> Option<Self> {
+        match payload.try_get_u8().ok()? {
+            GREETING => Some(Self::Greeting(Position {
+                epoch: payload.try_get_u32().ok()?,
+                last: Zxid(payload.try_get_u64().ok()?),
+            })),
+            CHECKSUMS => {
+                let common = Zxid(payload.try_get_u64().ok()?);
+                let sums = (0..payload.try_get_u8().ok()?).map(|_| {
+                    let zxid = Zxid(payload.try_get_u64().ok()?);
+                    let crc = payload.try_get_u32().ok()?;
+                    Some(Digest { zxid, crc })
+                });
+                let sums = sums.collect::<Option<_>>()?;
+                Some(Self::Checksums { common, sums })
+            }
+            WANTS_SNAPSHOT => Some(Self::WantsSnapshot),
+            _ => None,
+        }
+    }
+}
+
+impl Peer {
+    /// Turns on the checks against damaged and outdated disks. Call it before `Input::Start`; without it the peer behaves
+    /// like an earlier release. `earlier` covers the proposals up to the snapshot that are still on disk.
+    pub(crate) fn enable_checks(&mut self, doubt: Option<Doubt>, earlier: Vec<Digest>) {
+        let in_memory = self.history.after(Zxid::ZERO).map(Digest::of);
+        self.digests = Some(Digests::new(earlier.into_iter().chain(in_memory)));
+        self.inquiry = doubt.map(Inquiry::new);
+    }
+
+    /// Whether every voter is connected and runs a release with extensions.
+    pub(crate) fn are_voters_upgraded(&self) -> bool {
+        let mut voters = self.voters().nodes();
+        voters.all(|node| node == self.id || self.greeted_by.contains(&node))
+    }
+
+    pub(super) fn greet(&mut self, node: NodeId) {
+        if self.digests.is_none() {
+            return;
+        }
+        // A damaged node is no candidate, so no other node may wait for its position.
+        let position = match self.is_damaged() {
+            true => Position::default(),
+            false => self.position(),
+        };
+        self.send(node, Extension::Greeting(position).encode());
+    }
+
+    pub(super) fn send_extension(&mut self, to: NodeId, extension: &Extension) {
+        if self.greeted_by.contains(&to) {
+            self.send(to, extension.encode());
+        }
+    }
+
+    /// Returns whether the message was an extension.
+    pub(super) fn on_extension(&mut self, from: NodeId, message: &Message) -> bool {
+        let (
+            Message::Answer {
+                after: MARK,
+                payload,
+                ..
+            },
+            Some(_),
+        ) = (message, &self.digests)
+        else {
+            return false;
+        };
+        match Extension::decode(payload) {
+            Some(Extension::Greeting(position)) => {
+                self.greeted_by.insert(from);
+                self.note_position(from, position);
+            }
+            Some(Extension::Checksums { common, sums }) => self.on_checksums(from, common, &sums),
+            Some(Extension::WantsSnapshot) => self.on_wants_snapshot(from),
+            None => {}
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extensions_round_trip_and_reject_truncation() {
+        let (zxid, crc) = (Zxid::new(2, 5), 77);
+        let all = [
+            Extension::Greeting(Position {
+                epoch: 3,
+                last: zxid,
+            }),
+            Extension::Checksums {
+                common: zxid,
+                sums: vec![Digest { zxid, crc }; 2],
+            },
+            Extension::WantsSnapshot,
+        ];
+        for extension in all {
+            let Message::Answer { payload, .. } = extension.encode() else {
+                panic!("earlier releases would close the link");
+            };
+            assert_eq!(Extension::decode(&payload[..payload.len() - 1]), None);
+            let longer = [&payload[..], b"of a later release"].concat();
+            assert_eq!(Extension::decode(&longer), Some(extension));
+        }
+    }
+}

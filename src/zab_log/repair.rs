@@ -1,0 +1,211 @@
+//! Brings a damaged directory into a state that `ZabLog::open` accepts: the intact prefix of the history, and a doubt that
+//! keeps this prefix out of elections until the node has synchronized with a leader.
+//!
+//! The doubt is durable before any file changes, so a crash during the repair only repeats the repair. No byte is discarded:
+//! affected files are moved or copied to `damaged.N` in the same directory.
+
+use std::path::{Path, PathBuf};
+
+use super::extent::{EXTENT, Extent};
+use super::inspection::{Inspection, contains};
+use super::segment::{self, Header};
+use super::{ACCEPTED_EPOCH, CURRENT_EPOCH, RIVAL, ZabLog, ZabLogError, line, snapshot};
+use crate::disk::storage::{Storage, write_privately};
+use crate::zab::doubt::Cause;
+
+const QUARANTINE_PREFIX: &str = "damaged.";
+const MAX_QUARANTINES: usize = 4;
+
+/// Where lost changes can come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// Other voters have them.
+    Peers,
+    /// This node is the only voter: damage is repaired only if no change is lost.
+    None,
+    /// The operator has accepted the loss.
+    LossAccepted,
+}
+
+/// Returns the directory that holds the damaged files, if there were any.
+///
+/// If the promise is lost and there are peers, no file of the ensemble remains. The node then needs a new directory id.
+pub(crate) fn repair(
+    storage: &dyn Storage,
+    dir: &Path,
+    inspection: &Inspection,
+    source: Source,
+) -> Result<Option<PathBuf>, ZabLogError> {
+    let recovered = &inspection.recovered;
+    let mut doubt = inspection.doubt;
+    if let (Source::None, Some(finding)) = (source, inspection.findings.first()) {
+        let damage = doubt.filter(|doubt| doubt.cause == Cause::Damage);
+        let loses_changes = damage.is_some_and(|doubt| doubt.limit.last > recovered.last_zxid());
+        if loses_changes
+            || recovered
+                .newest_voters()
+                .is_some_and(|voters| voters.len() > 1)
+        {
+            return Err(ZabLogError::damaged(&finding.path, finding.why.clone()));
+        }
+        // The only voter competes with no other history, so its epochs only have to rise.
+        doubt = None;
+    }
+    let found = inspection.extent.clone().unwrap_or_default();
+    let mut repaired = Extent {
+        accepted_epoch: recovered.accepted_epoch,
+        current_epoch: recovered.current_epoch,
+        last: recovered.last_zxid(),
+        landmarks: found.landmarks.clone(),
+        doubt,
+    };
+    repaired.landmarks.retain(|zxid| contains(recovered, *zxid));
+    if inspection.findings.is_empty() {
+        // `ZabLog::open` truncates a torn tail, and with it the reason for the doubt.
+        if (doubt, &repaired.landmarks) != (found.doubt, &found.landmarks) {
+            repaired.store(storage, dir)?;
+        }
+        return Ok(None);
+    }
+    let quarantine = Quarantine::create(storage, dir, found.doubt.is_some())?;
+    if inspection.is_promise_lost && source == Source::Peers {
+        // A crash must not leave a directory that looks intact, so the evidence goes last.
+        let small = [RIVAL, CURRENT_EPOCH, ACCEPTED_EPOCH, EXTENT].map(|name| dir.join(name));
+        let is_damaged = |path: &&PathBuf| inspection.findings.iter().any(|f| f.path == **path);
+        let (damaged, intact): (Vec<_>, Vec<_>) = small.iter().partition(is_damaged);
+        let mut all = inspection.files.iter().rev().chain(intact).chain(damaged);
+        all.try_for_each(|path| quarantine.move_in(path))?;
+        return Ok(Some(quarantine.path));
+    }
+    let is_damaged = |name| inspection.findings.iter().any(|f| f.path == dir.join(name));
+    if is_damaged(EXTENT) {
+        quarantine.move_in(&dir.join(EXTENT))?;
+    }
+    // Until the repair is complete the extent keeps its claims, and its epoch does not look stale.
+    let during = Extent {
+        accepted_epoch: recovered.accepted_epoch,
+        current_epoch: inspection.current_epoch_as_found,
+        doubt,
+        ..found
+    };
+    during.store(storage, dir)?;
+    cut_history(inspection, &quarantine)?;
+    let lines = [
+        (ACCEPTED_EPOCH, Some(recovered.accepted_epoch.to_string())),
+        (CURRENT_EPOCH, Some(recovered.current_epoch.to_string())),
+        (RIVAL, recovered.rival.map(line::encode_rival)),
+    ];
+    for (name, value) in lines {
+        let path = dir.join(name);
+        if is_damaged(name) || value.is_none() {
+            quarantine.move_in(&path)?;
+        }
+        if let Some(value) = value {
+            write(storage, &path, line::encode(&value).as_bytes())?;
+        }
+    }
+    repaired.store(storage, dir)?;
+    Ok(Some(quarantine.path))
+}
+
+/// Leaves only the intact prefix.
+fn cut_history(inspection: &Inspection, quarantine: &Quarantine<'_>) -> Result<(), ZabLogError> {
+    let storage = quarantine.storage;
+    for path in inspection.files.iter().rev() {
+        if inspection.unusable.contains(path) {
+            quarantine.move_in(path)?;
+        } else if inspection.partly_usable.contains(path) {
+            let bytes = quarantine.copy_in(path)?;
+            let header = Header::decode(&bytes)
+                .map_err(|_| ZabLogError::damaged(path, "its header is damaged"))?;
+            let last = inspection.recovered.last_zxid();
+            write(storage, path, &segment::cut(&bytes, header.stamp, last))?;
+        }
+    }
+    Ok(())
+}
+
+fn write(storage: &dyn Storage, path: &Path, bytes: &[u8]) -> Result<(), ZabLogError> {
+    write_privately(storage, path, bytes).map_err(|error| ZabLogError::io(path, error))
+}
+
+/// A directory `damaged.N`.
+struct Quarantine<'a> {
+    storage: &'a dyn Storage,
+    dir: &'a Path,
+    path: PathBuf,
+}
+
+impl<'a> Quarantine<'a> {
+    /// Deletes the oldest ones beyond the limit. While an earlier loss is unresolved they may hold the last copy, so the
+    /// newest ones go instead.
+    fn create(
+        storage: &'a dyn Storage,
+        dir: &'a Path,
+        is_unresolved: bool,
+    ) -> Result<Self, ZabLogError> {
+        let at_dir = |error| ZabLogError::io(dir, error);
+        let entries = storage.list(dir).map_err(at_dir)?;
+        let numbers = entries.iter().filter(|entry| entry.is_dir);
+        let numbers =
+            numbers.filter_map(|entry| entry.name.strip_prefix(QUARANTINE_PREFIX)?.parse().ok());
+        let mut numbers: Vec<u32> = numbers.collect();
+        numbers.sort_unstable();
+        let path_of = |number: u32| dir.join(format!("{QUARANTINE_PREFIX}{number}"));
+        let path = path_of(numbers.last().map_or(1, |last| last.saturating_add(1)));
+        if !is_unresolved {
+            numbers.reverse();
+        }
+        // Without a doubt there is room for one more, which an interrupted repair can replace.
+        let kept = MAX_QUARANTINES - if is_unresolved { 1 } else { 2 };
+        for old in numbers.into_iter().skip(kept).map(path_of) {
+            let removed = storage.remove_dir_all(&old);
+            removed.map_err(|error| ZabLogError::io(&old, error))?;
+        }
+        let created = storage.create_private_dir(&path);
+        created.map_err(|error| ZabLogError::io(&path, error))?;
+        storage.sync_dir(dir).map_err(at_dir)?;
+        Ok(Self { storage, dir, path })
+    }
+
+    fn target(&self, file: &Path) -> PathBuf {
+        self.path.join(file.file_name().unwrap_or_default())
+    }
+
+    fn move_in(&self, file: &Path) -> Result<(), ZabLogError> {
+        if !self.storage.exists(file) {
+            return Ok(());
+        }
+        let moved = self.storage.rename(file, &self.target(file));
+        let moved = moved.and_then(|()| self.storage.sync_dir(&self.path));
+        let moved = moved.and_then(|()| self.storage.sync_dir(self.dir));
+        moved.map_err(|error| ZabLogError::io(file, error))
+    }
+
+    fn copy_in(&self, file: &Path) -> Result<Vec<u8>, ZabLogError> {
+        let bytes = snapshot::read_file(self.storage, file);
+        let bytes = bytes.map_err(|error| ZabLogError::io(file, error))?;
+        write(self.storage, &self.target(file), &bytes)?;
+        Ok(bytes)
+    }
+}
+
+impl ZabLog {
+    /// Copies the history before a leader's different history replaces it. Returns the directory of the copy.
+    pub(crate) fn quarantine(&self) -> Result<PathBuf, ZabLogError> {
+        let quarantine = Quarantine::create(&*self.storage, &self.dir, false)?;
+        let snapshots = self.snapshots.iter().map(|zxid| self.snapshot_path(*zxid));
+        let segments = self.segments.iter().map(|segment| segment.path.clone());
+        for path in snapshots
+            .chain(segments)
+            .filter(|path| self.storage.exists(path))
+        {
+            quarantine.copy_in(&path)?;
+        }
+        Ok(quarantine.path)
+    }
+}
+
+#[cfg(test)]
+#[path = "repair_tests.rs"]
+mod tests;
