@@ -63,6 +63,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, dir: "/data", instance: "kafka-1:9404"}
             exp_annotations: {summary: "/data on kafka-1:9404 is offline"}
+  - name: DiskStalled
+    interval: 1m
+    input_series:
+      - {series: 'dohle_log_dir_stalled{dir="/data",instance="kafka-1:9404"}', values: '0x5 1x20'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: DiskStalled}
+      - eval_time: 8m
+        alertname: DiskStalled
+        exp_alerts:
+          - exp_labels: {severity: page, dir: "/data", instance: "kafka-1:9404"}
+            exp_annotations: {summary: "/data on kafka-1:9404 hangs or is very slow"}
   - name: DiskFull
     interval: 1m
     input_series:

@@ -27,6 +27,11 @@ groups:
         expr: dohle_log_dir_online == 0
         labels: {severity: page}
         annotations: {summary: "{{ $labels.dir }} on {{ $labels.instance }} is offline"}
+      - alert: DiskStalled
+        expr: dohle_log_dir_stalled == 1
+        for: 1m
+        labels: {severity: page}
+        annotations: {summary: "{{ $labels.dir }} on {{ $labels.instance }} hangs or is very slow"}
       - alert: DiskFull
         expr: dohle_log_dir_full == 1
         labels: {severity: page}

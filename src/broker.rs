@@ -21,7 +21,6 @@ use crate::api::APIS;
 use crate::config::broker::absolute;
 use crate::config::{BrokerConfig, Listener as ListenerConfig, PAGES, ReplicaSelector};
 use crate::controller::MetadataDelta;
-use crate::controller::Settings;
 use crate::controller::image::MetadataImage;
 use crate::controller::records::{ConfigResourceType, DirectoryId};
 use crate::controller::schema::OptionsTables;
@@ -53,8 +52,8 @@ use crate::runtime::zab_peer::{self, MetadataHandle, SubmitError, ZabPeerError, 
 use crate::runtime::zab_settings;
 use crate::runtime::{CheckListeners, Node, NodeParts, authorizer, wall_clock};
 use crate::runtime::{
-    balancer, directory_assignments, group_lag, isr_changes, log_dirs, rates, space_watch, story,
-    txn_markers,
+    balancer, directory_assignments, disk_monitor, group_lag, isolation, isr_changes, log_dirs,
+    rates, space_watch, story, txn_markers,
 };
 use crate::types::{NodeId, TopicId};
 use crate::zab::founding::Conflict;
@@ -404,6 +403,7 @@ async fn start_node(
     tokio::spawn(group_lag::run(Arc::clone(&node), shutdown.subscribe()));
     tokio::spawn(rates::run(Arc::clone(&node), shutdown.subscribe()));
     tokio::spawn(isr_changes::run(Arc::clone(&node), shutdown.subscribe()));
+    tokio::spawn(isolation::run(Arc::clone(&node), shutdown.subscribe()));
     tokio::spawn(links::run(Arc::clone(&node), shutdown.subscribe()));
     tokio::spawn(txn_markers::run(Arc::clone(&node), shutdown.subscribe()));
     let accepting = Listeners::new(
@@ -534,15 +534,7 @@ fn peer_options(
         zab: zab_settings::settings(config),
         links: (!alone || links.listener.is_some()).then_some(links),
         schema: Arc::new(OptionsTables),
-        settings: Settings {
-            num_partitions: config.num_partitions,
-            default_replication_factor: i16::try_from(config.default_replication_factor)
-                .unwrap_or(i16::MAX),
-            unclean_leader_election: config.unclean_leader_election_enable,
-            durable_acks: config.log_durable_acks,
-            min_insync_replicas: config.min_insync_replicas,
-            node: me,
-        },
+        settings: zab_settings::controller_settings(config),
         open: zab_settings::open_limits(config),
         mutation_windows: Windows::of(
             config.controller_quota_window_num,
@@ -576,6 +568,9 @@ fn start_threads(
     for place in node.partitions.log_dirs().places() {
         let (flusher, metrics) = (Arc::clone(&place.flusher), Arc::clone(&node.metrics));
         spawn("log-flusher", Box::new(move || flusher.run(&metrics)))?;
+        let (node, place, stop) = (Arc::clone(node), place.clone(), Arc::clone(stop));
+        let probes = move || disk_monitor::run_probes(&node, &place, &stop);
+        spawn("log-dir-probe", Box::new(probes))?;
     }
     let partitions = Arc::clone(&node.partitions);
     spawn("log-maker", Box::new(move || partitions.maker().run()))?;
@@ -594,6 +589,9 @@ fn start_threads(
             Box::new(move || node.partitions.mover().run(&node, &runtime)),
         )?;
     }
+    let (watched, stopping) = (Arc::clone(node), Arc::clone(stop));
+    let watchdog = move || disk_monitor::run(&watched, &runtime, &stopping);
+    spawn("log-dir-health", Box::new(watchdog))?;
     let (watched, stopping) = (Arc::clone(node), Arc::clone(stop));
     spawn(
         "log-dir-space",

@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::RequestContext;
-use super::partition_view::{broker_ids, leader, offline_replicas};
+use super::partition_view::{broker_ids, offline_replicas, serving_leader};
 use crate::controller::image::MetadataImage;
 use crate::controller::topic_image::{PartitionState, TopicImage};
 use crate::controller::topics::{is_internal, validate_name};
@@ -162,7 +162,7 @@ fn describe(
         .partitions()
         .skip(from)
         .take(limit)
-        .map(|(index, state)| describe_partition(ctx, image, index, state))
+        .map(|(index, state)| describe_partition(ctx, image, (topic.id, index), state))
         .collect();
     DescribeTopicPartitionsResponseTopic::default()
         .with_name(Some(topic_name(&topic.name)))
@@ -177,10 +177,11 @@ fn describe(
 fn describe_partition(
     ctx: &RequestContext,
     image: &MetadataImage,
-    index: PartitionId,
+    (topic, index): (TopicId, PartitionId),
     state: &PartitionState,
 ) -> DescribeTopicPartitionsResponsePartition {
-    let leader_id = leader(ctx, image, state).map_or(-1, |leader| leader.0);
+    let leader = serving_leader(ctx, image, ((topic, index), state), false);
+    let leader_id = leader.map_or(-1, |leader| leader.0);
     DescribeTopicPartitionsResponsePartition::default()
         .with_partition_index(index.0)
         .with_leader_id(BrokerId(leader_id))

@@ -9,6 +9,8 @@ use serde::Serialize;
 
 use super::RequestContext;
 use crate::explain::inside::{Question, TAG};
+use crate::explain::stalled_disk;
+use crate::runtime::disk_monitor;
 use crate::security::authorizer::CLUSTER;
 use crate::security::{Operation, ResourceType};
 
@@ -18,7 +20,14 @@ pub(super) fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTre
         .get(&TAG)
         .and_then(|text| serde_json::from_slice(text).ok());
     let told = question.and_then(|question| tell(ctx, question));
-    told.map(|told| (TAG, told.into())).into_iter().collect()
+    let mut fields: BTreeMap<_, _> = told.map(|told| (TAG, told.into())).into_iter().collect();
+    if asked.contains_key(&stalled_disk::TAG)
+        && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
+    {
+        let disks = json(disk_monitor::stalled_disks(&ctx.node));
+        fields.extend(disks.map(|disks| (stalled_disk::TAG, disks.into())));
+    }
+    fields
 }
 
 fn json(told: impl Serialize) -> Option<Vec<u8>> {

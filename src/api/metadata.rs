@@ -16,7 +16,7 @@ use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, Topi
 use kafka_protocol::protocol::StrBytes;
 
 use super::describe_quorum::METADATA_TOPIC;
-use super::partition_view::{broker_ids, is_reachable, leader, offline_replicas};
+use super::partition_view::{broker_ids, is_reachable, offline_replicas, serving_leader};
 use super::shown_brokers::{controller, shown};
 use super::submit::{paid, received, tell_of_topics};
 use super::{Asked, RequestContext, RequestError, Response, all_topics, decode};
@@ -62,7 +62,11 @@ pub(super) async fn handle(
         show_cluster_operations(&ctx, &request, &mut rest);
         return Ok(Some(all_topics::answer(&ctx, &rest).await?));
     }
-    let (image, refused) = prepare(&ctx, &request, &wanted).await;
+    let (mut image, refused) = prepare(&ctx, &request, &wanted).await;
+    if ctx.node.isolated.any() {
+        // A deposed leader may know its successor before it can apply the election.
+        image = ctx.node.newest_metadata();
+    }
     let size = |topic: Option<&Arc<TopicImage>>| topic.map_or(1, |topic| topic.partition_count());
     let count = match &wanted {
         Wanted::All => image.partition_count(),
@@ -133,8 +137,40 @@ fn describe_wanted(
     }
     let mut response = with_brokers(ctx);
     response.topics = topics;
+    if ctx.node.isolated.any() {
+        redirect(ctx, image, &mut response);
+    }
     show_cluster_operations(ctx, request, &mut response);
     response
+}
+
+/// Clients keep asking the broker that they are connected to, and an isolated broker never learns of the new leaders. If it serves none of the requested
+/// partitions, it leaves itself out of the brokers. Older versions of librdkafka ignore that, so their connection is closed.
+fn redirect(ctx: &RequestContext, image: &MetadataImage, response: &mut MetadataResponse) {
+    let (me, is_producer) = (ctx.node.id, ctx.activity.was_refused());
+    let (mut hides_any, mut serves_any) = (false, false);
+    for topic in &mut response.topics {
+        let Some(known) = image.topic_by_id(TopicId(topic.topic_id)) else {
+            continue;
+        };
+        for (shown, (index, state)) in topic.partitions.iter_mut().zip(known.partitions()) {
+            match serving_leader(ctx, image, ((known.id, index), state), is_producer) {
+                _ if state.leader != me => {}
+                Err(ErrorCode::LeaderNotAvailable) => {
+                    hides_any = true;
+                    shown.leader_id = BrokerId(-1);
+                    shown.error_code = ErrorCode::LeaderNotAvailable.code();
+                }
+                _ => serves_any = true,
+            }
+        }
+    }
+    if hides_any && !serves_any && response.brokers.len() > 1 {
+        response.brokers.retain(|broker| broker.node_id.0 != me.0);
+        if ctx.activity.is_librdkafka() {
+            ctx.activity.dismiss();
+        }
+    }
 }
 
 fn show_cluster_operations(
@@ -343,7 +379,7 @@ pub(super) fn describe(
 ) -> MetadataResponseTopic {
     let partitions = topic
         .partitions()
-        .map(|(index, state)| describe_partition(ctx, image, index, state))
+        .map(|(index, state)| describe_partition(ctx, image, (topic.id, index), state))
         .collect();
     MetadataResponseTopic::default()
         .with_name(Some(topic_name(topic.name.to_string())))
@@ -356,10 +392,10 @@ pub(super) fn describe(
 fn describe_partition(
     ctx: &RequestContext,
     image: &MetadataImage,
-    index: PartitionId,
+    (topic, index): (TopicId, PartitionId),
     state: &PartitionState,
 ) -> MetadataResponsePartition {
-    let (leader_id, error) = match leader(ctx, image, state) {
+    let (leader_id, error) = match serving_leader(ctx, image, ((topic, index), state), false) {
         Ok(leader) => (leader.0, ErrorCode::None),
         Err(ErrorCode::ListenerNotFound) if ctx.version < 6 => (-1, ErrorCode::LeaderNotAvailable),
         Err(code) => (-1, code),

@@ -8,7 +8,8 @@ use crate::controller::image::MetadataImage;
 use crate::controller::node_list::NodeList;
 use crate::controller::topic_image::PartitionState;
 use crate::error::ErrorCode;
-use crate::types::NodeId;
+use crate::replication::admission::Isolated;
+use crate::types::{NodeId, PartitionId, TopicId};
 
 /// Whether clients of this listener can reach the broker.
 pub(super) fn is_reachable(image: &MetadataImage, id: NodeId, listener: &str) -> bool {
@@ -54,12 +55,28 @@ pub(super) fn leader(
     }
 }
 
+/// The same for producers and consumers: an isolated leader does not name itself. While its peers are down it still does, so that consumers can read,
+/// unless `is_producer`.
+pub(super) fn serving_leader(
+    ctx: &RequestContext,
+    image: &MetadataImage,
+    (id, state): ((TopicId, PartitionId), &PartitionState),
+    is_producer: bool,
+) -> Result<NodeId, ErrorCode> {
+    let leader = leader(ctx, image, state)?;
+    let isolated = (leader == ctx.node.id).then(|| ctx.node.isolated.get(id, state));
+    match isolated.flatten() {
+        Some(Isolated::CutOff) => Err(ErrorCode::LeaderNotAvailable),
+        Some(Isolated::PeersDown) if is_producer => Err(ErrorCode::LeaderNotAvailable),
+        _ => Ok(leader),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::controller::records::DirectoryId;
     use crate::controller::testing::{cluster_of, fence, lies_in, partition_of};
-    use crate::types::PartitionId;
 
     #[test]
     fn a_replica_is_offline_with_its_broker_its_listener_or_its_directory() {

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::partition_view::leader;
+use super::partition_view::serving_leader;
 use super::refused_batches::{Sequenced, Target};
 use super::transactional_produce::{self, Postponed, is_of_several, new_transaction};
 use super::{RequestContext, RequestError, Response};
@@ -42,6 +42,8 @@ const ACKS_ALL: i16 = -1;
 const ADMIN_CLIENT: &str = "__admin_client";
 /// How soon a client's shorter timeout is looked at again while this node's disk writes.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// How often a refused request checks whether the handover is complete.
+const HANDOVER_POLL: Duration = Duration::from_millis(2);
 
 /// What a request has to wait for.
 #[derive(Default)]
@@ -127,7 +129,9 @@ pub(super) async fn handle(
             *answer = ProducePartitionResponse::failed(answer.index, code);
         }
     }
-    tell_leaders(&ctx, &mut response);
+    if first_error(&response).is_some() {
+        redirect(&ctx, &mut response, deadline).await;
+    }
     for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
         ctx.node.metrics.replied_error(KEY, partition.error);
     }
@@ -483,6 +487,29 @@ fn first_error(response: &ProduceResponse) -> Option<ErrorCode> {
         .find(|code| code.is_error())
 }
 
+/// Prepares the NOT_LEADER_OR_FOLLOWER errors of a response. During a handover it waits for the new leader, so that the client needs only one retry.
+async fn redirect(ctx: &RequestContext, response: &mut ProduceResponse, deadline: Instant) {
+    let node = &ctx.node;
+    let mut refused = Vec::new();
+    for topic in &response.topics {
+        let all = topic.partitions.iter();
+        let here = all.filter(|it| it.error == ErrorCode::NotLeaderOrFollower);
+        refused.extend(here.filter_map(|it| match topic.topic_id.is_zero() {
+            true => node.partitions.by_name(&topic.name, it.index).ok(),
+            false => node.partitions.by_id(topic.topic_id, it.index).ok(),
+        }));
+    }
+    if !refused.is_empty() && node.isolated.any() {
+        ctx.activity.set_refused();
+    }
+    for partition in refused {
+        while partition.is_paused() && Instant::now() < deadline {
+            tokio::time::sleep(HANDOVER_POLL).await;
+        }
+    }
+    tell_leaders(ctx, response);
+}
+
 /// A client that asked the wrong broker is told the right one (KIP-951).
 fn tell_leaders(ctx: &RequestContext, response: &mut ProduceResponse) {
     if ctx.version < 10 {
@@ -519,14 +546,15 @@ impl RequestContext {
         id: crate::types::TopicId,
         index: crate::types::PartitionId,
     ) -> Option<(CurrentLeader, NodeEndpoint)> {
-        let image = self.node.metadata();
+        let image = self.node.newest_metadata();
         let topic = if id.is_zero() {
             image.topic(name)
         } else {
             image.topic_by_id(id)
         };
-        let state = topic?.partition(index)?;
-        let broker = image.broker(leader(self, &image, state).ok()?)?;
+        let (id, state) = (topic?.id, topic?.partition(index)?);
+        let leader = serving_leader(self, &image, ((id, index), state), true);
+        let broker = image.broker(leader.ok()?)?;
         let endpoint = broker.endpoint(&self.listener)?;
         Some((
             CurrentLeader {

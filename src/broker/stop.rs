@@ -50,8 +50,8 @@ impl Broker {
         self.metadata.close().await;
     }
 
-    /// Has the controller elect other leaders while this node still serves: its clients hear at once who they are. Leaders that
-    /// it follows wait for it no longer.
+    /// Has the controller elect other leaders while this node still serves, so that its clients learn of them at once. `Node::submit` first lets the
+    /// waiting produces finish. The leaders that this node follows stop waiting for it.
     async fn hand_over(&self) {
         let (image, config) = (self.node.metadata(), self.node.config());
         let Some(broker) = image.broker(self.node.id) else {

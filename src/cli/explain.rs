@@ -146,7 +146,9 @@ fn run_one(what: What) -> Result<(), String> {
         What::Partition { partition, asked } => partitions(&partition, &asked),
         What::Broker { id, asked } => tell(&asked, async |client| {
             let found = facts::broker(client, id).await?;
-            Ok(Answer::of(broker::explain(&found), broker::well(id)))
+            let findings = broker::explain(&found);
+            let findings = facts::with_stalled_disks(client, &[found], findings).await;
+            Ok(Answer::of(findings, broker::well(id)))
         }),
         What::Disk { asked } => tell(&asked, async |client| {
             let (dirs, topics) = facts::disks(client).await?;
@@ -184,6 +186,7 @@ fn all(asked: &Asked) -> Result<(), String> {
         let partitions = facts::troubled(client, TOPICS).await?;
         let disks = facts::troubled_disks(client).await;
         let findings = cluster::explain(&brokers, &partitions, &disks);
+        let findings = facts::with_stalled_disks(client, &brokers, findings).await;
         Ok(Answer::of(findings, cluster::WELL.to_owned()))
     })
 }

@@ -152,6 +152,7 @@ async fn explain(
             let brokers = facts::ask_brokers(&client, brokers).await;
             let disks = facts::troubled_disks(&client).await;
             let findings = cluster::explain(&brokers, &partitions, &disks);
+            let findings = facts::with_stalled_disks(&client, &brokers, findings).await;
             Ok(Answer::of(findings, cluster::WELL.to_owned()))
         }
         ["broker", id] => {
@@ -159,7 +160,9 @@ async fn explain(
             brokers.retain(|facts| facts.id.to_string() == *id);
             let found = facts::ask_brokers(&client, brokers).await.pop();
             let found = found.ok_or_else(|| NoPage::None(format!("broker {id}")))?;
-            Ok(Answer::of(broker::explain(&found), broker::well(found.id)))
+            let (findings, well) = (broker::explain(&found), broker::well(found.id));
+            let findings = facts::with_stalled_disks(&client, &[found], findings).await;
+            Ok(Answer::of(findings, well))
         }
         ["disk"] => {
             // Kafka shows the names of all topics on a disk to the same users.

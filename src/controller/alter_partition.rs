@@ -8,6 +8,7 @@ use crate::controller::command::{
     AlterPartition, AlteredPartition, ApiError, InSyncReplica, Lack, PartitionIsr,
 };
 use crate::controller::decide::Settings;
+use crate::controller::disk_health;
 use crate::controller::image::MetadataImage;
 use crate::controller::partition_change::{PartitionChange, Rules};
 use crate::controller::records::Record;
@@ -37,8 +38,17 @@ pub fn alter(
             .or_else(|| topic.partition(wanted.partition));
         let mut state = known.ok_or(ErrorCode::UnknownTopicOrPartition)?.clone();
         check(image, command.broker, &state, wanted)?;
+        let rules = Rules::of(image, settings, topic);
+        let is_sidelined = |id| disk_health::is_sidelined(image, &state, id, rules.min_isr);
+        if wanted
+            .new_isr
+            .iter()
+            .any(|replica| is_sidelined(replica.id))
+        {
+            return Err(ErrorCode::IneligibleReplica.into());
+        }
 
-        let mut change = PartitionChange::new(&state, Rules::of(image, settings, topic));
+        let mut change = PartitionChange::new(&state, rules).with_disk_health(image);
         let yields = wanted.lacks.map(|_| command.broker);
         if yields.is_some() {
             change.isr.retain(|node| *node != command.broker);

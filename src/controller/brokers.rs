@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::controller::command::{ApiError, ChangeBroker, MarkBrokers, RegisterBroker};
 use crate::controller::decide::Settings;
+use crate::controller::disk_health;
 use crate::controller::elections::{Event, on_event};
 use crate::controller::features::METADATA_VERSION;
 use crate::controller::image::{BrokerRegistration, MetadataImage};
@@ -200,8 +201,18 @@ pub fn change(
         (false, true) => Event::Returned(command.id),
         _ => Event::DirectoriesFailed(command.id, &failed),
     };
-    records.extend(on_event(&after, event, settings));
+    records.extend(on_change(after, event, settings));
     Ok(records)
+}
+
+/// The event's changes, then those that the health of the disks calls for.
+fn on_change(mut after: MetadataImage, event: Event<'_>, settings: &Settings) -> Vec<Record> {
+    let mut records = on_event(&after, event, settings);
+    if disk_health::any_impaired(&after) {
+        replay_on_scratch(&mut after, &records);
+        records.extend(disk_health::reroute(&after, settings));
+    }
+    records
 }
 
 /// Whether brokers are to be emptied, and whether they have their share.

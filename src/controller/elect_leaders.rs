@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::controller::command::{ApiError, ElectLeaders, ElectedPartition, ElectionType};
 use crate::controller::decide::Settings;
+use crate::controller::disk_health;
 use crate::controller::image::MetadataImage;
 use crate::controller::partition_change::{Election, PartitionChange, Rules};
 use crate::controller::records::{DirectoryId, PartitionChangeRecord, Record};
@@ -121,7 +122,7 @@ fn decide(
     rules: Rules,
     election: Election,
 ) -> Option<PartitionChangeRecord> {
-    let mut change = PartitionChange::new(state, rules);
+    let mut change = PartitionChange::new(state, rules).with_disk_health(image);
     change.election = election;
     change.decide(topic.id, partition, &|node| image.may_lead(state, node))
 }
@@ -174,9 +175,13 @@ pub fn without_candidates(image: &MetadataImage) -> BTreeMap<TopicId, Vec<Partit
 }
 
 /// Partitions without a leader get one where somebody may lead, uncleanly where that is allowed; of the others as many as
-/// `most` go back to their preferred leaders.
+/// `most` go back to their preferred leaders. With `most` 0, duties move away from impaired disks instead.
 pub fn rebalance(image: &MetadataImage, settings: &Settings, most: usize) -> Vec<Record> {
     let mut records = elect_uncleanly(image, settings);
+    if most == 0 {
+        records.extend(disk_health::reroute(image, settings));
+        return records;
+    }
     let is_led =
         |state: &PartitionState| state.leader != NodeId::NONE && !state.is_preferred_leader();
     let changes = elections(image, settings, &is_led, |_| Election::Preferred);

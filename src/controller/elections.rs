@@ -185,7 +185,7 @@ fn decide(
     event: Event<'_>,
     of_topic: OfTopic,
 ) -> Option<PartitionChangeRecord> {
-    let mut change = PartitionChange::new(state, of_topic.rules);
+    let mut change = PartitionChange::new(state, of_topic.rules).with_disk_health(image);
     let is_gone = |node: NodeId| match event {
         Event::Left(broker, others) => node == broker || others.contains(&node),
         Event::DirectoriesFailed(broker, _) => node == broker,

@@ -49,6 +49,7 @@ pub struct Lease {
     /// Answered, and good as soon as so much is applied: since when.
     answered: VecDeque<(Tick, Zxid)>,
     due: Tick,
+    heard_until: Tick,
 }
 
 impl Lease {
@@ -62,6 +63,7 @@ impl Lease {
             open: VecDeque::new(),
             answered: VecDeque::new(),
             due: Tick(0),
+            heard_until: Tick(0),
         }
     }
 
@@ -88,8 +90,14 @@ impl Lease {
         while let Some(open) = self.open.pop_front_if(|open| open.number <= number) {
             if open.number == number {
                 self.answered.push_back((open.asked, committed));
+                self.heard_until = open.asked.plus_ms(self.lasts_ms);
             }
         }
+    }
+
+    /// Until when the lease would last if everything committed were applied.
+    pub(crate) fn heard_until(&self) -> Tick {
+        self.heard_until
     }
 
     /// Until when the lease goes now, where that is news.
@@ -105,6 +113,7 @@ impl Lease {
     pub fn give_up(&mut self) {
         self.open.clear();
         self.answered.clear();
+        self.heard_until = Tick(0);
         self.due = Tick(0);
     }
 }

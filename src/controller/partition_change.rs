@@ -7,6 +7,7 @@
 //! still on its disk (`promises.rs`). Who led last may lead again, as an unclean leader, when nobody is eligible.
 
 use crate::controller::decide::Settings;
+use crate::controller::disk_health::{self, DiskHealth};
 use crate::controller::features::ELIGIBLE_LEADER_REPLICAS;
 use crate::controller::image::MetadataImage;
 use crate::controller::node_list::NodeList;
@@ -80,6 +81,8 @@ pub(super) struct PartitionChange<'a> {
     pub emptied: Option<NodeId>,
     pub elr: Vec<NodeId>,
     pub volatile: bool,
+    /// The replicas whose disks are not healthy.
+    disks: Vec<(NodeId, DiskHealth)>,
 }
 
 /// Nobody, or a node, and whether it may lack committed records.
@@ -109,7 +112,19 @@ impl<'a> PartitionChange<'a> {
             emptied: None,
             elr: state.elr().to_vec(),
             volatile: state.volatile,
+            disks: Vec::new(),
         }
+    }
+
+    /// An election then avoids a slow or full disk if another candidate has a better one.
+    pub fn with_disk_health(mut self, image: &MetadataImage) -> Self {
+        self.disks = disk_health::of_replicas(image, self.state);
+        self
+    }
+
+    fn disk(&self, node: NodeId) -> DiskHealth {
+        let found = self.disks.iter().find(|(id, _)| *id == node);
+        found.map(|(_, health)| *health).unwrap_or_default()
     }
 
     /// The record, or nothing when all stays as it is. `serves`: who could lead, whatever it has.
@@ -211,12 +226,18 @@ impl<'a> PartitionChange<'a> {
             leader: *leader,
             unclean: false,
         };
-        let preferred = self.replicas.first().filter(|node| is_valid(node));
+        let candidates = || self.replicas.iter().filter(|node| is_valid(node));
+        let is_fit = |node: &&NodeId| {
+            let is_better = |other: &NodeId| self.disk(**node).is_worse_than(self.disk(*other));
+            is_valid(node) && (self.disks.is_empty() || !candidates().any(is_better))
+        };
+        let preferred = self.replicas.first().filter(is_fit);
         if let (Election::Preferred, Some(preferred)) = (self.election, preferred) {
             return clean(preferred);
         }
         let valid = Some(&self.state.leader).filter(|leader| is_valid(leader));
-        if let Some(leader) = valid.or_else(|| self.replicas.iter().find(|node| is_valid(node))) {
+        let next = || candidates().find(is_fit).or_else(|| candidates().next());
+        if let Some(leader) = valid.or_else(next) {
             return clean(leader);
         }
         let any = || {

@@ -49,7 +49,7 @@ fn alter_one(
     let state =
         state.ok_or_else(|| unknown(format!("Unable to find partition {name}:{partition}.")))?;
     let rules = Rules::of(image, settings, topic);
-    let mut change = PartitionChange::new(state, rules);
+    let mut change = PartitionChange::new(state, rules).with_disk_health(image);
     match &wanted.replicas {
         Some(replicas) => {
             check_manual_assignment(image, replicas, None)?;

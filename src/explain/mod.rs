@@ -10,6 +10,7 @@ pub mod group;
 pub mod inside;
 pub mod partition;
 pub mod retention;
+pub(crate) mod stalled_disk;
 
 use std::fmt;
 

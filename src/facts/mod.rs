@@ -7,6 +7,7 @@ mod disk;
 mod group;
 mod partition;
 mod retention;
+mod stalled_disk;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +21,8 @@ pub use disk::{disks, troubled_disks};
 pub use group::{LOOK_FOR, any_group, group};
 pub use partition::{partitions, troubled};
 pub use retention::retention;
+#[doc(hidden)]
+pub use stalled_disk::with_stalled_disks;
 
 use crate::client::configs::TOPIC;
 use crate::client::{Client, ClientError, To};

@@ -71,6 +71,9 @@ metrics! {
     LOG_DIR_FREE: Gauge "dohle_log_dir_free_bytes" ["dir"] "Bytes that are free on a log directory's disk";
     LOG_DIR_FLOOR: Gauge "dohle_log_dir_min_free_bytes" ["dir"] "Bytes below which producers are refused";
     LOG_DIR_REFUSED: Counter "dohle_log_dir_refused_appends_total" ["dir"] "Appends refused for want of room";
+    LOG_DIR_STALLED: Gauge "dohle_log_dir_stalled" ["dir"] "1 while flushes in a log directory are too slow for log.flush.timeout.ms, and until it has recovered";
+    LOG_DIR_STALLS: Counter "dohle_log_dir_stalls_total" ["dir"] "Times that a log directory has stalled";
+    LOG_DIR_PROBE: Gauge "dohle_log_dir_probe_seconds" ["dir"] "Duration of the last test write and flush in a log directory, or of the running one if that is longer";
     JOURNAL_FLUSH_DURATION: Histogram "dohle_log_journal_flush_duration_seconds" [] "One write and flush of a log directory's journal";
     JOURNAL_BYTES: Counter "dohle_log_journal_bytes_total" [] "Bytes of record batches written a second time, to a journal";
     COLD_READS: Counter "dohle_cold_reads_total" [] "Pieces of logs and indexes that a reader waited for since they were not in memory";

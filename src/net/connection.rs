@@ -53,6 +53,8 @@ pub(crate) enum Closed {
     Idle,
     #[error("its TLS key has sent as much as it should")]
     KeySpent,
+    #[error("this broker is isolated, and the client should ask another one")]
+    Isolated,
     #[error("the socket failed: {0}")]
     Socket(#[from] io::Error),
     #[error("a log could not be read for a reply: {0}")]
@@ -82,6 +84,7 @@ impl Closed {
             Closed::Shutdown => "shutdown",
             Closed::Idle => "idle",
             Closed::KeySpent => "key_spent",
+            Closed::Isolated => "isolated",
             Closed::Socket(_) => "socket",
             Closed::Disk(_) => "disk",
             Closed::Frame { .. } => "frame",
@@ -170,6 +173,7 @@ impl Connection {
     ) -> Self {
         let (principal, login) = entry;
         let activity = node.clients.open(transport.peer);
+        activity.set_socket(transport.socket());
         Self {
             activity,
             node,
@@ -209,8 +213,8 @@ impl Connection {
         tokio::pin!(idle);
         loop {
             let stopping = *shutdown.borrow_and_update();
-            let is_spent = self.transport.is_spent();
-            if !stopping && !is_spent {
+            let ending = self.ending();
+            if !stopping && ending.is_none() {
                 self.start_what_is_here().await;
             }
             if let Err(closed) = self.take_finished() {
@@ -224,7 +228,7 @@ impl Connection {
                 self.send(shutdown).await?;
                 continue;
             }
-            let goes_on = !stopping && !is_spent && self.refused.is_none();
+            let goes_on = !stopping && ending.is_none() && self.refused.is_none();
             if goes_on && self.may_start() && self.holds_whole_frame() {
                 // Requests without a reply have made room for it, and nothing more may come.
                 tokio::task::consume_budget().await;
@@ -237,8 +241,8 @@ impl Connection {
                 if stopping {
                     return Err(Closed::Shutdown);
                 }
-                if is_spent {
-                    return Err(Closed::KeySpent);
+                if let Some(ending) = ending {
+                    return Err(ending);
                 }
             }
             let may_read = self.refused.is_none() && self.prepare_to_read();
@@ -270,6 +274,14 @@ impl Connection {
                     idle.as_mut().reset(deadline.max(soonest).into());
                 }
             }
+        }
+    }
+
+    /// Why no further request is started, if the broker ends this connection.
+    fn ending(&self) -> Option<Closed> {
+        match self.transport.is_spent() {
+            true => Some(Closed::KeySpent),
+            false => self.activity.is_dismissed().then_some(Closed::Isolated),
         }
     }
 

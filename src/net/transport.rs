@@ -4,6 +4,7 @@
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, RawFd};
 
 use bytes::BytesMut;
 use rustix::net::SendFlags;
@@ -48,6 +49,13 @@ impl Transport {
             None => Stream::Tls(stream),
         };
         Self { stream, peer }
+    }
+
+    pub(super) fn socket(&self) -> RawFd {
+        match &self.stream {
+            Stream::Plain(stream) => stream.as_raw_fd(),
+            Stream::Tls(stream) | Stream::KernelTls(stream, _) => stream.get_ref().0.as_raw_fd(),
+        }
     }
 
     pub(super) fn sends_files(&self) -> bool {

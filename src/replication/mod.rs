@@ -1,6 +1,7 @@
 //! Replication's decisions, pure: what is in sync, how far it may be read, what a fetch session
 //! remembers on either side, how fast a consumer is answered.
 
+pub(crate) mod admission;
 pub mod cutover;
 pub mod diverging;
 pub mod fetch_session;
@@ -12,4 +13,5 @@ pub mod pace;
 pub mod quota;
 pub mod replicas;
 pub mod returning;
+pub(crate) mod stall_detector;
 pub mod trust;

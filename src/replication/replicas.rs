@@ -21,7 +21,7 @@ struct Follower {
     /// `None` until it has fetched in this reign.
     log_end: Option<Offset>,
     log_start: Offset,
-    /// Whether it has fetched in this epoch.
+    /// Whether it has fetched in this epoch, and since it last left the ISR.
     is_heard: bool,
     /// When it last had everything; `None`: not in this reign.
     caught_up: Option<Tick>,
@@ -70,6 +70,8 @@ pub struct Replicas {
     is_awaited: bool,
     /// Who has not had everything for so long is not in sync.
     lag_ms: i64,
+    /// When the reign began.
+    since: Tick,
 }
 
 impl Replicas {
@@ -87,6 +89,7 @@ impl Replicas {
             asked: None,
             is_awaited: false,
             lag_ms,
+            since: now,
         };
         new.set_replicas(&state.replicas, now);
         new
@@ -104,6 +107,13 @@ impl Replicas {
             return;
         }
         self.partition_epoch = state.partition_epoch;
+        for follower in &mut self.followers {
+            if self.isr.contains(&follower.node) && !state.isr.contains(&follower.node) {
+                // Only a new fetch lets it rejoin, or makes the high watermark wait for it.
+                follower.is_heard = false;
+                follower.caught_up = None;
+            }
+        }
         self.isr = state.isr.clone();
         self.eligible = state.elr().clone();
         self.answered();
@@ -146,6 +156,18 @@ impl Replicas {
 
     pub fn has_heir(&self) -> bool {
         self.heirs().next().is_some()
+    }
+
+    /// The possible successors that have not fetched for `silent_ms`.
+    pub(crate) fn silent_heirs(&self, now: Tick, silent_ms: i64) -> Vec<NodeId> {
+        let is_silent = |node: &NodeId| {
+            let follower = self.followers.iter().find(|known| known.node == *node);
+            let last_fetch = follower.and_then(|follower| follower.last_fetch);
+            now >= last_fetch
+                .map_or(self.since, |(at, _)| at)
+                .plus_ms(silent_ms)
+        };
+        self.heirs().filter(is_silent).collect()
     }
 
     /// Whether a follower is one of the partition's.
@@ -287,7 +309,7 @@ impl Replicas {
             let is_in = self.isr.contains(&follower.node);
             let stays = match is_in {
                 true => !follower.has_fallen_behind(log.log_end, self.lag_ms, now),
-                false => follower.has_caught_up(log) && may_join(follower.node),
+                false => follower.may_rejoin(log, self.lag_ms, now) && may_join(follower.node),
             };
             changed |= stays != is_in;
             if stays {
@@ -388,6 +410,14 @@ impl Follower {
         self.is_heard && self.log_end.is_some_and(|end| end >= enough)
     }
 
+    /// Below `min.insync.replicas` the high watermark stands still, so reaching it does not show that the follower keeps up.
+    fn may_rejoin(&self, log: LeaderLog, lag_ms: i64, now: Tick) -> bool {
+        let fetches = self
+            .last_fetch
+            .is_some_and(|(at, _)| now <= at.plus_ms(lag_ms));
+        fetches && self.has_caught_up(log) && !self.has_fallen_behind(log.log_end, lag_ms, now)
+    }
+
     fn has_fallen_behind(&self, leader_end: Offset, lag_ms: i64, now: Tick) -> bool {
         let has_all = self.log_end == Some(leader_end);
         !has_all && self.caught_up.is_none_or(|at| now > at.plus_ms(lag_ms))
@@ -482,6 +512,23 @@ mod tests {
         assert_eq!(wanted(&replicas, log(10, 10), 1_202), Some(vec![1, 2, 3]));
         let refused = replicas.wanted_isr(log(10, 10), Tick(1_202), |_| false);
         assert_eq!(refused, None);
+    }
+
+    #[test]
+    fn a_replica_rejoins_only_by_a_fetch_that_shows_progress() {
+        let mut replicas = replicas(&[1, 2, 3]);
+        replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
+        replicas.on_fetch(fetch(3, 10), Offset(10), Tick(1));
+        replicas.committed(&state(&[1, 2, 3], &[1], 1), Tick(2));
+        assert_eq!(wanted(&replicas, log(10, 10), 3), None);
+        assert!(reached(&replicas, 3).is_empty());
+        // 2 fetches but cannot append. 3 catches up.
+        for at in [2_000, 2_100] {
+            replicas.on_fetch(fetch(2, 10), Offset(11), Tick(at));
+            replicas.on_fetch(fetch(3, 11), Offset(11), Tick(at));
+        }
+        assert_eq!(wanted(&replicas, log(11, 10), 2_101), Some(vec![1, 3]));
+        assert_eq!(wanted(&replicas, log(11, 10), 3_101), None, "3 is silent");
     }
 
     #[test]

@@ -13,12 +13,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::clock::monotonic_clock;
-use super::long_work;
 use super::node::Node;
+use super::{long_work, zab_settings};
 use crate::controller::balance::coordinators::{missing_copies, missing_min_isr, spare_copies};
 use crate::controller::balance::elections::Elections;
 use crate::controller::balance::steps::{self, Steps, Task};
 use crate::controller::command::{Command, MarkBrokers, Reply};
+use crate::controller::disk_health;
 use crate::controller::elect_leaders::without_candidates;
 use crate::controller::image::MetadataImage;
 use crate::controller::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
@@ -38,6 +39,8 @@ struct Balancer {
     told: Option<(usize, usize)>,
     /// Partitions that wait for somebody's decision, as the log has named them.
     undecided: BTreeMap<TopicId, Vec<PartitionId>>,
+    /// How long the last round computed. Waiting for handovers and commits does not count.
+    planning: Duration,
 }
 
 /// The task's life.
@@ -47,6 +50,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         away_since: BTreeMap::new(),
         told: None,
         undecided: BTreeMap::new(),
+        planning: Duration::ZERO,
         node,
     };
     let mut leads = false;
@@ -71,17 +75,34 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
             balancer.elections =
                 Elections::begin(monotonic_clock(), &balancer.node.config(), ELECTIONS);
         }
-        let started = Instant::now();
+        balancer.avoid_impaired_disks().await;
         balancer.elect().await;
+        let started = Instant::now();
         long_work::for_partitions(balancer.node.metadata().partition_count(), || {
             balancer.name_undecided()
         });
+        balancer.planning = started.elapsed();
         balancer.spread().await;
-        pause = LOOK_EVERY.max(started.elapsed() * PLANNING_SHARE);
+        pause = LOOK_EVERY.max(balancer.planning * PLANNING_SHARE);
     }
 }
 
 impl Balancer {
+    /// A report has its effect at once. This covers what comes later: new partitions, replicas that catch up, a controller of an earlier release.
+    async fn avoid_impaired_disks(&self) {
+        let image = self.node.metadata();
+        if !disk_health::any_impaired(&image) {
+            return;
+        }
+        let settings = zab_settings::controller_settings(&self.node.config());
+        let changes = long_work::for_partitions(image.partition_count(), || {
+            disk_health::reroute(&image, &settings)
+        });
+        if !changes.is_empty() {
+            submit(&self.node, Command::RebalanceLeaders(0)).await;
+        }
+    }
+
     async fn elect(&mut self) {
         let (config, now) = (self.node.config(), monotonic_clock());
         while let Some(command) = self.elections.next(&self.node.metadata(), &config, now) {
@@ -163,7 +184,10 @@ impl Balancer {
                 submit(&self.node, Command::MarkBrokers(mark)).await;
             }
         }
-        if let Some(steps) = look(&self.node, task).await {
+        let started = Instant::now();
+        let steps = look(&self.node, task).await;
+        self.planning += started.elapsed();
+        if let Some(steps) = steps {
             let (moving, to_come) = (steps.moving, steps.plan.moves.len());
             if self.told.replace((moving, to_come)) != Some((moving, to_come)) && to_come > 0 {
                 tracing::info!(

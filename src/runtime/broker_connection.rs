@@ -36,7 +36,7 @@ pub trait Asks: Request {
 pub struct BrokerConnection(Connection);
 
 /// Where other brokers reach one: by the listener for that, else by one that speaks what brokers speak, else by any.
-fn endpoint_for_brokers<'a>(
+pub(super) fn endpoint_for_brokers<'a>(
     broker: &'a BrokerRegistration,
     config: &BrokerConfig,
 ) -> Option<&'a BrokerEndpoint> {

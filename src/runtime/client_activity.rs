@@ -4,10 +4,13 @@
 //! clients.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::os::fd::RawFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
+use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
 
 use super::monotonic_clock;
 use crate::explain::inside::{ClientActivity, TopicActivity, merged};
@@ -76,12 +79,43 @@ struct Seen {
 pub struct Activity {
     from: SocketAddr,
     seen: Mutex<Seen>,
+    /// The connection owns the descriptor; this is only its number.
+    socket: OnceLock<RawFd>,
+    was_refused: AtomicBool,
+    is_dismissed: AtomicBool,
 }
 
 impl Activity {
     pub fn of(from: SocketAddr) -> Arc<Self> {
-        let seen = Mutex::default();
-        Arc::new(Self { from, seen })
+        Arc::new(Self {
+            from,
+            seen: Mutex::default(),
+            socket: OnceLock::new(),
+            was_refused: AtomicBool::new(false),
+            is_dismissed: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn set_socket(&self, socket: RawFd) {
+        self.socket.get_or_init(|| socket);
+    }
+
+    /// An isolated leader has refused a produce on this connection.
+    pub(crate) fn set_refused(&self) {
+        self.was_refused.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn was_refused(&self) -> bool {
+        self.was_refused.load(Ordering::Relaxed)
+    }
+
+    /// The connection is closed once its requests are answered, so that the client asks another broker.
+    pub(crate) fn dismiss(&self) {
+        self.is_dismissed.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_dismissed(&self) -> bool {
+        self.is_dismissed.load(Ordering::Relaxed)
     }
 
     pub fn is(&self, client_id: Option<&Arc<str>>, principal: &Principal) {
@@ -198,6 +232,25 @@ impl ClientActivities {
         }
         open.all.push(Arc::downgrade(&activity));
         activity
+    }
+
+    /// Shuts down every socket without the help of its task, which may be stuck. Returns how many. Needs `pidfd_getfd`, which some sandboxes forbid.
+    pub(super) fn disconnect_all(&self) -> usize {
+        let all: Vec<Arc<Activity>> = {
+            let open = self.open.lock();
+            open.all.iter().filter_map(Weak::upgrade).collect()
+        };
+        let Ok(process) = pidfd_open(getpid(), PidfdFlags::empty()) else {
+            return 0;
+        };
+        let disconnected = all.iter().filter_map(|activity| {
+            let copy = pidfd_getfd(&process, *activity.socket.get()?, PidfdGetfdFlags::empty());
+            let socket = TcpStream::from(copy.ok()?);
+            // The number may belong to another file by now.
+            let is_same = socket.peer_addr().is_ok_and(|peer| peer == activity.from);
+            is_same.then(|| socket.shutdown(Shutdown::Both).ok())?
+        });
+        disconnected.count()
     }
 
     /// By client, user and address. Whoever has asked for nothing yet is left out, and so are other servers.

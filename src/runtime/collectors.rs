@@ -137,6 +137,12 @@ fn log_dirs(node: &Node, samples: &mut Samples) {
         samples.push(table::LOG_DIR_FLOOR, &[&path], space.floor() as f64);
         let refusals = space.refusals();
         samples.push(table::LOG_DIR_REFUSED, &[&path], refusals as f64);
+        let status = place.flusher.monitor().status();
+        let stalled = f64::from(u8::from(status.is_stalled()));
+        samples.push(table::LOG_DIR_STALLED, &[&path], stalled);
+        samples.push(table::LOG_DIR_STALLS, &[&path], status.stalls as f64);
+        let probe_seconds = status.probe_ms as f64 / 1000.0;
+        samples.push(table::LOG_DIR_PROBE, &[&path], probe_seconds);
     }
 }
 

@@ -131,7 +131,12 @@ async fn tell_news(node: &Node) -> Result<(), NotAssigned> {
     };
     let told = submit(node, |_, epoch| {
         change.epoch = epoch;
-        Command::ChangeBroker(change.clone())
+        let mut change = change.clone();
+        // The same list carries the health of the directories.
+        if let Some(cordoned) = &mut change.cordoned_directories {
+            cordoned.extend(super::disk_monitor::reports(node));
+        }
+        Command::ChangeBroker(change)
     });
     let told = told.await;
     if told.is_err() {

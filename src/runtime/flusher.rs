@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use self::newcomers::Newcomers;
+use super::disk_monitor::DiskMonitor;
 use super::partition::{FlushStep, Partition};
 use super::settling::Settling;
 use crate::disk::open_files::held_at_most;
@@ -72,6 +73,7 @@ pub struct Flusher {
     queue: Mutex<Queue>,
     filled: Condvar,
     journal: Option<Arc<Journal>>,
+    monitor: DiskMonitor,
 }
 
 impl Flusher {
@@ -81,6 +83,10 @@ impl Flusher {
             journal,
             ..Self::default()
         }
+    }
+
+    pub(crate) fn monitor(&self) -> &DiskMonitor {
+        &self.monitor
     }
 
     pub(super) fn enqueue(&self, partition: Arc<Partition>) {
@@ -122,7 +128,8 @@ impl Flusher {
                         flush_newcomers();
                     }
                 }
-                self.round(dirty, &mut journaling, metrics);
+                let round = || self.round(dirty, &mut journaling, metrics);
+                self.monitor.flushes.during(round);
             }
         });
         // What the newcomers have handed back since.

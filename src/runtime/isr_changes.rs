@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use indexmap::IndexMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -19,6 +20,7 @@ use super::node::Node;
 use super::partition::Partition;
 use super::partition::leading::WantedIsr;
 use crate::controller::command::{AlterPartition, Command, InSyncReplica, PartitionIsr, Reply};
+use crate::controller::disk_health;
 use crate::controller::image::MetadataImage;
 use crate::controller::node_list::NodeList;
 use crate::controller::story::Partitions;
@@ -44,6 +46,8 @@ pub struct IsrChanges {
     lease: Arc<HeldLease>,
     /// Brokers that are known and not there.
     away: Mutex<NodeList>,
+    /// The current metadata, but only while it reports an impaired disk.
+    impaired: ArcSwapOption<MetadataImage>,
     /// Until when clients are told of those that have died; `None` before anybody was seen.
     died: Mutex<Option<BTreeMap<NodeId, Tick>>>,
     due: Mutex<IndexMap<(TopicId, PartitionId), Arc<Partition>>>,
@@ -91,6 +95,7 @@ impl IsrChanges {
             followers_serve,
             lease: Arc::default(),
             away: Mutex::new([].into()),
+            impaired: ArcSwapOption::empty(),
             died: Mutex::default(),
             due: Mutex::default(),
             added: Notify::new(),
@@ -167,6 +172,31 @@ impl IsrChanges {
 
     pub(super) fn is_away(&self, node: NodeId) -> bool {
         self.away.lock().contains(&node)
+    }
+
+    /// Called with every commit.
+    pub(super) fn see_disk_health(&self, image: &MetadataImage) {
+        if disk_health::any_impaired(image) {
+            self.impaired.store(Some(Arc::new(image.clone())));
+        } else if self.impaired.load().is_some() {
+            self.impaired.store(None);
+        }
+    }
+
+    /// Whether the controller keeps a replica out of the ISR because of its disk.
+    pub(super) fn is_sidelined(
+        &self,
+        (topic, index): (TopicId, PartitionId),
+        node: NodeId,
+        min_insync: i32,
+    ) -> bool {
+        self.impaired.load().as_deref().is_some_and(|image| {
+            let state = image.topic_by_id(topic).and_then(|it| it.partition(index));
+            state.is_some_and(|state| {
+                let min_isr = usize::try_from(min_insync).unwrap_or(1);
+                disk_health::is_sidelined(image, state, node, min_isr.min(state.replicas.len()))
+            })
+        })
     }
 
     pub(super) fn add(&self, partition: &Arc<Partition>) {

@@ -3,12 +3,15 @@
 //! Who answers looks *after* it has looked up what it says, while it holds the lock under which a change of leadership would come: the lease is made
 //! longer only when the node has acted on all that was committed. `controller::lease` says how long it is.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use tokio::time::Instant;
 
 use super::clock::clock_with_sleep;
+use crate::controller::MetadataImage;
 use crate::state_machine::Tick;
 
 /// Who was paused has an answer after a moment; who is cut off has none, and sends its clients on.
@@ -22,6 +25,10 @@ pub struct HeldLease {
     since: AtomicU64,
     /// The end of the last one that somebody has waited in vain to see longer.
     given_up: AtomicU64,
+    /// Later than `until` while this node's disk lags behind the ensemble.
+    heard_until: AtomicU64,
+    /// See `zab_peer/preview.rs`.
+    preview: ArcSwapOption<MetadataImage>,
 }
 
 /// Of a node that has no others.
@@ -42,11 +49,29 @@ impl HeldLease {
             until: AtomicU64::new(until),
             since: AtomicU64::new(0),
             given_up: AtomicU64::new(u64::MAX),
+            heard_until: AtomicU64::new(0),
+            preview: ArcSwapOption::empty(),
         }
     }
 
     pub fn holds(&self) -> bool {
         self.held_for().is_some()
+    }
+
+    /// Whether the ensemble hears this node, even if the node has not applied everything. Proves nothing about leadership.
+    pub(super) fn is_heard(&self) -> bool {
+        self.holds() || clock_with_sleep().0 < self.heard_until.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_preview(&self, preview: Option<Arc<MetadataImage>>, heard_until: Tick) {
+        self.preview.store(preview);
+        self.heard_until.store(heard_until.0, Ordering::Release);
+    }
+
+    /// Committed metadata that is newer than the applied image.
+    pub(super) fn preview_after(&self, applied: &MetadataImage) -> Option<Arc<MetadataImage>> {
+        let preview = self.preview.load_full();
+        preview.filter(|preview| preview.applied() > applied.applied())
     }
 
     /// For how long, without a break; `None` where it does not hold.
@@ -83,8 +108,6 @@ impl HeldLease {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::controller::PartitionState;
     use crate::controller::node_list::NodeList;

@@ -18,6 +18,7 @@ pub mod collectors;
 pub mod coordinator;
 mod denials;
 pub mod directory_assignments;
+pub(crate) mod disk_monitor;
 pub mod fetch;
 #[cfg(test)]
 mod fetch_tests;
@@ -27,8 +28,10 @@ pub mod flusher;
 mod gathered;
 pub mod group_coordinator;
 pub mod group_lag;
+pub(crate) mod handover;
 pub mod heirs;
 pub mod internal_topics;
+pub(crate) mod isolation;
 pub mod isr_changes;
 pub mod lease;
 pub mod links;

@@ -19,6 +19,7 @@ use super::denials::Denials;
 use super::group_coordinator::GroupCoordinators;
 use super::group_lag::GroupLag;
 use super::internal_topics;
+use super::isolation::IsolatedPartitions;
 use super::links::Links;
 use super::partition::Partition;
 use super::partitions::Partitions;
@@ -34,6 +35,7 @@ use super::zab_peer::{AddVoter, MetadataHandle, Quorum, RemoveVoter, SubmitError
 use crate::config::broker::refused_change;
 use crate::config::{AuthorizerClass, BrokerConfig, ConfigOverrides, InvalidConfig};
 use crate::controller::command::{ApiError, Command, CreatableTopic, Reply};
+use crate::controller::handover;
 use crate::controller::image::MetadataImage;
 use crate::error::ErrorCode;
 use crate::explain::inside::Health;
@@ -109,6 +111,7 @@ pub struct Node {
     /// What the balancer has planned; 0 where this node does not lead.
     pub(super) replicas_to_copy: AtomicUsize,
     pub(super) brokers: BrokerPool,
+    pub(crate) isolated: IsolatedPartitions,
     pub(super) share_questions: super::share_state::Questions,
     pub links: Links,
     pub own_keys: OwnKeys,
@@ -158,6 +161,7 @@ impl Node {
             rates: Rates::default(),
             replicas_to_copy: AtomicUsize::new(0),
             brokers: BrokerPool::default(),
+            isolated: IsolatedPartitions::default(),
             share_questions: Default::default(),
             links,
             own_keys,
@@ -273,6 +277,9 @@ impl Node {
     pub async fn submit(&self, command: Command) -> Result<Reply, SubmitError> {
         if let Some(refused) = self.refuse_for_want_of_room(&command) {
             return Ok(refused);
+        }
+        if handover::may_replace_leaders(&self.metadata(), &command) {
+            return Box::pin(self.submit_with_handover(command)).await;
         }
         self.metadata.submit(command).await
     }

@@ -5,6 +5,7 @@
 //! log_end; the high watermark never goes back; a waiter for an offset is answered exactly once.
 //! Decides nothing about leadership: that comes with the committed metadata.
 
+mod admission;
 mod figures;
 mod flush;
 mod flushed_bytes;
@@ -22,9 +23,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use self::admission::StateLock;
 pub use self::figures::{PartitionOffsets, TopicCounters};
 pub(super) use self::flush::FlushStep;
 use self::flushed_bytes::FlushedBytes;
@@ -118,7 +119,7 @@ pub struct Partition {
     pub topic_id: TopicId,
     pub index: PartitionId,
     pub counters: Arc<TopicCounters>,
-    state: Mutex<State>,
+    state: StateLock,
 }
 
 impl Partition {
@@ -137,7 +138,7 @@ impl Partition {
             topic_id: log.topic_id(),
             index: log.topic_partition().partition,
             counters,
-            state: Mutex::new(State {
+            state: StateLock::new(State {
                 log,
                 place,
                 future: None,
@@ -202,6 +203,8 @@ impl Partition {
         if state.mirrors {
             return Err(ProduceError::Mirrored);
         }
+        let admitted = state.check_admission(origin, wait);
+        admitted.map_err(ProduceError::Unavailable)?;
         if wait && state.is_under_min_isr() {
             return Err(ProduceError::Unavailable(ErrorCode::NotEnoughReplicas));
         }
@@ -636,6 +639,7 @@ impl State {
     /// what else there is takes the log away.
     fn on_failed_write(&mut self, partition: &Partition, error: &io::Error) {
         if is_disk_full(error) {
+            self.place.flusher.monitor().on_no_space();
             tracing::warn!(%partition, %error, "a write failed: the producer tries again");
         } else if !tell_of_limit(error) {
             if self.place.dir.is_online() {

@@ -260,6 +260,7 @@ impl Partitions {
         self.apply_configs(image, delta, &configs, |before, after| {
             after.is_stricter_than(before)
         });
+        self.isr_changes.see_disk_health(image);
         let has_one_gone = !delta.brokers.is_empty() && self.isr_changes.see_who_is_away(image);
         // First: another topic may have the name of one of them by now.
         let mut has_deleted = false;

@@ -1,7 +1,7 @@
 //! Whether the node serves, and if not, what it is at: for `/health/ready`, `/metrics` and whoever starts it.
 //!
 //! A node is ready while it can do everything that a client may ask of it. One that has lost the quorum, or that the others take for gone, is not: it still
-//! lets its records be read (`/health/reads`), and a restart would not help it (`/health/live`).
+//! lets its records be read (`/health/reads`), and a restart would not help it (`/health/live`). Nor is a node whose disk hangs or is far slower than its peers'.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::partitions::Partitions;
 use super::zab_peer::{Contact, MetadataHandle};
+use crate::controller::disk_health::Speed;
 use crate::log::{RecoveryProgress, Refused};
 use crate::metrics::{Collect, Samples, table};
 
@@ -65,7 +66,18 @@ impl Readiness {
 
     fn status(&self) -> &'static str {
         let contact = self.metadata.get().map(MetadataHandle::contact);
-        status(self.phase(), contact.unwrap_or_default())
+        match status(self.phase(), contact.unwrap_or_default()) {
+            READY if self.has_degraded_disk() => "stalled disk",
+            status => status,
+        }
+    }
+
+    fn has_degraded_disk(&self) -> bool {
+        let partitions = self.partitions.get().and_then(Weak::upgrade);
+        partitions.is_some_and(|partitions| {
+            let mut places = partitions.log_dirs().places().iter();
+            places.any(|place| place.flusher.monitor().status().is_degraded)
+        })
     }
 
     pub fn is_ready(&self) -> bool {
@@ -110,11 +122,14 @@ impl Readiness {
         places
             .map(|place| {
                 let dir = place.dir.path().display().to_string();
+                let speed = place.flusher.monitor().status().health.speed;
                 match place.dir.failure() {
                     Some(why) => json!({ "dir": dir, "state": "offline", "why": why }),
                     None => json!({
                         "dir": dir,
                         "state": match place.dir.space().refused() {
+                            _ if speed == Speed::Stalled => "stalled",
+                            Refused::Nobody if speed == Speed::Recovering => "recovering",
                             Refused::Nobody => "online",
                             Refused::Producers => "too full for producers",
                             Refused::CoordinatorsToo => "too full",

@@ -46,6 +46,8 @@ struct Kept {
     image: Arc<MetadataImage>,
     /// Servers that were lost when it was made; `None` where that changed meanwhile.
     lost: Option<Vec<NodeId>>,
+    /// The version of `Node::isolated` before the list was made.
+    isolation: u64,
     list: Arc<TopicList>,
 }
 
@@ -91,6 +93,7 @@ impl Node {
         let found = kept.iter().find(|kept| kept.key == *key)?;
         let is_current =
             found.lost.as_ref() == Some(&lost) && found.image.shows_the_same_as(&image);
+        let is_current = is_current && found.isolation == self.isolated.version();
         is_current.then(|| Arc::clone(&found.list))
     }
 
@@ -99,7 +102,7 @@ impl Node {
         key: ListKey,
         make: impl FnOnce(&MetadataImage) -> TopicList,
     ) -> Arc<TopicList> {
-        let losses = self.metadata.losses();
+        let (losses, isolation) = (self.metadata.losses(), self.isolated.version());
         let (image, lost) = (self.metadata(), self.lost_servers());
         let list = Arc::new(make(&image));
         // One that went and came back meanwhile may be missing in a part of the list.
@@ -112,6 +115,7 @@ impl Node {
             key,
             image,
             lost,
+            isolation,
             list: Arc::clone(&list),
         };
         kept.insert(0, Arc::new(made));

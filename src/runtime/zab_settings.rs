@@ -8,7 +8,7 @@ use crate::config::{self, BrokerConfig, ConfigOverrides};
 use crate::controller::command::ApiError;
 use crate::controller::records::ConfigResourceType;
 use crate::controller::schema::OptionsTables;
-use crate::controller::{ConfigResource, ConfigSchema};
+use crate::controller::{self, ConfigResource, ConfigSchema};
 use crate::error::ErrorCode;
 use crate::runtime::zab_peer::OpenLimits;
 use crate::types::NodeId;
@@ -84,6 +84,19 @@ pub fn voters(config: &BrokerConfig) -> Voters {
         let place = Voter::at(voter.host.clone(), voter.port);
         (NodeId(voter.node), place)
     }))
+}
+
+/// The options by which this node decides as the controller.
+pub(crate) fn controller_settings(config: &BrokerConfig) -> controller::Settings {
+    controller::Settings {
+        num_partitions: config.num_partitions,
+        default_replication_factor: i16::try_from(config.default_replication_factor)
+            .unwrap_or(i16::MAX),
+        unclean_leader_election: config.unclean_leader_election_enable,
+        durable_acks: config.log_durable_acks,
+        min_insync_replicas: config.min_insync_replicas,
+        node: NodeId(config.node_id),
+    }
 }
 
 #[cfg(test)]

@@ -207,6 +207,13 @@ impl Peer {
         self.history.delivered()
     }
 
+    /// The committed proposals after a delivered or committed one, whether or not they are on this node's disk.
+    pub(crate) fn committed_after(&self, zxid: Zxid) -> impl Iterator<Item = &Proposal> {
+        let is_known = self.is_current() && self.history.reaches(zxid);
+        let after = self.history.after(zxid);
+        after.take_while(move |proposal| is_known && proposal.zxid <= self.committed)
+    }
+
     /// The newest configuration in the log.
     pub fn voters(&self) -> &Voters {
         self.configurations.newest()

@@ -98,6 +98,7 @@ impl Partition {
             // Nothing has been synced yet, and so nothing has been lost.
             Err(error) if is_disk_full(&error) || is_process_limit(&error) => {
                 if !tell_of_limit(&error) {
+                    state.place.flusher.monitor().on_no_space();
                     tracing::warn!(partition = %self, %error, "a flush cannot begin and is tried again");
                 }
                 if let Some(due) = Instant::now().checked_add(FLUSH_RETRY) {
@@ -120,6 +121,7 @@ impl Partition {
         result: io::Result<()>,
     ) {
         let mut state = self.state.lock();
+        state.place.flusher.monitor().flushes.step();
         match result {
             Ok(()) => {
                 state.log.finish_flush(point);

@@ -181,6 +181,11 @@ impl Partition {
         let mut state = self.state.lock();
         state.follows(sent.leader_epoch)?;
         state.check_settled().map_err(|_| FollowError::Stale)?;
+        if !sent.records.is_empty() && self.lacks_room_to_follow(&state) {
+            // The leader's log start still applies: it frees space.
+            state.take_marks(sent.high_watermark, sent.log_start)?;
+            return Err(FollowError::Stale);
+        }
         if !sent.records.is_empty() {
             let appended = state
                 .log

@@ -39,11 +39,11 @@ impl Partition {
         } else if is_new_epoch {
             state.wake_readers();
         }
+        state.changes = Some(Arc::clone(changes));
         if committed.leader != me {
             state.leading = None;
             return;
         }
-        state.changes = Some(Arc::clone(changes));
         if state.leading.replace(epoch) != Some(epoch) {
             let end = state.log.log_end_offset();
             // What another cluster writes has its epochs.
@@ -83,7 +83,8 @@ impl Partition {
         let min_insync = state.config.min_insync_replicas;
         let reached = match &state.replicated {
             Some(leading) => {
-                leading.high_watermark(state.high_watermark, mine, durable, min_insync)
+                let id = (self.topic_id, self.index);
+                leading.high_watermark(id, state.high_watermark, mine, durable, min_insync)
             }
             None => high_watermark::advance(state.high_watermark, [mine], durable),
         };

@@ -14,6 +14,7 @@ use super::{CommitOutcome, Partition, State};
 use crate::controller::PartitionState;
 use crate::controller::command::Lack;
 use crate::error::ErrorCode;
+use crate::replication::admission::Admission;
 use crate::replication::high_watermark::{self, ReplicaProgress};
 use crate::replication::quota::Throttled;
 use crate::replication::replicas::{FollowerFetch, LeaderLog, Replicas};
@@ -21,7 +22,7 @@ use crate::runtime::fetch_waiter::FetchWaiter;
 use crate::runtime::isr_changes::IsrChanges;
 use crate::runtime::monotonic_clock;
 use crate::state_machine::Tick;
-use crate::types::{LeaderEpoch, NodeId, Offset};
+use crate::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 
 /// Ends of appends that are remembered; beyond it several share one.
 const MARKS: usize = 1024;
@@ -34,6 +35,7 @@ const SILENT_MS: u64 = 3_000;
 #[derive(Debug)]
 pub(super) struct Leading {
     pub(super) replicas: Replicas,
+    pub(super) admission: Admission,
     changes: Arc<IsrChanges>,
     /// Fetches of followers that wait for records.
     waiting: Vec<Arc<FetchWaiter>>,
@@ -61,6 +63,7 @@ impl Leading {
         let lag_ms = changes.lag_ms();
         Self {
             replicas: Replicas::new(me, state, lag_ms, monotonic_clock()),
+            admission: Admission::default(),
             changes: Arc::clone(changes),
             waiting: Vec::new(),
             marks: VecDeque::new(),
@@ -78,6 +81,7 @@ impl Leading {
 
     pub(super) fn high_watermark(
         &self,
+        partition: (TopicId, PartitionId),
         current: Offset,
         mine: ReplicaProgress,
         durable: bool,
@@ -86,7 +90,9 @@ impl Leading {
         if self.replicas.is_under_min_isr(min_insync) {
             return current;
         }
-        let is_away = |node| self.changes.is_away(node);
+        let is_away = |node| {
+            self.changes.is_away(node) || self.changes.is_sidelined(partition, node, min_insync)
+        };
         let others = self.replicas.in_sync(monotonic_clock(), is_away);
         high_watermark::advance(current, others.chain([mine]), durable)
     }
@@ -143,7 +149,7 @@ impl Drop for Leading {
 }
 
 impl State {
-    fn leads_since(&self, reign: LeaderEpoch) -> bool {
+    pub(super) fn leads_since(&self, reign: LeaderEpoch) -> bool {
         self.leading_epoch().is_ok() && self.reign == reign
     }
 
@@ -285,7 +291,14 @@ impl Partition {
         }
         let leader_epoch = state.leading_epoch().ok()?;
         let log = state.leader_log();
-        let replicas = &mut state.replicated.as_mut()?.replicas;
+        let (id, min_insync) = (
+            (self.topic_id, self.index),
+            state.config.min_insync_replicas,
+        );
+        let Leading {
+            replicas, changes, ..
+        } = &mut **state.replicated.as_mut()?;
+        let may_join = |node| may_join(node) && !changes.is_sidelined(id, node, min_insync);
         let isr = replicas.wanted_isr(log, monotonic_clock(), may_join)?;
         replicas.asked(&isr);
         let nodes: Vec<NodeId> = isr.iter().map(|(node, _)| *node).collect();

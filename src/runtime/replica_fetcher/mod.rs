@@ -22,7 +22,7 @@ use super::zab_peer::MetadataHandle;
 use crate::config::BrokerConfig;
 use crate::controller::delta::{MetadataDelta, TopicDelta};
 use crate::controller::image::MetadataImage;
-use crate::controller::topic_image::TopicImage;
+use crate::controller::topic_image::{PartitionState, TopicImage};
 use crate::replication::fetcher::FollowedPartition;
 use crate::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 
@@ -126,7 +126,10 @@ impl ReplicaFetchers {
                 continue;
             };
             let each = usize::try_from(self.parts.config.load().num_replica_fetchers).unwrap_or(1);
-            let task = (state.leader, spread(key, each.max(1)));
+            let task = (
+                state.leader,
+                self.first_task(&partition, state, each) + spread(key, each.max(1)),
+            );
             let told = Told {
                 task,
                 reign: state.reign(),
@@ -152,6 +155,20 @@ impl ReplicaFetchers {
             // A task ends only with the runtime.
             let _ = sender.send(change);
         }
+    }
+
+    /// Each log directory has its own tasks, because a task waits for the flushes of all its partitions.
+    fn first_task(&self, partition: &Partition, state: &PartitionState, each: usize) -> usize {
+        let places = self.parts.partitions.log_dirs().places();
+        let assigned = Some(state.directory(self.parts.me));
+        let directory = places.iter().position(|place| place.id() == assigned);
+        let directory = directory.or_else(|| {
+            let current = partition.dir();
+            places
+                .iter()
+                .position(|place| Arc::ptr_eq(&place.dir, &current))
+        });
+        directory.unwrap_or(0) * each
     }
 
     /// Nobody is followed any more: this node stops.

@@ -585,6 +585,7 @@ impl Driver {
         if tick >= self.status_due {
             self.status_due = tick.plus_ms(STATUS_EVERY_MS);
             self.status.show(self.peer.status());
+            self.show_preview();
             self.show_waiting();
         }
         let now = Shown {

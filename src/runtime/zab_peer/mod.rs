@@ -18,6 +18,7 @@ mod linked;
 mod log_writer;
 mod lost;
 mod outage;
+mod preview;
 mod requests;
 mod snapshots;
 pub mod spread;

@@ -18,6 +18,8 @@
 //! `errands` are the requests of other brokers to the partition's leader. Two small worlds stand beside this one: `leaders` has many partitions and no
 //! logs, `mounts` one server whose disks are not all there when it starts.
 //!
+//! `health` adds slow, hanging and full disks, isolated leaders and planned handovers.
+//!
 //! Not here: sockets, threads.
 
 mod broker;
@@ -27,6 +29,7 @@ mod consumer;
 mod controller;
 mod ensemble;
 mod errands;
+mod health;
 mod history;
 mod leaders;
 mod mounts;

@@ -24,6 +24,7 @@ use crate::runtime::flusher::by_hand::forget_cut;
 use crate::runtime::lease::HeldLease;
 use crate::runtime::partition::following::{FollowError, FromLeader, OnDisk};
 use crate::runtime::partition::{Appended, Isolation, Partition, ProduceError, ReadRequest};
+use crate::runtime::partitions::Partitions;
 use crate::sim::chance::{Chance, digest};
 use crate::sim::disk::{Luck, SimDisk};
 use crate::types::{
@@ -137,6 +138,8 @@ pub(in crate::sim) struct SimNode {
     /// On what it leads; for ever where nobody looks after it.
     pub(super) lease: Arc<HeldLease>,
     lag_ms: i64,
+    /// No flush ends: the disk is slow or hangs.
+    pub(super) is_disk_busy: bool,
 }
 
 impl SimNode {
@@ -162,6 +165,7 @@ impl SimNode {
             away_until: 0,
             lease: Arc::default(),
             lag_ms,
+            is_disk_busy: false,
         };
         (0..dirs).for_each(|at| node.format(at));
         node
@@ -332,7 +336,13 @@ impl SimNode {
     }
 
     pub(super) fn flush(&mut self) {
-        self.broker.iter_mut().for_each(SimBroker::flush);
+        if !self.is_disk_busy {
+            self.broker.iter_mut().for_each(SimBroker::flush);
+        }
+    }
+
+    pub(super) fn partitions(&self) -> Option<&Partitions> {
+        self.broker.as_ref().map(SimBroker::partitions)
     }
 
     pub(super) fn upkeep(&self, which: u64, now: TimestampMs) {

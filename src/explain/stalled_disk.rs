@@ -1,0 +1,46 @@
+//! Log directories that hang or are very slow. A broker lists its own in a tagged field of DescribeCluster, as JSON.
+
+use serde::{Deserialize, Serialize};
+
+use super::Finding;
+
+/// The tagged field: empty in a request, a list of `StalledDisk` in the response.
+pub(crate) const TAG: i32 = 9418;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StalledDisk {
+    pub(crate) path: String,
+    /// The duration of the last test flush, or of the running one if that is longer.
+    pub(crate) probe_ms: u64,
+    pub(crate) is_recovering: bool,
+    /// The broker's readiness probe fails because of this directory.
+    pub(crate) is_degraded: bool,
+}
+
+pub(crate) fn explain(broker: i32, disk: &StalledDisk) -> Finding {
+    let (path, probe_ms) = (&disk.path, disk.probe_ms);
+    let effect = match disk.is_degraded {
+        true => {
+            "the broker is not ready; in-sync replicas on faster disks, if any, serve the partitions"
+        }
+        false => "no other broker has a much faster disk, so the partitions stay here",
+    };
+    let (state, next) = match disk.is_recovering {
+        true => (
+            "is recovering from a stall",
+            "wait: the replicas rejoin the ISR if the disk stays fast",
+        ),
+        false => (
+            "hangs or is very slow",
+            "check the disk (dmesg, iostat -x) and the I/O limits of its volume; the broker recovers without a restart",
+        ),
+    };
+    Finding {
+        cause: format!("log directory {path} of broker {broker} {state}"),
+        evidence: vec![
+            format!("a test flush takes {probe_ms} ms"),
+            effect.to_owned(),
+        ],
+        next: next.to_owned(),
+    }
+}

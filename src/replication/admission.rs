@@ -1,0 +1,117 @@
+//! When a leader refuses producers although its metadata says that it leads: during a planned handover, and while it is isolated.
+//!
+//! Pure; owned by the partition for one reign. Refused records are not appended, so a retry at the next leader duplicates nothing.
+
+use crate::state_machine::Tick;
+use crate::types::NodeId;
+
+/// What a leader knows from the ensemble.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// The ensemble hears it and has elected no other leader.
+    Confirmed,
+    /// An election is committed, but the leader's disk is too slow to apply it.
+    Deposed,
+    Unknown,
+}
+
+impl Standing {
+    pub(crate) fn of(is_deposed: bool, is_heard: bool) -> Self {
+        match (is_deposed, is_heard) {
+            (true, _) => Self::Deposed,
+            (false, true) => Self::Confirmed,
+            (false, false) => Self::Unknown,
+        }
+    }
+}
+
+/// The state of a leader that is deposed, or that has lost both the ensemble and a possible successor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Isolated {
+    /// The silent replicas refuse connections, so they are probably not running. Nothing can be committed, but reads continue.
+    PeersDown,
+    /// Another replica may be the leader by now.
+    CutOff,
+}
+
+impl Isolated {
+    /// `silent` are the replicas that could take over and do not fetch. Replicas that still fetch know of no other leader.
+    pub(crate) fn decide(standing: Standing, silent: &[NodeId], down: &[NodeId]) -> Option<Self> {
+        if standing == Standing::Deposed {
+            Some(Self::CutOff)
+        } else if standing == Standing::Confirmed || silent.is_empty() {
+            None
+        } else if silent.iter().all(|node| down.contains(node)) {
+            Some(Self::PeersDown)
+        } else {
+            Some(Self::CutOff)
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Admission {
+    /// The pause ends by itself, because the node that asked for it may fail.
+    paused_until: Option<Tick>,
+    pub(crate) isolated: Option<Isolated>,
+}
+
+impl Admission {
+    pub(crate) fn pause(&mut self, until: Tick) {
+        self.paused_until = self.paused_until.max(Some(until));
+    }
+
+    pub(crate) fn resume(&mut self) {
+        self.paused_until = None;
+    }
+
+    /// Reads the clock only during a pause.
+    pub(crate) fn is_paused(&mut self, now: impl FnOnce() -> Tick) -> bool {
+        self.paused_until.take_if(|until| now() >= *until);
+        self.paused_until.is_some()
+    }
+
+    pub(crate) fn admits(&mut self, acks_all: bool, now: impl FnOnce() -> Tick) -> bool {
+        match self.isolated {
+            Some(Isolated::CutOff) => false,
+            Some(Isolated::PeersDown) if acks_all => false,
+            _ => !self.is_paused(now),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_ends_by_itself_or_on_request() {
+        let mut admission = Admission::default();
+        admission.pause(Tick(100));
+        admission.pause(Tick(50));
+        assert!(!admission.admits(false, || Tick(99)));
+        assert!(admission.admits(true, || Tick(100)));
+        admission.pause(Tick(200));
+        admission.resume();
+        assert!(admission.admits(true, || unreachable!()));
+    }
+
+    #[test]
+    fn only_a_leader_without_lease_and_followers_is_isolated() {
+        let (two, both) = (&[NodeId(2)][..], &[NodeId(2), NodeId(3)][..]);
+        for (standing, silent, down, admits) in [
+            (Standing::Deposed, &[][..], &[][..], [false, false]),
+            (Standing::Confirmed, both, &[][..], [true, true]),
+            (Standing::Unknown, &[][..], &[][..], [true, true]),
+            (Standing::Unknown, both, both, [true, false]),
+            (Standing::Unknown, both, two, [false, false]),
+        ] {
+            let mut admission = Admission {
+                isolated: Isolated::decide(standing, silent, down),
+                ..Admission::default()
+            };
+            let found = [false, true].map(|acks_all| admission.admits(acks_all, || Tick(0)));
+            assert_eq!(found, admits, "{standing:?} {silent:?} {down:?}");
+        }
+    }
+}

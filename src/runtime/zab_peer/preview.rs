@@ -1,0 +1,34 @@
+//! What the ensemble has committed and this node cannot apply, because its own disk has not flushed the proposals yet.
+//!
+//! Built only while the lease has lapsed. Nothing acts on the preview as if it were applied: it is used to send clients away, and to compare disks.
+
+use std::sync::Arc;
+
+use super::driver::Driver;
+use crate::controller::snapshot::decode_records;
+use crate::controller::{MetadataDelta, MetadataImage};
+use crate::zab::ProposalKind;
+
+impl Driver {
+    pub(super) fn show_preview(&self) {
+        let preview = (!self.held.holds()).then(|| self.preview()).flatten();
+        self.held.set_preview(preview, self.lease.heard_until());
+    }
+
+    /// `None` if nothing waits for the disk. A record that cannot be replayed stops the node later, when it is applied.
+    fn preview(&self) -> Option<Arc<MetadataImage>> {
+        let mut preview = self.held.preview_after(&self.committed);
+        let from = preview.as_deref().unwrap_or(&self.committed).applied();
+        for proposal in self.peer.committed_after(from) {
+            let records = match proposal.kind {
+                ProposalKind::Data => decode_records(&proposal.payload).ok()?,
+                ProposalKind::Reconfig => Vec::new(),
+            };
+            let image = preview.get_or_insert_with(|| Arc::new(self.committed.clone()));
+            let delta = &mut MetadataDelta::default();
+            let replayed = Arc::make_mut(image).replay_all(proposal.zxid, &records, delta);
+            replayed.ok()?;
+        }
+        preview
+    }
+}

@@ -1,0 +1,246 @@
+//! The cluster with slow, hanging and full disks, isolated leaders and planned handovers, and a producer without idempotence.
+//!
+//! The real `StallDetector`, controller and partitions decide; this file replaces their threads and tasks. `runs` has random runs together with the
+//! cluster's other faults, which check safety, and single faults in a calm cluster, which check how long the producer waits.
+
+mod producer;
+mod runs;
+
+use std::time::Duration;
+
+use tokio::sync::oneshot::Receiver;
+use tokio::sync::oneshot::error::TryRecvError;
+
+use self::producer::PlainProducer;
+use super::cluster::Cluster;
+use super::world::World;
+use crate::controller::PartitionState;
+use crate::controller::command::Command;
+use crate::controller::disk_health::{self, DiskHealth, Room, Speed};
+use crate::controller::handover::{Reign, ending_reigns};
+use crate::controller::testing::SETTINGS;
+use crate::disk::storage::Space;
+use crate::log::MinFree;
+use crate::replication::admission::Standing;
+use crate::replication::stall_detector::{InProgress, StallDetector};
+use crate::runtime::partition::CommitOutcome;
+use crate::state_machine::Tick;
+use crate::types::NodeId;
+
+/// `log.flush.timeout.ms`: well below `replica.lag.time.max.ms`, as by default.
+const TIMEOUT_MS: u64 = 80;
+const SILENT_MS: i64 = 60;
+const DRAIN_MS: u64 = 40;
+const FLOOR_BYTES: u64 = 1 << 20;
+const PLENTY_BYTES: u64 = 1 << 30;
+const HANGS: u64 = u64::MAX / 2;
+
+/// Faults that dohle has had, or that a simpler design would have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum HealthMutation {
+    None,
+    /// Flushes have no deadline.
+    IgnoreStalls,
+    /// A disk is reported only once it is stalled, so the first of several slow disks looks worse than the others.
+    ReportOnlyStalls,
+    /// The controller does not learn of a full disk.
+    IgnoreFullDisks,
+    /// A leader without lease and followers keeps its producers waiting.
+    KeepProducersWhenCutOff,
+    /// A follower's last known offset is enough to rejoin the ISR.
+    RejoinWithoutFetch,
+    /// A planned change of leader does not wait for produces.
+    HandOverWithoutDraining,
+}
+
+/// All disks of one node.
+struct Disk {
+    latency_ms: u64,
+    free_bytes: u64,
+    last_flush: u64,
+    /// When the current probe started, or the next one starts.
+    probe_start: u64,
+    detector: StallDetector,
+    /// The process that the detector belongs to.
+    deaths: u64,
+}
+
+struct Handover {
+    command: Command,
+    paused: Vec<(usize, Reign)>,
+    commits: Vec<Receiver<CommitOutcome>>,
+    deadline: u64,
+}
+
+struct HealthWorld {
+    world: World,
+    mutation: HealthMutation,
+    disks: Vec<Disk>,
+    producer: PlainProducer,
+    handover: Option<Handover>,
+}
+
+impl HealthWorld {
+    fn new(cluster: Cluster, mutation: HealthMutation) -> Self {
+        let disks = cluster.nodes.iter().map(|_| Disk {
+            latency_ms: 0,
+            free_bytes: PLENTY_BYTES,
+            last_flush: 0,
+            probe_start: 0,
+            detector: StallDetector::new(TIMEOUT_MS),
+            deaths: 0,
+        });
+        Self {
+            disks: disks.collect(),
+            producer: PlainProducer::default(),
+            world: World::with(cluster),
+            mutation,
+            handover: None,
+        }
+    }
+
+    fn repair_disks(&mut self) {
+        for disk in &mut self.disks {
+            (disk.latency_ms, disk.free_bytes) = (0, PLENTY_BYTES);
+        }
+    }
+
+    /// One turn of the node's flusher, probe, watchdog and isolation check. Without `is_connected` it cannot report.
+    fn watch(&mut self, at: usize, is_connected: bool) {
+        let Some(health) = self.measure(at) else {
+            return;
+        };
+        let cluster = &mut self.world.cluster;
+        let node = &cluster.nodes[at];
+        if let Some(partition) = &node.partition
+            && self.mutation != HealthMutation::KeepProducersWhenCutOff
+        {
+            let leads = |state: &PartitionState| state.leader == NodeId(node.id);
+            let is_replaced =
+                leads(&cluster.versions[node.applied].state) && !leads(&cluster.state());
+            let standing = Standing::of(
+                is_connected && is_replaced,
+                is_connected || node.lease.holds(),
+            );
+            partition.check_isolation(standing, SILENT_MS, &[]);
+        }
+        let broker = cluster.image.broker(NodeId(node.id)).unwrap();
+        let entries = disk_health::encode(node.directories().into_iter().map(|id| (id, health)));
+        let ensemble = cluster.ensemble.as_ref();
+        let is_busy = ensemble.is_some_and(|ensemble| ensemble.is_asked_by(at));
+        if is_connected && !is_busy && broker.cordoned_directories != entries {
+            let command = disk_health::report(broker, entries);
+            cluster.note(at, &format!("reports {health:?}"));
+            cluster.ask_controller(at, command);
+        }
+    }
+
+    fn measure(&mut self, at: usize) -> Option<DiskHealth> {
+        let now = self.world.cluster.now;
+        let (node, disk) = (&mut self.world.cluster.nodes[at], &mut self.disks[at]);
+        if std::mem::replace(&mut disk.deaths, node.deaths) != node.deaths {
+            (disk.detector, disk.probe_start) = (StallDetector::new(TIMEOUT_MS), now);
+        }
+        node.is_disk_busy = false;
+        if disk.latency_ms > 0 && now >= disk.last_flush + disk.latency_ms {
+            node.flush();
+            disk.last_flush = now;
+        } else if disk.latency_ms == 0 {
+            disk.last_flush = now;
+        }
+        node.is_disk_busy = disk.latency_ms > 0;
+        if now >= disk.probe_start + disk.latency_ms {
+            disk.detector.on_probe(now - disk.probe_start, Tick(now));
+            disk.probe_start = now + StallDetector::probe_interval_ms(TIMEOUT_MS);
+        }
+        let probe = (now >= disk.probe_start).then_some(disk.probe_start);
+        let in_progress = InProgress { probe, flush: None };
+        let (speed, level) = disk.detector.on_tick(in_progress, Tick(now));
+        let mut room = Room::Enough;
+        for place in node.partitions()?.log_dirs().places() {
+            let space = Space {
+                total: PLENTY_BYTES,
+                usable: disk.free_bytes,
+            };
+            let floor = MinFree {
+                bytes: FLOOR_BYTES as i64,
+                percent: -1.0,
+            };
+            place.dir.space().look(space, floor, Duration::ZERO);
+            room = place.flusher.monitor().room(&place.dir, Tick(now));
+        }
+        let (speed, level) = match self.mutation {
+            HealthMutation::IgnoreStalls => (Speed::Normal, 0),
+            HealthMutation::ReportOnlyStalls if speed == Speed::Slow => (Speed::Normal, 0),
+            _ => (speed, level),
+        };
+        if self.mutation == HealthMutation::IgnoreFullDisks {
+            room = Room::Enough;
+        }
+        Some(DiskHealth { speed, level, room })
+    }
+
+    /// What the balancer does every second.
+    fn reroute(&mut self) {
+        let cluster = &mut self.world.cluster;
+        if !disk_health::reroute(&cluster.image, &SETTINGS).is_empty() {
+            cluster.ask_controller(0, Command::RebalanceLeaders(0));
+        }
+    }
+
+    /// Pauses the leaders that the command replaces. Does nothing during another handover.
+    fn plan(&mut self, command: Command) {
+        let cluster = &self.world.cluster;
+        if self.handover.is_some() {
+            return;
+        }
+        let mut handover = Handover {
+            paused: Vec::new(),
+            commits: Vec::new(),
+            deadline: cluster.now + DRAIN_MS,
+            command,
+        };
+        let mut ending = ending_reigns(&cluster.image, &handover.command, &SETTINGS);
+        if self.mutation == HealthMutation::HandOverWithoutDraining {
+            ending.clear();
+        }
+        for (leader, reigns) in ending {
+            let (at, until) = (leader.0 as usize - 1, Tick(cluster.now + 2 * DRAIN_MS));
+            for (partition, reign) in cluster.nodes[at].partition.iter().zip(reigns) {
+                let commit = partition.pause_appends(reign.since, until);
+                handover.commits.extend(commit);
+                handover.paused.push((at, reign));
+            }
+        }
+        self.handover = Some(handover);
+    }
+
+    /// Submits the planned command once its leaders are drained, or the time is up.
+    fn continue_handover(&mut self) {
+        let cluster = &mut self.world.cluster;
+        let finished = self.handover.take_if(|handover| {
+            let commits = &mut handover.commits;
+            commits.retain_mut(|commit| commit.try_recv() == Err(TryRecvError::Empty));
+            commits.is_empty() || cluster.now >= handover.deadline
+        });
+        let Some(handover) = finished else { return };
+        // With an ensemble no reply comes here, and the pause has to expire.
+        if cluster.ask_controller(0, handover.command).is_none() {
+            return;
+        }
+        for (at, reign) in handover.paused {
+            if let Some(partition) = &cluster.nodes[at].partition
+                && reign.continues_in(&cluster.image)
+            {
+                partition.resume_appends(reign.since);
+            }
+        }
+    }
+
+    fn produce(&mut self) -> Result<(), String> {
+        let World {
+            cluster, history, ..
+        } = &mut self.world;
+        self.producer.step(cluster, history)
+    }
+}

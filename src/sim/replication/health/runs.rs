@@ -1,0 +1,388 @@
+//! Random runs with bad disks, one episode for each fault, and the mutations that the episodes find.
+
+use std::collections::BTreeSet;
+
+use super::{FLOOR_BYTES, HANGS, HealthMutation, HealthWorld, TIMEOUT_MS};
+use crate::controller::command::{
+    AlterPartition, AlterReassignments, Command, InSyncReplica, PartitionIsr, Reassignment,
+};
+use crate::controller::disk_health;
+use crate::sim::chance::Chance;
+use crate::sim::replication::cluster::{Cluster, NODES, SESSION_MS};
+use crate::sim::replication::mutation::Mutation;
+use crate::sim::replication::versions::TOPIC;
+use crate::sim::soak;
+use crate::types::{NodeId, PartitionId};
+
+/// Less than `replica.lag.time.max.ms`.
+const MAX_WAIT_MS: u64 = 2 * TIMEOUT_MS;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Network {
+    Whole,
+    /// Only clients reach this node.
+    CutOff(usize),
+    NoEnsemble,
+    NoReplication,
+}
+
+impl HealthWorld {
+    /// Brokers 1, 2 and 3 hold the partition, and 1 leads.
+    fn calm(seed: u64, mutation: HealthMutation) -> Result<Self, String> {
+        let mut cluster = Cluster::new(Chance::new(seed), true, Mutation::None);
+        cluster.is_calm = true;
+        let warm_up_ms = cluster.chance.between(20, 60);
+        let mut world = Self::new(cluster, mutation);
+        world.serve(warm_up_ms, Network::Whole)?;
+        Ok(world)
+    }
+
+    /// One millisecond in which every node does all that it can.
+    fn tick(&mut self, network: Network) -> Result<(), String> {
+        self.world.cluster.pass(1);
+        let first = self.world.cluster.chance.below(NODES as u64) as usize;
+        for at in (0..NODES as usize).map(|at| (first + at) % NODES as usize) {
+            let is_connected = ![Network::CutOff(at), Network::NoEnsemble].contains(&network);
+            self.watch(at, is_connected);
+            let cluster = &mut self.world.cluster;
+            if is_connected {
+                cluster.fence(at, false);
+                // Metadata is applied only when the node's own disk has it.
+                if self.disks[at].last_flush == cluster.now {
+                    cluster.learn_all(at);
+                }
+                cluster.renew_lease(at);
+                cluster.see_to_directories(at);
+                cluster.change_isr(at);
+            }
+            let leader = cluster.versions[cluster.nodes[at].applied].state.leader;
+            let can_fetch = match network {
+                Network::CutOff(cut) => cut != at && cut as i32 + 1 != leader.0,
+                _ => network != Network::NoReplication,
+            };
+            if can_fetch {
+                cluster.fetch(at);
+            }
+            cluster.nodes[at].flush();
+            self.world.history.show(&mut cluster.nodes[at])?;
+        }
+        self.reroute();
+        self.produce()?;
+        self.continue_handover();
+        Ok(())
+    }
+
+    /// The same for some time, in which the producer must not wait long.
+    fn serve(&mut self, ms: u64, network: Network) -> Result<(), String> {
+        for _ in 0..ms {
+            self.tick(network)?;
+            if self.world.cluster.now > self.producer.last_ack + MAX_WAIT_MS {
+                return Err(format!("the producer waits: {:?}", self.placement()));
+            }
+        }
+        Ok(())
+    }
+
+    /// The leader and the ISR.
+    fn placement(&self) -> (i32, BTreeSet<i32>) {
+        let state = self.world.cluster.state();
+        (state.leader.0, state.isr.iter().map(|id| id.0).collect())
+    }
+
+    fn expect(&self, leader: i32, isr: impl IntoIterator<Item = i32>) -> Result<(), String> {
+        let (expected, found) = ((leader, isr.into_iter().collect()), self.placement());
+        match expected == found {
+            true => Ok(()),
+            false => Err(format!("leader and ISR are {found:?}, not {expected:?}")),
+        }
+    }
+
+    fn elect_preferred(&mut self) -> Result<(), String> {
+        self.plan(Command::RebalanceLeaders(1));
+        self.serve(50, Network::Whole)
+    }
+
+    /// After the fault, broker 1 leads a full ISR again and no record is lost.
+    fn recover(&mut self) -> Result<(), String> {
+        self.repair_disks();
+        self.serve(5 * TIMEOUT_MS, Network::Whole)?;
+        self.elect_preferred()?;
+        self.expect(1, 1..=3)?;
+        self.world.come_to_rest()
+    }
+}
+
+fn one_bad_disk(world: &mut HealthWorld) -> Result<(), String> {
+    let chance = &mut world.world.cluster.chance;
+    let node = chance.between(1, 3) as i32;
+    let slow_ms = chance.between(TIMEOUT_MS / 8, TIMEOUT_MS / 2);
+    world.disks[node as usize - 1].latency_ms = chance.pick(&[HANGS, slow_ms]).unwrap();
+    world.serve(4 * TIMEOUT_MS, Network::Whole)?;
+    world.elect_preferred()?;
+    let leader = if node == 1 { 2 } else { 1 };
+    world.expect(leader, (1..=3).filter(|id| *id != node))?;
+    world.recover()
+}
+
+/// They become slow at slightly different times, hang together, and recover together.
+fn equally_slow_disks(world: &mut HealthWorld) -> Result<(), String> {
+    let typical_ms = world.world.cluster.chance.between(4, TIMEOUT_MS / 5);
+    let before = world.world.cluster.state();
+    for turn in 0..120 {
+        let chance = &mut world.world.cluster.chance;
+        world.disks[turn % 3].latency_ms = match turn {
+            60..=77 => HANGS,
+            100.. => 0,
+            _ => chance.between(typical_ms, typical_ms * 3 / 2),
+        };
+        (0..5).try_for_each(|_| world.tick(Network::Whole))?;
+    }
+    world.serve(5 * TIMEOUT_MS, Network::Whole)?;
+    let after = world.world.cluster.state();
+    match before.partition_epoch == after.partition_epoch {
+        true => world.recover(),
+        false => Err(format!(
+            "equally slow disks flap: {:#?}",
+            world.world.cluster.events
+        )),
+    }
+}
+
+fn one_full_disk(world: &mut HealthWorld) -> Result<(), String> {
+    world.disks[0].free_bytes = FLOOR_BYTES * 3 / 4;
+    world.serve(3 * TIMEOUT_MS, Network::Whole)?;
+    world.elect_preferred()?;
+    world.expect(2, 1..=3)?;
+    world.disks[0].free_bytes = 0;
+    world.serve(3 * TIMEOUT_MS, Network::Whole)?;
+    world.expect(2, 2..=3)?;
+    world.recover()
+}
+
+fn cut_off_leader(world: &mut HealthWorld) -> Result<(), String> {
+    // Replication alone keeps a leader in office.
+    world.serve(3 * SESSION_MS, Network::NoEnsemble)?;
+    world.serve(5, Network::Whole)?;
+    world.serve(SESSION_MS, Network::CutOff(0))?;
+    world.world.cluster.fence(0, true);
+    world.serve(2 * SESSION_MS, Network::CutOff(0))?;
+    world.expect(2, 2..=3)?;
+    world.recover()
+}
+
+fn silent_followers(world: &mut HealthWorld) -> Result<(), String> {
+    let mut smallest = 3;
+    for _ in 0..600 {
+        world.tick(Network::NoReplication)?;
+        if world.mutation == HealthMutation::RejoinWithoutFetch && smallest == 1 {
+            rejoin_by_last_offset(&mut world.world.cluster);
+        }
+        let (_, isr) = world.placement();
+        if isr.len() > smallest {
+            return Err(format!("a follower rejoins without a fetch: {isr:?}"));
+        }
+        smallest = isr.len();
+    }
+    world.expect(1, [1])?;
+    (0..50).try_for_each(|_| world.tick(Network::Whole))?;
+    world.recover()
+}
+
+/// The former rule: a replica whose log reaches the high watermark is in sync.
+fn rejoin_by_last_offset(cluster: &mut Cluster) {
+    let offsets = |id: NodeId| {
+        let partition = cluster.nodes[id.0 as usize - 1].partition.as_ref();
+        partition.unwrap().offsets()
+    };
+    let state = cluster.state();
+    let all = state.replicas.iter().copied();
+    let caught_up = all.filter(|id| offsets(*id).log_end >= offsets(state.leader).high_watermark);
+    let wanted = PartitionIsr {
+        topic_id: cluster.topic(),
+        partition: PartitionId(0),
+        leader_epoch: state.leader_epoch,
+        partition_epoch: state.partition_epoch,
+        new_isr: caught_up
+            .map(|id| InSyncReplica { id, epoch: None })
+            .collect(),
+        recovering: false,
+        on_disk: None,
+        lacks: None,
+    };
+    cluster.decide(Command::AlterPartition(AlterPartition {
+        broker: state.leader,
+        broker_epoch: cluster.image.broker(state.leader).unwrap().epoch,
+        partitions: vec![wanted],
+    }));
+}
+
+fn reassignment(replicas: &[i32]) -> Command {
+    Command::AlterReassignments(AlterReassignments {
+        partitions: vec![Reassignment {
+            topic: TOPIC.to_owned(),
+            partition: PartitionId(0),
+            replicas: Some(replicas.iter().copied().map(NodeId).collect()),
+        }],
+        allow_replication_factor_change: true,
+        throttled: None,
+    })
+}
+
+fn planned_handovers(world: &mut HealthWorld) -> Result<(), String> {
+    // The third one removes the leader.
+    for replicas in [&[2, 1, 3][..], &[3, 2, 1], &[2, 1], &[1, 2, 3]] {
+        world.plan(reassignment(replicas));
+        let ms = world.world.cluster.chance.between(50, 60);
+        world.serve(ms, Network::Whole)?;
+        for _ in 0..100 {
+            if world.world.cluster.state().is_reassigned() {
+                world.serve(20, Network::Whole)?;
+            }
+        }
+        world.elect_preferred()?;
+        world.expect(replicas[0], replicas.iter().copied())?;
+    }
+    let mut seen = BTreeSet::new();
+    let records = world.world.cluster.nodes[0].records(0, i64::MAX);
+    match records.iter().find(|record| !seen.insert(record.value)) {
+        Some(record) => Err(format!("{record:?} is a duplicate")),
+        None => world.recover(),
+    }
+}
+
+type Episode = fn(&mut HealthWorld) -> Result<(), String>;
+
+/// With the mutation that it finds, and the words by which it does.
+#[rustfmt::skip]
+const EPISODES: [(Episode, HealthMutation, &str); 6] = [
+    (one_bad_disk, HealthMutation::IgnoreStalls, "the producer waits"),
+    (equally_slow_disks, HealthMutation::ReportOnlyStalls, "flap"),
+    (one_full_disk, HealthMutation::IgnoreFullDisks, "the producer waits"),
+    (cut_off_leader, HealthMutation::KeepProducersWhenCutOff, "the producer waits"),
+    (silent_followers, HealthMutation::RejoinWithoutFetch, "without a fetch"),
+    (planned_handovers, HealthMutation::HandOverWithoutDraining, "duplicate"),
+];
+
+fn play(episode: Episode, seed: u64, mutation: HealthMutation) -> Result<(), String> {
+    episode(&mut HealthWorld::calm(seed, mutation)?)
+}
+
+/// Bad disks on one node at a time and planned handovers, together with the cluster's own faults. Returns the number of reports.
+fn random_run(seed: u64) -> Result<usize, String> {
+    let cluster = Cluster::new(Chance::new(seed), true, Mutation::None);
+    let cluster = match seed % 2 {
+        0 => cluster.with_ensemble(),
+        _ => cluster,
+    };
+    let mut world = HealthWorld::new(cluster, HealthMutation::None);
+    for _ in 0..5_000 {
+        disturb(&mut world);
+        random_step(&mut world)?;
+    }
+    world.repair_disks();
+    world.world.cluster.is_calm = true;
+    for step in 0.. {
+        random_step(&mut world)?;
+        let cluster = &world.world.cluster;
+        let is_healthy = !disk_health::any_impaired(&cluster.image);
+        if step > 4 * TIMEOUT_MS && is_healthy && cluster.is_whole() {
+            break;
+        }
+        if step > 40_000 {
+            return Err(format!("no recovery: {}", cluster.describe()));
+        }
+    }
+    world.world.come_to_rest()?;
+    let events = world.world.cluster.events.iter();
+    Ok(events.filter(|event| event.contains("reports")).count())
+}
+
+fn disturb(world: &mut HealthWorld) {
+    let cluster = &mut world.world.cluster;
+    if cluster.chance.permille(3) {
+        let (replicas, slow_ms) = (cluster.state().replicas, cluster.chance.latency(TIMEOUT_MS));
+        let node = cluster.chance.pick(&replicas).unwrap();
+        let fault = cluster.chance.below(6);
+        world.repair_disks();
+        let disk = &mut world.disks[node.0 as usize - 1];
+        match fault {
+            0 => disk.latency_ms = HANGS,
+            1 => disk.latency_ms = slow_ms,
+            2 => disk.free_bytes = FLOOR_BYTES * 3 / 4,
+            3 => disk.free_bytes = 0,
+            _ => {}
+        }
+    } else if cluster.chance.permille(5) {
+        world.plan(Command::RebalanceLeaders(1));
+    }
+}
+
+fn random_step(world: &mut HealthWorld) -> Result<(), String> {
+    let stepped = world.world.cluster.step();
+    for at in 0..NODES as usize {
+        let cluster = &mut world.world.cluster;
+        if let Some(found) = cluster.nodes[at].found.take() {
+            let id = cluster.nodes[at].id;
+            world.world.history.judge_files(id, &found)?;
+        }
+        if !cluster.is_paused(at) {
+            world.watch(at, true);
+        }
+    }
+    let cluster = &mut world.world.cluster;
+    if let Some(at) = stepped {
+        world.world.history.show(&mut cluster.nodes[at])?;
+    }
+    let (reroutes, produces) = (cluster.chance.permille(20), cluster.chance.permille(200));
+    if produces && !cluster.is_calm {
+        world.produce()?;
+    }
+    if reroutes {
+        world.reroute();
+    }
+    world.continue_handover();
+    Ok(())
+}
+
+#[test]
+fn producers_wait_briefly_and_write_no_duplicates() {
+    for (episode, name, _) in EPISODES {
+        for seed in 1..=5 {
+            let result = play(episode, seed, HealthMutation::None);
+            assert_eq!(result, Ok(()), "the episode for {name:?}, seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn each_fault_is_found_when_it_is_put_back() {
+    for (episode, mutation, words) in EPISODES {
+        let errors = (1..=20).filter_map(|seed| play(episode, seed, mutation).err());
+        let found = errors.into_iter().find(|error| error.contains(words));
+        assert!(found.is_some(), "{mutation:?} is not found");
+    }
+}
+
+#[test]
+fn bad_disks_lose_no_record_together_with_other_faults() {
+    let reports =
+        (1..=8).map(|seed| random_run(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}")));
+    let reports: usize = reports.sum();
+    assert!(reports > 50, "only {reports} reports");
+}
+
+/// `DOHLE_SIM_SECONDS=3600 cargo test --release --lib sim::replication::health::runs::soak -- --ignored --nocapture`
+#[test]
+#[ignore = "runs for DOHLE_SIM_SECONDS"]
+fn soak() {
+    let threads = soak::soak(|seed, seen: &mut [u64; 1]| {
+        assert_eq!(random_run(seed).map(drop), Ok(()), "seed {seed}");
+        for (episode, name, _) in EPISODES {
+            let result = play(episode, seed, HealthMutation::None);
+            assert_eq!(result, Ok(()), "the episode for {name:?}, seed {seed}");
+        }
+        seen[0] += 1;
+    });
+    let seeds: u64 = threads.iter().map(|seen| seen[0]).sum();
+    println!("{seeds} seeds, 0 failed");
+}
