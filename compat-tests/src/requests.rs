@@ -57,11 +57,17 @@ pub fn look_up(address: &str, topics: &[&str], within: Duration) -> Result<BTree
 
 /// InitProducerId, version 0, of an idempotent producer.
 pub fn init_producer_id(address: &str, within: Duration) -> Result<i16> {
+    new_producer_id(address, within).map(|(error, _)| error)
+}
+
+/// The same, with the id after the error code.
+pub fn new_producer_id(address: &str, within: Duration) -> Result<(i16, i64)> {
     let mut body = (-1i16).to_be_bytes().to_vec();
     body.extend(60_000i32.to_be_bytes());
     let mut answer = ask(address, 22, 0, &body, within)?;
     answer.i32()?;
-    answer.i16()
+    let error = answer.i16()?;
+    Ok((error, i64::from_be_bytes(answer.take(8)?.try_into()?)))
 }
 
 /// FindCoordinator, version 1: the node that coordinates a group, if any does.

@@ -23,11 +23,11 @@ use crate::zab_log::repair::{Source, repair};
 
 /// As in `mutations`.
 pub(super) const FOUND: &[(Mutation, i32, u64)] = &[
-    (Mutation::ExtentUnchecked, 3, 1),
-    (Mutation::TornTailTrusted, 3, 1),
-    (Mutation::DamagedHistoryVotes, 3, 1),
-    (Mutation::DamageRefused, 3, 1),
-    (Mutation::ChecksumsIgnored, 3, 1),
+    (Mutation::ExtentUnchecked, 3, 40),
+    (Mutation::TornTailTrusted, 3, 151),
+    (Mutation::DamagedHistoryVotes, 3, 34),
+    (Mutation::DamageRefused, 3, 18),
+    (Mutation::ChecksumsIgnored, 3, 39),
 ];
 
 const BLOCK_BYTES: usize = 512;

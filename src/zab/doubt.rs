@@ -8,6 +8,9 @@
 //! A torn tail is either an unfinished write or a corrupt last batch. If the batch was committed, another voter has it.
 //! So after every voter has reported, the best reported position is enough, and a power cut of all nodes ends with a leader.
 //! Proven damage gets no such allowance: the other copies may be damaged too, and the node may have lost the list of voters.
+//!
+//! A disk that was set back as a whole shows no damage. So every node waits briefly for all voters after its start, and an
+//! old copy loses the election to a node that starts at about the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,6 +108,18 @@ impl Peer {
         }
         let reported = others().filter_map(|node| inquiry.positions.get(&node).copied());
         reported.fold(self.position(), Position::max).min(limit)
+    }
+
+    /// Half of the time for which an elected leader waits for its followers.
+    pub(super) fn begin_to_await_voters(&mut self) {
+        let until = self.now.plus_ms((self.settings.timeout_ms / 2) as i64);
+        self.awaits_voters_until = self.digests.is_some().then_some(until);
+    }
+
+    pub(super) fn awaits_voters(&self) -> bool {
+        let is_heard = |node| self.links.contains(&node) && !self.unheard.contains(&node);
+        let mut others = self.voters().nodes().filter(|node| *node != self.id);
+        self.awaits_voters_until.is_some() && !others.all(is_heard)
     }
 
     pub(super) fn note_position(&mut self, node: NodeId, position: Position) {

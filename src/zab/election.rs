@@ -220,6 +220,13 @@ impl Election {
         newest.map(|(leader, _)| *leader)
     }
 
+    /// Whether the node has reported that it is an established leader.
+    pub(super) fn is_established(&self, node: NodeId) -> bool {
+        self.settled
+            .get(&node)
+            .is_some_and(|settled| settled.epoch > 0)
+    }
+
     /// Takes the round of the leader it joins, be it lower: when that leader begins to look again,
     /// its round is above.
     pub fn join(&mut self, leader: NodeId) {

@@ -439,6 +439,7 @@ impl Peer {
         }
         following.stage = FollowingStage::NewLeader;
         let leader = following.leader;
+        self.awaits_voters_until = None;
         // The write also ends the doubt on disk.
         if self.inquiry.take().is_some() || self.epochs.current != epoch {
             self.epochs.current = epoch;

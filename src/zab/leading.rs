@@ -254,6 +254,7 @@ impl Peer {
         let acked: Vec<NodeId> = acked.map(|(node, _)| *node).collect();
         self.epochs.current = epoch;
         self.inquiry = None;
+        self.awaits_voters_until = None;
         self.disk.write(Write::CurrentEpoch(epoch));
         self.send_when_durable(self.id, Message::Ack(Zxid::new(epoch, 0)));
         for node in acked {

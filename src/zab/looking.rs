@@ -204,7 +204,7 @@ impl Peer {
             return;
         }
         let followers = self.early_infos.keys().copied();
-        if self.may_lead() && self.is_quorum(followers.chain([self.id])) {
+        if self.may_lead() && !self.awaits_voters() && self.is_quorum(followers.chain([self.id])) {
             // They have decided, by their configuration; whom else this server would want, and waits
             // for, they may never hear of.
             self.lead();
@@ -225,8 +225,9 @@ impl Peer {
             self.election.verdict(self.id, voters, has_link)
         };
         let verdict = match verdict {
+            Verdict::Joined(leader) if self.election.is_established(leader) => verdict,
             Verdict::Quorum(node) | Verdict::Unanimous(node) | Verdict::Joined(node)
-                if !self.may_support(node) =>
+                if !self.may_support(node) || self.awaits_voters() =>
             {
                 Verdict::Open
             }
@@ -263,6 +264,14 @@ impl Peer {
     }
 
     pub(super) fn on_tick_looking(&mut self) {
+        let now = self.now;
+        if self
+            .awaits_voters_until
+            .take_if(|until| *until <= now)
+            .is_some()
+        {
+            self.consider_verdict();
+        }
         let Role::Looking(looking) = &self.role else {
             return;
         };

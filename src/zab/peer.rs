@@ -100,6 +100,8 @@ pub struct Peer {
     pub(super) ready: Ready,
     /// While this node may have lost proposals that it acknowledged.
     pub(super) inquiry: Option<Inquiry>,
+    /// Until then a node that has just started elects no leader without every voter.
+    pub(super) awaits_voters_until: Option<Tick>,
     /// `None` until `enable_checks`.
     pub(super) digests: Option<Digests>,
     /// Connected nodes that read extensions.
@@ -163,6 +165,7 @@ impl Peer {
             inbox: VecDeque::new(),
             ready: Ready::default(),
             inquiry: None,
+            awaits_voters_until: None,
             digests: None,
             greeted_by: BTreeSet::new(),
             diverged_from: None,
@@ -295,7 +298,10 @@ impl Peer {
         }
         self.now = now.max(self.now);
         match input {
-            Input::Start => self.elect(),
+            Input::Start => {
+                self.begin_to_await_voters();
+                self.elect();
+            }
             Input::Tick => self.on_tick(),
             Input::Durable(receipt) => self.on_durable(&receipt),
             Input::Connected(node) => self.on_connected(node),

@@ -100,9 +100,9 @@ pub(crate) fn inspect(storage: &dyn Storage, dir: &Path) -> Result<Inspection, Z
     let rival = inspector.read_small(RIVAL, line::decode_rival)?;
     inspector.read_history()?;
     let is_extent_damaged = extent == Small::Damaged;
-    // An earlier release does not update the file, and may have truncated the log since.
+    // An earlier release has accepted an epoch without updating the file, and may have truncated the log since.
     let is_stale =
-        |extent: &Extent| matches!(current, Small::Intact(epoch) if epoch > extent.current_epoch);
+        |extent: &Extent| matches!(current, Small::Intact(epoch) if epoch > extent.accepted_epoch);
     if let Small::Intact(extent) = extent {
         inspector.report.extent = Some(extent);
     }

@@ -69,12 +69,7 @@ pub(crate) fn repair(
     }
     let quarantine = Quarantine::create(storage, dir, found.doubt.is_some())?;
     if inspection.is_promise_lost && source == Source::Peers {
-        // A crash must not leave a directory that looks intact, so the evidence goes last.
-        let small = [RIVAL, CURRENT_EPOCH, ACCEPTED_EPOCH, EXTENT].map(|name| dir.join(name));
-        let is_damaged = |path: &&PathBuf| inspection.findings.iter().any(|f| f.path == **path);
-        let (damaged, intact): (Vec<_>, Vec<_>) = small.iter().partition(is_damaged);
-        let mut all = inspection.files.iter().rev().chain(intact).chain(damaged);
-        all.try_for_each(|path| quarantine.move_in(path))?;
+        move_all(inspection, &quarantine)?;
         return Ok(Some(quarantine.path));
     }
     let is_damaged = |name| inspection.findings.iter().any(|f| f.path == dir.join(name));
@@ -106,6 +101,17 @@ pub(crate) fn repair(
     }
     repaired.store(storage, dir)?;
     Ok(Some(quarantine.path))
+}
+
+/// Leaves no file of the ensemble.
+fn move_all(inspection: &Inspection, quarantine: &Quarantine<'_>) -> Result<(), ZabLogError> {
+    let dir = quarantine.dir;
+    // A crash must not leave a directory that looks intact, so the evidence goes last.
+    let small = [RIVAL, CURRENT_EPOCH, ACCEPTED_EPOCH, EXTENT].map(|name| dir.join(name));
+    let is_damaged = |path: &&PathBuf| inspection.findings.iter().any(|f| f.path == **path);
+    let (damaged, intact): (Vec<_>, Vec<_>) = small.iter().partition(is_damaged);
+    let mut all = inspection.files.iter().rev().chain(intact).chain(damaged);
+    all.try_for_each(|path| quarantine.move_in(path))
 }
 
 /// Leaves only the intact prefix.

@@ -28,6 +28,7 @@ mod links_of_clusters;
 mod load;
 pub mod log_code;
 pub mod log_dirs;
+mod metadata_damage;
 pub mod on_call;
 mod records;
 pub mod replication;
@@ -323,6 +324,7 @@ pub fn listed() -> Vec<Test> {
     tests.extend(cluster::listed());
     tests.extend(controllers::listed());
     tests.extend(founding::listed());
+    tests.extend(metadata_damage::listed());
     tests.extend(staying::listed());
     tests.extend(staying_linked::listed());
     tests.extend(staying_shared::listed());

@@ -92,6 +92,8 @@ pub(super) struct Driver {
     pub(super) must_skip_producer_ids: bool,
     /// The leader whose snapshot is being written over a different history.
     pub(super) diverged_from: Option<NodeId>,
+    /// The rest of the node has seen the image.
+    pub(super) has_ever_joined: bool,
     /// For how long there was no leader.
     pub(super) looking_since: Option<Instant>,
     pub(super) outage: Outage,
@@ -528,7 +530,7 @@ impl Driver {
 
     /// The leader's snapshot takes the place of all that was applied here.
     fn restore(&mut self, zxid: Zxid, body: &[u8]) -> Result<(), ZabPeerError> {
-        if self.diverged_from.take().is_some() && self.shown.borrow().joined {
+        if self.diverged_from.take().is_some() && self.has_ever_joined {
             // Partitions and coordinators have acted on the other history, and their epochs cannot go back.
             let why = "its history differed from the leader's and was replaced. Restart this node";
             let (path, source) = (self.options.dir.clone(), std::io::Error::other(why));
@@ -593,6 +595,7 @@ impl Driver {
             epoch: self.peer.current_epoch(),
             joined: self.has_joined(),
         };
+        self.has_ever_joined |= now.joined;
         if *self.shown.borrow() != now {
             self.show_waiting();
             self.identify();

@@ -585,6 +585,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         founding,
         must_skip_producer_ids: false,
         diverged_from: None,
+        has_ever_joined: false,
         scratch: Default::default(),
         told: Vec::new(),
         bell: Bell::start(Told::tell).map_err(ZabPeerError::Thread)?,
