@@ -374,8 +374,11 @@ impl LogReader<'_> {
         if self.last > self.recovered.snapshot {
             self.bytes += end;
         }
-        let so_far = bytes.get(..scanned.end).unwrap_or_default();
-        OpenSegment::open(self.storage, path, header.stamp, so_far, written)
+        // The file may end within the padding of its last batch, and the next batch must be aligned.
+        let mut so_far = bytes;
+        so_far.truncate(scanned.end);
+        so_far.resize(scanned.end.next_multiple_of(segment::ALIGNMENT), 0);
+        OpenSegment::open(self.storage, path, header.stamp, &so_far, written)
             .map(Some)
             .map_err(at_path)
     }

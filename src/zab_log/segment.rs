@@ -22,7 +22,7 @@ const MAGIC: &[u8; 8] = b"dohlezab";
 const VERSION: u32 = 3;
 const BATCH_HEADER_LEN: usize = 16;
 const MARKER: u32 = 0x4841_5442;
-const ALIGNMENT: usize = 8;
+pub(super) const ALIGNMENT: usize = 8;
 /// A batch above this cannot be written: a payload's length has 30 bits.
 pub const MAX_BODY_LEN: usize = (1 << KIND_SHIFT) - 1;
 const KIND_SHIFT: u32 = 30;
