@@ -55,6 +55,17 @@ pub fn look_up(address: &str, topics: &[&str], within: Duration) -> Result<BTree
     Ok(errors)
 }
 
+/// Metadata, version 1: the leader and the ISR of each partition of a topic.
+pub fn leaders(address: &str, topic: &str, within: Duration) -> Result<Vec<(i32, Vec<i32>)>> {
+    let mut body = 1i32.to_be_bytes().to_vec();
+    put(&mut body, topic);
+    let mut answer = ask(address, 3, 1, &body, within)?;
+    answer.brokers()?;
+    let (_topics, _error) = (answer.i32()?, answer.i16()?);
+    let (_name, _internal) = (answer.string()?, answer.u8()?);
+    answer.partitions()
+}
+
 /// InitProducerId, version 0, of an idempotent producer.
 pub fn init_producer_id(address: &str, within: Duration) -> Result<i16> {
     new_producer_id(address, within).map(|(error, _)| error)
@@ -241,16 +252,19 @@ impl Answer {
         self.i32().map(drop)
     }
 
-    fn partitions(&mut self) -> Result<()> {
+    /// The leader and the ISR of each.
+    fn partitions(&mut self) -> Result<Vec<(i32, Vec<i32>)>> {
+        let mut all = Vec::new();
         for _partition in 0..self.i32()? {
-            let (_error, _index, _leader) = (self.i16()?, self.i32()?, self.i32()?);
-            for _list in 0..2 {
-                for _node in 0..self.i32()? {
-                    self.i32()?;
-                }
-            }
+            let (_error, _index, leader) = (self.i16()?, self.i32()?, self.i32()?);
+            let (_replicas, isr) = (self.nodes()?, self.nodes()?);
+            all.push((leader, isr));
         }
-        Ok(())
+        Ok(all)
+    }
+
+    fn nodes(&mut self) -> Result<Vec<i32>> {
+        (0..self.i32()?).map(|_| self.i32()).collect()
     }
 
     fn take(&mut self, count: usize) -> Result<&[u8]> {

@@ -56,6 +56,7 @@ pub mod transactions;
 pub mod transactions_cluster;
 pub mod transactions_trouble;
 mod transcripts;
+mod unfit_brokers;
 
 use anyhow::{Context as _, Result};
 use serde_json::json;
@@ -316,6 +317,7 @@ pub fn listed() -> Vec<Test> {
     tests.extend(explain::listed());
     tests.extend(console_consumer::listed());
     tests.extend(on_call::listed());
+    tests.extend(unfit_brokers::listed());
     tests.extend(hostile::listed());
     tests.extend(kill::listed());
     tests.extend(log_code::listed());

@@ -1,0 +1,276 @@
+//! Brokers that run but cannot serve: a hanging disk, a full disk, an isolated leader, silent followers. Also planned handovers of leadership.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use rdkafka::config::ClientConfig;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+use rustix::process::Signal;
+
+use super::explain::Asker;
+use super::load::{self, Acknowledged, PARTITIONS, TOPIC};
+use super::{Test, replication};
+use crate::ensemble::{Cluster, Nodes};
+use crate::netns::{self, NetworkCluster};
+use crate::switch::Policy;
+use crate::{requests, wait};
+
+/// Only a report of the disk can remove a replica from the ISR within a test.
+const NO_LAG_LIMIT: &str = "replica.lag.time.max.ms=600000";
+const QUICK_PREFERRED_ELECTIONS: &str = "leader.imbalance.check.interval.seconds=1";
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+pub fn listed() -> Vec<Test> {
+    let test = |name: &str, run: fn() -> Result<()>| {
+        Test::new(format!("replication::{name}"), move |_| run()).ours_only()
+    };
+    let mut hanging = test("a_hanging_disk_is_avoided", hanging_disk).needs(&["strace"]);
+    if hanging.missing.is_none() {
+        let forbidden = HangingFlushes::try_out().err();
+        hanging.forbidden = forbidden.map(|error| format!("strace cannot attach ({error:#})"));
+    }
+    let mut cut_off = test("a_cut_off_leader_releases_its_producers", cut_off_leader);
+    cut_off.forbidden = netns::forbidden();
+    vec![
+        hanging,
+        cut_off,
+        test("a_full_disk_does_not_lead", full_disk),
+        test(
+            "the_last_broker_names_itself_if_the_others_are_down",
+            last_broker,
+        ),
+        test("silent_followers_stay_out_of_the_isr", silent_followers),
+        test("planned_handovers_duplicate_nothing", planned_handovers),
+    ]
+}
+
+/// Every fsync and fdatasync of a process blocks until this is dropped.
+struct HangingFlushes(Child);
+
+impl HangingFlushes {
+    fn of(pid: u32) -> Result<Self> {
+        let calls = "fsync,fdatasync";
+        let mut command = Command::new("strace");
+        command
+            .args(["--follow-forks", "--output=/dev/null"])
+            .arg(format!("--trace={calls}"))
+            .arg(format!("--inject={calls}:delay_enter=600s"))
+            .arg(format!("--attach={pid}"));
+        let mut strace = Self(command.stderr(Stdio::piped()).spawn()?);
+        let mut first_line = String::new();
+        let stderr = strace.0.stderr.as_mut().context("no stderr")?;
+        BufReader::new(stderr).read_line(&mut first_line)?;
+        ensure!(first_line.contains("attached"), "{}", first_line.trim());
+        Ok(strace)
+    }
+
+    fn try_out() -> Result<()> {
+        let mut sleeper = Command::new("sleep").arg("60").spawn()?;
+        let attached = Self::of(sleeper.id()).map(drop);
+        sleeper.kill()?;
+        sleeper.wait()?;
+        attached
+    }
+}
+
+impl Drop for HangingFlushes {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Each broker leads one partition of `TOPIC`. Returns the bootstrap servers.
+fn prepare(cluster: &impl Nodes) -> Result<String> {
+    cluster.wait_until_whole()?;
+    let all: Vec<String> = (1..=3).map(|node| cluster.address(node)).collect();
+    let bootstrap = all.join(",");
+    replication::create(&bootstrap, TOPIC, PARTITIONS)?;
+    for node in 1..=3 {
+        wait_for(cluster, node, "each broker leads", is_balanced)?;
+    }
+    Ok(bootstrap)
+}
+
+fn is_balanced(partitions: &[(i32, Vec<i32>)]) -> bool {
+    let leads = |node| partitions.iter().any(|(leader, _)| *leader == node);
+    (1..=3).all(leads) && partitions.iter().all(|(_, isr)| isr.len() == 3)
+}
+
+/// Whether brokers 2 and 3 serve all partitions without broker 1.
+fn avoids_first(partitions: &[(i32, Vec<i32>)]) -> bool {
+    let mut all = partitions.iter();
+    all.all(|(leader, isr)| *leader > 1 && isr.len() == 2 && !isr.contains(&1))
+}
+
+/// Until the leaders and ISRs that one node reports are as expected.
+fn wait_for(
+    cluster: &impl Nodes,
+    node: u16,
+    what: &str,
+    is_expected: impl Fn(&[(i32, Vec<i32>)]) -> bool,
+) -> Result<()> {
+    let mut last = Vec::new();
+    let waited = wait::until(what, wait::SOON, || {
+        last = requests::leaders(&cluster.address(node), TOPIC, ANSWER_WITHIN).unwrap_or_default();
+        Ok((!last.is_empty() && is_expected(&last)).then_some(()))
+    });
+    waited.with_context(|| format!("{last:?}\n{}", cluster.log_tail(node)))
+}
+
+/// Sends one record to each partition, and waits for the results.
+fn send_to_all(producer: &BaseProducer<Acknowledged>) -> Result<()> {
+    for partition in 0..PARTITIONS {
+        let record = BaseRecord::<(), str>::to(TOPIC).partition(partition);
+        let sent = producer.send(record.payload("value"));
+        sent.map_err(|(error, _)| error)?;
+    }
+    Ok(producer.flush(wait::SOON)?)
+}
+
+fn hanging_disk() -> Result<()> {
+    let timeout = "log.flush.timeout.ms=2000";
+    let cluster = Cluster::start(3, &[timeout, NO_LAG_LIMIT, QUICK_PREFERRED_ELECTIONS])?;
+    let bootstrap = prepare(&cluster)?;
+    let producer = load::producer(&bootstrap)?;
+    send_to_all(&producer)?;
+
+    let hang = HangingFlushes::of(cluster.pid(1)?.as_raw_nonzero().get().try_into()?)?;
+    send_to_all(&producer)?;
+    wait_for(&cluster, 2, "broker 1 is avoided", avoids_first)?;
+    wait::until("broker 1 is not ready", wait::SOON, || {
+        Ok(cluster.http_get(1, "/health/ready").err())
+    })?;
+    let address = cluster.address(2);
+    Asker { address }.hears("broker 1", "of broker 1 hangs or is very slow")?;
+    let metrics = cluster.http_get(1, "/metrics")?;
+    let is_stalled =
+        |line: &str| line.starts_with("dohle_log_dir_stalled{") && line.ends_with(" 1");
+    ensure!(metrics.lines().any(is_stalled), "{metrics}");
+
+    drop(hang);
+    wait_for(&cluster, 1, "broker 1 is back", is_balanced)?;
+    cluster.http_get(1, "/health/ready")?;
+    send_to_all(&producer)?;
+    producer.context().check_all_read(&bootstrap)
+}
+
+fn full_disk() -> Result<()> {
+    let cluster = Cluster::start(3, &[NO_LAG_LIMIT, QUICK_PREFERRED_ELECTIONS])?;
+    let bootstrap = prepare(&cluster)?;
+    let set_floor = |bytes: &str| {
+        let (address, option) = (cluster.address(1), "log.dirs.min.free.bytes");
+        let error = requests::set_broker_config(&address, 1, option, bytes, ANSWER_WITHIN)?;
+        ensure!(error == 0, "{option}: error {error}");
+        Ok(())
+    };
+    set_floor(&(1_u64 << 60).to_string())?;
+    wait_for(&cluster, 2, "broker 1 is avoided", avoids_first)?;
+    let producer = load::producer(&bootstrap)?;
+    send_to_all(&producer)?;
+    set_floor("0")?;
+    wait_for(&cluster, 2, "broker 1 is back", is_balanced)?;
+    producer.context().check_all_read(&bootstrap)
+}
+
+fn cut_off_leader() -> Result<()> {
+    let cluster = NetworkCluster::start(3, &[], 1)?;
+    let bootstrap = prepare(&cluster)?;
+    let producer = load::producer(&bootstrap)?;
+    send_to_all(&producer)?;
+    let switch = cluster.switch().context("no switch")?;
+    switch.set(&[(1, 2), (2, 1), (1, 3), (3, 1)].map(|(from, to)| (from, to, Policy::CUT)));
+    send_to_all(&producer)?;
+    wait_for(&cluster, 1, "broker 1 does not name itself", |all| {
+        all.iter().all(|(leader, _)| *leader != 1)
+    })?;
+    switch.heal();
+    wait_for(&cluster, 1, "broker 1 is in sync", |all| {
+        all.iter()
+            .all(|(leader, isr)| *leader > 1 && isr.len() == 3)
+    })?;
+    producer.context().check_all_read(&bootstrap)
+}
+
+/// Stopped peers look like a network failure. Once they are dead, none of them can lead, and consumers may read again.
+fn last_broker() -> Result<()> {
+    let cluster = Cluster::start(3, &[])?;
+    prepare(&cluster)?;
+    let leads = |all: &[(i32, Vec<i32>)]| all.iter().any(|(leader, _)| *leader == 1);
+    cluster.signal(2, Signal::STOP)?;
+    cluster.signal(3, Signal::STOP)?;
+    wait_for(&cluster, 1, "broker 1 names no leader", |all| !leads(all))?;
+    cluster.tell(&["kill", "2", "3"])?;
+    wait_for(&cluster, 1, "broker 1 names itself", leads)
+}
+
+fn silent_followers() -> Result<()> {
+    // The stopped followers are not fenced, so nothing but the leader keeps them out.
+    let options = [
+        "broker.session.timeout.ms=600000",
+        "replica.lag.time.max.ms=1500",
+    ];
+    let cluster = Cluster::start_apart((3, 1), &options)?;
+    prepare(&cluster)?;
+    let state = || requests::leaders(&cluster.address(1), TOPIC, ANSWER_WITHIN);
+    let led = state()?.iter().position(|(leader, _)| *leader == 1);
+    let led = led.context("broker 1 leads nothing")?;
+    cluster.signal(2, Signal::STOP)?;
+    cluster.signal(3, Signal::STOP)?;
+    let producer: BaseProducer = ClientConfig::new()
+        .set("bootstrap.servers", cluster.address(1))
+        .set("acks", "1")
+        .create()?;
+    let record = BaseRecord::<(), str>::to(TOPIC).partition(i32::try_from(led)?);
+    let sent = producer.send(record.payload("value"));
+    sent.map_err(|(error, _)| error)?;
+    producer.flush(wait::SOON)?;
+    wait_for(&cluster, 1, "the ISR shrinks", |all| all[led].1 == [1])?;
+    let since = Instant::now();
+    while since.elapsed() < Duration::from_millis(2_500) {
+        let (_, isr) = state()?.swap_remove(led);
+        ensure!(isr == [1], "a stopped follower has rejoined: {isr:?}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    Ok(())
+}
+
+/// A clean stop, the preferred election after it, and reassignments that remove a leader. The controller runs on a node of its own.
+fn planned_handovers() -> Result<()> {
+    let cluster = Cluster::start_apart((3, 1), &[QUICK_PREFERRED_ELECTIONS])?;
+    let bootstrap = prepare(&cluster)?;
+    let producer: BaseProducer<Acknowledged> = ClientConfig::new()
+        .set("bootstrap.servers", &bootstrap)
+        .set("enable.idempotence", "false")
+        .set("linger.ms", "0")
+        .create_with_context(Acknowledged::default())?;
+    send_to_all(&producer)?;
+    let hand_over = || {
+        cluster.restart(1)?;
+        wait_for(&cluster, 2, "broker 1 leads again", is_balanced)?;
+        let address = cluster.address(2);
+        let asker = Asker { address };
+        // The first removes a leader at once, the second when broker 1 has caught up.
+        for brokers in [[2, 3], [1, 3]] {
+            let [first, second] = brokers;
+            asker.types(&format!("reassign move {TOPIC} --to {first},{second}"))?;
+            wait_for(&cluster, 2, "the reassignment is complete", |all| {
+                let mut isrs = all.iter().map(|(_, isr)| isr);
+                isrs.all(|isr| isr.len() == 2 && brokers.iter().all(|id| isr.contains(id)))
+            })?;
+        }
+        anyhow::Ok(())
+    };
+    let stop = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let sending = scope.spawn(|| load::send_until(&producer, &stop));
+        let handed_over = hand_over();
+        stop.store(true, Ordering::Relaxed);
+        sending.join().expect("a producer's thread")?;
+        handed_over
+    })?;
+    producer.context().check_all_read(&bootstrap)
+}
