@@ -241,8 +241,12 @@ impl Watchdog<'_> {
                 };
                 (status.health.speed, status.health.level) = detector.on_tick(in_progress, now);
                 status.probe_ms = detector.probe_ms();
-                status.is_degraded =
-                    status.is_stalled() && (detector.is_unresponsive() || is_outpaced(node, place));
+                status.is_degraded = match status.health.speed {
+                    Speed::Stalled => detector.is_unresponsive() || is_outpaced(node, place),
+                    // Equally slow disks do not recover at the same moment.
+                    Speed::Recovering => before.is_degraded && is_outpaced(node, place),
+                    Speed::Normal | Speed::Slow => false,
+                };
             }
             status.stalls += u64::from(status.is_stalled() && !before.is_stalled());
             *monitor.status.lock() = status;
