@@ -389,6 +389,7 @@ async fn start_node(
     let maintenance = Arc::new(MaintenanceStop::default());
     let mut threads = start_threads(&node, &maintenance)?;
     threads.push(start_cleaner(&cleaner)?);
+    threads.push(start_repairs(&node, &fetchers)?);
     tokio::spawn(directory_assignments::run(
         Arc::clone(&node),
         shutdown.subscribe(),
@@ -552,6 +553,20 @@ fn dynamic(config: &BrokerConfig, image: &MetadataImage, me: NodeId) -> BrokerCo
         image.configs(ConfigResourceType::Broker, ""),
         image.configs(ConfigResourceType::Broker, &me.to_string()),
     )
+}
+
+fn start_repairs(
+    node: &Arc<Node>,
+    fetchers: &Arc<ReplicaFetchers>,
+) -> Result<JoinHandle<()>, BrokerError> {
+    let (node, fetchers, runtime) = (
+        Arc::clone(node),
+        Arc::clone(fetchers),
+        tokio::runtime::Handle::current(),
+    );
+    let thread = std::thread::Builder::new().name("log-repairs".into());
+    let spawned = thread.spawn(move || crate::runtime::repairs::run(&node, &fetchers, &runtime));
+    spawned.map_err(BrokerError::Thread)
 }
 
 /// The flushers of each directory, and the maintenance of all; the one that acts on failures of directories.

@@ -6,6 +6,7 @@
 //!
 //! Records are ranges of files from here to the socket. A consumer that names its rack is sent to a replica there where
 //! `replica.selector.class` says so; a follower answers any consumer since version 11, up to the high watermark that it knows.
+//! A broker that repairs its log reads any replica up to the log end: `runtime/repairs/peers.rs`.
 //! Unlike Kafka, librdkafka is answered evenly once it pauses after a burst: `replication/pace.rs`.
 
 use std::sync::Arc;
@@ -34,6 +35,7 @@ use crate::runtime::client_activity::Activity;
 use crate::runtime::fetch::{FetchParams, FetchResult, FetchTarget, FetchingReplica, fetch};
 use crate::runtime::monotonic_clock;
 use crate::runtime::partition::{Isolation, Partition};
+use crate::runtime::repairs::REPAIR_REPLICA_ID;
 use crate::security::authorizer::CLUSTER;
 use crate::security::quota::QuotaKey;
 use crate::security::{Operation, ResourceType};
@@ -137,12 +139,14 @@ fn params<'a>(ctx: &'a RequestContext, request: &FetchRequest) -> FetchParams<'a
         broker_epoch: request.replica_epoch,
         quotas: &ctx.node.replication_quotas,
     };
+    let is_repair = request.replica_id == REPAIR_REPLICA_ID
+        && ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
     let max_bytes = request.max_bytes.min(ctx.node.config().fetch_max_bytes);
     FetchParams {
         max_wait: Duration::from_millis(request.max_wait_ms.max(0) as u64),
         min_bytes: request.min_bytes.clamp(0, max_bytes.max(0)) as usize,
         max_bytes: max_bytes.max(0) as usize,
-        isolation: if request.replica_id.0 >= 0 {
+        isolation: if request.replica_id.0 >= 0 || is_repair {
             Isolation::LogEnd
         } else if request.isolation_level == READ_COMMITTED {
             Isolation::ReadCommitted

@@ -269,7 +269,9 @@ fn search(
             Err(error) => {
                 // Another leader may have had the log cut meanwhile.
                 partition.with_certain_log(epoch, certain, |_| ())?;
-                tracing::error!(%partition, %error, "the log cannot be searched by time");
+                if !partition.look_for_damage() {
+                    tracing::error!(%partition, %error, "the log cannot be searched by time");
+                }
                 return Err(ErrorCode::KafkaStorageError);
             }
         }

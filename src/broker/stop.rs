@@ -33,6 +33,7 @@ impl Broker {
         self.fetchers.stop();
         self.maintenance.stop();
         self.cleaner.stop();
+        self.node.partitions.repairs().stop();
         for place in self.node.partitions.log_dirs().places() {
             place.flusher.stop();
         }

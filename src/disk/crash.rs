@@ -93,6 +93,9 @@ impl Names {
                 self.dirs.insert(path.clone());
             }
             Naming::Rename(from, to) => {
+                if from != to && self.files.contains_key(from) {
+                    self.files.remove(to);
+                }
                 let files = std::mem::take(&mut self.files);
                 for (path, inode) in files {
                     let path = moved(&path, from, to).unwrap_or(path);

@@ -62,6 +62,32 @@ pub fn is_process_limit(error: &io::Error) -> bool {
     error.kind() == ErrorKind::OutOfMemory || matches!(error.raw_os_error(), Some(EMFILE | ENFILE))
 }
 
+/// Whether a read has failed because of the bytes that it asked for: a bad sector, or a file system's checksum.
+pub(crate) fn is_unreadable(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    let codes = [
+        Errno::IO,
+        Errno::BADMSG,
+        Errno::UCLEAN,
+        Errno::NODATA,
+        Errno::ILSEQ,
+    ];
+    Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
+}
+
+/// Whether an error says that a file is short, malformed or unreadable.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::InvalidData | ErrorKind::UnexpectedEof
+    ) || is_unreadable(error)
+}
+
+/// An unreadable range is repaired from other replicas. If the whole disk has failed, the repair's first write takes it offline.
+fn is_failed_read(error: &io::Error) -> bool {
+    is_broken_disk(error) && !is_unreadable(error)
+}
+
 /// Whether an operation that is no sync has met a broken disk.
 fn is_broken_disk(error: &io::Error) -> bool {
     let expected = matches!(
@@ -296,19 +322,19 @@ impl File for LogDirFile {
     }
 
     fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
-        self.watch("a file could not be read", is_broken_disk, |f| {
+        self.watch("a file could not be read", is_failed_read, |f| {
             f.read_at(buf, position)
         })
     }
 
     fn read_cached_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
-        self.watch("a file could not be read", is_broken_disk, |f| {
+        self.watch("a file could not be read", is_failed_read, |f| {
             f.read_cached_at(buf, position)
         })
     }
 
     fn read_in(&self, position: u64, len: u64) -> io::Result<()> {
-        self.watch("a file could not be read", is_broken_disk, |f| {
+        self.watch("a file could not be read", is_failed_read, |f| {
             f.read_in(position, len)
         })
     }
@@ -346,7 +372,9 @@ impl File for LogDirFile {
     }
 
     fn read_failed(&self, error: &io::Error) {
-        self.dir.fail("a file could not be sent", error);
+        if is_failed_read(error) {
+            self.dir.fail("a file could not be sent", error);
+        }
     }
 
     fn fd(&self) -> Option<BorrowedFd<'_>> {

@@ -70,7 +70,9 @@ fn any_operation_that_meets_a_broken_disk_takes_its_directory_offline_and_no_oth
             let disk = self::disk();
             disk.faults.fail("/a", op, errno);
             disk.attempt(op, "/a").unwrap_err();
-            assert!(!disk.dirs[0].is_online(), "{op:?} {errno}");
+            // An unreadable range is repaired instead.
+            let is_repaired = (op, errno) == (Op::Read, EIO);
+            assert_eq!(disk.dirs[0].is_online(), is_repaired, "{op:?} {errno}");
             assert!(disk.dirs[1].is_online(), "{op:?} {errno}");
         }
     }
@@ -125,7 +127,7 @@ fn a_name_that_is_not_there_is_no_failure_unless_the_directory_itself_is_gone() 
 }
 
 #[test]
-fn a_file_that_is_not_in_memory_is_no_broken_one_and_a_read_that_brings_it_in_may_find_one() {
+fn a_file_that_is_not_in_memory_or_cannot_be_read_leaves_its_directory_online() {
     let cold = ColdStorage::default();
     let dir = Arc::new(LogDir::new("/a".into(), Arc::default()));
     let storage = LogDirStorage::new(Arc::new(cold.clone()), vec![Arc::clone(&dir)]);
@@ -142,7 +144,7 @@ fn a_file_that_is_not_in_memory_is_no_broken_one_and_a_read_that_brings_it_in_ma
     cold.forget_pages();
     cold.break_down();
     file.read_in(0, 4).unwrap_err();
-    assert!(!dir.is_online());
+    assert!(dir.is_online());
 }
 
 /// The methods of a trait, or of an implementation of it, that begins with some line.
@@ -264,6 +266,8 @@ fn a_file_passes_on_what_the_traits_defaults_would_answer_themselves() {
     assert_eq!(*probe.0.lock(), asked);
     // A read around the trait is judged here, and told to nobody below.
     file.read_failed(&io::Error::from_raw_os_error(EIO));
+    assert!(dir.is_online());
+    file.read_failed(&io::Error::from_raw_os_error(EROFS));
     assert!(!dir.is_online());
     assert_eq!(probe.0.lock().len(), asked.len());
 }

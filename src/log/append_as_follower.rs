@@ -110,12 +110,15 @@ impl PartitionLog {
         pending.len = 0;
         for (header, marker) in pending.batches.drain(..) {
             self.assign_epoch_start(header.leader_epoch, header.base_offset);
-            self.record(&ProducerBatch {
-                header: &header,
-                base_offset: header.base_offset,
-                last_offset: header.last_offset(),
-                marker,
-            })?;
+            self.record(
+                &ProducerBatch {
+                    header: &header,
+                    base_offset: header.base_offset,
+                    last_offset: header.last_offset(),
+                    marker,
+                },
+                header.leader_epoch,
+            )?;
         }
         Ok(())
     }

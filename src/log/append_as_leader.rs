@@ -122,12 +122,15 @@ impl PartitionLog {
         let prefix = stored_prefix(&batch.bytes, base_offset, epoch);
         let rest = batch.bytes.get(prefix.len()..).unwrap_or_default();
         self.write_at_end(&mut [IoSlice::new(&prefix), IoSlice::new(rest)])?;
-        self.record(&ProducerBatch {
-            header: &batch.header,
-            base_offset,
-            last_offset,
-            marker,
-        })
+        self.record(
+            &ProducerBatch {
+                header: &batch.header,
+                base_offset,
+                last_offset,
+                marker,
+            },
+            epoch,
+        )
     }
 
     /// One write behind the last batch. It is part of the log once it is recorded.
@@ -158,7 +161,11 @@ impl PartitionLog {
 
     /// A batch that was written is part of the log now. It is not when its transaction cannot be put down as
     /// aborted: readers would take it for committed.
-    pub(super) fn record(&mut self, batch: &ProducerBatch<'_>) -> io::Result<()> {
+    pub(super) fn record(
+        &mut self,
+        batch: &ProducerBatch<'_>,
+        leader_epoch: LeaderEpoch,
+    ) -> io::Result<()> {
         let interval = self.config.index_interval_bytes;
         let size = u32::try_from(batch.header.size_in_bytes()).unwrap_or(u32::MAX);
         let aborted = self.producers.aborted_by(batch);
@@ -171,12 +178,12 @@ impl PartitionLog {
             return Err(error);
         }
         let position = active.size();
-        active.record(
-            batch.last_offset,
-            batch.header.max_timestamp,
-            size,
-            interval,
-        );
+        let stored = BatchHeader {
+            base_offset: batch.base_offset,
+            leader_epoch,
+            ..*batch.header
+        };
+        active.record(&stored, interval);
         if self.recent.len() == RECENT_BATCHES {
             self.recent.pop_front();
         }

@@ -8,12 +8,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use crate::disk::log_dir_storage::is_damage;
 use crate::disk::storage::{OpenMode, Storage, read_exact_at, write_atomically};
 use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 
 pub(super) const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
 pub(super) const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
 pub(super) const LOG_START_OFFSETS: &str = "log-start-offset-checkpoint";
+/// A second copy: no log can tell from its own files that DeleteRecords has moved its start.
+pub(super) const LOG_START_OFFSETS_COPY: &str = "log-start-offset-checkpoint.copy";
 pub(super) const CLEANER_OFFSETS: &str = "cleaner-offset-checkpoint";
 pub(super) const LEADER_EPOCHS: &str = "leader-epoch-checkpoint";
 pub(super) const PARTITION_METADATA: &str = "partition.metadata";
@@ -31,6 +34,40 @@ pub(super) fn read_text(storage: &dyn Storage, path: &Path) -> io::Result<Option
     String::from_utf8(bytes)
         .map(Some)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+/// A file that is read whole, and that the log can do without.
+#[derive(Debug)]
+pub(super) enum SmallFile {
+    Missing,
+    Unreadable,
+    Bytes(Vec<u8>),
+}
+
+pub(super) fn read_small_file(storage: &dyn Storage, path: &Path) -> io::Result<SmallFile> {
+    const MAX_BYTES: u64 = 1 << 30;
+    let file = match storage.open(path, OpenMode::Read) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(SmallFile::Missing),
+        Err(error) => return Err(error),
+    };
+    let Some(len) = Some(file.len()?).filter(|len| *len <= MAX_BYTES) else {
+        return Ok(SmallFile::Unreadable);
+    };
+    let mut bytes = vec![0; usize::try_from(len).unwrap_or(0)];
+    match read_exact_at(&*file, &mut bytes, 0) {
+        Err(error) if is_damage(&error) => Ok(SmallFile::Unreadable),
+        read => read.map(|()| SmallFile::Bytes(bytes)),
+    }
+}
+
+/// The text of a small file; empty if it is unreadable or not UTF-8, `None` if it does not exist.
+fn read_lenient(storage: &dyn Storage, path: &Path) -> io::Result<Option<String>> {
+    Ok(match read_small_file(storage, path)? {
+        SmallFile::Missing => None,
+        SmallFile::Unreadable => Some(String::new()),
+        SmallFile::Bytes(bytes) => Some(String::from_utf8(bytes).unwrap_or_default()),
+    })
 }
 
 /// The lines of a checkpoint: a version (0), a count, and so many entries. `None` when it is damaged.
@@ -64,15 +101,32 @@ pub(super) struct Offsets {
 }
 
 const NUMBER: &str = "#number";
+/// Like the number, it stands in the place of a topic. It covers the other entries, and comes before the topics so that it survives a truncation.
+const CHECKSUM: &str = "#crc32c";
+
+fn checksum<'a>(lines: impl Iterator<Item = &'a str>) -> u32 {
+    let others = lines.filter(|line| !line.starts_with(CHECKSUM));
+    others.fold(0, |crc, line| {
+        crc32c::crc32c_append(crc32c::crc32c_append(crc, line.as_bytes()), b"\n")
+    })
+}
 
 /// A damaged file is logged and read as empty.
 pub(super) fn read_offsets(storage: &dyn Storage, path: &Path) -> io::Result<Offsets> {
-    let Some(text) = read_text(storage, path)? else {
+    let Some(text) = read_lenient(storage, path)? else {
         return Ok(Offsets::default());
     };
     let parsed = entries(&text).and_then(|lines| {
+        let expected = format!("{CHECKSUM} 0 {}", checksum(lines.iter().copied()));
+        if lines
+            .iter()
+            .any(|line| line.starts_with(CHECKSUM) && *line != expected)
+        {
+            return None;
+        }
         lines
             .into_iter()
+            .filter(|line| *line != expected)
             .map(|line| {
                 let mut words = line.split(' ');
                 let topic = words.next()?;
@@ -84,7 +138,7 @@ pub(super) fn read_offsets(storage: &dyn Storage, path: &Path) -> io::Result<Off
             .collect::<Option<BTreeMap<_, _>>>()
     });
     if parsed.is_none() {
-        tracing::warn!(path = %path.display(), "a damaged checkpoint is ignored");
+        tracing::warn!(file = %path.display(), "ignoring damaged checkpoint; it will be rebuilt");
     }
     let mut by_name = parsed.unwrap_or_default();
     let number = by_name.remove(&TopicPartition::new(NUMBER, 0));
@@ -105,6 +159,10 @@ pub(super) fn write_offsets(
         .collect();
     let by_name = offsets.by_name.iter();
     lines.extend(by_name.map(|(tp, offset)| format!("{} {} {offset}", tp.topic, tp.partition)));
+    if offsets.number.is_some() {
+        let crc = checksum(lines.iter().map(String::as_str));
+        lines.insert(1, format!("{CHECKSUM} 0 {crc}"));
+    }
     write_atomically(storage, path, checkpoint(lines.into_iter()).as_bytes())
 }
 
@@ -113,7 +171,7 @@ pub(super) fn read_epochs(
     storage: &dyn Storage,
     path: &Path,
 ) -> io::Result<Vec<(LeaderEpoch, Offset)>> {
-    let Some(text) = read_text(storage, path)? else {
+    let Some(text) = read_lenient(storage, path)? else {
         return Ok(Vec::new());
     };
     let parsed = entries(&text).and_then(|lines| {
@@ -129,7 +187,7 @@ pub(super) fn read_epochs(
             .collect()
     });
     if parsed.is_none() {
-        tracing::warn!(path = %path.display(), "a damaged checkpoint is ignored");
+        tracing::warn!(file = %path.display(), "ignoring damaged checkpoint; it will be rebuilt");
     }
     Ok(parsed.unwrap_or_default())
 }
@@ -229,7 +287,10 @@ mod tests {
         };
         for (number, wanted) in [
             (None, "0\n2\na 0 5\nb.c_d-e 11 0\n"),
-            (Some(7), "0\n3\n#number 0 7\na 0 5\nb.c_d-e 11 0\n"),
+            (
+                Some(7),
+                "0\n4\n#number 0 7\n#crc32c 0 4176602623\na 0 5\nb.c_d-e 11 0\n",
+            ),
         ] {
             offsets.number = number;
             write_offsets(&storage, &path, &offsets).unwrap();

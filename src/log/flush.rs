@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::checkpoint;
 use super::epoch_file::NewEpochs;
+use super::integrity::ManifestUpdate;
 use super::partition_log::PartitionLog;
 use crate::disk::storage::{File, FileSystem, OpenMode, Storage};
 use crate::types::{Offset, PartitionId, TopicId};
@@ -43,6 +44,8 @@ pub struct FlushWork {
     /// Put in place when all files are synced.
     epochs: Option<NewEpochs>,
     dirs: Vec<PathBuf>,
+    /// Written last: it lists only what is durable.
+    manifest: Option<ManifestUpdate>,
     /// What is safe when it is done.
     pub up_to: FlushPoint,
 }
@@ -57,7 +60,7 @@ impl FlushWork {
         for dir in &self.dirs {
             self.storage.sync_dir(dir)?;
         }
-        Ok(())
+        self.manifest.as_ref().map_or(Ok(()), ManifestUpdate::run)
     }
 
     /// All by their file system: files first, and then the names that take their place by it. After an error each can still be run by itself.
@@ -68,18 +71,26 @@ impl FlushWork {
         file_system.sync()?;
         // A rename that replaces a file may wait for the disk, which frees its blocks.
         const THREADS: usize = 8;
-        let renamed: Vec<&mut Self> = works.filter(|work| work.epochs.is_some()).collect();
+        let mut works: Vec<&mut Self> = works.collect();
+        let renamed: Vec<&mut Self> = works
+            .iter_mut()
+            .map(|work| &mut **work)
+            .filter(|work| work.epochs.is_some())
+            .collect();
         let (has_new_names, failure) = (!renamed.is_empty(), parking_lot::Mutex::new(None));
-        crate::parallel::for_each(renamed, THREADS, |work| {
-            if let Err(error) = work.put_in_place() {
+        let note = |done: io::Result<()>| {
+            if let Err(error) = done {
                 *failure.lock() = Some(error);
             }
-        });
-        failure.into_inner().map_or(Ok(()), Err)?;
-        match has_new_names {
-            true => file_system.sync(),
-            false => Ok(()),
+        };
+        crate::parallel::for_each(renamed, THREADS, |work| note(work.put_in_place().map(drop)));
+        failure.lock().take().map_or(Ok(()), Err)?;
+        if has_new_names {
+            file_system.sync()?;
         }
+        let manifests = works.iter().filter_map(|work| work.manifest.as_ref());
+        crate::parallel::for_each(manifests.collect(), THREADS, |update| note(update.run()));
+        failure.into_inner().map_or(Ok(()), Err)
     }
 
     /// For who has synced the files in another way. Whether names have changed by it, which are to be synced, too.
@@ -257,6 +268,7 @@ impl PartitionLog {
             files,
             epochs,
             dirs,
+            manifest: self.manifest_for_flush(up_to.offset),
             up_to,
         })
     }

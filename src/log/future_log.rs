@@ -72,6 +72,7 @@ impl PartitionLog {
         self.epochs.truncate_from_start(self.log_start);
         self.epochs_dirty = true;
         self.producers = log.producers.clone();
+        self.producers_unknown_from = log.producers_unknown_from;
         self.set_cleaner_checkpoint(log.cleaner_checkpoint());
         self.snapshot_offset = None;
         if let Some(snapshot) = self.write_producer_snapshot()? {

@@ -7,6 +7,7 @@
 
 use std::io::{self, IoSlice};
 
+use super::integrity::blocks::FileChecksum;
 use crate::disk::storage::{File, read_exact_at};
 
 /// What an index is made of.
@@ -109,6 +110,18 @@ impl<E: IndexEntry> IndexFile<E> {
         self.entries
             .retain(|entry| entry.relative_offset() < relative_offset);
         self.written = self.written.min(self.entries.len());
+    }
+
+    /// The checksum that the file has once it is up to date.
+    pub(super) fn checksum(&self) -> FileChecksum {
+        let mut bytes = Vec::new();
+        self.entries
+            .chunks(1024)
+            .fold(FileChecksum::default(), |checksum, entries| {
+                bytes.clear();
+                entries.iter().for_each(|entry| entry.put_bytes(&mut bytes));
+                checksum.with(&bytes)
+            })
     }
 
     /// Brings the file up to date. What it held beyond the entries is cut off.

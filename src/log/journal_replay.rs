@@ -9,13 +9,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::append::AppendError;
+use super::integrity::{ReplicaAnswer, ReplicaSource};
 use super::journal::{
     CRC_FROM, ENTRY_HEADER_BYTES, EntryKind, GROUP_HEADER_BYTES, LENGTH_FROM, MAGIC, path,
 };
 use super::partition_log::PartitionLog;
+use crate::disk::log_dir_storage::is_unreadable;
 use crate::disk::storage::{File, OpenMode, Storage, read_exact_at};
 use crate::protocol::record_batch::Batches;
-use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId};
+use crate::types::{LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs, TopicId};
 
 /// Where a log's batches are.
 #[derive(Debug, Clone)]
@@ -50,13 +52,23 @@ struct Group {
 }
 
 impl Groups {
+    /// Returns false if the disk cannot read the bytes. The logs' own files or other replicas have the batches then.
+    fn read(&self, into: &mut [u8], position: u64) -> io::Result<bool> {
+        match read_exact_at(&*self.file, into, position) {
+            Err(error) if is_unreadable(&error) => Ok(false),
+            read => read.map(|()| true),
+        }
+    }
+
     /// `None` where the file ends, or what follows was never finished.
     fn next(&mut self) -> io::Result<Option<Group>> {
         let mut header = [0; GROUP_HEADER_BYTES];
         if self.position + GROUP_HEADER_BYTES as u64 > self.len {
             return Ok(None);
         }
-        read_exact_at(&*self.file, &mut header, self.position)?;
+        if !self.read(&mut header, self.position)? {
+            return Ok(None);
+        }
         let fields = header.as_slice();
         let (magic, crc) = (u32_at(fields, 0), u32_at(fields, 4));
         let length = u64::from(u32_at(fields, CRC_FROM));
@@ -79,7 +91,9 @@ impl Groups {
         }
         let mut bytes = vec![0; usize::try_from(rest).unwrap_or(0)];
         let position = self.position + GROUP_HEADER_BYTES as u64;
-        read_exact_at(&*self.file, &mut bytes, position)?;
+        if !self.read(&mut bytes, position)? {
+            return Ok(None);
+        }
         let found = crc32c::crc32c(fields.get(CRC_FROM..).unwrap_or_default());
         if crc32c::crc32c_append(found, &bytes) != crc {
             return Ok(None);
@@ -208,6 +222,7 @@ impl JournalContents {
         let Some(entries) = self.logs.get(&key) else {
             return Ok(0);
         };
+        repair_from_journal(log, entries)?;
         let mut appended = 0;
         for entry in entries {
             if entry.from > log.log_end_offset() {
@@ -221,13 +236,84 @@ impl JournalContents {
             }
             let mut bytes = vec![0; entry.len];
             read_exact_at(&*entry.file, &mut bytes, entry.position)?;
-            appended += append_missing(log, &bytes)?;
+            match append_missing(log, &bytes) {
+                // An outdated journal file. Its batches belong to a log that was truncated since.
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    tracing::warn!(partition = %log.topic_partition(), %error, "ignoring journal entries that do not fit the log");
+                    break;
+                }
+                bytes => appended += bytes?,
+            }
         }
         if appended > 0 {
             tracing::info!(partition = %log.topic_partition(), bytes = appended, log_end = %log.log_end_offset(), "the end of a log comes from the journal");
         }
         Ok(appended)
     }
+}
+
+/// The journal's copy of one log's last batches, in the role of another replica.
+struct JournalSource<'a>(&'a [Journaled]);
+
+impl ReplicaSource for JournalSource<'_> {
+    /// The second one is never reachable, so that nothing is given up that a real replica may have.
+    fn replicas(&self) -> Vec<NodeId> {
+        vec![NodeId(0), NodeId::NONE]
+    }
+
+    fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
+        if replica == NodeId::NONE {
+            return ReplicaAnswer::Unreachable;
+        }
+        let Some(entry) = self.0.iter().rfind(|entry| entry.from <= offset) else {
+            return ReplicaAnswer::Absent;
+        };
+        let mut bytes = vec![0; entry.len];
+        if read_exact_at(&*entry.file, &mut bytes, entry.position).is_err() {
+            return ReplicaAnswer::Absent;
+        }
+        let earlier = Batches::new(&bytes)
+            .map_while(Result::ok)
+            .take_while(|(header, _)| header.next_offset() <= offset);
+        let skipped: usize = earlier.map(|(_, batch)| batch.len()).sum();
+        ReplicaAnswer::Records {
+            records: bytes::Bytes::from(bytes).slice(skipped..),
+            aborted: Vec::new(),
+        }
+    }
+}
+
+/// Refills the damaged ranges that the journal has, before it is emptied.
+fn repair_from_journal(log: &mut PartitionLog, entries: &[Journaled]) -> io::Result<()> {
+    let first = entries.first().map_or(Offset(i64::MAX), |entry| entry.from);
+    let damaged = log.damage().into_iter();
+    for segment in damaged.filter(|segment| {
+        segment
+            .ranges
+            .iter()
+            .any(|range| range.has_records() && range.first >= first)
+    }) {
+        log.prepare_repair(segment.base_offset)?;
+        log.flush_now()?;
+        let Some(plan) = log.begin_repair(segment.base_offset)? else {
+            continue;
+        };
+        let swapped = plan
+            .run(&JournalSource(entries), None)
+            .and_then(|repaired| {
+                let new = repaired
+                    .segment
+                    .map(|new| log.swap_cleaned(new, TimestampMs(0)));
+                new.transpose().map_err(io::Error::other)
+            });
+        log.end_repair();
+        if let Some(old) = swapped? {
+            log.storage.sync_dir(&log.dir)?;
+            old.remove(&*log.storage)?;
+            tracing::warn!(partition = %log.topic_partition(), segment = segment.base_offset.0, "repaired damaged segment from the journal");
+        }
+    }
+    log.restore_producers(false)
 }
 
 fn append_missing(log: &mut PartitionLog, bytes: &[u8]) -> io::Result<u64> {

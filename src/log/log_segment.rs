@@ -4,18 +4,27 @@
 //! The others are only read, their files opened when needed. A file that does not exist yet is
 //! an empty one.
 
+mod checked;
+
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
+pub(super) use self::checked::Walked;
 use super::batch_scan::{BatchScan, ScannedBatch};
+use super::integrity::blocks::Blocks;
+use super::integrity::verify::{SegmentState, file_checksum};
 use super::offset_index::{OffsetEntry, OffsetIndex};
 use super::partition_log::remove_files;
 use super::segment_reader::{Reads, SegmentReader};
 use super::time_index::{self, TimeEntry, TimeIndex};
 use super::transaction_index::{AbortedTxn, TransactionIndex, TxnIndexSearchResult};
+use crate::disk::log_dir_storage::is_damage;
 use crate::disk::open_files::OpenFile;
 use crate::disk::storage::{File, OpenMode, Storage};
+use crate::protocol::record_batch::BatchHeader;
 use crate::types::{Offset, TimestampMs};
 
 /// From a segment's base: its indexes, and Kafka's, have 31 bits for it.
@@ -52,6 +61,8 @@ pub(super) struct LogSegment {
     size: u32,
     /// `None` until it is known: an old segment's is in its time index.
     largest: Option<Largest>,
+    /// `largest` comes from the batches or the manifest, and not just from a time index without a checksum.
+    is_largest_confirmed: bool,
     /// The largest of the first batch: the age of the segment counts from it. `None` until it is known.
     first_timestamp: Option<TimestampMs>,
     /// When it was first asked for its age: where batches have no timestamps, the age counts from it.
@@ -64,6 +75,7 @@ pub(super) struct LogSegment {
     file: Arc<OpenFile>,
     /// The offset index of one that is not active.
     index: Arc<OpenFile>,
+    state: Arc<Mutex<SegmentState>>,
 }
 
 /// Nobody asks for it any more: what was removed gives its room back.
@@ -86,6 +98,7 @@ impl LogSegment {
             base_offset,
             size,
             largest: None,
+            is_largest_confirmed: false,
             first_timestamp: None,
             first_asked: None,
             indexes: None,
@@ -94,6 +107,9 @@ impl LogSegment {
             aborted: TransactionIndex::default(),
             file: Arc::default(),
             index: Arc::default(),
+            state: Arc::new(Mutex::new(SegmentState::new(Blocks::of_segment(
+                base_offset,
+            )))),
         }
     }
 
@@ -105,6 +121,7 @@ impl LogSegment {
     /// The directory has another name now; open files stay what they are.
     pub(super) fn moved_to(&mut self, dir: Arc<Path>) {
         self.dir = dir;
+        self.state().on_files_changed();
     }
 
     pub(super) fn base_offset(&self) -> Offset {
@@ -135,8 +152,10 @@ impl LogSegment {
         storage: &dyn Storage,
     ) -> io::Result<Option<TimestampMs>> {
         if self.first_timestamp.is_none() && self.size > 0 {
-            let first = self.scan(storage, 0)?.next().transpose()?;
-            self.first_timestamp = first.map(|batch| batch.header.max_timestamp);
+            self.first_timestamp = match self.scan(storage, 0)?.next().transpose() {
+                Err(error) if is_damage(&error) => Some(TimestampMs::NONE),
+                first => first?.map(|batch| batch.header.max_timestamp),
+            };
         }
         Ok(self.first_timestamp)
     }
@@ -226,6 +245,7 @@ impl LogSegment {
 
     pub(super) fn start_empty(&mut self) {
         self.indexes = Some(Indexes::default());
+        self.is_largest_confirmed = true;
         self.largest = Some(Largest {
             timestamp: TimestampMs::NONE,
             offset: self.base_offset,
@@ -240,51 +260,38 @@ impl LogSegment {
             return Ok(());
         }
         let open = |suffix| storage.open(&self.path(suffix), OpenMode::Read);
+        let (offsets, times) = (open(".index")?, open(".timeindex")?);
         let indexes = Indexes {
-            offsets: OffsetIndex::load(&*open(".index")?)?,
-            times: TimeIndex::load(&*open(".timeindex")?)?,
+            offsets: OffsetIndex::load(&*offsets)?,
+            times: TimeIndex::load(&*times)?,
             bytes_since_entry: 0,
         };
         let beyond = indexes
             .offsets
             .last()
             .is_some_and(|entry| entry.position >= self.size);
-        if beyond {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the offset index points behind the end of the log",
-            ));
+        let expected = self.state().index_checksums;
+        let is_changed = match expected {
+            Some(expected) => {
+                expected.map(Some)
+                    != [
+                        file_checksum(&*offsets, u64::MAX)?,
+                        file_checksum(&*times, u64::MAX)?,
+                    ]
+            }
+            None => false,
+        };
+        if beyond || is_changed {
+            let message = format!(
+                "{} does not match its segment",
+                self.path(".index").display()
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         let last = indexes.times.last();
         self.largest = Some(self.largest_of(last));
+        self.is_largest_confirmed = true;
         self.indexes = Some(indexes);
-        Ok(())
-    }
-
-    /// Makes the indexes anew from the batches. An error says that the file is not whole.
-    pub(super) fn rebuild_indexes(
-        &mut self,
-        storage: &dyn Storage,
-        interval: u32,
-    ) -> io::Result<()> {
-        let scan = self.scan(storage, 0)?;
-        let size = std::mem::take(&mut self.size);
-        self.start_empty();
-        for batch in scan {
-            match batch {
-                Ok(batch) => self.record(
-                    batch.header.last_offset(),
-                    batch.header.max_timestamp,
-                    batch.size,
-                    interval,
-                ),
-                Err(error) => {
-                    self.size = size;
-                    self.indexes = None;
-                    return Err(error);
-                }
-            }
-        }
         Ok(())
     }
 
@@ -306,13 +313,19 @@ impl LogSegment {
             return Ok(largest);
         }
         let last = match storage.open(&self.path(".timeindex"), OpenMode::Read) {
-            Ok(file) => time_index::last_in_file(&*file)?,
+            Ok(file) => time_index::last_in_file(&*file).or_else(|error| {
+                if is_damage(&error) {
+                    Ok(None)
+                } else {
+                    Err(error)
+                }
+            })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
         if last.is_none() && self.size > 0 {
             // No index, or no timestamps: the batches say which.
-            self.recount_largest(storage)?;
+            self.recount_largest(storage, self.largest_of(None))?;
         }
         let largest = self.largest.unwrap_or_else(|| self.largest_of(last));
         self.largest = Some(largest);
@@ -324,6 +337,10 @@ impl LogSegment {
         &mut self,
         storage: &dyn Storage,
     ) -> io::Result<Option<TimestampMs>> {
+        let largest = self.largest(storage)?;
+        if !self.is_largest_confirmed {
+            self.recount_largest(storage, largest)?;
+        }
         let largest = self.largest(storage)?.timestamp;
         if largest.0 >= 0 {
             return Ok(Some(largest));
@@ -370,15 +387,17 @@ impl LogSegment {
         file.write_at(slices, u64::from(self.size))
     }
 
-    /// A batch of `bytes` that was written at the end is part of the segment now.
-    pub(super) fn record(
-        &mut self,
-        last_offset: Offset,
-        max_timestamp: TimestampMs,
-        bytes: u32,
-        interval: u32,
-    ) {
-        let position = self.size;
+    /// A batch that was written at the end is part of the segment now.
+    pub(super) fn record(&mut self, header: &BatchHeader, interval: u32) {
+        self.state().append(header);
+        self.index_batch(self.size, header, interval);
+        self.size += u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
+    }
+
+    /// Adds the batch at `position` to the indexes in memory.
+    pub(super) fn index_batch(&mut self, position: u32, header: &BatchHeader, interval: u32) {
+        let (last_offset, max_timestamp) = (header.last_offset(), header.max_timestamp);
+        let bytes = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
         let relative_offset = self.relative(last_offset);
         self.first_timestamp.get_or_insert(max_timestamp);
         let largest = self.largest.get_or_insert(Largest {
@@ -407,7 +426,6 @@ impl LogSegment {
             }
             indexes.bytes_since_entry += bytes;
         }
-        self.size += bytes;
     }
 
     /// Brings the index files up to date: what a reader of the files, or a clean start, needs.
@@ -442,6 +460,8 @@ impl LogSegment {
         );
         indexes.offsets.write(&*index)?;
         indexes.times.write(&*time)?;
+        let checksums = [indexes.offsets.checksum(), indexes.times.checksum()];
+        self.state().on_indexes_written(checksums);
         Ok(vec![index, time])
     }
 
@@ -458,7 +478,9 @@ impl LogSegment {
     ) -> io::Result<Vec<Arc<dyn File>>> {
         let mut files = self.write_indexes_as(storage, suffix)?;
         files.extend(self.aborted.file(storage, &self.path(".txnindex"))?);
-        self.indexes = None;
+        if self.indexes.take().is_some() && self.aborted.is_empty() {
+            self.state().trust_indexes();
+        }
         self.index.close();
         Ok(files)
     }
@@ -474,6 +496,9 @@ impl LogSegment {
         aborted: AbortedTxn,
     ) -> io::Result<()> {
         let path = self.path(".txnindex");
+        if self.aborted.is_empty() {
+            self.state().trust_indexes();
+        }
         self.aborted.append(storage, &path, aborted)
     }
 
@@ -492,7 +517,6 @@ impl LogSegment {
     }
 
     /// Every transaction that was aborted in this segment.
-    #[cfg_attr(not(test), expect(dead_code, reason = "for the cleaner"))]
     pub(super) fn aborted(&self, storage: &dyn Storage) -> io::Result<Vec<AbortedTxn>> {
         self.aborted.all(storage, &self.path(".txnindex"))
     }
@@ -507,16 +531,6 @@ impl LogSegment {
             Some(file) => file.sync_data(),
             None => Ok(()),
         }
-    }
-
-    /// An error says that the transaction index is not one of a segment that ends at `end`.
-    pub(super) fn check_aborted(&self, storage: &dyn Storage, end: Offset) -> io::Result<()> {
-        if self.aborted.is_empty() {
-            return Ok(());
-        }
-        let path = self.path(".txnindex");
-        self.aborted
-            .sanity_check(storage, &path, self.base_offset, end)
     }
 
     /// The batches from a position on.
@@ -557,48 +571,6 @@ impl LogSegment {
         };
         let before = self.base_offset.plus(before);
         self.reader(storage).index_floor(before.max(from))
-    }
-
-    /// Cuts the file at a batch boundary. It is to be synced before anything is appended: after a crash no later batch may stand
-    /// behind that.
-    pub(super) fn truncate(
-        &mut self,
-        storage: &dyn Storage,
-        position: u32,
-        offset: Offset,
-    ) -> io::Result<()> {
-        self.file(storage)?.truncate(u64::from(position))?;
-        self.size = position;
-        if position == 0 {
-            self.first_timestamp = None;
-            self.first_asked = None;
-        }
-        let relative = self.relative(offset);
-        if let Some(indexes) = &mut self.indexes {
-            indexes.offsets.truncate(relative);
-            indexes.times.truncate(relative);
-            indexes.bytes_since_entry = 0;
-        }
-        let path = self.path(".txnindex");
-        self.aborted.truncate(storage, &path, offset)?;
-        self.recount_largest(storage)
-    }
-
-    /// After a truncation the largest timestamp is looked for among what is left.
-    fn recount_largest(&mut self, storage: &dyn Storage) -> io::Result<()> {
-        let mut largest = self.largest_of(self.indexes.as_ref().and_then(|i| i.times.last()));
-        let from = self.reader(storage).index_floor(largest.offset)?;
-        for batch in self.scan(storage, from)? {
-            let header = batch?.header;
-            if header.max_timestamp > largest.timestamp {
-                largest = Largest {
-                    timestamp: header.max_timestamp,
-                    offset: header.last_offset(),
-                };
-            }
-        }
-        self.largest = Some(largest);
-        Ok(())
     }
 
     /// The files that this segment may have, `.log` first.

@@ -66,10 +66,17 @@ impl OffsetIndex {
 
 /// Where to start looking for an offset in an old segment.
 pub(super) fn floor_in_file(file: &dyn File, relative_offset: u32) -> io::Result<u32> {
-    let floor = last_in_file(file, |entry: &OffsetEntry| {
+    Ok(entry_in_file(file, relative_offset)?.map_or(0, |entry| entry.position))
+}
+
+/// The last entry in an old segment that is not beyond an offset.
+pub(super) fn entry_in_file(
+    file: &dyn File,
+    relative_offset: u32,
+) -> io::Result<Option<OffsetEntry>> {
+    last_in_file(file, |entry: &OffsetEntry| {
         entry.relative_offset <= relative_offset
-    })?;
-    Ok(floor.map_or(0, |entry| entry.position))
+    })
 }
 
 /// The last entry's position in an old segment that is not beyond one.

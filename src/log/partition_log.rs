@@ -13,6 +13,7 @@ use super::checkpoint::{self, PartitionMetadata};
 use super::cleaner::Cleaning;
 use super::epoch_file::{EpochFile, NewEpochs};
 use super::flush::{FlushPoint, FlushesInFlight};
+use super::integrity::manifest_file::ManifestFile;
 use super::leader_epoch_cache::LeaderEpochCache;
 use super::log_config::LogConfig;
 use super::log_segment::{LARGEST_RELATIVE_OFFSET, LogSegment};
@@ -141,6 +142,10 @@ pub struct PartitionLog {
     pub(super) life: Life,
     pub(super) cleaning: Cleaning,
     pub(super) verifications: Verifications,
+    pub(super) manifest: ManifestFile,
+    /// Damage has kept batches out of `producers`: transactions from this offset on may be decided differently, and sequence numbers
+    /// may be stale. No snapshot is written meanwhile.
+    pub(super) producers_unknown_from: Option<Offset>,
 }
 
 impl PartitionLog {
@@ -176,6 +181,8 @@ impl PartitionLog {
             life: Life::default(),
             cleaning: Cleaning::default(),
             verifications: Verifications::default(),
+            manifest: ManifestFile::default(),
+            producers_unknown_from: None,
         }
     }
 
@@ -239,7 +246,8 @@ impl PartitionLog {
 
     /// Where the first transaction begins that is not decided for good.
     pub fn first_unstable_offset(&self) -> Option<Offset> {
-        let unstable = self.producers.first_unstable_offset()?;
+        let unstable = self.producers.first_unstable_offset().into_iter();
+        let unstable = unstable.chain(self.producers_unknown_from).min()?;
         Some(unstable.max(self.log_start))
     }
 
@@ -388,6 +396,7 @@ impl PartitionLog {
             self.unsynced.push(snapshot);
         }
         self.start_segment(base_offset)?;
+        self.manifest.is_stale = true;
         let at = self.segments.len().saturating_sub(2);
         if let Some(retired) = self.segments.get_mut(at) {
             // They are written: nothing is left that could fail for want of room.
@@ -412,7 +421,7 @@ impl PartitionLog {
 
     /// Writes the producers as of the log's end, unless that was done.
     pub(super) fn write_producer_snapshot(&mut self) -> io::Result<Option<Arc<dyn File>>> {
-        if self.snapshot_offset == Some(self.log_end) {
+        if self.snapshot_offset == Some(self.log_end) || self.producers_unknown_from.is_some() {
             return Ok(None);
         }
         let path = snapshot_path(&self.dir, self.log_end);
@@ -491,7 +500,7 @@ impl PartitionLog {
         if self.has_news_of_epochs() || self.epoch_file.is_under_way() {
             self.write_epochs()?;
         }
-        if self.lacks_snapshot() {
+        if self.lacks_snapshot() || self.log_end != Offset::ZERO && self.is_manifest_stale() {
             let storage = Arc::clone(&self.storage);
             let active = self.active_mut()?;
             active.release_reserve(&*storage)?;
@@ -499,6 +508,7 @@ impl PartitionLog {
             self.unsynced.extend(indexes);
             let snapshot = self.write_producer_snapshot()?;
             self.unsynced.extend(snapshot);
+            self.write_closing_manifest()?;
         }
         Ok(())
     }
@@ -532,6 +542,7 @@ impl PartitionLog {
     /// The directory was renamed.
     pub(super) fn moved_to(&mut self, dir: PathBuf) {
         self.give_up_epochs_under_way();
+        self.manifest.cancel_updates();
         self.dir = dir.into();
         self.cleaning.abort();
         for segment in &mut self.segments {

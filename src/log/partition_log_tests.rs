@@ -292,6 +292,8 @@ fn a_roll_leaves_kafkas_files() {
             "00000000000000000003.timeindex",
             "00000000000000000006.snapshot",
             "leader-epoch-checkpoint",
+            "segments.manifest.next.tmp",
+            "segments.manifest.tmp",
         ]
     );
 }
@@ -646,7 +648,7 @@ fn what_was_not_flushed_is_not_closed_as_clean() {
 }
 
 #[test]
-fn a_recovery_doubts_only_what_lies_beyond_the_recovery_point() {
+fn a_recovery_tells_damage_from_an_unfinished_write() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
     let mut first = log(&storage, config());
     for _ in 0..3 {
@@ -656,13 +658,21 @@ fn a_recovery_doubts_only_what_lies_beyond_the_recovery_point() {
     let file = storage.open(&path, OpenMode::Write).unwrap();
     // In the value of the second batch.
     let at = first.size_bytes() / 3 + 100;
-    file.write_at(&mut [IoSlice::new(b"?")], at).unwrap();
-    for (recovery_point, end) in [(3, 3), (2, 3), (1, 1)] {
+    let unwritten = vec![0; first.size_bytes() as usize / 3];
+    // The bad bytes and their position, the recovery point; then the log end, and whether damage is known.
+    for (bad, at, recovery_point, expected) in [
+        (&b"?"[..], at, 3, (3, true)),
+        (b"?", at, 1, (3, true)),
+        (&unwritten, first.size_bytes() / 3, 2, (3, true)),
+        (&unwritten, first.size_bytes() / 3, 1, (1, false)),
+    ] {
+        file.write_at(&mut [IoSlice::new(bad)], at).unwrap();
         let opened = open_log(config(), false, recovery_point);
         let bytes = bytes_to_read(&*storage, Path::new(DIR), &opened).unwrap();
         assert_eq!(bytes, first.size_bytes());
         let log = open(Arc::clone(&storage), Path::new(DIR), opened, &|_| {}).unwrap();
-        assert_eq!(log.log_end_offset(), Offset(end), "from {recovery_point}");
+        let found = (log.log_end_offset().0, !log.damage().is_empty());
+        assert_eq!(found, expected, "from {recovery_point}");
     }
     let clean = open_log(config(), true, 1);
     assert_eq!(bytes_to_read(&*storage, Path::new(DIR), &clean).unwrap(), 0);

@@ -4,19 +4,20 @@
 //! Invariant: a snapshot stands for the log that is there. A cut takes the snapshots beyond the new end with it;
 //! they may come back after a crash, so recovery believes none beyond the first segment that it reads.
 
-use std::collections::BTreeSet;
 use std::error::Error;
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::append_as_leader::marker_of;
-use super::log_segment::{LogSegment, file_name};
-use super::partition_log::remove_files;
+use super::checkpoint::{SmallFile, read_small_file};
+use super::leader_epoch_cache::LeaderEpochCache;
+use super::log_segment::{LogSegment, Walked, file_name};
+use super::partition_log::{PartitionLog, remove_files};
 use super::producer_snapshot;
 use super::producer_state_manager::{ProducerBatch, ProducerStateManager};
-use super::transaction_index::{AbortedTxn, TransactionIndex};
-use crate::disk::storage::{DirEntry, File, OpenMode, Storage, read_exact_at};
+use super::transaction_index::AbortedTxn;
+use crate::disk::storage::{DirEntry, File, OpenMode, Storage};
 use crate::protocol::end_txn_marker::EndTxnMarker;
 use crate::protocol::record_batch::BatchHeader;
 use crate::types::Offset;
@@ -80,15 +81,12 @@ impl<'a> ProducerSnapshots<'a> {
         let usable = |offset: &&Offset| **offset <= up_to;
         for offset in self.offsets.iter().rev().filter(usable) {
             let path = snapshot_path(self.dir, *offset);
-            let file = self.storage.open(&path, OpenMode::Read)?;
-            let mut bytes = vec![0; usize::try_from(file.len()?).unwrap_or(0)];
-            read_exact_at(&*file, &mut bytes, 0)?;
-            match producer_snapshot::decode(&bytes) {
-                Some(state) => return Ok(Some((state, *offset))),
-                None => {
-                    tracing::warn!(path = %path.display(), "a damaged producer snapshot is ignored");
-                }
+            if let SmallFile::Bytes(bytes) = read_small_file(self.storage, &path)?
+                && let Some(state) = producer_snapshot::decode(&bytes)
+            {
+                return Ok(Some((state, *offset)));
             }
+            tracing::warn!(file = %path.display(), "ignoring damaged producer snapshot");
         }
         Ok(None)
     }
@@ -114,57 +112,164 @@ pub(super) fn write_snapshot(
     Ok(file)
 }
 
-/// What the producers of a log come from: its snapshots, its segments, its start.
-pub(super) type Sources<'a> = (&'a ProducerSnapshots<'a>, &'a [LogSegment], Offset);
-
-/// The producers as of an offset, and the offset of the snapshot that they come from.
-pub(super) fn producers_at(
-    storage: &dyn Storage,
-    (snapshots, segments, log_start): Sources<'_>,
-    offset: Offset,
-) -> io::Result<(ProducerStateManager, Offset)> {
-    let loaded = snapshots.load(offset)?;
-    let (mut producers, from) =
-        loaded.unwrap_or_else(|| (ProducerStateManager::default(), log_start));
-    if from < offset {
-        replay(storage, segments, (from, offset), &mut producers)?;
-    }
-    Ok((producers, from))
+/// Producer state that is being rebuilt from batches.
+#[derive(Debug, Default)]
+pub(super) struct Replayed {
+    pub(super) state: ProducerStateManager,
+    /// Set once a damaged range was passed: see `PartitionLog::producers_unknown_from`.
+    pub(super) unknown_from: Option<Offset>,
 }
 
-/// Records the batches of a range of offsets.
-fn replay(
-    storage: &dyn Storage,
-    segments: &[LogSegment],
-    (from, to): (Offset, Offset),
-    producers: &mut ProducerStateManager,
-) -> io::Result<()> {
-    let first = segments
-        .partition_point(|segment| segment.base_offset() <= from)
-        .saturating_sub(1);
-    let wanted = segments.iter().skip(first);
-    for segment in wanted.take_while(|segment| segment.base_offset() < to) {
-        if segment.size() == 0 {
-            continue;
-        }
-        let Some(start) = segment.find(storage, from)? else {
-            continue;
-        };
-        let file = segment.file(storage)?;
-        for batch in segment.scan(storage, start.position)? {
-            let batch = batch?;
-            if batch.header.base_offset >= to {
-                break;
-            }
-            let marker = if batch.header.is_control() {
-                marker_of(&batch.header, &batch.read(&*file)?).map_err(invalid)?
-            } else {
-                None
-            };
-            record_producer(producers, &batch.header, marker);
-        }
+impl Replayed {
+    pub(super) fn on_damage(&mut self, first: Offset) {
+        // The marker of any open transaction may be among the damaged batches.
+        let open = self.state.first_undecided_offset();
+        self.unknown_from
+            .get_or_insert(open.map_or(first, |open| open.min(first)));
     }
-    Ok(())
+
+    /// Records the batches of one segment within a range of offsets, and returns the transactions that they abort.
+    fn replay(
+        &mut self,
+        sources: &Sources<'_>,
+        segment: &LogSegment,
+        offsets: Range<Offset>,
+    ) -> io::Result<Vec<AbortedTxn>> {
+        let (mut remaining, mut aborted) = (offsets.clone(), Vec::new());
+        while let Some(step) = segment.walk(sources.storage, sources.epochs, &mut remaining)? {
+            match step {
+                Walked::Damage(first) => self.on_damage(first),
+                Walked::Batches(batches) => {
+                    let wanted = batches.iter().filter(|one| {
+                        one.header.last_offset() >= offsets.start
+                            && one.header.base_offset < offsets.end
+                    });
+                    aborted.extend(wanted.filter_map(|one| {
+                        record_producer(&mut self.state, &one.header, one.marker)
+                    }));
+                }
+            }
+        }
+        Ok(aborted)
+    }
+}
+
+/// What the producers of a log are rebuilt from.
+pub(super) struct Sources<'a> {
+    pub(super) storage: &'a dyn Storage,
+    pub(super) snapshots: &'a ProducerSnapshots<'a>,
+    pub(super) epochs: &'a LeaderEpochCache,
+    pub(super) log_start: Offset,
+}
+
+impl Sources<'_> {
+    /// The producers as of an offset, and the offset of the snapshot that they come from.
+    pub(super) fn producers_at(
+        &self,
+        segments: &[LogSegment],
+        offset: Offset,
+    ) -> io::Result<(Replayed, Offset)> {
+        let (state, from) = self
+            .snapshots
+            .load(offset)?
+            .unwrap_or((ProducerStateManager::default(), self.log_start));
+        let mut producers = Replayed {
+            state,
+            unknown_from: None,
+        };
+        let first = segments
+            .partition_point(|segment| segment.base_offset() <= from)
+            .saturating_sub(1);
+        for segment in segments
+            .iter()
+            .skip(first)
+            .take_while(|segment| from < offset && segment.base_offset() < offset)
+        {
+            producers.replay(self, segment, from..offset)?;
+        }
+        Ok((producers, from))
+    }
+
+    /// Rebuilds a segment's transaction index. `producers` is the state at the segment's start, and at its end afterwards.
+    pub(super) fn rebuild_aborted(
+        &self,
+        segment: &mut LogSegment,
+        producers: &mut Replayed,
+    ) -> io::Result<()> {
+        let aborted = producers.replay(self, segment, segment.all_offsets())?;
+        segment.reset_aborted(self.storage)?;
+        for aborted in aborted {
+            segment.record_aborted(self.storage, aborted)?;
+        }
+        segment.state().on_files_changed();
+        segment.state().is_changed = true;
+        segment.sync_aborted(self.storage)
+    }
+}
+
+impl PartitionLog {
+    pub(super) fn replayed_producers(
+        &self,
+        snapshots: &ProducerSnapshots<'_>,
+        offset: Offset,
+    ) -> io::Result<(Replayed, Offset)> {
+        let sources = Sources {
+            storage: &*self.storage,
+            snapshots,
+            epochs: &self.epochs,
+            log_start: self.log_start,
+        };
+        sources.producers_at(&self.segments, offset)
+    }
+
+    pub(super) fn producers_before(&self, offset: Offset) -> io::Result<ProducerStateManager> {
+        let snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
+        Ok(self.replayed_producers(&snapshots, offset)?.0.state)
+    }
+
+    /// Whether damage has kept batches out of the producer state. Appends could then miss a duplicate.
+    pub(crate) fn are_producers_unknown(&self) -> bool {
+        self.producers_unknown_from.is_some()
+    }
+
+    /// Rebuilds the producers and transaction indexes that damage has left incomplete, once that damage is gone. With `despite_damage`
+    /// the remaining batches have to do.
+    pub(crate) fn restore_producers(&mut self, despite_damage: bool) -> io::Result<()> {
+        let Some(from) = self.producers_unknown_from else {
+            return Ok(());
+        };
+        let mut ranges = self.damage().into_iter().flat_map(|segment| segment.ranges);
+        if !despite_damage && ranges.any(|range| range.has_records() && range.end > from) {
+            return Ok(());
+        }
+        let snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
+        let sources = Sources {
+            storage: &*self.storage,
+            snapshots: &snapshots,
+            epochs: &self.epochs,
+            log_start: self.log_start,
+        };
+        // A transaction may have begun long before the damage. The segments up to the newest snapshot were indexed correctly.
+        let newest = snapshots
+            .load(self.log_end)?
+            .map_or(self.log_start, |(_, offset)| offset);
+        let first = self
+            .segments
+            .partition_point(|segment| segment.base_offset() <= newest)
+            .saturating_sub(1);
+        let base_offset = self
+            .segments
+            .get(first)
+            .map_or(newest, LogSegment::base_offset);
+        let (mut producers, _) = sources.producers_at(&self.segments, base_offset)?;
+        for segment in self.segments.iter_mut().skip(first) {
+            sources.rebuild_aborted(segment, &mut producers)?;
+        }
+        self.producers_unknown_from = producers.unknown_from.filter(|_| !despite_damage);
+        self.producers = producers.state;
+        self.manifest.is_stale = true;
+        Ok(())
+    }
 }
 
 /// Records a batch that the log holds. Returns the transaction that it has aborted.
@@ -182,108 +287,4 @@ pub(super) fn record_producer(
     let aborted = producers.aborted_by(&batch);
     producers.update(&batch);
     aborted
-}
-
-/// Gives every segment the transaction index that lies beside it. Returns the index files that no segment has.
-pub(super) fn adopt_indexes(
-    dir: &Path,
-    entries: &[DirEntry],
-    segments: &mut [LogSegment],
-) -> Vec<PathBuf> {
-    let mut orphans = Vec::new();
-    let mut found = BTreeSet::new();
-    for entry in entries {
-        let Some((stem, suffix)) = entry.name.split_once('.') else {
-            continue;
-        };
-        if !["index", "timeindex", "txnindex"].contains(&suffix) {
-            continue;
-        }
-        let base = stem.parse().map(Offset).ok();
-        let owner = base.and_then(|base| {
-            let at = segments.binary_search_by_key(&base, LogSegment::base_offset);
-            segments.get_mut(at.ok()?)
-        });
-        match owner {
-            Some(segment) if suffix == "txnindex" => {
-                segment.set_transaction_index(TransactionIndex::of_len(entry.len));
-            }
-            Some(segment) => {
-                found.insert((segment.base_offset(), suffix));
-            }
-            None => orphans.push(dir.join(&entry.name)),
-        }
-    }
-    for segment in segments {
-        let has = |suffix| found.contains(&(segment.base_offset(), suffix));
-        let lacks = !has("index") || !has("timeindex");
-        segment.set_lacks_indexes(lacks);
-    }
-    orphans
-}
-
-/// Makes the indexes of old segments anew that are not there: every read would go through the whole segment.
-pub(super) fn restore_missing_indexes(
-    storage: &dyn Storage,
-    segments: &mut [LogSegment],
-    interval: u32,
-) -> io::Result<()> {
-    let old = segments.iter_mut().rev().skip(1);
-    for segment in old.filter(|segment| segment.lacks_indexes() && segment.size() > 0) {
-        tracing::warn!(path = %segment.path(".index").display(), "an index is missing and is made anew");
-        segment.rebuild_indexes(storage, interval)?;
-        for file in segment.retire(storage)? {
-            file.sync_data()?;
-        }
-        segment.set_lacks_indexes(false);
-    }
-    Ok(())
-}
-
-/// Makes a transaction index anew that is not one of its segment: a reader would take aborted records for
-/// committed. Where the other indexes are missing, it may be missing, too.
-pub(super) fn check_transaction_indexes(
-    storage: &dyn Storage,
-    snapshots: &ProducerSnapshots<'_>,
-    segments: &mut [LogSegment],
-    (log_start, log_end): (Offset, Offset),
-) -> io::Result<()> {
-    for at in 0..segments.len() {
-        let end = segments
-            .get(at + 1)
-            .map_or(log_end, |next| next.base_offset());
-        let Some(segment) = segments.get(at) else {
-            break;
-        };
-        let base_offset = segment.base_offset();
-        match segment.check_aborted(storage, end) {
-            Ok(()) if !segment.lacks_indexes() || segment.size() == 0 => continue,
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                let path = segment.path(".txnindex");
-                tracing::warn!(path = %path.display(), %error, "a transaction index is made anew");
-            }
-            Err(error) => return Err(error),
-        }
-        let (mut producers, _) =
-            producers_at(storage, (snapshots, segments, log_start), base_offset)?;
-        let Some(segment) = segments.get_mut(at) else {
-            break;
-        };
-        segment.reset_aborted(storage)?;
-        let file = segment.file(storage)?;
-        for batch in segment.scan(storage, 0)? {
-            let batch = batch?;
-            let marker = if batch.header.is_control() {
-                marker_of(&batch.header, &batch.read(&*file)?).map_err(invalid)?
-            } else {
-                None
-            };
-            if let Some(aborted) = record_producer(&mut producers, &batch.header, marker) {
-                segment.record_aborted(storage, aborted)?;
-            }
-        }
-        segment.sync_aborted(storage)?;
-    }
-    Ok(())
 }

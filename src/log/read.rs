@@ -5,11 +5,14 @@ use std::io;
 use std::sync::Arc;
 
 use super::batch_scan::{BatchScan, ScannedBatch};
+use super::integrity::blocks::Point;
+use super::integrity::{DamagedRange, SegmentVerifier};
 use super::log_segment::LogSegment;
 use super::partition_log::{FetchedSlice, PartitionLog, ReadError, RecentBatch, TimestampOffset};
-use super::segment_reader::{NotCached, Reads, SegmentReader};
+use super::segment_reader::{NotCached, ReadGuard, Reads, SegmentReader};
 use super::transaction_index::AbortedTxn;
-use crate::disk::storage::File;
+use crate::disk::log_dir_storage::is_damage;
+use crate::disk::storage::{File, OpenMode};
 use crate::protocol::record_batch::BatchHeader;
 use crate::protocol::record_walk::{MAX_DECOMPRESSED_BYTES, RecordShape, RecordSink, walk_records};
 use crate::types::{Offset, TimestampMs};
@@ -75,8 +78,19 @@ impl PartitionLog {
         if start >= bound || (max_bytes == 0 && !min_one_batch) {
             return Ok(None);
         }
-        self.look_up(reads, start, max_bytes, bound, min_one_batch)
+        self.verifying(|| self.look_up(reads, start, max_bytes, bound, min_one_batch))
             .map_err(|error| self.read_error(error))
+    }
+
+    /// Repeats a look-up that has failed on trusted bytes. The second attempt verifies them and names the damage.
+    fn verifying<T>(&self, look_up: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        match look_up() {
+            Err(error) if is_damage(&error) && DamagedRange::of(&error).is_none() => {
+                self.distrust_files();
+                look_up()
+            }
+            found => found,
+        }
     }
 
     fn read_error(&self, error: io::Error) -> ReadError {
@@ -89,7 +103,7 @@ impl PartitionLog {
     /// The transactions that reach into a range of offsets (`to` is exclusive) and were aborted. Its end is not beyond
     /// the last stable offset.
     pub fn collect_aborted(&self, from: Offset, to: Offset) -> io::Result<Vec<AbortedTxn>> {
-        self.find_aborted(Reads::Blocking, from, to)
+        self.verifying(|| self.find_aborted(Reads::Blocking, from, to))
     }
 
     /// The same, and whether it may wait for the disk.
@@ -99,7 +113,7 @@ impl PartitionLog {
         from: Offset,
         to: Offset,
     ) -> Result<Vec<AbortedTxn>, ReadError> {
-        self.find_aborted(reads, from, to)
+        self.verifying(|| self.find_aborted(reads, from, to))
             .map_err(|error| self.read_error(error))
     }
 
@@ -110,7 +124,9 @@ impl PartitionLog {
             .saturating_sub(1);
         let mut aborted = Vec::new();
         for segment in self.segments.iter().skip(first) {
-            let found = self.reader(segment, reads).collect_aborted(from, to)?;
+            let guard = self.guard(segment, reads);
+            guard.require_aborted()?;
+            let found = guard.reader.collect_aborted(from, to)?;
             aborted.extend(found.aborted);
             if found.complete {
                 break;
@@ -119,11 +135,15 @@ impl PartitionLog {
         Ok(aborted)
     }
 
-    fn reader<'a>(&'a self, segment: &'a LogSegment, reads: Reads) -> SegmentReader<'a> {
-        SegmentReader {
-            segment,
-            storage: &*self.storage,
-            reads,
+    fn guard<'a>(&'a self, segment: &'a LogSegment, reads: Reads) -> ReadGuard<'a> {
+        ReadGuard {
+            reader: SegmentReader {
+                segment,
+                storage: &*self.storage,
+                reads,
+            },
+            storage: &self.storage,
+            epochs: &self.epochs,
         }
     }
 
@@ -143,26 +163,48 @@ impl PartitionLog {
             let Some(segment) = self.segments.get(at) else {
                 break;
             };
-            let reader = self.reader(segment, reads);
-            if let Some(first) = self.place_of(reader, start)? {
-                if first.base_offset >= bound {
-                    return Ok(None);
-                }
-                let end = self.end_position(at, reader, bound)?;
-                return self.slice(reader, first, end, max_bytes, min_one_batch);
+            let guard = self.guard(segment, reads);
+            let Some(first) = self.verified_place(&guard, start)? else {
+                continue;
+            };
+            if first.base_offset >= bound {
+                return Ok(None);
             }
+            let wanted = u32::try_from(max_bytes).unwrap_or(u32::MAX).max(first.size);
+            let limit = first.position.saturating_add(wanted);
+            guard.notice_eviction(limit.min(segment.size()).saturating_sub(1))?;
+            let Some(verified) = guard.require_batches(start, limit)? else {
+                continue;
+            };
+            let end = self.read_limit(guard.reader, verified, bound)?;
+            return self.slice(guard.reader, first, end, max_bytes, min_one_batch);
         }
         Ok(None)
+    }
+
+    /// The first batch of a segment that ends at or after an offset, once the block around it is verified.
+    fn verified_place(&self, guard: &ReadGuard<'_>, offset: Offset) -> io::Result<Option<Place>> {
+        if !guard.require_look_up(offset)? {
+            return Ok(None);
+        }
+        self.place_of(guard.reader, offset).inspect_err(|error| {
+            let mut state = guard.reader.segment.state();
+            if error.kind() == io::ErrorKind::WouldBlock {
+                let start = state.scan_start(offset);
+                state.on_cache_miss(start.position);
+            }
+        })
     }
 
     fn slice(
         &self,
         reader: SegmentReader<'_>,
         first: Place,
-        end: u32,
+        last: Point,
         max_bytes: usize,
         min_one_batch: bool,
     ) -> io::Result<Option<FetchedSlice>> {
+        let end = last.position;
         let first_end = first.position + first.size;
         if end < first_end {
             // The bound lies within the first batch.
@@ -187,6 +229,7 @@ impl PartitionLog {
             len: end - first.position,
             first_offset: first.base_offset,
             next_offset: match boundary {
+                Some(_) if end == last.position => Some(last.offset),
                 Some(_) => Some(self.offset_at(reader, end)?),
                 None => None,
             },
@@ -196,15 +239,8 @@ impl PartitionLog {
         }))
     }
 
-    /// The base offset of the batch that begins at a position, or what follows the segment.
+    /// The base offset of the batch that begins at a position.
     fn offset_at(&self, reader: SegmentReader<'_>, position: u32) -> io::Result<Offset> {
-        if position >= reader.segment.size() {
-            let after = self
-                .segments
-                .partition_point(|other| other.base_offset() <= reader.segment.base_offset());
-            let next = self.segments.get(after).map(LogSegment::base_offset);
-            return Ok(next.unwrap_or(self.log_end));
-        }
         let recent = self.recent_in(reader.segment).into_iter().flatten().rev();
         if let Some(batch) = recent.take_while(|b| b.position >= position).last()
             && batch.position == position
@@ -251,18 +287,37 @@ impl PartitionLog {
         Ok(reader.find(offset)?.map(Place::from))
     }
 
-    /// Where in a segment the first batch begins that does not end before `bound`.
-    fn end_position(&self, at: usize, reader: SegmentReader<'_>, bound: Offset) -> io::Result<u32> {
-        let segment_end = self
-            .segments
-            .get(at + 1)
-            .map_or(self.log_end, LogSegment::base_offset);
-        if bound >= segment_end {
-            return Ok(reader.segment.size());
+    /// Where a read ends at the latest: at the first batch that does not end before `bound`, or with the verified bytes.
+    fn read_limit(
+        &self,
+        reader: SegmentReader<'_>,
+        verified: Point,
+        bound: Offset,
+    ) -> io::Result<Point> {
+        if bound < verified.offset
+            && let Some(place) = self.place_of(reader, bound)?
+        {
+            return Ok(Point {
+                position: place.position,
+                offset: place.base_offset,
+            });
         }
-        // Where there is none, everything in the segment is below the bound.
-        let place = self.place_of(reader, bound)?;
-        Ok(place.map_or(reader.segment.size(), |place| place.position))
+        let segment = reader.segment;
+        let is_last = {
+            let state = segment.state();
+            state.blocks.end() == verified
+        };
+        let after = self
+            .segments
+            .partition_point(|other| other.base_offset() <= segment.base_offset());
+        Ok(Point {
+            offset: if is_last {
+                self.end_of(after.saturating_sub(1))
+            } else {
+                verified.offset
+            },
+            ..verified
+        })
     }
 
     /// Where the first record at or after `from` may be that has a timestamp of at least `timestamp`. What comes back is searched
@@ -281,23 +336,52 @@ impl PartitionLog {
             .segments
             .partition_point(|segment| segment.base_offset() <= from);
         for at in after.saturating_sub(1)..self.segments.len() {
-            let next = self.end_of(at);
             let Some(segment) = self.segments.get_mut(at) else {
                 break;
             };
-            if segment.size() == 0 || segment.largest(&*storage)?.timestamp < timestamp {
-                continue;
+            if segment.size() > 0 && segment.largest(&*storage)?.timestamp >= timestamp {
+                return self.time_search(at, timestamp, from);
             }
-            return Ok(Some(TimeSearch {
-                position: segment.time_floor(&*storage, timestamp, from)?,
-                end: segment.size(),
-                file: segment.file(&*storage)?,
-                timestamp,
-                from,
-                next,
-            }));
         }
         Ok(None)
+    }
+
+    fn time_search(
+        &self,
+        at: usize,
+        timestamp: TimestampMs,
+        from: Offset,
+    ) -> io::Result<Option<TimeSearch>> {
+        let Some(segment) = self.segments.get(at) else {
+            return Ok(None);
+        };
+        let (storage, guard) = (&*self.storage, self.guard(segment, Reads::Blocking));
+        let file = segment.file(storage)?;
+        guard.notice_changes(Some(&*file))?;
+        if segment.indexes().is_none() {
+            let times = storage
+                .open(&segment.path(".timeindex"), OpenMode::Read)
+                .ok();
+            guard.notice_changes(times.as_deref())?;
+            guard.notice_changes(segment.index_file(storage)?.as_deref())?;
+            guard.require_indexes()?;
+        }
+        let position = segment.time_floor(storage, timestamp, from)?;
+        let mut damage = segment.damaged_ranges().into_iter();
+        let damage = damage
+            .find(|range| range.has_records() && range.position >= position && range.end > from);
+        Ok(Some(TimeSearch {
+            verifier: segment.verifier(&self.storage, &self.epochs),
+            position,
+            end: damage
+                .as_ref()
+                .map_or(segment.size(), |range| range.position),
+            damage,
+            file,
+            timestamp,
+            from,
+            next: self.end_of(at),
+        }))
     }
 
     /// The first record at or after the log's start with a timestamp of at least `timestamp`, for who has the log to himself.
@@ -335,25 +419,20 @@ impl PartitionLog {
         let Some((timestamp, at)) = best else {
             return Ok(None);
         };
-        let next = self.end_of(at);
-        let Some(segment) = self.segments.get(at) else {
-            return Ok(None);
-        };
-        let from = segment.base_offset();
-        Ok(Some(TimeSearch {
-            position: segment.time_floor(&*storage, timestamp, from)?,
-            end: segment.size(),
-            file: segment.file(&*storage)?,
-            timestamp,
-            from,
-            next,
-        }))
+        let from = self
+            .segments
+            .get(at)
+            .map_or(self.log_start, LogSegment::base_offset);
+        self.time_search(at, timestamp, from)
     }
 }
 
 /// A stretch of a segment that is looked through for a record that is new enough.
 #[derive(Debug)]
 pub struct TimeSearch {
+    verifier: SegmentVerifier,
+    /// Known damage at `end`, which may hold the record.
+    damage: Option<DamagedRange>,
     file: Arc<dyn File>,
     position: u32,
     end: u32,
@@ -366,8 +445,16 @@ pub struct TimeSearch {
 impl TimeSearch {
     /// Blocks on the disk. An error may mean that the log was cut meanwhile: whoever leads it then knows better.
     pub fn run(&self) -> io::Result<Option<TimestampOffset>> {
-        for batch in BatchScan::new(Arc::clone(&self.file), self.position, self.end) {
-            let batch = batch?;
+        let mut scan = BatchScan::new(Arc::clone(&self.file), self.position, self.end);
+        let (mut position, mut verified) = (self.position, 0);
+        while position < self.end {
+            while verified <= position {
+                verified = self.verifier.require_sound_at(position)?;
+            }
+            let Some(batch) = scan.next().transpose()? else {
+                break;
+            };
+            position = batch.end();
             if batch.header.last_offset() < self.from || batch.header.max_timestamp < self.timestamp
             {
                 continue;
@@ -377,7 +464,9 @@ impl TimeSearch {
                 return Ok(found);
             }
         }
-        Ok(None)
+        self.damage
+            .clone()
+            .map_or(Ok(None), |damage| Err(damage.into()))
     }
 
     /// The first record of a batch that is wanted. What is stored is read, however large its records are: the topic's limit

@@ -70,8 +70,18 @@ impl PartitionLog {
         self.storage.sync_dir(&self.dir)?;
         let mut paths = Vec::new();
         let gone: Vec<_> = self.segments.drain(..count).collect();
+        self.retired_bytes -= gone
+            .iter()
+            .map(|segment| u64::from(segment.size()))
+            .sum::<u64>();
+        if let Some(first) = self.segments.first() {
+            self.log_start = self.log_start.max(first.base_offset());
+        }
+        self.producers.decided_below(self.log_start);
+        self.epochs_dirty |= self.epochs.truncate_from_start(self.log_start);
+        // Otherwise the next start would take the segments for lost.
+        self.retract_manifest(self.log_end)?;
         for segment in &gone {
-            self.retired_bytes -= u64::from(segment.size());
             paths.extend(self.rename_doomed(segment.base_offset(), &DOOMED_FIRST)?);
         }
         if gone.iter().any(LogSegment::has_aborted) {
@@ -81,11 +91,6 @@ impl PartitionLog {
         for segment in &gone {
             paths.extend(self.rename_doomed(segment.base_offset(), &[".txnindex"])?);
         }
-        if let Some(first) = self.segments.first() {
-            self.log_start = self.log_start.max(first.base_offset());
-        }
-        self.producers.decided_below(self.log_start);
-        self.epochs_dirty |= self.epochs.truncate_from_start(self.log_start);
         Ok(Some(DoomedFiles {
             paths,
             remove_at: TimestampMs(now.0.saturating_add(self.config.file_delete_delay_ms)),

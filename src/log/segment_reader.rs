@@ -11,9 +11,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::batch_scan::{BatchScan, ScannedBatch};
+use super::integrity::blocks::Point;
+use super::integrity::verify::Readable;
+use super::integrity::{DamagedRange, SegmentVerifier};
+use super::leader_epoch_cache::LeaderEpochCache;
 use super::log_segment::LogSegment;
 use super::offset_index;
 use super::transaction_index::TxnIndexSearchResult;
+use crate::disk::log_dir_storage::is_damage;
 use crate::disk::storage::{File, OpenMode, Storage, is_cached};
 use crate::types::Offset;
 
@@ -50,6 +55,24 @@ enum Missing {
         segment: Offset,
         paths: Vec<PathBuf>,
     },
+    Unverified(Box<Verification>),
+}
+
+/// What a look-up needs verified before it can continue.
+#[derive(Debug, Clone)]
+struct Verification {
+    verifier: SegmentVerifier,
+    /// The first offset and the last position of the read; `None` for the indexes.
+    read: Option<(Offset, u32)>,
+}
+
+impl Verification {
+    fn run(&self) -> io::Result<bool> {
+        match self.read {
+            Some((offset, limit)) => self.verifier.verify_read(offset, limit),
+            None => self.verifier.verify_indexes(),
+        }
+    }
 }
 
 impl NotCached {
@@ -78,7 +101,7 @@ impl NotCached {
     pub fn next_reads(&self, reads: Reads) -> Reads {
         match &self.0 {
             Missing::Names { segment, .. } => Reads::CachedAfterOpen(*segment),
-            Missing::Range { .. } => reads,
+            Missing::Range { .. } | Missing::Unverified(_) => reads,
         }
     }
 
@@ -86,7 +109,7 @@ impl NotCached {
     pub fn len(&self) -> u64 {
         match &self.0 {
             Missing::Range { len, .. } => *len,
-            Missing::Names { .. } => 0,
+            Missing::Names { .. } | Missing::Unverified(_) => 0,
         }
     }
 
@@ -103,6 +126,9 @@ impl NotCached {
                 len,
             } => {
                 let _ = file.read_in(*position, *len);
+            }
+            Missing::Unverified(verification) => {
+                let _ = verification.run();
             }
             Missing::Names { storage, paths, .. } => {
                 for (storage, path) in storage
@@ -242,7 +268,27 @@ impl SegmentReader<'_> {
 
     /// The first batch that ends at or after an offset.
     pub(super) fn find(&self, offset: Offset) -> io::Result<Option<ScannedBatch>> {
-        for batch in self.scan(self.index_floor(offset)?)? {
+        let start = self.segment.state().scan_start(offset);
+        let indexed = self.index_floor(offset)?;
+        if indexed > start.position {
+            // The index of an earlier release may have been damaged before it got its checksum.
+            let mut scan = self.scan(indexed)?;
+            match scan.next() {
+                Some(Ok(first)) if (start.offset..=offset).contains(&first.header.base_offset) => {
+                    return Self::first_ending_at([Ok(first)].into_iter().chain(scan), offset);
+                }
+                Some(Err(error)) if !is_damage(&error) => return Err(error),
+                _ => {}
+            }
+        }
+        Self::first_ending_at(self.scan(start.position)?, offset)
+    }
+
+    fn first_ending_at(
+        scan: impl Iterator<Item = io::Result<ScannedBatch>>,
+        offset: Offset,
+    ) -> io::Result<Option<ScannedBatch>> {
+        for batch in scan {
             let batch = batch?;
             if batch.header.last_offset() >= offset {
                 return Ok(Some(batch));
@@ -279,6 +325,105 @@ impl SegmentReader<'_> {
             Some(file) => offset_index::floor_position_in_file(&*file, position),
             None => Ok(None),
         }
+    }
+}
+
+/// Keeps a look-up away from bytes that are damaged or unverified.
+pub(super) struct ReadGuard<'a> {
+    pub(super) reader: SegmentReader<'a>,
+    pub(super) storage: &'a Arc<dyn Storage>,
+    pub(super) epochs: &'a LeaderEpochCache,
+}
+
+impl ReadGuard<'_> {
+    fn verify(&self, read: Option<(Offset, u32)>) -> io::Result<()> {
+        let verifier = self.reader.segment.verifier(self.storage, self.epochs);
+        let verification = Verification { verifier, read };
+        match self.reader.reads {
+            Reads::Blocking => verification.run().map(drop),
+            _ => Err(NotCached(Missing::Unverified(Box::new(verification))).into()),
+        }
+    }
+
+    /// Ends the trust in the segment if another program has written to one of its files.
+    pub(super) fn notice_changes(&self, file: Option<&dyn File>) -> io::Result<()> {
+        let segment = self.reader.segment;
+        if let Some(file) = file.filter(|_| !segment.state().was_just_written())
+            && let Some(at) = file.modified()?
+        {
+            segment.state().on_modified(at);
+        }
+        Ok(())
+    }
+
+    /// Verifies a read that begins with `offset` and wants the bytes up to position `limit`. Returns how far the verified bytes reach;
+    /// `None` if the segment has nothing at or after the offset.
+    pub(super) fn require_batches(&self, offset: Offset, limit: u32) -> io::Result<Option<Point>> {
+        let segment = self.reader.segment;
+        loop {
+            let readable = segment.state().readable(offset, limit);
+            match readable {
+                Readable::Nothing => return Ok(None),
+                Readable::Until(end) => return Ok(Some(end)),
+                Readable::Damaged(start, end) => {
+                    return Err(DamagedRange::new(segment.path(".log"), start, end).into());
+                }
+                Readable::Unverified(..) => self.verify(Some((offset, limit)))?,
+            }
+        }
+    }
+
+    /// Verifies the index files.
+    pub(super) fn require_indexes(&self) -> io::Result<()> {
+        let segment = self.reader.segment;
+        let state = segment.state();
+        let (damaged, is_trusted) = (state.damaged_index, state.are_indexes_trusted());
+        drop(state);
+        if damaged.is_none() && !is_trusted {
+            self.verify(None)?;
+        }
+        let damaged = segment.state().damaged_index;
+        damaged.map_or(Ok(()), |suffix| Err(segment.index_damage(suffix).into()))
+    }
+
+    /// Verifies what a look-up of `offset` reads. Returns false if the segment has nothing at or after the offset.
+    pub(super) fn require_look_up(&self, offset: Offset) -> io::Result<bool> {
+        let SegmentReader { segment, .. } = self.reader;
+        if segment.size() == 0 && !segment.state().blocks.has_damage() {
+            return Ok(false);
+        }
+        self.notice_changes(Some(&*self.reader.file()?))?;
+        if segment.indexes().is_none() {
+            self.reader.expect_open(|| segment.is_index_open())?;
+            self.notice_changes(segment.index_file(self.reader.storage)?.as_deref())?;
+            self.require_indexes()?;
+        }
+        Ok(self.require_batches(offset, 0)?.is_some())
+    }
+
+    /// Verifies the transaction index, unless it has no entries and should have none.
+    pub(super) fn require_aborted(&self) -> io::Result<()> {
+        let SegmentReader {
+            segment, storage, ..
+        } = self.reader;
+        if segment.has_aborted() {
+            self.reader.expect_open(|| segment.is_aborted_open())?;
+            self.notice_changes(segment.aborted_file(storage)?.as_deref())?;
+        } else if segment.state().damaged_index != Some(".txnindex") {
+            return Ok(());
+        }
+        self.require_indexes()
+    }
+
+    /// Ends the trust in the block at `position` if that byte has to come from the disk.
+    pub(super) fn notice_eviction(&self, position: u32) -> io::Result<()> {
+        let segment = self.reader.segment;
+        if !segment.state().was_just_written()
+            && !is_cached(&*self.reader.file()?, u64::from(position), 1)
+        {
+            segment.state().on_cache_miss(position);
+        }
+        Ok(())
     }
 }
 

@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::integrity::blocks::FileChecksum;
+use super::integrity::verify::file_checksum;
 use crate::disk::storage::{File, OpenMode, Storage, read_exact_at};
 use crate::types::{Offset, ProducerId};
 
@@ -79,10 +81,21 @@ pub(super) struct TxnIndexSearchResult {
     pub(super) complete: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct TransactionIndex {
     entries: u64,
+    /// `None` while the entries are unverified, or known to be wrong.
+    checksum: Option<FileChecksum>,
     file: Mutex<Option<Arc<dyn File>>>,
+}
+
+impl Default for TransactionIndex {
+    fn default() -> Self {
+        Self {
+            checksum: Some(FileChecksum::default()),
+            ..Self::of_len(0)
+        }
+    }
 }
 
 impl TransactionIndex {
@@ -90,7 +103,28 @@ impl TransactionIndex {
     pub(super) fn of_len(bytes: u64) -> Self {
         Self {
             entries: bytes / ENTRY_BYTES,
+            checksum: None,
             file: Mutex::default(),
+        }
+    }
+
+    pub(super) fn checksum(&self) -> Option<FileChecksum> {
+        self.checksum
+    }
+
+    pub(super) fn set_checksum(&mut self, checksum: Option<FileChecksum>) {
+        self.checksum = checksum;
+    }
+
+    /// The checksum of the entries in the file; `None` if the disk cannot read them.
+    pub(super) fn read_checksum(
+        &self,
+        storage: &dyn Storage,
+        path: &Path,
+    ) -> io::Result<Option<FileChecksum>> {
+        match self.file(storage, path)? {
+            Some(file) => file_checksum(&*file, self.entries * ENTRY_BYTES),
+            None => Ok(Some(FileChecksum::default())),
         }
     }
 
@@ -144,13 +178,15 @@ impl TransactionIndex {
         }
         file.write_at(&mut [IoSlice::new(&aborted.to_bytes())], end)?;
         self.entries += 1;
+        self.checksum = self
+            .checksum
+            .map(|checksum| checksum.with(&aborted.to_bytes()));
         Ok(())
     }
 
     /// Nothing is left of it, and nothing comes back after a crash.
     pub(super) fn reset(&mut self, storage: &dyn Storage, path: &Path) -> io::Result<()> {
-        self.entries = 0;
-        self.close_file();
+        *self = Self::default();
         match storage.open(path, OpenMode::Write) {
             Ok(file) if file.is_empty()? => Ok(()),
             Ok(file) => {
@@ -175,6 +211,7 @@ impl TransactionIndex {
             file.truncate(keep * ENTRY_BYTES)?;
             file.sync_data()?;
             self.entries = keep;
+            self.checksum = self.checksum.and(self.read_checksum(storage, path)?);
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::checkpoint::{self, PartitionMetadata};
 use super::log_segment::LogSegment;
 use super::partition_log::PartitionLog;
-use super::producer_recovery::{ProducerSnapshots, producers_at};
+use super::producer_recovery::ProducerSnapshots;
 use crate::disk::storage::write_atomically;
 use crate::types::Offset;
 
@@ -39,6 +39,7 @@ impl PartitionLog {
             self.truncate_fully_and_start_at(offset)?;
             return Ok(true);
         }
+        self.retract_manifest_from(offset)?;
         let storage = Arc::clone(&self.storage);
         let keep = self
             .segments
@@ -49,19 +50,12 @@ impl PartitionLog {
         let retired = self.segments.iter().rev().skip(1);
         self.retired_bytes = retired.map(|segment| u64::from(segment.size())).sum();
         let interval = self.config.index_interval_bytes;
+        let epochs = self.epochs.clone();
         let active = self.active_mut()?;
         if active.indexes().is_none() && active.load_indexes(&*storage).is_err() {
-            active.rebuild_indexes(&*storage, interval)?;
+            active.rebuild_indexes(&*storage, &epochs, interval)?;
         }
-        let end = match active.find(&*storage, offset)? {
-            Some(batch) => {
-                // In a hole that compaction has left the next batch begins beyond.
-                let end = batch.header.base_offset.min(offset);
-                active.truncate(&*storage, batch.position, end)?;
-                end
-            }
-            None => offset,
-        };
+        let end = active.truncate(&*storage, &epochs, offset)?;
         self.ended_at(end);
         self.epochs_dirty |= self.epochs.truncate_from_end(end);
         self.rebuild_producers()?;
@@ -73,6 +67,7 @@ impl PartitionLog {
     pub fn truncate_fully_and_start_at(&mut self, offset: Offset) -> io::Result<()> {
         self.ensure_made()?;
         let storage = Arc::clone(&self.storage);
+        self.remove_manifest()?;
         if let Some(life) = self.life.next() {
             let path = self.dir.join(checkpoint::PARTITION_METADATA);
             let metadata = PartitionMetadata {
@@ -82,6 +77,7 @@ impl PartitionLog {
             write_atomically(&*storage, &path, metadata.to_string().as_bytes())?;
             self.life = life;
         }
+        self.producers_unknown_from = None;
         let gone = std::mem::take(&mut self.segments);
         LogSegment::remove_all(&*storage, &self.dir, &gone)?;
         self.retired_bytes = 0;
@@ -102,6 +98,7 @@ impl PartitionLog {
 
     /// An empty log begins with a batch that reaches beyond its end. The log start stays below that end until it is set again.
     pub(super) fn begin_with(&mut self, batch: Offset) -> io::Result<()> {
+        self.remove_manifest()?;
         let gone = std::mem::take(&mut self.segments);
         LogSegment::remove_all(&*self.storage, &self.dir, &gone)?;
         self.start_segment(batch)?;
@@ -112,6 +109,7 @@ impl PartitionLog {
     /// Another log is to have its name.
     pub(super) fn is_out_of_use(&mut self) {
         self.give_up_epochs_under_way();
+        self.manifest.cancel_updates();
         self.flushes.log_was_cut(self.log_end);
         self.cleaning.abort();
     }
@@ -132,8 +130,13 @@ impl PartitionLog {
     fn rebuild_producers(&mut self) -> io::Result<()> {
         let mut snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
         snapshots.remove_beyond(self.log_end)?;
-        let sources = (&snapshots, &*self.segments, self.log_start);
-        (self.producers, _) = producers_at(&*self.storage, sources, self.log_end)?;
+        let (producers, _) = self.replayed_producers(&snapshots, self.log_end)?;
+        // A transaction index that was written while the producers were unknown still needs its rebuild.
+        let earlier = self
+            .producers_unknown_from
+            .filter(|from| *from < self.log_end);
+        self.producers_unknown_from = producers.unknown_from.into_iter().chain(earlier).min();
+        self.producers = producers.state;
         Ok(())
     }
 }

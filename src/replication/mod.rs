@@ -11,6 +11,7 @@ pub mod mirrored_offsets;
 pub mod mirroring;
 pub mod pace;
 pub mod quota;
+pub(crate) mod repair;
 pub mod replicas;
 pub mod returning;
 pub(crate) mod stall_detector;

@@ -9,6 +9,7 @@
 use crate::controller::PartitionState;
 use crate::controller::node_list::NodeList;
 use crate::replication::high_watermark::ReplicaProgress;
+use crate::replication::repair::FollowerAlert;
 use crate::state_machine::Tick;
 use crate::types::{NodeId, Offset};
 
@@ -311,6 +312,7 @@ impl Replicas {
                 true => !follower.has_fallen_behind(log.log_end, self.lag_ms, now),
                 false => follower.may_rejoin(log, self.lag_ms, now) && may_join(follower.node),
             };
+            let stays = stays && !follower.is_damaged();
             changed |= stays != is_in;
             if stays {
                 wanted.push((follower.node, follower.broker_epoch));
@@ -325,6 +327,14 @@ impl Replicas {
         !self.is_awaited
             && !self.isr.contains(&node)
             && followers.any(|follower| follower.node == node && follower.has_caught_up(log))
+    }
+
+    /// Whether a follower in the ISR has asked to leave it.
+    pub(crate) fn must_leave(&self, node: NodeId) -> bool {
+        let mut followers = self.followers.iter();
+        !self.is_awaited
+            && self.isr.contains(&node)
+            && followers.any(|one| one.node == node && one.is_damaged())
     }
 
     /// Whether the controller waits for the word that the ISR answers from disk, and may have it.
@@ -407,7 +417,11 @@ impl Follower {
 
     fn has_caught_up(&self, log: LeaderLog) -> bool {
         let enough = log.high_watermark.max(log.reign_start);
-        self.is_heard && self.log_end.is_some_and(|end| end >= enough)
+        self.is_heard && !self.is_damaged() && self.log_end.is_some_and(|end| end >= enough)
+    }
+
+    fn is_damaged(&self) -> bool {
+        FollowerAlert::of(self.log_start) == Some(FollowerAlert::Damaged)
     }
 
     /// Below `min.insync.replicas` the high watermark stands still, so reaching it does not show that the follower keeps up.

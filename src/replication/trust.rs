@@ -81,6 +81,16 @@ impl Trust {
         self.yields |= self.doubt != Doubt::None && is_early;
     }
 
+    /// This leader's log is damaged, or a replica that may lead has committed records that it lacks.
+    pub(crate) fn on_better_replica(&mut self) {
+        self.yields = true;
+    }
+
+    /// This follower has removed records up to `end` that it had acknowledged.
+    pub(crate) fn on_discarded(&mut self, end: Offset) {
+        self.doubt = Doubt::Short(end);
+    }
+
     /// The controller has answered, and this replica still leads. On a suspicion it goes on until it is given cause again.
     pub fn on_refused(&mut self) {
         if self.yields() == Some(Lack::Suspected) {

@@ -188,7 +188,7 @@ mod tests {
             text
         };
         let lines = |text: Option<String>| -> Vec<String> {
-            text.unwrap().lines().skip(3).map(str::to_owned).collect()
+            text.unwrap().lines().skip(4).map(str::to_owned).collect()
         };
         assert_eq!(lines(written()), ["t 0 0", "t 1 0"]);
         assert_eq!(written(), None);

@@ -22,6 +22,7 @@ use crate::error::ErrorCode;
 use crate::log::Reads;
 use crate::replication::fetch_session::{FetchKey, FetchPartition};
 use crate::replication::quota::Side;
+use crate::replication::repair::FollowerAlert;
 use crate::replication::replicas::FollowerFetch;
 use crate::types::NodeId;
 
@@ -167,6 +168,11 @@ async fn read_all(
         let diverging = result.as_ref().ok().and_then(|outcome| outcome.diverging);
         if let (Some(replica), Some((_, cut))) = (params.follower, diverging) {
             let theirs = (request.last_fetched_epoch, request.offset);
+            if FollowerAlert::of(target.request.log_start_offset)
+                == Some(FollowerAlert::KeepsCommitted)
+            {
+                partition.on_truncation_refused(replica.node);
+            }
             result = partition.before_cut(replica.node, theirs, cut).and(result);
         }
         if let (Some(replica), Ok(outcome)) = (params.follower, &mut result)

@@ -224,6 +224,7 @@ impl LogCleaner {
         let cleaned = result.is_ok();
         let cleaned_to = result.ok().map(|stats| stats.cleaned_to);
         partition.with_log(|log| log.end_cleaning(cleaned_to));
+        partition.update_manifest();
         if cleaned {
             let dir = partition.dir();
             self.partitions
@@ -380,12 +381,16 @@ fn set_aside(partition: &Partition, error: &CleanError) {
     if !partition.is_online() {
         return;
     }
+    partition.with_log(|log| log.mark_uncleanable());
+    // Compaction resumes when the damage is repaired.
+    if partition.look_for_damage() {
+        return;
+    }
     tracing::error!(
         %partition,
         %error,
         "a log cannot be compacted and is left as it is until this server is started again; it grows"
     );
-    partition.with_log(|log| log.mark_uncleanable());
 }
 
 fn tell(partition: &Partition, plan: &CleaningPlan, stats: &CleanerStats, elapsed: Duration) {
@@ -438,6 +443,9 @@ impl CleaningHost for Run<'_> {
 
     fn swap(&self, cleaned: CleanedSegment) -> Result<(), CleanError> {
         let now = self.now;
+        self.partition
+            .with_log(|log| log.announce_swap(&cleaned))?
+            .run()?;
         let doomed = self
             .partition
             .with_log(|log| log.swap_cleaned(cleaned, now))?;

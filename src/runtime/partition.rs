@@ -6,6 +6,7 @@
 //! Decides nothing about leadership: that comes with the committed metadata.
 
 mod admission;
+pub(crate) mod damage;
 mod figures;
 mod flush;
 mod flushed_bytes;
@@ -18,7 +19,7 @@ mod produce_error;
 mod yielding;
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -26,6 +27,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 use self::admission::StateLock;
+use self::damage::Health;
 pub use self::figures::{PartitionOffsets, TopicCounters};
 pub(super) use self::flush::FlushStep;
 use self::flushed_bytes::FlushedBytes;
@@ -73,6 +75,7 @@ struct State {
     flushes_held: bool,
     cut: Cut,
     trust: Trust,
+    health: Health,
     /// `None` while another node leads.
     leading: Option<LeaderEpoch>,
     leader: NodeId,
@@ -145,6 +148,7 @@ impl Partition {
                 flushes_held: false,
                 cut: Cut::default(),
                 trust: Trust::default(),
+                health: Health::default(),
                 leading: None,
                 leader: NodeId::NONE,
                 me: NodeId::NONE,
@@ -200,6 +204,9 @@ impl Partition {
         let mut state = super::long_work::lock(&self.state);
         let epoch = state.leading_epoch().map_err(ProduceError::Unavailable)?;
         state.check_settled().map_err(ProduceError::Unavailable)?;
+        if state.log.are_producers_unknown() {
+            return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
+        }
         if state.mirrors {
             return Err(ProduceError::Mirrored);
         }
@@ -280,9 +287,9 @@ impl Partition {
     /// Reads without waiting for the disk, or at whatever it takes: see `Reads`. Only `Reads::Blocking` is sure to be
     /// answered.
     pub fn read_as(&self, reads: Reads, request: ReadRequest) -> Result<ReadOutcome, NotRead> {
-        let state = super::long_work::lock(&self.state);
+        let mut state = super::long_work::lock(&self.state);
         state.check_epoch(request.current_leader_epoch)?;
-        if !request.any_replica || state.leader == NodeId::NONE {
+        if !request.is_repair() && (!request.any_replica || state.leader == NodeId::NONE) {
             state.leading_epoch()?;
         }
         state.usable()?;
@@ -311,11 +318,14 @@ impl Partition {
                 return Ok(outcome);
             }
         }
-        let found = state.read_log(reads, &request, &mut outcome);
+        let found = match request.is_repair() {
+            true => self.read_for_repair(&mut state, reads, &request, &mut outcome),
+            false => state.read_log(reads, &request, &mut outcome),
+        };
         found.map_err(|error| match error {
             ReadError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange.into(),
             ReadError::NotCached(missing) => NotRead::NotCached(missing),
-            ReadError::Io(error) => self.read_failed(&error).into(),
+            ReadError::Io(error) => self.read_failed(&mut state, &error).into(),
         })?;
         // What is committed stays so, whoever leads. Of followers nobody expects to know the end.
         outcome.is_unsure = outcome.slice.is_none()
@@ -331,17 +341,6 @@ impl Partition {
             Ok(outcome) => Ok(outcome),
             Err(NotRead::Refused(code)) => Err(code),
             Err(NotRead::NotCached(_)) => Err(ErrorCode::KafkaStorageError),
-        }
-    }
-
-    fn read_failed(&self, error: &io::Error) -> ErrorCode {
-        if !tell_of_limit(error) {
-            tracing::error!(partition = %self, %error, "the log cannot be read");
-        }
-        match error.kind() {
-            // As Kafka's `CorruptRecordException`: another replica may have it whole.
-            ErrorKind::InvalidData | ErrorKind::UnexpectedEof => ErrorCode::CorruptMessage,
-            _ => ErrorCode::KafkaStorageError,
         }
     }
 
@@ -591,7 +590,9 @@ impl State {
         }
         let next = outcome.slice.as_ref().map(|slice| slice.next_offset);
         outcome.more_readable = next.is_some_and(|next| next.is_none_or(|next| next < bound));
-        if request.isolation == Isolation::ReadCommitted {
+        if request.isolation == Isolation::ReadCommitted
+            || request.is_repair() && log.config().cleanup_policy.compact
+        {
             outcome.aborted = Some(match next {
                 Some(next) => log.collect_aborted_as(reads, offset, next.unwrap_or(bound))?,
                 None => Vec::new(),

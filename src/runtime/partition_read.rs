@@ -26,6 +26,13 @@ pub struct ReadRequest {
     pub any_replica: bool,
 }
 
+impl ReadRequest {
+    /// A broker that repairs its log reads from any replica, up to the log end.
+    pub(crate) fn is_repair(&self) -> bool {
+        self.any_replica && self.isolation == Isolation::LogEnd
+    }
+}
+
 /// What a read found.
 #[derive(Debug)]
 pub struct ReadOutcome {

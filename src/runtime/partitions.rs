@@ -23,6 +23,7 @@ use super::lease::HeldLease;
 use super::log_dirs::LogDirs;
 use super::log_maker::LogMaker;
 use super::partition::{Partition, TopicCounters};
+use super::repairs::Repairs;
 use super::replica_mover::ReplicaMover;
 use crate::config::{BrokerConfig, ConfigOverrides, TopicConfig, TopicPattern, topic};
 use crate::controller::delta::{MetadataDelta, TopicDelta};
@@ -82,6 +83,7 @@ pub struct Partitions {
     observed: Option<TopicPattern>,
     maker: LogMaker,
     mover: ReplicaMover,
+    repairs: Arc<Repairs>,
     /// Two requests must not begin a move of the same log.
     altering: Mutex<()>,
     /// Copies that a former life has left unfinished.
@@ -121,6 +123,7 @@ impl Partitions {
             observed: None,
             maker: LogMaker::default(),
             mover: ReplicaMover::default(),
+            repairs: Arc::default(),
             altering: Mutex::default(),
             futures: Mutex::new(futures),
             begun_anew: BegunAnew::default(),
@@ -159,6 +162,10 @@ impl Partitions {
 
     pub fn mover(&self) -> &ReplicaMover {
         &self.mover
+    }
+
+    pub(crate) fn repairs(&self) -> &Repairs {
+        &self.repairs
     }
 
     pub fn maker(&self) -> &LogMaker {
@@ -439,7 +446,7 @@ impl Partitions {
         self.make_name_free(&name);
         let log_config = LogConfig::from(&*config);
         let found = self.found_log(&name, topic.id, state, now)?;
-        let doubt = self.doubt_of(&name, found.as_ref());
+        let doubt = self.doubt_of(&name, topic.id, found.as_ref());
         let (log, high_watermark) = match found {
             Some(mut found) => {
                 found.log.set_config(log_config);
@@ -456,6 +463,7 @@ impl Partitions {
         let counters = Arc::clone(&self.table.write().topic(topic).counters);
         let partition = Arc::new(Partition::new(log, config, counters, place, high_watermark));
         partition.doubt(doubt);
+        partition.report_damage_to(&self.repairs);
         self.continue_move(&name, &partition, now);
         Ok(partition)
     }

@@ -435,7 +435,7 @@ fn a_directory_that_fails_ends_the_move_and_only_its_own_logs() {
         drop(node.append(1));
         node.partition().flush();
         node.alter("/b").unwrap();
-        disk.fail(failing, Op::Read, EIO);
+        disk.fail(failing, Op::Read, rustix::io::Errno::NXIO.raw_os_error());
         disk.fail(failing, Op::Write, EIO);
         node.step();
         let failures = node.partitions.logs().failures();

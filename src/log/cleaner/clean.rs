@@ -17,6 +17,7 @@ use super::state::{CleaningPlan, PlannedSegment};
 use super::swap::{self, CLEANED, CleanedSegment};
 use super::transactions::CleanedTransactions;
 use crate::disk::storage::{File, OpenMode, read_exact_at};
+use crate::log::integrity::DamagedRange;
 use crate::log::log_segment::{LogSegment, file_name};
 use crate::log::offset_index;
 use crate::log::transaction_index::TransactionIndex;
@@ -251,6 +252,9 @@ fn position_of(
     let Some(relative) = u32::try_from(offset.0 - segment.base_offset.0).ok() else {
         return Ok(0);
     };
+    if !segment.verifier.verify_indexes()? {
+        return Ok(0);
+    }
     match plan.storage.open(&path, OpenMode::Read) {
         Ok(file) => Ok(offset_index::floor_in_file(&*file, relative)?.min(segment.size)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
@@ -296,6 +300,19 @@ impl Source {
             io::ErrorKind::NotFound => CleanError::Aborted,
             _ => error.into(),
         })?;
+        // The copy gets new checksums, so it must not take over a damaged offset or epoch.
+        segment
+            .verifier
+            .require_sound()
+            .map_err(|error| match DamagedRange::of(&error) {
+                Some(range) => CleanError::Damaged {
+                    file: range.file.clone(),
+                    position: range.position,
+                    error: BatchError::invalid("the segment does not match its checksums"),
+                },
+                None if error.kind() == io::ErrorKind::Interrupted => CleanError::Aborted,
+                None => error.into(),
+            })?;
         Ok(Self {
             path,
             file,
@@ -382,12 +399,7 @@ impl Target {
         if self.segment.size().saturating_add(size) > i32::MAX as u32 {
             return Err(BatchError::invalid("a cleaned segment would be too large"));
         }
-        self.segment.record(
-            header.last_offset(),
-            header.max_timestamp,
-            size,
-            self.interval,
-        );
+        self.segment.record(header, self.interval);
         Ok(())
     }
 

@@ -285,13 +285,14 @@ fn a_batch_larger_than_the_buffer_is_read_whole() {
 
 #[test]
 fn damage_ends_a_cleaning_and_leaves_the_log() {
-    let storage = storage();
-    let mut log = log_of(&storage, compacted(), 3);
-    let before = contents(&log);
-    let path = Path::new(DIR).join(file_name(Offset(4), ".log"));
-    let file = storage.open(&path, OpenMode::Write).unwrap();
-    // The base offset, the length, the CRC, and what it covers; in the second batch.
-    for at in [1, 7, 9, 11, 17, 22, 60, 69] {
+    use crate::log::cleaner::model_tests::batches_of as batches_in_files;
+    // The base offset, the length, the epoch, the CRC, and what it covers; in the second batch.
+    for at in [1, 7, 9, 11, 15, 17, 22, 60, 69] {
+        let storage = storage();
+        let mut log = log_of(&storage, compacted(), 3);
+        let before = batches_in_files(&log);
+        let path = Path::new(DIR).join(file_name(Offset(4), ".log"));
+        let file = storage.open(&path, OpenMode::Write).unwrap();
         let place = 70 + at;
         let mut byte = [0];
         read_exact_at(&*file, &mut byte, place).unwrap();
@@ -300,11 +301,12 @@ fn damage_ends_a_cleaning_and_leaves_the_log() {
         let cleaned = clean(&mut log, &mut cleaner(), (13, 1000)).unwrap();
         let error = cleaned.unwrap_err();
         assert!(
-            matches!(&error, CleanError::Damaged { position: 70, .. }),
+            matches!(&error, CleanError::Damaged { file, .. } if *file == path),
             "{at}: {error}"
         );
+        assert_eq!(log.damage().len(), 1);
         file.write_at(&mut [IoSlice::new(&byte)], place).unwrap();
-        assert_eq!(contents(&log), before);
+        assert_eq!(batches_in_files(&log), before);
         assert!(names(&storage).iter().all(|name| !name.ends_with(CLEANED)));
         assert!(!log.is_being_cleaned());
         assert_eq!(log.cleaner_checkpoint(), None);

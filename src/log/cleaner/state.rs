@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::filter::LastRecord;
 use super::select::{self, Cleanable, LogFacts};
 use crate::disk::storage::Storage;
+use crate::log::integrity::SegmentVerifier;
 use crate::log::log_segment::LogSegment;
 use crate::log::partition_log::PartitionLog;
 use crate::log::{AbortedTxn, LogConfig};
@@ -37,6 +38,10 @@ impl Cleaning {
         self.phase == Phase::Running
     }
 
+    pub(in crate::log) fn begin(&mut self) {
+        self.phase = Phase::Running;
+    }
+
     pub(in crate::log) fn abort(&mut self) {
         if self.phase == Phase::Running {
             self.phase = Phase::Aborted;
@@ -51,8 +56,9 @@ impl Cleaning {
 }
 
 /// A segment that a cleaning may read.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) struct PlannedSegment {
+    pub(super) verifier: SegmentVerifier,
     pub(super) base_offset: Offset,
     /// Where the next begins.
     pub(super) end_offset: Offset,
@@ -116,6 +122,11 @@ impl PartitionLog {
         self.cleaning.uncleanable = true;
     }
 
+    /// The damage that may have made the log uncleanable is gone.
+    pub(crate) fn resume_cleaning(&mut self) {
+        self.cleaning.uncleanable = false;
+    }
+
     pub fn is_being_cleaned(&self) -> bool {
         self.cleaning.phase != Phase::Idle
     }
@@ -137,6 +148,9 @@ impl PartitionLog {
         now: TimestampMs,
     ) -> io::Result<Option<Cleanable>> {
         if !self.config.cleanup_policy.compact || self.is_being_cleaned() || self.is_uncleanable() {
+            return Ok(None);
+        }
+        if !self.damage().is_empty() {
             return Ok(None);
         }
         self.would_clean(high_watermark, now).map(Some)
@@ -202,6 +216,7 @@ impl PartitionLog {
             .filter_map(|pair| {
                 let [segment, next] = pair else { return None };
                 Some(PlannedSegment {
+                    verifier: segment.verifier(&self.storage, &self.epochs),
                     base_offset: segment.base_offset(),
                     end_offset: next.base_offset(),
                     size: segment.size(),
@@ -226,7 +241,7 @@ impl PartitionLog {
             .first()
             .map_or(self.log_start, LogSegment::base_offset);
         let aborted = self.collect_aborted(start, found.first_uncleanable)?;
-        self.cleaning.phase = Phase::Running;
+        self.cleaning.begin();
         Ok(Some(CleaningPlan {
             storage: Arc::clone(&self.storage),
             dir: Arc::clone(&self.dir),
@@ -246,6 +261,7 @@ impl PartitionLog {
             self.cleaning.checkpoint = cleaned_to;
         }
         self.cleaning.phase = Phase::Idle;
+        self.manifest.forget_replacement();
     }
 }
 

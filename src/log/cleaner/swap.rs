@@ -16,12 +16,13 @@ use std::sync::Arc;
 use super::clean::CleanError;
 use crate::disk::storage::{DirEntry, File, OpenMode, Storage, read_exact_at};
 use crate::log::batch_scan::BatchScan;
+use crate::log::integrity::ManifestUpdate;
 use crate::log::log_segment::{LogSegment, file_name};
 use crate::log::partition_log::{PartitionLog, remove_files};
 use crate::log::retention::{DELETED, DoomedFiles};
 use crate::types::{Offset, TimestampMs};
 
-pub(super) const CLEANED: &str = ".cleaned";
+pub(in crate::log) const CLEANED: &str = ".cleaned";
 const SWAP: &str = ".swap";
 const REPLACES: &str = ".replaces";
 /// What belongs to a segment.
@@ -32,9 +33,9 @@ const COPY: [&str; 5] = [".index", ".timeindex", ".txnindex", REPLACES, ".log"];
 /// A copy that is on disk as `.cleaned`.
 #[derive(Debug)]
 pub struct CleanedSegment {
-    pub(super) segment: LogSegment,
+    pub(in crate::log) segment: LogSegment,
     /// Base offset and size of the segments that it replaces.
-    pub(super) replaced: Vec<(Offset, u32)>,
+    pub(in crate::log) replaced: Vec<(Offset, u32)>,
 }
 
 impl CleanedSegment {
@@ -48,7 +49,7 @@ fn place(dir: &Path, base_offset: Offset, kind: &str, suffix: &str) -> PathBuf {
 }
 
 /// Takes away what a copy that came to nothing has left.
-pub(super) fn remove_cleaned(
+pub(in crate::log) fn remove_cleaned(
     storage: &dyn Storage,
     dir: &Path,
     base_offset: Offset,
@@ -80,6 +81,19 @@ fn rename_if_there(storage: &dyn Storage, from: &Path, to: &Path) -> io::Result<
 }
 
 impl PartitionLog {
+    /// The manifest that `swap_cleaned` needs on disk. A caller that writes it first keeps the partition's lock free meanwhile.
+    pub(crate) fn announce_swap(
+        &mut self,
+        cleaned: &CleanedSegment,
+    ) -> Result<ManifestUpdate, CleanError> {
+        let end = self.replaced_end(self.find_replaced(cleaned)?, cleaned);
+        Ok(self.announce_replacement(cleaned.segment.manifest_entry(), end))
+    }
+
+    fn replaced_end(&self, at: usize, cleaned: &CleanedSegment) -> Offset {
+        self.end_of(at + cleaned.replaced.len().saturating_sub(1))
+    }
+
     /// Swaps a copy in. The old files have another name then; before they are removed the directory must be synced.
     /// `Aborted` and `Disk`: nothing was changed. `Broken`: the log in memory is not what is on disk.
     pub fn swap_cleaned(
@@ -88,9 +102,14 @@ impl PartitionLog {
         now: TimestampMs,
     ) -> Result<DoomedFiles, CleanError> {
         let at = self.find_replaced(&cleaned)?;
+        self.require_replacement(
+            cleaned.segment.manifest_entry(),
+            self.replaced_end(at, &cleaned),
+        )?;
         let paths = self.rename_swapped(&cleaned).map_err(CleanError::Broken)?;
         let replaced = at..at + cleaned.replaced.len();
         self.segments.splice(replaced, [cleaned.segment]);
+        self.manifest.forget_replacement();
         let retired = self.segments.iter().rev().skip(1);
         self.retired_bytes = retired.map(|segment| u64::from(segment.size())).sum();
         let delay = self.config.file_delete_delay_ms;

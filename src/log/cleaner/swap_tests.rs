@@ -248,7 +248,7 @@ fn a_copy_is_complete_before_an_old_file_goes_and_the_log_gets_its_name_first() 
         .unwrap();
     let calls = disk.take_calls().into_iter();
     let renamed: Vec<(usize, String)> = calls
-        .filter(|(op, _)| *op == Op::Rename)
+        .filter(|(op, path)| *op == Op::Rename && !path.to_string_lossy().contains("manifest"))
         .map(|(_, path)| {
             let name = path.file_name().unwrap().to_str().unwrap();
             let (base, kind) = name.split_once('.').unwrap();

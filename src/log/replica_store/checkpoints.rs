@@ -21,7 +21,7 @@ use super::ReplicaStore;
 use crate::disk::log_dir_storage::is_disk_full;
 use crate::log::checkpoint::{self, Offsets};
 use crate::log::partition_log::PartitionLog;
-use crate::types::{Offset, TopicPartition};
+use crate::types::{Offset, TopicId, TopicPartition};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CheckpointKind {
@@ -48,6 +48,19 @@ impl CheckpointKind {
             CheckpointKind::Cleaner => checkpoint::CLEANER_OFFSETS,
         }
     }
+}
+
+/// Before a topic's name, in a line of the high watermark checkpoint that holds its `fingerprint`.
+const TOPIC_ID: &str = "#id:";
+
+/// As much of a topic's id as fits into the place of an offset.
+pub(super) fn fingerprint(topic: TopicId) -> Offset {
+    let (high, low) = topic.0.as_u64_pair();
+    Offset(((high ^ low) >> 1).cast_signed())
+}
+
+fn fingerprint_key(topic: &str) -> TopicPartition {
+    TopicPartition::new(format!("{TOPIC_ID}{topic}"), 0)
 }
 
 /// The number of a directory's last checkpoint.
@@ -142,7 +155,12 @@ impl Found {
     pub(super) fn committed(&self) -> impl Iterator<Item = (&TopicPartition, &Offset)> {
         let offsets = self.0.get(&CheckpointKind::HighWatermark).into_iter();
         let all = offsets.flat_map(|offsets| offsets.by_name.iter());
-        all.filter(|(_, offset)| offset.0 > 0)
+        all.filter(|(name, offset)| offset.0 > 0 && !name.topic.starts_with(TOPIC_ID))
+    }
+
+    pub(super) fn fingerprint(&self, topic: &str) -> Option<Offset> {
+        let offsets = self.0.get(&CheckpointKind::HighWatermark)?;
+        offsets.by_name.get(&fingerprint_key(topic)).copied()
     }
 
     /// Whether this one could be read. An earlier release and Kafka write no number.
@@ -164,6 +182,8 @@ pub struct CheckpointDraft {
     kind: CheckpointKind,
     number: u64,
     offsets: Vec<(TopicPartition, Offset)>,
+    /// Of a high watermark checkpoint: the topics that have committed records.
+    topics: HashMap<TopicId, Arc<str>>,
     /// The same for the same logs and offsets in any order.
     digest: u64,
     /// Every log that is in it will believe it.
@@ -195,6 +215,11 @@ impl CheckpointDraft {
         // One that came while others were gathered does not: the next checkpoint is for it.
         self.is_believed &= life < self.number;
         self.offsets.push((name.clone(), offset));
+        if self.kind == CheckpointKind::HighWatermark && offset.0 > 0 {
+            self.topics
+                .entry(log.topic_id())
+                .or_insert_with(|| Arc::clone(&name.topic));
+        }
     }
 }
 
@@ -209,7 +234,18 @@ impl ReplicaStore {
             Ok((kind, checkpoint::read_offsets(&*self.storage, &path)?))
         };
         let found: io::Result<_> = CheckpointKind::ALL.into_iter().map(read).collect();
-        found.map(Found)
+        let mut found = Found(found?);
+        let copy = checkpoint::read_offsets(
+            &*self.storage,
+            &self.path().join(checkpoint::LOG_START_OFFSETS_COPY),
+        )?;
+        let starts = found.0.entry(CheckpointKind::LogStartOffset).or_default();
+        // A checkpoint without a number is Kafka's, which does not maintain the copy.
+        let is_kafkas = starts.number.is_none() && !starts.by_name.is_empty();
+        if copy.number > starts.number && !is_kafkas {
+            *starts = copy;
+        }
+        Ok(found)
     }
 
     /// Writes one of the checkpoints, unless it says the same already: with many partitions at rest the writing would be most
@@ -224,6 +260,7 @@ impl ReplicaStore {
             kind,
             number: self.count.next(),
             offsets: Vec::new(),
+            topics: HashMap::new(),
             digest: 0,
             is_believed: true,
         };
@@ -232,13 +269,21 @@ impl ReplicaStore {
         if written.get(&kind) == Some(&digest) {
             return Ok(());
         }
+        let topics = draft
+            .topics
+            .iter()
+            .map(|(id, name)| (fingerprint_key(name), fingerprint(*id)));
         let offsets = Offsets {
             number: Some(draft.number),
-            by_name: draft.offsets.into_iter().collect(),
+            by_name: draft.offsets.into_iter().chain(topics).collect(),
         };
         let path = self.path().join(kind.file_name());
         written.remove(&kind);
         checkpoint::write_offsets(&*self.storage, &path, &offsets)?;
+        if kind == CheckpointKind::LogStartOffset {
+            let copy = self.path().join(checkpoint::LOG_START_OFFSETS_COPY);
+            checkpoint::write_offsets(&*self.storage, &copy, &offsets)?;
+        }
         if draft.is_believed {
             written.insert(kind, digest);
         }

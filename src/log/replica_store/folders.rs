@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use crate::disk::storage::DirEntry;
 use crate::log::checkpoint::{self, LEADER_EPOCHS, PARTITION_METADATA};
+use crate::log::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST};
 use crate::log::log_manager::ZAB_DIR;
 use crate::types::TopicPartition;
 
@@ -85,6 +86,9 @@ pub(super) fn holds_only_a_log(entries: &[DirEntry]) -> bool {
 }
 
 fn is_a_logs(name: &str) -> bool {
+    if name == MANIFEST || name == NEXT_MANIFEST {
+        return true;
+    }
     let finished = UNFINISHED
         .into_iter()
         .find_map(|suffix| name.strip_suffix(suffix));

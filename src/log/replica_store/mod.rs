@@ -21,6 +21,7 @@ mod folders;
 mod model_tests;
 mod moves;
 mod start;
+mod strays;
 
 use std::collections::HashMap;
 use std::io;
@@ -64,7 +65,8 @@ pub struct ReplicaStore {
     /// whole.
     file_system: OnceLock<Option<Arc<dyn FileSystem>>>,
     doomed: Mutex<Doomed>,
-    vanished: Mutex<HashMap<TopicPartition, Offset>>,
+    /// Logs that had committed records and are missing, each with its topic's fingerprint if the checkpoint has one.
+    vanished: Mutex<HashMap<TopicPartition, (Offset, Option<Offset>)>>,
 }
 
 impl ReplicaStore {
@@ -171,6 +173,8 @@ impl ReplicaStore {
         self.storage.rename(log.directory(), &to)?;
         let remove_at = now.0.saturating_add(log.config().file_delete_delay_ms);
         log.moved_to(to.clone());
+        // After a rollback, an earlier release would not delete a folder with a file that it does not know.
+        let _ = log.remove_manifest();
         let mut doomed = self.doomed.lock();
         doomed.folders.push((to, TimestampMs(remove_at)));
         Ok(())

@@ -10,13 +10,15 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::checkpoints::{CheckpointKind, Found, Life, Remembered};
+use super::checkpoints::{CheckpointKind, Found, Life, Remembered, fingerprint};
 use super::folders::{self, Named, STRAY_SUFFIX, holds_only_a_log};
 use super::{CheckpointDraft, ReplicaStore};
 use crate::disk::log_dir_storage::{is_disk_full, is_process_limit};
-use crate::disk::storage::{DirEntry, FileSystem};
+use crate::disk::storage::{DirEntry, FileSystem, write_atomically};
 use crate::log::checkpoint::{self, PartitionMetadata};
 use crate::log::flush::{FlushWork, MANY_LOGS, flushed_together};
+use crate::log::integrity::manifest::Manifest;
+use crate::log::integrity::manifest_file::read_manifest;
 use crate::log::journal;
 use crate::log::journal_replay::{self, JournalContents};
 use crate::log::log_config::LogConfig;
@@ -25,7 +27,7 @@ use crate::log::partition_log::PartitionLog;
 use crate::log::recovery::{self, OpenLog};
 use crate::log::recovery_progress::RecoveryProgress;
 use crate::parallel;
-use crate::types::{Offset, TimestampMs, TopicPartition};
+use crate::types::{Offset, TimestampMs, TopicId, TopicPartition};
 
 /// So many names of what is left alone are told.
 const TOLD_AT_MOST: usize = 10;
@@ -99,11 +101,13 @@ impl ReplicaStore {
         if !clean {
             self.flush_recovered(&mut logs, &journal, opening.threads)?;
         }
-        if clean {
-            let there: HashSet<_> = logs.iter().map(|one| one.log.topic_partition()).collect();
-            let gone = found.committed().filter(|(name, _)| !there.contains(name));
-            *self.vanished.lock() = gone.map(|(name, at)| (name.clone(), *at)).collect();
-        }
+        let there: HashSet<_> = logs.iter().map(|one| one.log.topic_partition()).collect();
+        let gone = found.committed().filter(|(name, _)| !there.contains(name));
+        // After a crash the name may be another topic's by now.
+        let gone = gone.map(|(name, at)| (name.clone(), (*at, found.fingerprint(&name.topic))));
+        *self.vanished.lock() = gone
+            .filter(|(_, (_, topic))| clean || topic.is_some())
+            .collect();
         // This start acts on it. The next one must not again, whatever was decided meanwhile.
         let is_any_short = logs.iter().any(FoundLog::is_short);
         for kind in CheckpointKind::ALL {
@@ -130,9 +134,20 @@ impl ReplicaStore {
         Ok(logs)
     }
 
-    /// How far a log was committed that a clean stop has left here, and that the start has not found.
+    /// How far a log was committed that the last process had here, and that the start has not found.
     pub fn vanished(&self, name: &TopicPartition) -> Option<Offset> {
-        self.vanished.lock().get(name).copied()
+        self.vanished
+            .lock()
+            .get(name)
+            .map(|(committed, _)| *committed)
+    }
+
+    /// The same after any kind of stop, unless the missing log was of another topic with that name.
+    pub(crate) fn vanished_of(&self, name: &TopicPartition, topic: TopicId) -> Option<Offset> {
+        let (committed, known) = self.vanished.lock().get(name).copied()?;
+        known
+            .is_none_or(|known| known == fingerprint(topic))
+            .then_some(committed)
     }
 
     fn find_logs(
@@ -176,7 +191,7 @@ impl ReplicaStore {
                     continue;
                 }
             };
-            let Some(metadata) = self.whose(&path, &log, clean).map_err(at_path())? else {
+            let Some(metadata) = self.whose(&path, &log).map_err(at_path())? else {
                 // A new one that was never flushed leaves an empty folder.
                 if !storage.list(&path).is_ok_and(|files| files.is_empty()) {
                     others.push(name);
@@ -209,13 +224,12 @@ impl ReplicaStore {
     }
 
     /// Whose a folder with a log's name is. `None`: of nobody, or not any more.
-    fn whose(
-        &self,
-        path: &Path,
-        name: &TopicPartition,
-        clean: bool,
-    ) -> io::Result<Option<PartitionMetadata>> {
-        match checkpoint::read_partition_metadata(&*self.storage, path) {
+    fn whose(&self, path: &Path, name: &TopicPartition) -> io::Result<Option<PartitionMetadata>> {
+        let found = checkpoint::read_partition_metadata(&*self.storage, path);
+        if let Some(owner) = self.restore_owner(path, &found)? {
+            return Ok(Some(owner));
+        }
+        match found {
             Ok(Some(metadata)) => Ok(Some(metadata)),
             // A log without it is a log all the same; nobody's, until somebody says whose.
             Ok(None) => {
@@ -223,17 +237,31 @@ impl ReplicaStore {
                 let is_log = !files.is_empty() && holds_only_a_log(&files);
                 Ok(is_log.then(PartitionMetadata::default))
             }
-            // It is synced with the first flush: before that a crash may leave anything in it. A log without records may
-            // never have had one, even where the last stop was clean.
-            Err(error)
-                if error.kind() == io::ErrorKind::InvalidData
-                    && (!clean || !self.has_records(path)?) =>
-            {
+            // It is synced with the first flush: before that a crash may leave anything in it.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 self.put_damaged_aside(path, name, &error)?;
                 Ok(None)
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Rewrites `partition.metadata` from the manifest if the two disagree: only the manifest has a checksum.
+    fn restore_owner(
+        &self,
+        path: &Path,
+        found: &io::Result<Option<PartitionMetadata>>,
+    ) -> io::Result<Option<PartitionMetadata>> {
+        let Some(Manifest { owner, .. }) = read_manifest(&*self.storage, path, false)? else {
+            return Ok(None);
+        };
+        if !found.as_ref().is_ok_and(|found| *found == Some(owner)) {
+            let file = path.join(checkpoint::PARTITION_METADATA);
+            tracing::warn!(file = %file.display(), "file is damaged or missing; restoring it from the segment manifest");
+            let written = write_atomically(&*self.storage, &file, owner.to_string().as_bytes());
+            unless_full(written, &file, "the file is not restored yet")?;
+        }
+        Ok(Some(owner))
     }
 
     /// A log of which nobody knows whose it is: out of the way with it, for good where no record is in it.

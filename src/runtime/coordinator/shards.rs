@@ -226,13 +226,16 @@ impl<M: ShardMachine> LedShards<M> {
 
     /// Rebuilds a partition's state, and makes it live unless the reign is over by then.
     fn load(self: Arc<Self>, index: PartitionId, reign: LeaderEpoch) {
-        let loaded = self
-            .partitions
-            .by_name(M::TOPIC, index)
-            .map_err(|code| LoadError::Read(code.to_string()))
-            .and_then(|partition| Ok((read_state::<M>(&partition)?, partition)));
-        let (state, partition) = match loaded {
-            Ok(loaded) => loaded,
+        let partition = match self.partitions.by_name(M::TOPIC, index) {
+            Ok(partition) => partition,
+            Err(code) => return self.fail(index, reign, &LoadError::Read(code.to_string())),
+        };
+        let had_damage = partition.damage_report().is_some();
+        let state = match read_state::<M>(&partition) {
+            Ok(state) => state,
+            Err(_) if had_damage || partition.look_for_damage() => {
+                return self.load_after_repair(partition, reign);
+            }
             Err(error) => return self.fail(index, reign, &error),
         };
         // Without the lock of the slots, which every request needs: all of this grows with the state.
@@ -251,6 +254,26 @@ impl<M: ShardMachine> LedShards<M> {
                 None => return shard.unload(),
             };
         }
+    }
+
+    /// Clients get COORDINATOR_LOAD_IN_PROGRESS until the partition is repaired, or another broker leads it.
+    fn load_after_repair(self: Arc<Self>, partition: Arc<Partition>, reign: LeaderEpoch) {
+        const LOOK_EVERY: Duration = Duration::from_millis(50);
+        self.runtime.clone().spawn(async move {
+            let index = partition.index;
+            while self
+                .slots
+                .read()
+                .get(&index)
+                .is_some_and(|slot| slot.reign == reign)
+            {
+                if partition.damage_report().is_none() {
+                    let this = Arc::clone(&self);
+                    return self.beside(&self.loads, move || this.load(index, reign));
+                }
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        });
     }
 
     /// What a shard that loads was told since the last call; `None` where its reign is over. One that is ready serves once it has heard everything.
@@ -390,7 +413,11 @@ pub(crate) fn read_state<M: ShardMachine>(partition: &Partition) -> Result<M::Ha
     const CHUNK_BYTES: usize = 5 << 20;
     let started = std::time::Instant::now();
     let mut loader = Loader::<M>::default();
-    let (mut next, end) = partition.with_log(|log| (log.log_start_offset(), log.log_end_offset()));
+    let (mut next, end) = partition.with_log(|log| {
+        // Every batch is verified, however recently it was written.
+        log.distrust_files();
+        (log.log_start_offset(), log.log_end_offset())
+    });
     let mut bytes = Vec::new();
     while next < end {
         let slice = partition

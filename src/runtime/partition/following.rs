@@ -14,6 +14,7 @@ use crate::log::{AppendError, CutLog, LogDir};
 use crate::replication::diverging::{self, LeadersEpoch};
 use crate::replication::fetcher::Position;
 use crate::replication::quota::Throttled;
+use crate::replication::repair::FollowerAlert;
 use crate::types::{LeaderEpoch, Offset, TimestampMs};
 
 /// Resolves when what was appended is on disk.
@@ -58,9 +59,10 @@ impl State {
     }
 
     pub(super) fn position(&self) -> Position {
+        let alert = self.health.alert().filter(|_| self.leading.is_none());
         Position {
             offset: self.log.log_end_offset(),
-            log_start: self.log.log_start_offset(),
+            log_start: alert.map_or(self.log.log_start_offset(), FollowerAlert::as_log_start),
             last_fetched_epoch: self.log.latest_epoch().unwrap_or(LeaderEpoch::UNKNOWN),
             leader_epoch: self.leader_epoch,
         }
@@ -206,6 +208,7 @@ impl Partition {
             }
         }
         state.take_marks(sent.high_watermark, sent.log_start)?;
+        state.health.on_log_matches_leader();
         let (end, has_got) = (state.log.log_end_offset(), !sent.records.is_empty());
         state.trust.on_followed(end, sent.high_watermark, has_got);
         let on_disk = self.bring_to_disk(&mut state);
@@ -222,12 +225,54 @@ impl Partition {
             let own = state.log.end_offset_for_epoch(leaders.epoch);
             let end = diverging::truncation(leaders, own, state.log.log_end_offset());
             if end < state.high_watermark {
-                tracing::warn!(
-                    partition = %self, offset = end.0, high_watermark = state.high_watermark.0,
-                    "the leader lacks records that were committed, since it was elected uncleanly or its disk has lost them: the other replicas lose them, too"
-                );
+                self.before_losing_committed(state, end)?;
             }
-            state.log.cut_to(end)
+            Ok(state.log.cut_to(end)?)
+        })
+    }
+
+    /// An unclean election leaves no other replica in the ISR or eligible to lead. So if this replica is either, the leader's files are
+    /// wrong, and the truncation is refused. Any other replica cannot tell, and sets the records aside.
+    fn before_losing_committed(&self, state: &mut State, end: Offset) -> Result<(), FollowError> {
+        let (leader, high_watermark) = (state.leader.0, state.high_watermark);
+        if state.health.may_lead() && !state.mirrors {
+            if state.health.refuse_truncation() {
+                tracing::error!(partition = %self, leader, offset = end.0, high_watermark = high_watermark.0, "refusing to truncate committed records; asking the leader to step down");
+            }
+            return Err(FollowError::Stale);
+        }
+        tracing::warn!(
+            partition = %self, offset = end.0, high_watermark = high_watermark.0,
+            "the leader lacks records that were committed, since it was elected uncleanly or its disk has lost them: the other replicas lose them, too"
+        );
+        let is_expected = state.mirrors
+            || !state.config.durable_acks
+            || state.config.unclean_leader_election_enable;
+        if !is_expected {
+            match state.log.copy_to_stray(end..high_watermark) {
+                Ok(None) => {}
+                Ok(Some(folder)) => {
+                    state.place.dir.strays_added(1);
+                    tracing::warn!(partition = %self, folder = %folder.display(), "kept a copy of the committed records that are truncated");
+                }
+                Err(error) => {
+                    tracing::warn!(partition = %self, %error, "cannot keep a copy of the committed records that are truncated")
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Truncates the log at its first damage, so that the rest is fetched again. Nothing is appended before `Partitions::settle_cuts`.
+    pub(crate) fn discard_from_damage(self: &Arc<Self>) -> Result<Position, FollowError> {
+        let epoch = self.state.lock().leader_epoch;
+        self.cut(epoch, |state| {
+            let mut ranges = state.log.damage().into_iter().flat_map(|segment| segment.ranges);
+            let first = ranges.find(|range| range.has_records()).filter(|_| state.leading.is_none() && !state.health.is_in_sync());
+            let range = first.ok_or(FollowError::Stale)?;
+            tracing::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged range does not match the leader's log; fetching the rest of the log again");
+            state.trust.on_discarded(state.log.log_end_offset());
+            Ok(state.log.cut_to(range.first)?)
         })
     }
 
@@ -238,24 +283,27 @@ impl Partition {
         leader_epoch: LeaderEpoch,
         offset: Offset,
     ) -> Result<Position, FollowError> {
-        self.cut(leader_epoch, |state| state.log.begin_anew_at(offset))
+        self.cut(leader_epoch, |state| Ok(state.log.begin_anew_at(offset)?))
     }
 
     fn cut(
         self: &Arc<Self>,
         leader_epoch: LeaderEpoch,
-        cut: impl FnOnce(&mut State) -> std::io::Result<Option<CutLog>>,
+        cut: impl FnOnce(&mut State) -> Result<Option<CutLog>, FollowError>,
     ) -> Result<Position, FollowError> {
         let mut state = self.state.lock();
         state.follows(leader_epoch)?;
         match cut(&mut state) {
             Ok(Some(cut)) => state.cut = Cut::ToSettle(cut),
             Ok(None) => {}
-            Err(error) => {
+            Err(FollowError::Disk(error)) => {
                 state.on_failed_write(self, &error);
                 return Err(error.into());
             }
+            Err(error) => return Err(error),
         }
+        state.health.on_log_matches_leader();
+        self.note_damage(&mut state);
         for (_, waiting) in state.commits.drain(..) {
             let _ = waiting.send(Err(ErrorCode::NotLeaderOrFollower));
         }

@@ -29,6 +29,7 @@ impl Partition {
         (state.leader, state.me) = (committed.leader, me);
         state.reign = committed.reign();
         state.mirrors = committed.is_mirrored();
+        state.health.on_metadata(committed, me, is_new_epoch);
         state.moves_here = committed.is_throttled() && committed.adding_replicas().contains(&me);
         if is_new_reign {
             // Of a follower others wait for its disk.

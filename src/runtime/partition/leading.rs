@@ -276,7 +276,11 @@ impl Partition {
         if leading.replicas.on_fetch(fetch, log.log_end, now) {
             leading.low_watermark.send_replace(());
         }
-        if leading.replicas.can_join(fetch.node, log) || leading.replicas.can_prove(log) {
+        let replicas = &leading.replicas;
+        if replicas.can_join(fetch.node, log)
+            || replicas.must_leave(fetch.node)
+            || replicas.can_prove(log)
+        {
             leading.changes.add(self);
         }
         self.advance_high_watermark(state);

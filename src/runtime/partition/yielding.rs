@@ -59,7 +59,9 @@ impl Partition {
         let inherited = (last.unwrap_or(LeaderEpoch::UNKNOWN), state.leading_from);
         let leading = state.replicated.as_ref();
         let is_heir = leading.is_some_and(|led| led.replicas.heirs().any(|heir| heir == follower));
-        if is_heir && theirs > inherited && cut < theirs.1 {
+        // An epoch that has not begun yet can only be a damaged header.
+        let is_from_future = Some(inherited.0) > state.leading && !state.mirrors;
+        if is_heir && (theirs > inherited || is_from_future) && cut < theirs.1 {
             state.trust.on_heir_ahead(monotonic_clock());
             if state.trust.yields().is_some() {
                 tracing::warn!(
@@ -70,6 +72,18 @@ impl Partition {
             }
         }
         state.leading_epoch().map(drop)
+    }
+
+    /// A follower has refused to truncate records that it knows to be committed.
+    pub(crate) fn on_truncation_refused(self: &Arc<Self>, follower: NodeId) {
+        let mut state = self.state.lock();
+        let leading = state.replicated.as_ref();
+        let is_heir = leading.is_some_and(|led| led.replicas.heirs().any(|heir| heir == follower));
+        if is_heir && state.leading_epoch().is_ok() {
+            tracing::warn!(partition = %self, follower = follower.0, "leader lacks committed records; giving up leadership");
+            state.trust.on_better_replica();
+            self.ask_to_yield(&state);
+        }
     }
 
     pub(super) fn ask_to_yield(self: &Arc<Self>, state: &State) {

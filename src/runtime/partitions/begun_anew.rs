@@ -82,14 +82,19 @@ impl Partitions {
     }
 
     /// Of a replica whose log was found, or is to be made.
-    pub(super) fn doubt_of(&self, name: &TopicPartition, found: Option<&FoundLog>) -> Doubt {
+    pub(super) fn doubt_of(
+        &self,
+        name: &TopicPartition,
+        id: TopicId,
+        found: Option<&FoundLog>,
+    ) -> Doubt {
         if self.started.load(Ordering::Acquire) {
             return Doubt::None;
         }
         let mut stores = self.logs.stores().iter();
         let owed = match found {
             Some(found) => found.is_short().then_some(found.high_watermark),
-            None => stores.find_map(|store| store.vanished(name)),
+            None => stores.find_map(|store| store.vanished_of(name, id)),
         };
         match owed {
             Some(owed) => {

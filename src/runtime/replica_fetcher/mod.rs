@@ -35,6 +35,10 @@ enum Change {
     GoOn(Arc<Partition>),
     /// What had to be on disk before a partition could be followed is there.
     OnDisk(FollowedPartition),
+    /// Its damage cannot be repaired in place: it is truncated there and fetched again.
+    Recopy(Arc<Partition>),
+    /// What it reports to its leader has changed, though its log has not.
+    ReportAgain(FollowedPartition),
     Unfollow(FollowedPartition),
 }
 
@@ -169,6 +173,27 @@ impl ReplicaFetchers {
                 .position(|place| Arc::ptr_eq(&place.dir, &current))
         });
         directory.unwrap_or(0) * each
+    }
+
+    pub(crate) fn report_again(&self, partition: &Partition) {
+        self.tell(
+            partition,
+            Change::ReportAgain((partition.topic_id, partition.index)),
+        );
+    }
+
+    pub(crate) fn recopy(&self, partition: &Arc<Partition>) {
+        self.tell(partition, Change::Recopy(Arc::clone(partition)));
+    }
+
+    /// Does nothing if the partition is not followed.
+    fn tell(&self, partition: &Partition, change: Change) {
+        let table = self.table.lock();
+        let told = table.followed.get(&(partition.topic_id, partition.index));
+        if let Some(sender) = told.and_then(|told| table.tasks.get(&told.task)) {
+            // A task ends only with the runtime.
+            let _ = sender.send(change);
+        }
     }
 
     /// Nobody is followed any more: this node stops.

@@ -57,6 +57,8 @@ pub(super) struct Task {
     connection: Option<BrokerConnection>,
     /// The leader could not be reached, and that was said.
     unreachable: bool,
+    /// To be truncated at their damage before the next fetch.
+    to_recopy: Vec<Arc<Partition>>,
 }
 
 /// What one answer leaves to be done.
@@ -93,6 +95,7 @@ impl Task {
             fetcher: Fetcher::default(),
             connection: None,
             unreachable: false,
+            to_recopy: Vec::new(),
         }
     }
 
@@ -101,6 +104,9 @@ impl Task {
         loop {
             while let Ok(change) = self.changes.try_recv() {
                 self.take(change);
+            }
+            if !self.to_recopy.is_empty() {
+                self.recopy().await;
             }
             self.hold_back();
             let Some(next) = self.fetcher.next_fetch(monotonic_clock()) else {
@@ -139,7 +145,8 @@ impl Task {
                     None => self.fetcher.unfollow(key),
                 }
             }
-            Change::OnDisk(key) => {
+            Change::Recopy(partition) => self.to_recopy.push(partition),
+            Change::OnDisk(key) | Change::ReportAgain(key) => {
                 if let Some(partition) = self.partitions.get(&key).cloned() {
                     self.take(Change::Follow(partition));
                 }
@@ -148,6 +155,25 @@ impl Task {
                 self.partitions.remove(&key);
                 self.fetcher.unfollow(key);
             }
+        }
+    }
+
+    /// No fetch is in progress: its records would be appended behind a gap.
+    async fn recopy(&mut self) {
+        let (logs, partitions) = (
+            std::mem::take(&mut self.to_recopy),
+            Arc::clone(&self.parts.partitions),
+        );
+        let keys: Vec<FollowedPartition> =
+            logs.iter().map(|log| (log.topic_id, log.index)).collect();
+        let cut = tokio::task::spawn_blocking(move || {
+            // A log that stays as it is keeps its damage, and is reviewed again.
+            logs.iter().for_each(|log| drop(log.discard_from_damage()));
+            partitions.settle_cuts(&logs);
+        });
+        if cut.await.is_ok() {
+            keys.into_iter()
+                .for_each(|key| self.take(Change::ReportAgain(key)));
         }
     }
 
@@ -441,7 +467,8 @@ impl Task {
         let cut = tokio::task::spawn_blocking(move || {
             let (mut cut, mut logs) = (Vec::new(), Vec::new());
             for (partition, epoch, leaders) in diverging {
-                let end = partition.position().map(|position| position.offset);
+                let before = partition.position();
+                let end = before.map(|position| position.offset);
                 let position = match partition.truncate_to_leader(epoch, leaders) {
                     Ok(position) => {
                         // One that led and wrote nothing is told so, too.
@@ -451,8 +478,10 @@ impl Task {
                         }
                         Some(position)
                     }
-                    // What it follows now is on its way here.
-                    Err(FollowError::Stale) => None,
+                    // It has a new leader, or a refusal to report.
+                    Err(FollowError::Stale) => {
+                        partition.position().filter(|now| Some(*now) != before)
+                    }
                     Err(error) => {
                         tracing::warn!(%partition, %error, "a log could not be cut");
                         None

@@ -37,7 +37,9 @@ pub(in crate::sim) struct Cluster {
     pub(in crate::sim) durable: bool,
     pub(in crate::sim) leaders: u64,
     /// Disks are replaced by empty ones. Where a record may be on one alone they are not.
-    loses_disks: bool,
+    pub(super) loses_disks: bool,
+    /// A node has damaged files, so no other disk may be lost.
+    pub(super) has_damage: bool,
     /// How many were.
     pub(super) disks: u64,
     pub(in crate::sim) reassignments: u64,
@@ -102,6 +104,7 @@ impl Cluster {
             durable,
             leaders: 0,
             loses_disks,
+            has_damage: false,
             disks: 0,
             reassignments: 0,
             minimums: 0,
@@ -385,6 +388,9 @@ impl Cluster {
     fn replace_disk(&mut self, at: usize) {
         let state = self.state();
         let me = NodeId(self.nodes[at].id);
+        if self.has_damage {
+            return;
+        }
         let are_known = self
             .nodes
             .iter()

@@ -19,6 +19,7 @@
 //! logs, `mounts` one server whose disks are not all there when it starts.
 //!
 //! `health` adds slow, hanging and full disks, isolated leaders and planned handovers.
+//! `damage` adds flipped bits, zeroed blocks, read errors, and truncated, missing and outdated files.
 //!
 //! Not here: sockets, threads.
 
@@ -27,6 +28,7 @@ mod clients;
 pub(crate) mod cluster;
 mod consumer;
 mod controller;
+mod damage;
 mod ensemble;
 mod errands;
 mod health;

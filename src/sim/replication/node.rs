@@ -13,12 +13,15 @@ use super::versions::{TOPIC, Version};
 use crate::controller::command::DirectoryAssignment;
 use crate::controller::records::DirectoryId;
 use crate::controller::testing::CLUSTER_ID;
+use crate::disk::log_dir_storage::is_damage;
 use crate::disk::storage::read_exact_at;
 use crate::error::ErrorCode;
-use crate::log::{FetchedSlice, LogManager, PartitionLog};
+use crate::log::integrity::DamagedRange;
+use crate::log::{FetchedSlice, LogManager, PartitionLog, ReadError};
 use crate::protocol::record_batch::{Batches, Records};
 use crate::replication::diverging::LeadersEpoch;
 use crate::replication::fetcher::Position;
+use crate::replication::repair::FollowerAlert;
 use crate::replication::replicas::FollowerFetch;
 use crate::runtime::flusher::by_hand::forget_cut;
 use crate::runtime::lease::HeldLease;
@@ -105,7 +108,7 @@ pub(super) struct Found {
 
 pub(in crate::sim) struct SimNode {
     pub(in crate::sim) id: i32,
-    disk: SimDisk,
+    pub(super) disk: SimDisk,
     /// Its log directories, each a disk.
     dirs: Vec<(PathBuf, DirectoryId)>,
     pub(in crate::sim) is_running: bool,
@@ -114,7 +117,7 @@ pub(in crate::sim) struct SimNode {
     /// How often a disk of it was replaced by an empty one.
     pub(super) disks: u64,
     /// `None` while the node is down.
-    broker: Option<SimBroker>,
+    pub(super) broker: Option<SimBroker>,
     /// `None` while the node is down, or is none of the partition's.
     pub(in crate::sim) partition: Option<Arc<Partition>>,
     pub(super) fetch: Fetch,
@@ -471,6 +474,9 @@ impl SimNode {
         let diverging = read.diverging;
         if let Some((_, cut)) = diverging.filter(|_| mutation.yields()) {
             let theirs = (position.last_fetched_epoch, position.offset);
+            if FollowerAlert::of(position.log_start) == Some(FollowerAlert::KeepsCommitted) {
+                partition.on_truncation_refused(from);
+            }
             partition.before_cut(from, theirs, cut).ok()?;
         }
         let diverging = diverging.map(|(epoch, end)| Cut::Diverging(LeadersEpoch { epoch, end }));
@@ -507,6 +513,9 @@ impl SimNode {
         match answer.cut {
             // It may have changed its leader meanwhile.
             Some(Cut::Diverging(leaders)) => {
+                if !mutation.yields() {
+                    partition.forget_eligibility();
+                }
                 let _ = partition.truncate_to_leader(answer.leader_epoch, leaders);
                 return settle_cut();
             }
@@ -620,8 +629,14 @@ fn records_of(log: &PartitionLog, from: i64, to: i64) -> Vec<SimRecord> {
     let mut next = log.log_start_offset().max(Offset(from));
     let end = Offset(to).min(log.log_end_offset());
     while next < end {
-        let slice = log.read(next, MAX_BATCH, end, true).unwrap();
-        let Some(slice) = slice else { break };
+        let slice = log.read(next, MAX_BATCH, end, true);
+        if let Err(ReadError::Io(error)) = &slice
+            && let Some(range) = DamagedRange::of(error)
+        {
+            next = range.end.max(next.plus(1));
+            continue;
+        }
+        let Some(slice) = slice.unwrap() else { break };
         let read = records_in(&bytes_of(&slice));
         next = read.last().map_or(end, |last| Offset(last.offset + 1));
         found.extend(read);
@@ -630,10 +645,13 @@ fn records_of(log: &PartitionLog, from: i64, to: i64) -> Vec<SimRecord> {
     found
 }
 
-fn bytes_of(slice: &FetchedSlice) -> Vec<u8> {
+pub(super) fn bytes_of(slice: &FetchedSlice) -> Vec<u8> {
     let mut bytes = vec![0; slice.len as usize];
-    read_exact_at(&*slice.file, &mut bytes, slice.position).unwrap();
-    bytes
+    match read_exact_at(&*slice.file, &mut bytes, slice.position) {
+        // The connection breaks, and the reader gets nothing.
+        Err(error) if is_damage(&error) => Vec::new(),
+        read => read.map(|()| bytes).unwrap(),
+    }
 }
 
 fn records_in(bytes: &[u8]) -> Vec<SimRecord> {

@@ -93,7 +93,7 @@ impl World {
         ))
     }
 
-    fn is_whole(&self) -> bool {
+    pub(super) fn is_whole(&self) -> bool {
         let replicas = self.cluster.replicas();
         let partitions = replicas.iter().filter_map(|node| node.partition.as_ref());
         let end = partitions.map(|one| one.offsets().log_end.0).max();
@@ -106,7 +106,7 @@ impl World {
                 .all(|one| one.has_read(self.cluster.topic(), end))
     }
 
-    fn step(&mut self) -> Result<(), String> {
+    pub(super) fn step(&mut self) -> Result<(), String> {
         let goes_on = self.cluster.step();
         for (topic, epoch) in std::mem::take(&mut self.cluster.unclean) {
             self.history.lose(topic, epoch);

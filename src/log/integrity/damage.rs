@@ -1,0 +1,124 @@
+//! The damage that a log knows of, and the verifiers that look for more.
+
+use std::io;
+use std::path::PathBuf;
+
+use super::blocks::Point;
+use super::verify::SegmentVerifier;
+use crate::log::partition_log::PartitionLog;
+use crate::types::Offset;
+
+/// Offsets that cannot be read from this replica. Reads return it inside an `io::Error`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) struct DamagedRange {
+    pub file: PathBuf,
+    /// Where the damaged bytes begin in the file.
+    pub position: u32,
+    pub first: Offset,
+    /// Exclusive. Equal to `first` if no record is affected, as with a damaged index.
+    pub end: Offset,
+}
+
+impl DamagedRange {
+    pub(in crate::log) fn new(file: PathBuf, start: Point, end: Point) -> Self {
+        Self {
+            file,
+            position: start.position,
+            first: start.offset,
+            end: end.offset,
+        }
+    }
+
+    /// The damage that caused an error, if any.
+    pub fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    pub fn has_records(&self) -> bool {
+        self.first < self.end
+    }
+}
+
+impl std::fmt::Display for DamagedRange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} is damaged", self.file.display())?;
+        match self.has_records() {
+            true => write!(f, " at offsets {} to {}", self.first, self.end.plus(-1)),
+            false => Ok(()),
+        }
+    }
+}
+
+impl From<DamagedRange> for io::Error {
+    fn from(range: DamagedRange) -> Self {
+        io::Error::new(io::ErrorKind::InvalidData, range)
+    }
+}
+
+/// A segment that needs repair.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DamagedSegment {
+    pub base_offset: Offset,
+    /// Never empty.
+    pub ranges: Vec<DamagedRange>,
+}
+
+impl PartitionLog {
+    /// The damaged segments, oldest first. Segments that retention is about to delete do not count.
+    pub(crate) fn damage(&self) -> Vec<DamagedSegment> {
+        let segments = self.segments.iter().enumerate();
+        let live = segments
+            .filter(|(at, _)| self.end_of(*at) > self.log_start || at + 1 == self.segments.len());
+        let damaged = live.filter_map(|(_, segment)| {
+            let ranges = segment.damaged_ranges();
+            (!ranges.is_empty()).then(|| DamagedSegment {
+                base_offset: segment.base_offset(),
+                ranges,
+            })
+        });
+        damaged.collect()
+    }
+
+    /// A verifier for the first segment that begins at or after `offset` and has bytes.
+    pub(crate) fn verifier_from(&self, offset: Offset) -> Option<SegmentVerifier> {
+        let from = self
+            .segments
+            .partition_point(|segment| segment.base_offset() < offset);
+        let segment = self
+            .segments
+            .iter()
+            .skip(from)
+            .find(|segment| segment.size() > 0)?;
+        Some(segment.verifier(&self.storage, &self.epochs))
+    }
+
+    /// Verifies all files at once.
+    #[cfg(test)]
+    pub(crate) fn scrub_now(&self) -> io::Result<()> {
+        let mut next = Offset(i64::MIN);
+        while let Some(verifier) = self.verifier_from(next) {
+            let mut position = Some(0);
+            while let Some(at) = position {
+                position = verifier.scrub(at)?;
+            }
+            verifier.verify_indexes()?;
+            next = verifier.base_offset.plus(1);
+        }
+        Ok(())
+    }
+
+    /// Lets every read pass without verification, as it did before there were checksums.
+    #[cfg(test)]
+    pub(crate) fn trust_files(&self) {
+        self.segments
+            .iter()
+            .for_each(|segment| segment.state().trust_all());
+    }
+
+    /// Makes every read verify its bytes again.
+    pub(crate) fn distrust_files(&self) {
+        self.segments
+            .iter()
+            .for_each(|segment| segment.state().distrust());
+    }
+}

@@ -1,0 +1,311 @@
+//! When and how a log writes its manifest.
+//!
+//! Additions may be late: they are written by the flush that follows a roll, by the scrubber and at a clean shutdown. Removals are written
+//! first, before the log truncates, deletes or replaces anything that the manifest lists.
+//!
+//! An update is written to `NEXT_MANIFEST` and renamed. A clean shutdown skips the rename, so a valid `NEXT_MANIFEST` is always the newer file.
+//! Both names end in `.tmp` because releases that do not maintain a manifest delete such files when they open a log. After a rollback and
+//! a second upgrade, no stale manifest is left.
+
+use std::io::{self, IoSlice};
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::manifest::{Manifest, Replacement, SegmentEntry};
+use crate::disk::log_dir_storage::{is_disk_full, is_process_limit};
+use crate::disk::storage::{File, OpenMode, Storage};
+use crate::log::checkpoint::{SmallFile, read_small_file};
+use crate::log::partition_log::{PartitionLog, remove_files};
+use crate::types::Offset;
+
+pub(in crate::log) const MANIFEST: &str = "segments.manifest.tmp";
+pub(in crate::log) const NEXT_MANIFEST: &str = "segments.manifest.next.tmp";
+
+/// The manifest in a partition's folder, if there is a valid one.
+pub(in crate::log) fn read_manifest(
+    storage: &dyn Storage,
+    dir: &Path,
+    warns: bool,
+) -> io::Result<Option<Manifest>> {
+    for name in [NEXT_MANIFEST, MANIFEST] {
+        let path = dir.join(name);
+        let manifest = match read_small_file(storage, &path)? {
+            SmallFile::Missing => continue,
+            SmallFile::Unreadable => None,
+            SmallFile::Bytes(bytes) => Manifest::decode(&bytes),
+        };
+        if manifest.is_some() {
+            return Ok(manifest);
+        }
+        if warns {
+            tracing::warn!(file = %path.display(), "ignoring damaged segment manifest; it will be rebuilt");
+        }
+    }
+    Ok(None)
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// Updates up to this number are written or void.
+    settled: u64,
+    /// The newest update that is on disk.
+    written: u64,
+    has_failed: bool,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::log) struct ManifestFile {
+    progress: Arc<Mutex<Progress>>,
+    last_update: u64,
+    /// The files may list offsets up to this one. `None` if there are no files.
+    listed_until: Option<Offset>,
+    /// The announced replacement, and the number of the first update that has it.
+    replacement: Option<(Replacement, u64)>,
+    pub is_stale: bool,
+}
+
+impl ManifestFile {
+    /// For a log whose folder has manifest files, valid or not.
+    pub fn found(listed_until: Offset) -> Self {
+        Self {
+            listed_until: Some(listed_until),
+            ..Self::default()
+        }
+    }
+
+    /// Voids the updates in progress: the log has moved, or another log is taking its name.
+    pub fn cancel_updates(&mut self) {
+        let mut progress = self.progress.lock();
+        self.is_stale |= progress.settled < self.last_update;
+        progress.settled = self.last_update;
+    }
+
+    pub fn forget_replacement(&mut self) {
+        self.is_stale |= self.replacement.take().is_some();
+    }
+}
+
+/// A new manifest, to be written without the partition's lock.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct ManifestUpdate {
+    storage: Arc<dyn Storage>,
+    dir: Arc<Path>,
+    bytes: Vec<u8>,
+    number: u64,
+    progress: Arc<Mutex<Progress>>,
+}
+
+impl ManifestUpdate {
+    /// Blocks on the disk. A full disk or a deleted folder is not an error: the log tries again later.
+    pub(crate) fn run(&self) -> io::Result<()> {
+        match self.write() {
+            Err(error) if can_wait(&error) || error.kind() == io::ErrorKind::NotFound => Ok(()),
+            written => written,
+        }
+    }
+
+    fn write(&self) -> io::Result<()> {
+        let mut progress = self.progress.lock();
+        if progress.settled >= self.number {
+            return Ok(());
+        }
+        (progress.settled, progress.has_failed) = (self.number, true);
+        self.write_next()?.sync_data()?;
+        let (storage, dir) = (&self.storage, &self.dir);
+        storage.rename(&dir.join(NEXT_MANIFEST), &dir.join(MANIFEST))?;
+        storage.sync_dir(dir)?;
+        (progress.written, progress.has_failed) = (self.number, false);
+        Ok(())
+    }
+
+    fn write_next(&self) -> io::Result<Arc<dyn File>> {
+        let path = self.dir.join(NEXT_MANIFEST);
+        let file = self.storage.open(&path, OpenMode::Create)?;
+        file.write_at(&mut [IoSlice::new(&self.bytes)], 0)?;
+        if file.len()? > self.bytes.len() as u64 {
+            file.truncate(self.bytes.len() as u64)?;
+        }
+        Ok(file)
+    }
+}
+
+fn can_wait(error: &io::Error) -> bool {
+    is_disk_full(error) || is_process_limit(error)
+}
+
+impl PartitionLog {
+    /// The manifest of everything below `durable`. A closing log has written the indexes of its active segment, too.
+    fn build_manifest(&self, durable: Offset, is_closing: bool) -> Manifest {
+        let mut segments = Vec::new();
+        for (at, segment) in self.segments.iter().enumerate() {
+            let end = self.end_of(at);
+            let is_closed = at + 1 < self.segments.len() || is_closing;
+            let mut entry = segment.manifest_entry();
+            if !is_closed || end > durable {
+                entry.summary = None;
+                entry.blocks.truncate(entry.blocks.index_of(durable));
+            }
+            if let Some(summary) = &mut entry.summary
+                && self.producers_unknown_from.is_some_and(|from| from < end)
+            {
+                summary.aborted = None;
+            }
+            if !entry.blocks.list().is_empty() {
+                segments.push(entry);
+            }
+        }
+        let mut manifest = Manifest {
+            owner: self.metadata(),
+            log_start: self.log_start,
+            epochs: self.epochs.entries().to_vec(),
+            segments,
+            replacement: self
+                .manifest
+                .replacement
+                .as_ref()
+                .map(|(one, _)| one.clone()),
+        };
+        let end = manifest.end();
+        manifest.epochs.retain(|(_, start)| *start < end);
+        manifest
+    }
+
+    pub(in crate::log) fn prepare_manifest(
+        &mut self,
+        durable: Offset,
+        is_closing: bool,
+    ) -> ManifestUpdate {
+        let manifest = self.build_manifest(durable, is_closing);
+        let lacks_segment = self.has_closed_segment_above(durable);
+        let file = &mut self.manifest;
+        file.last_update += 1;
+        file.is_stale = lacks_segment;
+        file.listed_until = file
+            .listed_until
+            .max(Some(manifest.end().max(manifest.log_start)));
+        ManifestUpdate {
+            storage: Arc::clone(&self.storage),
+            dir: Arc::clone(&self.dir),
+            bytes: manifest.encode(),
+            number: file.last_update,
+            progress: Arc::clone(&file.progress),
+        }
+    }
+
+    fn has_closed_segment_above(&self, offset: Offset) -> bool {
+        let active = self.segments.last().filter(|_| self.segments.len() > 1);
+        active.is_some_and(|active| active.base_offset() > offset)
+    }
+
+    pub(in crate::log) fn is_manifest_stale(&self) -> bool {
+        // A busy lock means that an update is being written.
+        let progress = self.manifest.progress.try_lock();
+        let is_unwritten = progress.is_some_and(|progress| {
+            progress.has_failed || progress.settled < self.manifest.last_update
+        });
+        self.manifest.is_stale
+            || is_unwritten
+            || self.segments.iter().any(|one| one.state().is_changed)
+    }
+
+    /// The update that the manifest needs, if any. After a roll it is left to the flush that makes the closed segment durable.
+    pub(crate) fn manifest_update(&mut self) -> Option<ManifestUpdate> {
+        let is_due = self.is_made()
+            && !self.has_closed_segment_above(self.flushed)
+            && self.is_manifest_stale();
+        is_due.then(|| self.prepare_manifest(self.flushed, false))
+    }
+
+    /// The update for a flush up to `durable`. A log with one segment does without: thousands may have their first flush together.
+    pub(in crate::log) fn manifest_for_flush(&mut self, durable: Offset) -> Option<ManifestUpdate> {
+        let is_due = self.manifest.is_stale && self.segments.len() > 1;
+        is_due.then(|| self.prepare_manifest(durable, false))
+    }
+
+    /// For a clean shutdown. The caller syncs the file and the folder.
+    pub(in crate::log) fn write_closing_manifest(&mut self) -> io::Result<()> {
+        let update = self.prepare_manifest(self.log_end, true);
+        self.manifest.cancel_updates();
+        let file = update.write_next()?;
+        self.manifest.is_stale = false;
+        self.unsynced.push(file);
+        Ok(())
+    }
+
+    /// Writes the manifest of everything below `until` now. On a full disk the manifest is deleted instead, so that retention can free space.
+    pub(in crate::log) fn retract_manifest(&mut self, until: Offset) -> io::Result<()> {
+        if self.manifest.listed_until.is_none() {
+            self.manifest.is_stale = true;
+            return Ok(());
+        }
+        let log_start = self.log_start;
+        self.log_start = log_start.min(until);
+        self.manifest.listed_until = None;
+        let update = self.prepare_manifest(until.min(self.flushed), false);
+        self.log_start = log_start;
+        match update.write() {
+            Err(error) if can_wait(&error) => self
+                .remove_manifest()
+                .and_then(|()| self.storage.sync_dir(&self.dir)),
+            written => written,
+        }
+    }
+
+    /// Call before the log is truncated to `offset`.
+    pub(in crate::log) fn retract_manifest_from(&mut self, offset: Offset) -> io::Result<()> {
+        if self
+            .manifest
+            .listed_until
+            .is_some_and(|listed| listed > offset)
+        {
+            self.manifest.forget_replacement();
+            self.retract_manifest(offset)?;
+            self.manifest.is_stale = true;
+        }
+        Ok(())
+    }
+
+    /// Not synced.
+    pub(in crate::log) fn remove_manifest(&mut self) -> io::Result<()> {
+        self.manifest.cancel_updates();
+        self.manifest.forget_replacement();
+        if self.manifest.listed_until.is_some() {
+            let paths = [MANIFEST, NEXT_MANIFEST].map(|name| self.dir.join(name));
+            remove_files(&*self.storage, &paths)?;
+            (self.manifest.listed_until, self.manifest.is_stale) = (None, true);
+        }
+        Ok(())
+    }
+
+    /// Adds a segment that is about to be swapped in. Running the update saves `require_replacement` from writing under the lock.
+    pub(in crate::log) fn announce_replacement(
+        &mut self,
+        segment: SegmentEntry,
+        replaces_until: Offset,
+    ) -> ManifestUpdate {
+        let replacement = Replacement {
+            segment,
+            replaces_until,
+        };
+        self.manifest.replacement = Some((replacement, self.manifest.last_update + 1));
+        self.prepare_manifest(self.flushed, false)
+    }
+
+    /// Returns once the manifest on disk accepts both the old segments and their replacement.
+    pub(in crate::log) fn require_replacement(
+        &mut self,
+        segment: SegmentEntry,
+        replaces_until: Offset,
+    ) -> io::Result<()> {
+        let written = self.manifest.progress.lock().written;
+        let announced = self.manifest.replacement.as_ref();
+        if announced.is_some_and(|(one, update)| one.segment == segment && *update <= written) {
+            return Ok(());
+        }
+        drop(self.announce_replacement(segment, replaces_until));
+        self.retract_manifest(self.log_end)
+    }
+}

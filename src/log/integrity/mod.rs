@@ -1,0 +1,28 @@
+//! Detection and repair of damage in a partition's files.
+//!
+//! A batch's CRC does not cover its base offset, length or leader epoch, and Kafka's indexes have no checksum at all. So every segment
+//! is divided into *blocks* of whole batches, each with a checksum over the uncovered header fields (`blocks`). The *manifest* stores
+//! the blocks and the checksums of the indexes beside Kafka's files (`manifest`), which also tells a missing file from a deleted one.
+//!
+//! `scan` compares a block with its bytes. `verify` decides which blocks a read has to check first. A block that fails is marked as
+//! damaged: reads of it return an error, and `repair` rewrites the segment with batches from other replicas.
+//!
+//! Invariants: the log end never moves back below a block that the manifest lists; the manifest stops listing bytes before the log
+//! deletes or replaces them; damaged bytes stay on disk until they are replaced or an operator skips them.
+
+pub(super) mod blocks;
+mod damage;
+pub(super) mod manifest;
+pub(super) mod manifest_file;
+mod repair;
+mod repair_source;
+pub(super) mod scan;
+#[cfg(test)]
+mod tests;
+pub(super) mod verify;
+mod window;
+
+pub(crate) use damage::DamagedRange;
+pub(crate) use manifest_file::ManifestUpdate;
+pub(crate) use repair_source::{ReplicaAnswer, ReplicaSource};
+pub(crate) use verify::SegmentVerifier;

@@ -1,0 +1,276 @@
+//! Where the batches of a damaged range come from: other replicas first, then what is left of the local bytes.
+//!
+//! A batch from another replica is accepted only if its leader epoch is the one that this log has recorded for its offset. Two batches
+//! with the same epoch and offset are the same batch, whether or not the other replica is in sync.
+
+use std::io;
+
+use bytes::Bytes;
+
+use super::blocks::{Block, Blocks, Point, add_to_checksum};
+use super::scan::{Depth, FoundBatch, Unchecked, scan_unchecked};
+use super::window::{CHUNK_BYTES, Window};
+use crate::disk::storage::File;
+use crate::log::leader_epoch_cache::LeaderEpochCache;
+use crate::log::transaction_index::AbortedTxn;
+use crate::protocol::record_batch::{
+    BatchHeader, Batches, LOG_OVERHEAD, MAGIC, stored_prefix, verify_crc,
+};
+use crate::replication::repair::Shortfall;
+use crate::types::{NodeId, Offset, ProducerId};
+
+/// Larger ranges are not loaded into memory to have their headers corrected.
+const MAX_RELABELLED_BYTES: u32 = 64 << 20;
+const MAGIC_POSITION: usize = 16;
+
+/// The other replicas of a partition. Calls block.
+pub(crate) trait ReplicaSource {
+    /// In the order in which they are asked.
+    fn replicas(&self) -> Vec<NodeId>;
+
+    fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer;
+
+    /// The broker is shutting down.
+    fn is_cancelled(&self) -> bool {
+        false
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum ReplicaAnswer {
+    Records {
+        /// Begins with the first batch that ends at or after the offset.
+        records: Bytes,
+        /// The producer and first offset of each aborted transaction among them.
+        aborted: Vec<(ProducerId, Offset)>,
+    },
+    /// That replica's copy is damaged up to this offset.
+    Damaged {
+        until: Offset,
+    },
+    Deleted {
+        log_start: Offset,
+    },
+    /// That replica's log ends before the offset.
+    Absent,
+    Unreachable,
+}
+
+/// What the other replicas have to offer at one offset.
+#[derive(Debug)]
+pub(super) enum Offer {
+    /// Verified batches, and the offset up to which they are complete. There are none if compaction has removed them all.
+    Batches(Vec<Bytes>, Offset),
+    /// Retention or DeleteRecords has removed everything below this offset.
+    Deleted(Offset),
+    /// No replica has a batch below `until`.
+    Nothing {
+        until: Offset,
+        /// A replica's log is intact and has no batch there either.
+        is_gap: bool,
+        /// Waiting will not help, so the local bytes are the best evidence.
+        is_final: bool,
+    },
+}
+
+pub(super) struct Replicas<'a> {
+    pub source: &'a dyn ReplicaSource,
+    pub epochs: &'a LeaderEpochCache,
+    pub is_compacted: bool,
+    /// The aborted transactions that this log knows of, if that list is complete.
+    pub aborted: Option<&'a [AbortedTxn]>,
+    pub shortfall: Shortfall,
+}
+
+impl Replicas<'_> {
+    /// `wanted` is `from`, or the log start if that is higher. The damage ends at `end`.
+    pub fn ask(&mut self, from: Offset, wanted: Offset, end: Offset) -> Offer {
+        let (mut until, mut is_gap, mut deleted) = (end, false, None);
+        let (mut no_better, mut mismatched) = (Vec::new(), Vec::new());
+        for replica in self.source.replicas() {
+            if self.shortfall.unreachable.contains(&replica) {
+                continue;
+            }
+            match self.source.read(replica, wanted) {
+                ReplicaAnswer::Records { records, aborted } => {
+                    match self.accept(&records, aborted, (from, wanted, end)) {
+                        Some((batches, next)) if !batches.is_empty() || self.is_compacted => {
+                            return Offer::Batches(batches, next);
+                        }
+                        Some((_, next)) => {
+                            (until, is_gap) = (until.min(next), true);
+                            no_better.push(replica);
+                        }
+                        None => mismatched.push(replica),
+                    }
+                }
+                ReplicaAnswer::Damaged { until: resumes } => {
+                    no_better.push(replica);
+                    until = if resumes > wanted {
+                        until.min(resumes)
+                    } else {
+                        until
+                    };
+                }
+                ReplicaAnswer::Deleted { log_start } => {
+                    deleted = Some(log_start.min(deleted.unwrap_or(end)))
+                }
+                ReplicaAnswer::Absent => {}
+                ReplicaAnswer::Unreachable => drop(self.shortfall.unreachable.insert(replica)),
+            }
+        }
+        let have_all_answered = self.shortfall.unreachable.is_empty();
+        let is_final = have_all_answered || !no_better.is_empty();
+        self.shortfall.no_better.extend(no_better);
+        self.shortfall.mismatched.extend(mismatched);
+        match deleted.filter(|start| have_all_answered && *start > wanted) {
+            Some(log_start) => Offer::Deleted(log_start.min(until)),
+            None => Offer::Nothing {
+                until,
+                is_gap: is_gap && have_all_answered,
+                is_final,
+            },
+        }
+    }
+
+    /// The leading batches that fit into the damaged range, and the offset up to which they are complete. `None` if the first does not fit.
+    fn accept(
+        &self,
+        records: &Bytes,
+        mut aborted: Vec<(ProducerId, Offset)>,
+        (from, wanted, end): (Offset, Offset, Offset),
+    ) -> Option<(Vec<Bytes>, Offset)> {
+        let (mut batches, mut next) = (Vec::new(), wanted);
+        for (header, bytes) in Batches::new(records).map_while(Result::ok) {
+            let recorded = self.epochs.epoch_of(header.last_offset());
+            if !verify_crc(bytes) || header.base_offset < if next == wanted { from } else { next } {
+                break;
+            }
+            if header.base_offset >= end || header.base_offset > next && !self.is_compacted {
+                next = if batches.is_empty() || self.is_compacted {
+                    header.base_offset.min(end)
+                } else {
+                    next
+                };
+                break;
+            }
+            let fits = next < header.next_offset() && header.next_offset() <= end;
+            if !fits || recorded.is_some_and(|epoch| epoch != header.leader_epoch) {
+                break;
+            }
+            next = header.next_offset();
+            if !self.is_forgotten_abort(&header, &mut aborted) {
+                batches.push(records.slice_ref(bytes));
+            }
+        }
+        (next > wanted).then_some((batches, next))
+    }
+
+    /// Whether the local cleaner has already removed this aborted batch together with its index entry. Readers would take it for committed.
+    fn is_forgotten_abort(
+        &self,
+        header: &BatchHeader,
+        theirs: &mut Vec<(ProducerId, Offset)>,
+    ) -> bool {
+        let Some(ours) = self
+            .aborted
+            .filter(|_| self.is_compacted && header.is_transactional())
+        else {
+            return false;
+        };
+        let has_begun = |(producer, first): &(ProducerId, Offset)| {
+            *producer == header.producer_id && *first <= header.base_offset
+        };
+        if header.is_control() {
+            theirs.retain(|txn| !has_begun(txn));
+            return false;
+        }
+        let is_listed = |txn: &AbortedTxn| {
+            txn.producer_id == header.producer_id
+                && (txn.first_offset..txn.last_offset).contains(&header.base_offset)
+        };
+        theirs.iter().any(has_begun) && !ours.iter().any(is_listed)
+    }
+}
+
+/// The batches of a damaged block that still match their CRC and their neighbours.
+pub(super) fn salvage(
+    file: &dyn File,
+    segment: Offset,
+    (start, block): (Point, Block),
+    epochs: &LeaderEpochCache,
+) -> io::Result<Vec<FoundBatch>> {
+    let (mut blocks, mut batches) = (Blocks::new(start), Vec::new());
+    while blocks.end().position < block.end.position {
+        let stretch = Unchecked {
+            segment,
+            start: blocks.end(),
+            end: block.end,
+            previous_epoch: epochs.epoch_of(blocks.end().offset.plus(-1)),
+            epochs,
+            epochs_known_below: block.end.offset,
+            is_dense_tail: false,
+        };
+        let scanned = scan_unchecked(Some(file), &stretch, Depth::Full)?;
+        scanned
+            .blocks
+            .into_iter()
+            .for_each(|part| blocks.push(part));
+        batches.extend(scanned.batches);
+    }
+    // If the checksum is wrong and the scan cannot tell why, any of the batches may be foreign.
+    let is_explained = blocks.has_damage() || block.checksum().is_none();
+    Ok(if is_explained { batches } else { Vec::new() })
+}
+
+/// The block with the header fields corrected that no CRC covers, if that is all the damage. The block's checksum, where known, proves the result.
+pub(super) fn relabel(
+    file: &dyn File,
+    (start, block): (Point, Block),
+    epochs: &LeaderEpochCache,
+) -> io::Result<Option<Vec<Bytes>>> {
+    let len = block.end.position - start.position;
+    if len > MAX_RELABELLED_BYTES {
+        return Ok(None);
+    }
+    let mut window = Window::new(Some(file), block.end.position, CHUNK_BYTES)?;
+    let Some(mut rest) = window.bytes(start.position, len)? else {
+        return Ok(None);
+    };
+    let (mut batches, mut next, mut checksum) = (Vec::new(), start.offset, 0);
+    while !rest.is_empty() {
+        let Some((mut header, mut batch)) = first_batch(rest) else {
+            return Ok(None);
+        };
+        header.base_offset = next;
+        header.leader_epoch = epochs
+            .epoch_of(header.last_offset())
+            .unwrap_or(header.leader_epoch);
+        let prefix = stored_prefix(&batch, next, header.leader_epoch);
+        batch.splice(..prefix.len(), prefix);
+        (next, checksum) = (header.next_offset(), add_to_checksum(checksum, &header));
+        rest = rest.get(batch.len()..).unwrap_or_default();
+        batches.push(Bytes::from(batch));
+    }
+    let fits = next == block.end.offset && block.checksum().is_none_or(|known| known == checksum);
+    Ok(fits
+        .then_some(batches)
+        .filter(|batches| !batches.is_empty()))
+}
+
+/// The first batch by its own length, or all of `bytes` as one batch whose length or magic byte is damaged.
+fn first_batch(bytes: &[u8]) -> Option<(BatchHeader, Vec<u8>)> {
+    if let Some(Ok((header, batch))) = Batches::new(bytes).next()
+        && verify_crc(batch)
+    {
+        return Some((header, batch.to_vec()));
+    }
+    let mut batch = bytes.to_vec();
+    let length = i32::try_from(bytes.len().checked_sub(LOG_OVERHEAD)?).ok()?;
+    batch
+        .get_mut(8..LOG_OVERHEAD)?
+        .copy_from_slice(&length.to_be_bytes());
+    *batch.get_mut(MAGIC_POSITION)? = MAGIC.cast_unsigned();
+    let header = BatchHeader::parse(&batch).ok()?;
+    verify_crc(&batch).then_some((header, batch))
+}

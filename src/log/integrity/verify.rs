@@ -1,0 +1,602 @@
+//! Which parts of a segment may be read as they are, and the verification of all others.
+//!
+//! Bytes are trusted for a minute after this process has written or verified them, unless they have left the page cache or another
+//! program has modified the file. Verification runs without the partition's lock. It may find a file missing only because the log was
+//! truncated or renamed meanwhile, so a finding takes effect later, under the lock (`SegmentState::apply_findings`).
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use parking_lot::Mutex;
+
+use super::blocks::{BLOCK_BYTES, Block, BlockState, Blocks, FileChecksum, Point};
+use super::damage::DamagedRange;
+use super::scan::{Depth, Scanned, Unchecked, check_block, scan_unchecked};
+use super::window::{CHUNK_BYTES, PAGE_BYTES, Window};
+use crate::disk::log_dir_storage::is_unreadable;
+use crate::disk::storage::{File, OpenMode, Storage, is_cached};
+use crate::log::leader_epoch_cache::LeaderEpochCache;
+use crate::log::log_segment::file_name;
+use crate::log::offset_index;
+use crate::protocol::record_batch::BatchHeader;
+use crate::types::{Offset, TimestampMs};
+
+const TRUSTED_FOR_MS: u64 = 60_000;
+/// Readers at the tail skip all checks for this long after an append.
+const JUST_WRITTEN_MS: u64 = 20;
+/// Verified blocks that a segment remembers: enough for several readers at different places.
+const REMEMBERED_BLOCKS: usize = if cfg!(test) { 4096 } else { 256 };
+
+/// The wall clock, because it is compared with modification times.
+fn now() -> TimestampMs {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    TimestampMs(since.map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(0)))
+}
+
+fn is_within(ms: u64, at: TimestampMs, now: TimestampMs) -> bool {
+    now.0.abs_diff(at.0) < ms
+}
+
+pub(in crate::log) const INDEXES: [&str; 2] = [".index", ".timeindex"];
+
+/// The checksums of the `INDEXES`.
+pub(in crate::log) type IndexChecksums = [FileChecksum; 2];
+
+/// The result of checking one block, or a part of an unchecked one.
+#[derive(Debug, Clone)]
+pub(in crate::log) struct Verdict {
+    start: Point,
+    block: Block,
+    /// The blocks that replace it.
+    parts: Vec<Block>,
+}
+
+#[derive(Debug)]
+enum Finding {
+    Block(Verdict),
+    Index(&'static str),
+}
+
+/// What a log knows about the integrity of one segment. Shared with the threads that verify it.
+#[derive(Debug)]
+pub(in crate::log) struct SegmentState {
+    pub blocks: Blocks,
+    /// `None` while the indexes are in memory, and until the files of an earlier release are first read.
+    pub index_checksums: Option<IndexChecksums>,
+    /// The suffix of an index file that is damaged.
+    pub damaged_index: Option<&'static str>,
+    /// The manifest lacks something that verification has learned.
+    pub is_changed: bool,
+    /// Raised when the files are truncated or renamed, which voids verifications in progress.
+    generation: u64,
+    findings: Vec<Finding>,
+    /// Start positions of recently verified blocks.
+    verified: Vec<(u32, TimestampMs)>,
+    indexes_verified: Option<TimestampMs>,
+    /// Everything behind each point was appended after its time. The older one comes first.
+    written: [Option<(Point, TimestampMs)>; 2],
+    /// The newest modification time that needs no explanation.
+    modified: TimestampMs,
+}
+
+impl SegmentState {
+    pub fn new(blocks: Blocks) -> Self {
+        Self {
+            blocks,
+            index_checksums: None,
+            damaged_index: None,
+            is_changed: false,
+            generation: 0,
+            findings: Vec::new(),
+            verified: Vec::new(),
+            indexes_verified: None,
+            written: [None; 2],
+            modified: TimestampMs::NONE,
+        }
+    }
+
+    /// Records a batch that was just written at the end.
+    pub fn append(&mut self, header: &BatchHeader) {
+        let now = now();
+        let [older, newer] = &mut self.written;
+        if newer.is_none_or(|(_, at)| !is_within(TRUSTED_FOR_MS / 2, at, now)) {
+            *older = newer.replace((self.blocks.end(), now));
+        }
+        self.modified = self.modified.max(now);
+        self.blocks.append(header);
+    }
+
+    /// Records index files that were just written.
+    pub fn on_indexes_written(&mut self, checksums: IndexChecksums) {
+        let now = now();
+        self.index_checksums = Some(checksums);
+        self.modified = self.modified.max(now);
+    }
+
+    pub fn trust_indexes(&mut self) {
+        self.indexes_verified = Some(now());
+    }
+
+    pub fn was_just_written(&self) -> bool {
+        is_within(JUST_WRITTEN_MS, self.modified, now()) && self.written.iter().any(Option::is_some)
+    }
+
+    /// Call after truncating or renaming the files.
+    pub fn on_files_changed(&mut self) {
+        self.generation += 1;
+        self.findings.clear();
+        self.distrust();
+    }
+
+    pub fn distrust(&mut self) {
+        self.verified = Vec::new();
+        self.indexes_verified = None;
+        self.written = [None; 2];
+    }
+
+    #[cfg(test)]
+    pub fn trust_all(&mut self) {
+        self.written = [Some((self.blocks.start_of(0), now())), None];
+        self.trust_indexes();
+    }
+
+    /// Ends the trust in bytes that have to be read from disk again.
+    pub fn on_cache_miss(&mut self, position: u32) {
+        let start = self.blocks.start_of(self.blocks.index_at(position));
+        self.verified.retain(|(at, _)| *at != start.position);
+        self.written = [None; 2];
+    }
+
+    /// Ends all trust if another program has modified one of the segment's files.
+    pub fn on_modified(&mut self, at: TimestampMs) {
+        // The clock of a file server may be ahead.
+        if at > self.modified && at <= now() {
+            self.modified = at;
+            self.distrust();
+        }
+    }
+
+    /// The point from which this process has recently written everything.
+    fn written_from(&self, now: TimestampMs) -> Option<Point> {
+        let mut marks = self.written.iter().flatten();
+        let mark = marks.find(|(_, at)| is_within(TRUSTED_FOR_MS, *at, now));
+        mark.map(|(point, _)| *point)
+    }
+
+    fn is_verified(&self, start: Point, now: TimestampMs) -> bool {
+        let mut verified = self.verified.iter().rev();
+        verified.any(|(position, at)| {
+            *position == start.position && is_within(TRUSTED_FOR_MS, *at, now)
+        })
+    }
+
+    pub fn are_indexes_trusted(&self) -> bool {
+        let verified = self.indexes_verified;
+        verified.is_some_and(|at| is_within(TRUSTED_FOR_MS, at, now()))
+    }
+
+    /// A position from which a scan for `offset` crosses neither damage nor bytes that `readable` has skipped.
+    pub fn scan_start(&self, offset: Offset) -> Point {
+        let block = self.blocks.start_of(self.blocks.index_of(offset));
+        let written = self.written_from(now());
+        let written =
+            written.filter(|from| from.offset <= offset && from.position > block.position);
+        written.unwrap_or(block)
+    }
+
+    /// How far a read may go that begins with `offset` and wants the bytes up to position `limit`.
+    pub fn readable(&self, offset: Offset, limit: u32) -> Readable {
+        let now = now();
+        let written = self.written_from(now);
+        let mut readable = Readable::Nothing;
+        for (start, block) in self.blocks.iter_from(self.blocks.index_of(offset)) {
+            let is_first = readable == Readable::Nothing;
+            if !is_first && start.position > limit {
+                break;
+            }
+            let is_written = written
+                .is_some_and(|from| from.position <= start.position || from.offset <= offset);
+            match block.state {
+                BlockState::Damaged(_) if is_first => return Readable::Damaged(start, block.end),
+                BlockState::Damaged(_) => break,
+                BlockState::Sound(_) if is_written || self.is_verified(start, now) => {}
+                BlockState::Sound(_) | BlockState::Unchecked => {
+                    return Readable::Unverified(start, is_first);
+                }
+            }
+            readable = Readable::Until(block.end);
+        }
+        readable
+    }
+
+    /// Only under the partition's lock.
+    pub fn apply_findings(&mut self) {
+        for finding in std::mem::take(&mut self.findings) {
+            match finding {
+                Finding::Block(verdict) => self.apply(verdict),
+                Finding::Index(suffix) => self.damaged_index = Some(suffix),
+            }
+        }
+    }
+
+    pub fn apply(&mut self, verdict: Verdict) {
+        let index = self.blocks.index_at(verdict.start.position);
+        let current = self.blocks.iter_from(index).next();
+        if current != Some((verdict.start, verdict.block)) {
+            // The block has grown. Once it is sealed, the next verification covers all of it.
+            if verdict.parts.iter().any(Block::is_damaged) {
+                self.blocks.seal();
+            }
+        } else if verdict.parts != [verdict.block] {
+            self.blocks.replace(index, verdict.parts);
+            self.is_changed = true;
+        }
+    }
+
+    fn trust(&mut self, start: u32) {
+        self.verified.retain(|(position, _)| *position != start);
+        if self.verified.len() >= REMEMBERED_BLOCKS {
+            self.verified.remove(0);
+        }
+        self.verified.push((start, now()));
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::log) enum Readable {
+    /// The segment has no batch at or after the offset.
+    Nothing,
+    Until(Point),
+    /// The block that starts here has to be verified. The flag is set if it holds the offset.
+    Unverified(Point, bool),
+    Damaged(Point, Point),
+}
+
+/// What it takes to check a segment's blocks.
+pub(in crate::log) struct SegmentFiles<'a> {
+    pub storage: &'a dyn Storage,
+    pub dir: &'a Path,
+    pub base_offset: Offset,
+    pub epochs: &'a LeaderEpochCache,
+}
+
+impl SegmentFiles<'_> {
+    /// Opens by name, so that a file that was deleted or replaced behind an open descriptor is noticed.
+    fn open(&self, suffix: &str) -> io::Result<Option<Arc<dyn File>>> {
+        match self.storage.open(
+            &self.dir.join(file_name(self.base_offset, suffix)),
+            OpenMode::Read,
+        ) {
+            Ok(file) => Ok(Some(file)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Checks one block. Of an unchecked block only a part is read: the one near `wanted`.
+    pub(in crate::log) fn check(
+        &self,
+        file: Option<&dyn File>,
+        (start, block): (Point, Block),
+        wanted: Offset,
+        depth: Depth,
+    ) -> io::Result<(Verdict, Scanned)> {
+        let mut parts = Blocks::new(start);
+        let scanned = match block.state {
+            BlockState::Unchecked => {
+                parts.extend_unchecked(self.indexed_start(file, (start, block), wanted)?);
+                let stretch = Unchecked {
+                    segment: self.base_offset,
+                    start: parts.end(),
+                    end: block.end,
+                    previous_epoch: self.epochs.epoch_of(parts.end().offset.plus(-1)),
+                    epochs: self.epochs,
+                    epochs_known_below: Offset::ZERO,
+                    is_dense_tail: false,
+                };
+                scan_unchecked(file, &stretch, depth)?
+            }
+            BlockState::Sound(_) | BlockState::Damaged(_) => {
+                check_block(file, start, block, depth)?
+            }
+        };
+        scanned.blocks.iter().for_each(|part| parts.push(*part));
+        parts.extend_unchecked(block.end);
+        let parts = parts.into_list();
+        Ok((
+            Verdict {
+                start,
+                block,
+                parts,
+            },
+            scanned,
+        ))
+    }
+
+    /// A batch boundary near `wanted` on which the offset index and the segment agree; otherwise the block's start.
+    fn indexed_start(
+        &self,
+        file: Option<&dyn File>,
+        (start, block): (Point, Block),
+        wanted: Offset,
+    ) -> io::Result<Point> {
+        let relative = u32::try_from(wanted.0 - self.base_offset.0).ok();
+        let Some((relative, index)) = relative
+            .filter(|_| wanted > start.offset)
+            .zip(self.open(".index")?)
+        else {
+            return Ok(start);
+        };
+        let Ok(Some(entry)) = offset_index::entry_in_file(&*index, relative) else {
+            return Ok(start);
+        };
+        if entry.position < start.position.saturating_add(BLOCK_BYTES) {
+            return Ok(start);
+        }
+        let mut window = Window::new(file, block.end.position, PAGE_BYTES)?;
+        let Some(header) = window.header(entry.position)? else {
+            return Ok(start);
+        };
+        // Kafka may list the last offset of several batches under the position of the first.
+        let indexed = self.base_offset.plus(i64::from(entry.relative_offset));
+        let agrees = header.base_offset > start.offset
+            && header.last_offset() <= indexed
+            && window.has_valid_crc(entry.position, &header)?;
+        let found = Point {
+            position: entry.position,
+            offset: header.base_offset,
+        };
+        Ok(if agrees { found } else { start })
+    }
+}
+
+/// Verifies one segment without the partition's lock.
+#[derive(Debug, Clone)]
+pub(crate) struct SegmentVerifier {
+    pub(in crate::log) storage: Arc<dyn Storage>,
+    pub(in crate::log) dir: Arc<Path>,
+    pub(crate) base_offset: Offset,
+    state: Arc<Mutex<SegmentState>>,
+    generation: u64,
+    epochs: LeaderEpochCache,
+    /// The checksum of the transaction index; `None` if its content is already known to be wrong.
+    aborted: Option<FileChecksum>,
+    is_active: bool,
+}
+
+impl SegmentVerifier {
+    pub(in crate::log) fn new(
+        (storage, dir): (Arc<dyn Storage>, Arc<Path>),
+        state: &Arc<Mutex<SegmentState>>,
+        epochs: LeaderEpochCache,
+        aborted: Option<FileChecksum>,
+        is_active: bool,
+    ) -> Self {
+        let locked = state.lock();
+        Self {
+            storage,
+            dir,
+            base_offset: locked.blocks.start_of(0).offset,
+            state: Arc::clone(state),
+            generation: locked.generation,
+            epochs,
+            aborted,
+            is_active,
+        }
+    }
+
+    pub(in crate::log) fn path(&self, suffix: &str) -> PathBuf {
+        self.dir.join(file_name(self.base_offset, suffix))
+    }
+
+    pub(in crate::log) fn files(&self) -> SegmentFiles<'_> {
+        SegmentFiles {
+            storage: &*self.storage,
+            dir: &self.dir,
+            base_offset: self.base_offset,
+            epochs: &self.epochs,
+        }
+    }
+
+    /// Runs `update`, unless the files have changed since this verifier was created.
+    fn update<T>(&self, update: impl FnOnce(&mut SegmentState) -> T) -> io::Result<T> {
+        let mut state = self.state.lock();
+        if state.generation != self.generation {
+            let message = format!(
+                "{} changed during its verification",
+                self.path(".log").display()
+            );
+            return Err(io::Error::new(io::ErrorKind::Interrupted, message));
+        }
+        Ok(update(&mut state))
+    }
+
+    /// Verifies one block. Returns the end of the verified bytes, and whether all of them are sound.
+    fn verify_block(&self, block: (Point, Block), wanted: Offset) -> io::Result<(Point, bool)> {
+        let file = self.files().open(".log")?;
+        let modified = file.as_ref().map_or(Ok(None), |file| file.modified())?;
+        let (verdict, scanned) = self
+            .files()
+            .check(file.as_deref(), block, wanted, Depth::Full)?;
+        let end = scanned.blocks.last().map_or(block.1.end, |last| last.end);
+        let is_sound = !scanned.has_damage();
+        self.update(|state| {
+            modified.into_iter().for_each(|at| state.on_modified(at));
+            let mut start = verdict.start;
+            let sound = verdict.parts.iter().filter_map(|part| {
+                let position = std::mem::replace(&mut start, part.end).position;
+                matches!(part.state, BlockState::Sound(_)).then_some(position)
+            });
+            if is_sound {
+                sound.for_each(|position| state.trust(position));
+                state.apply(verdict);
+            } else {
+                state.findings.push(Finding::Block(verdict));
+            }
+        })?;
+        Ok((end, is_sound))
+    }
+
+    /// Verifies the untrusted blocks of a read: see `SegmentState::readable`. Stops at the first damage. Returns whether there was none.
+    pub(in crate::log) fn verify_read(&self, offset: Offset, limit: u32) -> io::Result<bool> {
+        loop {
+            let next =
+                self.update(|state| match state.readable(offset, limit) {
+                    Readable::Unverified(start, holds_offset) => {
+                        let index = state.blocks.index_at(start.position);
+                        let block = state.blocks.iter_from(index).next();
+                        Ok(block
+                            .map(|block| (block, if holds_offset { offset } else { start.offset })))
+                    }
+                    Readable::Damaged(..) => Err(()),
+                    Readable::Until(_) | Readable::Nothing => Ok(None),
+                })?;
+            match next {
+                Ok(Some((block, wanted))) if self.verify_block(block, wanted)?.1 => {}
+                Ok(None) => return Ok(true),
+                _ => return Ok(false),
+            }
+        }
+    }
+
+    /// Verifies the block at `position`, unless it is trusted and `force` is not set. Returns where the next block begins and whether
+    /// this one is sound; `None` at the end of the segment.
+    fn verify_at(&self, position: u32, force: bool) -> io::Result<Option<(u32, bool)>> {
+        let found = self.update(|state| {
+            let block = state
+                .blocks
+                .iter_from(state.blocks.index_at(position))
+                .next();
+            block.map(|block| (block, !force && state.is_verified(block.0, now())))
+        })?;
+        match found {
+            None => Ok(None),
+            Some(((_, block), _)) if block.is_damaged() => Ok(Some((block.end.position, false))),
+            Some(((_, block), true)) => Ok(Some((block.end.position, true))),
+            Some((block, false)) => {
+                let (end, is_sound) = self.verify_block(block, block.0.offset)?;
+                Ok(Some((end.position, is_sound)))
+            }
+        }
+    }
+
+    /// One step of a scrub: verifies the block at `position`, and returns where the next one begins. `None` at the end of the segment.
+    /// Pages that only this step has brought into the cache are dropped again.
+    pub(crate) fn scrub(&self, position: u32) -> io::Result<Option<u32>> {
+        let file = self.files().open(".log")?;
+        let cold = file.filter(|file| !is_cached(&**file, u64::from(position), 1));
+        let next = self.verify_at(position, true)?.map(|(next, _)| next);
+        if let Some((fd, next)) = cold.as_ref().and_then(|file| file.fd()).zip(next) {
+            let len = std::num::NonZeroU64::new(u64::from(next - position));
+            // Only a hint.
+            let _ = rustix::fs::fadvise(fd, u64::from(position), len, rustix::fs::Advice::DontNeed);
+        }
+        // No reader is about to come, and the list would stay in memory.
+        self.update(|state| state.verified.retain(|(start, _)| *start != position))?;
+        Ok(next)
+    }
+
+    /// The size of the segment.
+    pub(crate) fn bytes(&self) -> u64 {
+        u64::from(self.state.lock().blocks.end().position)
+    }
+
+    /// Verifies the block at `position` for a reader that scans the file itself. Returns where that block ends.
+    pub(in crate::log) fn require_sound_at(&self, position: u32) -> io::Result<u32> {
+        match self.verify_at(position, false)? {
+            Some((end, true)) => Ok(end),
+            None => Ok(u32::MAX),
+            Some((_, false)) => Err(self.damage_at(position).into()),
+        }
+    }
+
+    /// Verifies all batches for a reader that scans the file itself.
+    pub(in crate::log) fn require_sound(&self) -> io::Result<()> {
+        let mut position = 0;
+        while position < u32::MAX {
+            position = self.require_sound_at(position)?;
+        }
+        Ok(())
+    }
+
+    fn damage_at(&self, position: u32) -> DamagedRange {
+        let state = self.state.lock();
+        let index = state.blocks.index_at(position);
+        let (start, end) = (
+            state.blocks.start_of(index),
+            state.blocks.start_of(index + 1),
+        );
+        DamagedRange::new(self.path(".log"), start, end)
+    }
+
+    /// Compares the index files with their checksums. Files of an earlier release get theirs now. Returns whether all are sound.
+    pub(crate) fn verify_indexes(&self) -> io::Result<bool> {
+        let expected = self.update(|state| state.index_checksums)?;
+        let mut modified = TimestampMs::NONE;
+        let mut checksum = |suffix, limit: u64| {
+            let Some(file) = self.files().open(suffix)? else {
+                return Ok(Some(FileChecksum::default()));
+            };
+            modified = modified.max(file.modified()?.unwrap_or(TimestampMs::NONE));
+            file_checksum(&*file, limit)
+        };
+        // Bytes behind the known entries belong to an append that is in progress, or has failed.
+        let is_aborted_sound = match self.aborted {
+            Some(aborted) => {
+                aborted.len == 0 || checksum(".txnindex", aborted.len)? == Some(aborted)
+            }
+            None => false,
+        };
+        let mut damaged = (!is_aborted_sound).then_some(".txnindex");
+        let mut found = [FileChecksum::default(); 2];
+        for (at, (suffix, found)) in INDEXES
+            .into_iter()
+            .zip(&mut found)
+            .enumerate()
+            .filter(|_| !self.is_active)
+        {
+            let expected = expected.and_then(|expected| expected.get(at).copied());
+            match checksum(suffix, u64::MAX)? {
+                Some(checksum) if expected.is_none_or(|expected| expected == checksum) => {
+                    *found = checksum
+                }
+                _ => damaged = damaged.or(Some(suffix)),
+            }
+        }
+        self.update(|state| {
+            state.on_modified(modified);
+            if let Some(suffix) = damaged {
+                return state.findings.push(Finding::Index(suffix));
+            }
+            state.trust_indexes();
+            if expected.is_none() && !self.is_active {
+                (state.index_checksums, state.is_changed) = (Some(found), true);
+            }
+        })?;
+        Ok(damaged.is_none())
+    }
+}
+
+/// The checksum of at most `limit` bytes; `None` if the disk cannot read them.
+pub(in crate::log) fn file_checksum(
+    file: &dyn File,
+    limit: u64,
+) -> io::Result<Option<FileChecksum>> {
+    let len = file.len()?.min(limit);
+    let mut buffer = vec![0; usize::try_from(len.min(u64::from(CHUNK_BYTES))).unwrap_or(0)];
+    let mut checksum = FileChecksum::default();
+    while checksum.len < len {
+        let wanted = usize::try_from(len - checksum.len)
+            .unwrap_or(usize::MAX)
+            .min(buffer.len());
+        match file.read_at(buffer.get_mut(..wanted).unwrap_or_default(), checksum.len) {
+            Ok(0) => break,
+            Ok(read) => checksum = checksum.with(buffer.get(..read).unwrap_or_default()),
+            Err(error) if is_unreadable(&error) => return Ok(None),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Some(checksum))
+}

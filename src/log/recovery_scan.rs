@@ -1,0 +1,223 @@
+//! Recovery after a crash: reads the segments from the recovery point on, rebuilds their indexes and producers, and drops an unfinished write.
+//!
+//! Below the recovery point only the headers of large batches are read. Bad bytes are an unfinished write if they lie above the recovery point
+//! and either nothing intact follows them or they contain an unwritten sector; the log ends there. All other bad bytes are damage: they
+//! stay, and so does everything behind them.
+
+use std::io;
+use std::path::Path;
+
+use super::integrity::blocks::{Block, Point};
+use super::integrity::scan::{Depth, FoundBatch, Unchecked, looks_torn, scan_unchecked};
+use super::leader_epoch_cache::LeaderEpochCache;
+use super::log_segment::{LARGEST_RELATIVE_OFFSET, LogSegment, Walked};
+use super::partition_log::remove_files;
+use super::producer_recovery::{
+    ProducerSnapshots, Replayed, Sources, record_producer, snapshot_path, write_snapshot,
+};
+use super::recovery::OpenLog;
+use crate::disk::storage::{File, Storage};
+use crate::types::{LeaderEpoch, Offset};
+
+/// Where a recovery begins, of segments in their order. One that ends at the recovery point is looked at too: it may have
+/// been rolled since, and its indexes not synced.
+pub(super) fn first_to_read(bases: impl Iterator<Item = Offset>, recovery_point: Offset) -> usize {
+    let before = bases.take_while(|base| *base < recovery_point).count();
+    before.saturating_sub(1)
+}
+
+pub(super) struct Recovery<'a> {
+    pub(super) storage: &'a dyn Storage,
+    pub(super) dir: &'a Path,
+    pub(super) open: &'a OpenLog,
+    /// As the manifest and the checkpoint have them.
+    pub(super) recorded_epochs: &'a LeaderEpochCache,
+    pub(super) epochs: LeaderEpochCache,
+    /// As of the batch that is being read.
+    pub(super) producers: Replayed,
+    pub(super) last_epoch: Option<LeaderEpoch>,
+    pub(super) progress: &'a dyn Fn(u64),
+}
+
+impl Recovery<'_> {
+    /// Reads the segments from index `first` on, and returns the log end.
+    pub(super) fn run(
+        &mut self,
+        segments: &mut Vec<LogSegment>,
+        first: usize,
+        found: &mut ProducerSnapshots<'_>,
+    ) -> io::Result<Offset> {
+        let recovery_point = self.open.recovery_point;
+        let from = segments
+            .get(first)
+            .map_or(Offset::ZERO, LogSegment::base_offset);
+        // Snapshots from here on may be of a log that was truncated since.
+        found.remove_beyond(from)?;
+        let sources = Sources {
+            storage: self.storage,
+            snapshots: found,
+            epochs: self.recorded_epochs,
+            log_start: self.open.log_start,
+        };
+        (self.producers, _) = sources.producers_at(segments, from)?;
+        self.last_epoch = self.recorded_epochs.epoch_of(from.plus(-1));
+        let (mut at, mut end, mut before) = (first, Offset::ZERO, Offset::ZERO);
+        let mut snapshots = Vec::new();
+        loop {
+            let next_base = segments.get(at + 1).map(LogSegment::base_offset);
+            let Some(segment) = segments.get_mut(at) else {
+                break;
+            };
+            let base_offset = segment.base_offset();
+            // A gap is legitimate where compaction made it; elsewhere the end of the previous segment is lost, if that could
+            // reach so far. Kafka compacts above the recovery point, too.
+            let by_kafka = self.open.config.cleanup_policy.compact && !self.open.has_journal;
+            let could_reach = base_offset.0.saturating_sub(before.0) - 1 <= LARGEST_RELATIVE_OFFSET;
+            let is_gap =
+                base_offset > end && base_offset > recovery_point && could_reach && !by_kafka;
+            before = base_offset;
+            if at > first && (base_offset < end || is_gap) {
+                break;
+            }
+            if at > first && self.producers.unknown_from.is_none() {
+                let path = snapshot_path(self.dir, base_offset);
+                snapshots.push(write_snapshot(self.storage, &path, &self.producers.state)?);
+            }
+            let is_whole = self.recover(segment, next_base)?;
+            end = segment.state().blocks.end().offset;
+            at += 1;
+            if !is_whole {
+                break;
+            }
+        }
+        for segment in segments.drain(at.max(1)..) {
+            tracing::warn!(file = %segment.path(".log").display(), "a segment behind the end of the log is removed");
+            remove_files(self.storage, &segment.files())?;
+        }
+        // Only the last segment is appended to. The others will not be recovered again, so their indexes are synced here.
+        for segment in segments.iter_mut().rev().skip(1) {
+            snapshots.extend(segment.retire(self.storage)?);
+        }
+        snapshots.iter().try_for_each(|file| file.sync_data())?;
+        Ok(end)
+    }
+
+    /// Returns false if the segment's end was an unfinished write.
+    fn recover(&mut self, segment: &mut LogSegment, next_base: Option<Offset>) -> io::Result<bool> {
+        let known_largest = segment.confirmed_largest();
+        segment.start_empty();
+        segment.set_lacks_indexes(false);
+        segment.suspect_reserve();
+        segment.reset_aborted(self.storage)?;
+        let mut listed = segment.all_offsets();
+        while let Some(step) = segment.walk(self.storage, self.recorded_epochs, &mut listed)? {
+            match step {
+                Walked::Batches(batches) => batches
+                    .iter()
+                    .try_for_each(|batch| self.record(segment, batch))?,
+                Walked::Damage(first) => self.producers.on_damage(first),
+            }
+        }
+        segment.keep_largest(known_largest);
+        let is_whole = self.recover_unlisted(segment, next_base)?;
+        if !is_whole {
+            let valid = segment.state().blocks.end().position;
+            tracing::warn!(
+                file = %segment.path(".log").display(),
+                bytes = segment.size() - valid,
+                "the end of a log was not whole and is cut off"
+            );
+            segment.truncate_to_blocks(self.storage)?;
+        }
+        Ok(is_whole)
+    }
+
+    /// Scans the bytes behind the last block in the manifest.
+    fn recover_unlisted(
+        &mut self,
+        segment: &mut LogSegment,
+        next_base: Option<Offset>,
+    ) -> io::Result<bool> {
+        let (file, recovery_point) = (segment.file(self.storage)?, self.open.recovery_point);
+        let end = Point {
+            position: segment.size(),
+            offset: next_base
+                .filter(|next| *next <= recovery_point)
+                .unwrap_or(Offset(i64::MAX)),
+        };
+        loop {
+            let mut start = segment.state().blocks.end();
+            if start.position >= end.position {
+                return Ok(true);
+            }
+            let stretch = Unchecked {
+                segment: segment.base_offset(),
+                start,
+                end,
+                previous_epoch: self.last_epoch,
+                epochs: self.recorded_epochs,
+                epochs_known_below: recovery_point,
+                is_dense_tail: !self.open.config.cleanup_policy.compact
+                    && start.offset >= self.open.log_start,
+            };
+            let scanned =
+                scan_unchecked(Some(&*file), &stretch, Depth::HeadersBelow(recovery_point))?;
+            let mut batches = scanned.batches.iter().peekable();
+            for mut block in scanned.blocks {
+                if block.is_damaged() {
+                    let Some(offset) = self.end_of_damage(&*file, start, block)? else {
+                        return Ok(false);
+                    };
+                    block.end.offset = offset;
+                    self.producers.on_damage(start.offset);
+                }
+                while let Some(batch) = batches.next_if(|batch| batch.end() <= block.end.position) {
+                    self.record(segment, batch)?;
+                }
+                segment.record_block(block);
+                start = block.end;
+            }
+        }
+    }
+
+    /// The offset at which bad bytes end; `None` if they are an unfinished write.
+    fn end_of_damage(
+        &self,
+        file: &dyn File,
+        start: Point,
+        block: Block,
+    ) -> io::Result<Option<Offset>> {
+        let recovery_point = self.open.recovery_point;
+        let is_open_ended = block.end.offset == Offset(i64::MAX);
+        if start.offset < recovery_point {
+            return Ok(Some(if is_open_ended {
+                recovery_point
+            } else {
+                block.end.offset
+            }));
+        }
+        let is_unfinished = is_open_ended || looks_torn(file, start.position, block.end.position)?;
+        Ok((!is_unfinished).then_some(block.end.offset))
+    }
+
+    fn record(&mut self, segment: &mut LogSegment, batch: &FoundBatch) -> io::Result<()> {
+        let header = &batch.header;
+        if let Some(aborted) = record_producer(&mut self.producers.state, header, batch.marker) {
+            segment.record_aborted(self.storage, aborted)?;
+        }
+        (self.progress)(u64::from(batch.size));
+        let (epoch, from) = (header.leader_epoch, header.base_offset);
+        if self.epochs.epoch_of(from) != Some(epoch) {
+            // The checkpoint's entries from here on are of a log that was truncated since.
+            self.epochs.truncate_from_end(from);
+        }
+        self.epochs.assign(epoch, from);
+        self.last_epoch = Some(epoch);
+        segment.index_batch(
+            batch.position,
+            header,
+            self.open.config.index_interval_bytes,
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,293 @@
+//! What a replica does about damage in its own log: when it tries a repair, and what role it may have meanwhile.
+//!
+//! Most repairs take milliseconds and change no role. If one takes longer, a leader hands over to an in-sync replica and a follower
+//! leaves the ISR; a replica outside the ISR does not join. None of this happens if the other replicas have the same damage, because
+//! the partition would become unavailable for nothing.
+
+use std::collections::BTreeSet;
+
+use crate::controller::PartitionState;
+use crate::state_machine::Tick;
+use crate::types::{NodeId, Offset};
+
+/// How long a damaged replica keeps its role.
+const GRACE_MS: i64 = 3_000;
+const FIRST_RETRY_MS: i64 = 100;
+const LONGEST_RETRY_MS: i64 = 5_000;
+/// While every replica has answered and none has a copy.
+const LONGEST_HOPELESS_RETRY_MS: i64 = 30_000;
+
+/// What a follower reports to its leader in place of its log start offset. An earlier release takes these values for a follower
+/// that has nothing to offer to consumers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FollowerAlert {
+    /// The follower asks to stay outside the ISR.
+    Damaged,
+    /// The follower was told to truncate committed records, and refuses.
+    KeepsCommitted,
+}
+
+impl FollowerAlert {
+    pub fn as_log_start(self) -> Offset {
+        match self {
+            Self::Damaged => Offset(i64::MAX),
+            Self::KeepsCommitted => Offset(i64::MAX - 1),
+        }
+    }
+
+    pub fn of(log_start: Offset) -> Option<Self> {
+        let all = [Self::Damaged, Self::KeepsCommitted];
+        all.into_iter()
+            .find(|alert| alert.as_log_start() == log_start)
+    }
+}
+
+/// Why damage remains after a repair.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Shortfall {
+    pub unreachable: BTreeSet<NodeId>,
+    /// These replicas have batches at the damaged offsets that do not fit into this log.
+    pub mismatched: BTreeSet<NodeId>,
+    /// These replicas have damage or a gap at the same offsets.
+    pub no_better: BTreeSet<NodeId>,
+}
+
+impl Shortfall {
+    /// Adds the shortfall of another segment.
+    pub fn add(&mut self, other: Self) {
+        self.unreachable.extend(other.unreachable);
+        self.mismatched.extend(other.mismatched);
+        self.no_better.extend(other.no_better);
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum RepairStatus {
+    Repairing,
+    /// These replicas may have a copy, and cannot be reached.
+    Waiting(Vec<NodeId>),
+    /// Every replica has answered, and none has a copy.
+    NoCopy,
+    /// The repair cannot be written. Holds the error.
+    Failing(String),
+}
+
+/// What the driver has to do now.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct RepairActions {
+    pub attempt: bool,
+    pub yield_leadership: bool,
+    /// Truncate the log at the damage and fetch the rest from the leader again.
+    pub recopy: bool,
+}
+
+/// Exists while a replica has damage.
+#[derive(Debug, Clone)]
+pub(crate) struct Repair {
+    next_attempt: Tick,
+    retry_ms: i64,
+    is_attempting: bool,
+    /// The end of the grace period. A leader that was refused asks again after another one.
+    keeps_role_until: Tick,
+    /// Of the last attempt that ran to its end.
+    shortfall: Option<Shortfall>,
+    error: Option<String>,
+    is_unfit: bool,
+    /// Another in-sync replica should serve the partition instead of this one.
+    has_better_replica: bool,
+}
+
+impl Repair {
+    pub fn new(now: Tick) -> Self {
+        Self {
+            next_attempt: now,
+            retry_ms: FIRST_RETRY_MS,
+            is_attempting: false,
+            keeps_role_until: now.plus_ms(GRACE_MS),
+            shortfall: None,
+            error: None,
+            is_unfit: false,
+            has_better_replica: true,
+        }
+    }
+
+    pub fn status(&self) -> RepairStatus {
+        match (&self.error, &self.shortfall) {
+            (Some(error), _) => RepairStatus::Failing(error.clone()),
+            (None, None) => RepairStatus::Repairing,
+            (None, Some(shortfall)) if shortfall.unreachable.is_empty() => RepairStatus::NoCopy,
+            (None, Some(shortfall)) => {
+                RepairStatus::Waiting(shortfall.unreachable.iter().copied().collect())
+            }
+        }
+    }
+
+    /// Whether readers should stop retrying: no replica has a copy, and no other replica will take over.
+    pub fn is_hopeless(&self) -> bool {
+        self.status() == RepairStatus::NoCopy && !self.has_better_replica
+    }
+
+    /// Whether this follower asks to stay outside the ISR.
+    pub fn is_unfit(&self) -> bool {
+        self.is_unfit
+    }
+
+    /// More damage has been found, for which there may be a copy.
+    pub fn on_more_damage(&mut self, now: Tick) {
+        (self.next_attempt, self.retry_ms, self.shortfall) = (now, FIRST_RETRY_MS, None);
+    }
+
+    pub fn on_attempt_started(&mut self) {
+        self.is_attempting = true;
+    }
+
+    /// `Ok(None)`: the log was not ready, or has changed meanwhile.
+    pub fn on_attempt_ended(&mut self, outcome: Result<Option<Shortfall>, String>, now: Tick) {
+        self.is_attempting = false;
+        self.error = outcome.as_ref().err().cloned();
+        if let Ok(Some(shortfall)) = outcome {
+            self.shortfall = Some(shortfall);
+        }
+        self.next_attempt = now.plus_ms(self.retry_ms);
+        let longest = match self.status() {
+            RepairStatus::NoCopy => LONGEST_HOPELESS_RETRY_MS,
+            _ => LONGEST_RETRY_MS,
+        };
+        self.retry_ms = (self.retry_ms * 2).min(longest);
+    }
+
+    fn may_be_better(&self, node: NodeId) -> bool {
+        self.shortfall
+            .as_ref()
+            .is_none_or(|shortfall| !shortfall.no_better.contains(&node))
+    }
+
+    pub fn review(&mut self, me: NodeId, partition: &PartitionState, now: Tick) -> RepairActions {
+        let mut actions = RepairActions {
+            attempt: !self.is_attempting && now >= self.next_attempt,
+            ..RepairActions::default()
+        };
+        let (leader, is_in_sync) = (partition.leader, partition.isr.contains(&me));
+        let is_overdue = now >= self.keeps_role_until;
+        self.is_unfit = leader != me && self.may_be_better(leader) && (is_overdue || !is_in_sync);
+        self.has_better_replica = partition
+            .isr
+            .iter()
+            .any(|node| *node != me && self.may_be_better(*node));
+        if leader == me && is_overdue && self.has_better_replica {
+            self.keeps_role_until = now.plus_ms(GRACE_MS);
+            actions.yield_leadership = true;
+        }
+        let is_mismatched = self
+            .shortfall
+            .as_ref()
+            .is_some_and(|shortfall| shortfall.mismatched.contains(&leader));
+        if leader != me && is_mismatched && !is_in_sync && !self.is_attempting {
+            self.on_more_damage(now.plus_ms(LONGEST_RETRY_MS));
+            (actions.recopy, actions.attempt) = (true, false);
+        }
+        actions
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::node_list::NodeList;
+    use crate::types::LeaderEpoch;
+
+    const ME: NodeId = NodeId(1);
+
+    fn partition(leader: i32, isr: &[i32]) -> PartitionState {
+        let isr = isr.iter().copied().map(NodeId).collect();
+        PartitionState::new(
+            NodeList::from([1, 2, 3]),
+            isr,
+            NodeId(leader),
+            LeaderEpoch(0),
+        )
+    }
+
+    fn after(shortfall: Shortfall) -> Repair {
+        let mut repair = Repair::new(Tick(0));
+        repair.on_attempt_started();
+        repair.on_attempt_ended(Ok(Some(shortfall)), Tick(0));
+        repair
+    }
+
+    fn nodes(ids: &[i32]) -> BTreeSet<NodeId> {
+        ids.iter().copied().map(NodeId).collect()
+    }
+
+    #[test]
+    fn a_replica_gives_up_its_role_only_to_a_better_one_and_only_after_the_grace_period() {
+        // The leader, the ISR, the replicas with the same damage and the time; then whether it yields, and whether it is unfit.
+        for (leader, isr, no_better, at, expected) in [
+            (1, &[1, 2, 3][..], &[][..], 2_999, (false, false)),
+            (1, &[1, 2, 3], &[], 3_000, (true, false)),
+            (1, &[1, 2, 3], &[2], 3_000, (true, false)),
+            (1, &[1, 2], &[2], 3_000, (false, false)),
+            (1, &[1], &[], 3_000, (false, false)),
+            (2, &[1, 2, 3], &[], 2_999, (false, false)),
+            (2, &[1, 2, 3], &[], 3_000, (false, true)),
+            (2, &[2, 3], &[], 0, (false, true)),
+            (2, &[2, 3], &[2], 3_000, (false, false)),
+        ] {
+            let mut repair = after(Shortfall {
+                no_better: nodes(no_better),
+                ..Shortfall::default()
+            });
+            let actions = repair.review(ME, &partition(leader, isr), Tick(at));
+            assert_eq!(
+                (actions.yield_leadership, repair.is_unfit()),
+                expected,
+                "{leader} {isr:?} {no_better:?} {at}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_log_that_differs_from_the_leaders_is_copied_again_once_it_is_outside_the_isr() {
+        let mismatched = || {
+            after(Shortfall {
+                mismatched: nodes(&[2]),
+                ..Shortfall::default()
+            })
+        };
+        for (leader, isr, recopies) in [
+            (2, &[1, 2][..], false),
+            (3, &[2, 3], false),
+            (2, &[2, 3], true),
+        ] {
+            assert_eq!(
+                mismatched()
+                    .review(ME, &partition(leader, isr), Tick(0))
+                    .recopy,
+                recopies,
+                "{leader} {isr:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn attempts_back_off_until_more_damage_is_found() {
+        let mut repair = Repair::new(Tick(0));
+        let mut attempts = Vec::new();
+        for now in (0..12_000).step_by(100).map(Tick) {
+            if repair.review(ME, &partition(1, &[1]), now).attempt {
+                attempts.push(now.0);
+                repair.on_attempt_ended(
+                    Ok(Some(Shortfall {
+                        unreachable: nodes(&[2]),
+                        ..Shortfall::default()
+                    })),
+                    now,
+                );
+            }
+        }
+        assert_eq!(attempts, [0, 100, 300, 700, 1_500, 3_100, 6_300, 11_300]);
+        assert_eq!(repair.status(), RepairStatus::Waiting(vec![NodeId(2)]));
+        repair.on_more_damage(Tick(12_000));
+        assert!(repair.review(ME, &partition(1, &[1]), Tick(12_000)).attempt);
+    }
+}

@@ -1,0 +1,169 @@
+//! What happens to a file.
+
+use std::collections::BTreeMap;
+use std::io::IoSlice;
+use std::path::{Path, PathBuf};
+
+use super::{Mistake, Occasion};
+use crate::disk::storage::{OpenMode, Storage};
+use crate::sim::chance::Chance;
+use crate::sim::disk::SimDisk;
+
+const SECTOR_BYTES: usize = 512;
+
+/// The files of a partition's folder and of the log directory around it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Snapshot(BTreeMap<PathBuf, Vec<u8>>);
+
+impl Snapshot {
+    pub(super) fn of(disk: &SimDisk, folder: &Path) -> Self {
+        let mut files = disk.files_in(folder);
+        files.extend(disk.files_in(folder.parent().unwrap()));
+        // The ensemble's simulation covers the directory's identity.
+        files.retain(|path, _| !path.ends_with("meta.properties"));
+        Self(files)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Flipped,
+    Zeroed,
+    Truncated,
+    Missing,
+    Outdated,
+    Unreadable,
+}
+
+#[derive(Debug)]
+#[expect(dead_code, reason = "printed among the events of a run")]
+pub(super) struct Harm {
+    file: PathBuf,
+    kind: Kind,
+    position: usize,
+    /// The end of the log may be lost without a trace on this disk.
+    pub(super) may_hide_loss: bool,
+    /// The file ties the log to the directory's checkpoints.
+    pub(super) is_of_identity: bool,
+}
+
+pub(super) fn overwrite(disk: &SimDisk, path: &Path, bytes: &[u8]) {
+    let file = disk.open(path, OpenMode::Create).unwrap();
+    file.write_at(&mut [IoSlice::new(bytes)], 0).unwrap();
+    file.truncate(bytes.len() as u64).unwrap();
+    file.sync_data().unwrap();
+}
+
+fn remove(disk: &SimDisk, path: &Path) {
+    disk.remove_file(path).unwrap();
+    disk.sync_dir(path.parent().unwrap()).unwrap();
+}
+
+fn is_named(path: &Path, part: &str) -> bool {
+    path.file_name().unwrap().to_string_lossy().contains(part)
+}
+
+impl Harm {
+    pub(super) fn inflict(
+        disk: &SimDisk,
+        folder: &Path,
+        earlier: &Snapshot,
+        (mistake, occasion): (Mistake, Occasion),
+        chance: &mut Chance,
+    ) -> Self {
+        put_back(disk, folder, mistake);
+        let mut files = Snapshot::of(disk, folder).0;
+        // Only a start reads the journal.
+        files.retain(|path, _| occasion != Occasion::Running || !is_named(path, "journal"));
+        let is_segment =
+            |path: &PathBuf| path.extension().is_some_and(|extension| extension == "log");
+        let segments: Vec<PathBuf> = files
+            .keys()
+            .filter(|path| is_segment(path))
+            .cloned()
+            .collect();
+        let candidates = match mistake {
+            Mistake::UncheckedLogStart => files
+                .keys()
+                .filter(|path| is_named(path, "log-start"))
+                .cloned()
+                .collect(),
+            _ if chance.permille(500) && !segments.is_empty() => segments.clone(),
+            _ => files.keys().cloned().collect(),
+        };
+        let file = candidates[chance.below(candidates.len() as u64) as usize].clone();
+        let mut bytes = files[&file].clone();
+        let position = chance.below(bytes.len() as u64 + 1).saturating_sub(1) as usize;
+        let is_closed = segments.iter().rev().skip(1).any(|closed| *closed == file);
+        let kinds = [
+            Kind::Flipped,
+            Kind::Flipped,
+            Kind::Zeroed,
+            Kind::Truncated,
+            Kind::Missing,
+            Kind::Outdated,
+            Kind::Unreadable,
+        ];
+        let kind = match chance.pick(&kinds).unwrap() {
+            // A simulated file stays unreadable even where it is overwritten, so this is only for files that are replaced as a whole.
+            Kind::Unreadable if !is_closed && !is_named(&file, "checkpoint") => Kind::Flipped,
+            kind => kind,
+        };
+        match kind {
+            Kind::Flipped => bytes
+                .iter_mut()
+                .skip(position)
+                .take(1)
+                .for_each(|byte| *byte ^= 1 << chance.below(8)),
+            Kind::Zeroed => bytes
+                .iter_mut()
+                .skip(position / SECTOR_BYTES * SECTOR_BYTES)
+                .take(SECTOR_BYTES)
+                .for_each(|byte| *byte = 0),
+            Kind::Truncated => bytes.truncate(position),
+            Kind::Outdated => bytes = earlier.0.get(&file).cloned().unwrap_or_default(),
+            Kind::Missing => remove(disk, &file),
+            Kind::Unreadable => disk.make_unreadable(&file),
+        }
+        if !matches!(kind, Kind::Missing | Kind::Unreadable) {
+            overwrite(disk, &file, &bytes);
+        }
+        let is_of_identity = is_named(&file, "partition.metadata");
+        let holds_tail = segments.iter().rev().take(2).any(|last| *last == file)
+            || is_named(&file, "journal")
+            || is_of_identity;
+        Self {
+            may_hide_loss: holds_tail && occasion != Occasion::Stopped,
+            is_of_identity,
+            file,
+            kind,
+            position,
+        }
+    }
+}
+
+/// Removes the protection that a mistake is about.
+fn put_back(disk: &SimDisk, folder: &Path, mistake: Mistake) {
+    for (path, bytes) in Snapshot::of(disk, folder).0 {
+        match mistake {
+            Mistake::NoManifest | Mistake::UncheckedLogStart if is_named(&path, "manifest") => {
+                remove(disk, &path)
+            }
+            Mistake::UncheckedLogStart if is_named(&path, "checkpoint.copy") => remove(disk, &path),
+            Mistake::UncheckedLogStart if is_named(&path, "log-start") => {
+                let text = String::from_utf8_lossy(&bytes);
+                let lines: Vec<&str> = text
+                    .lines()
+                    .skip(2)
+                    .filter(|line| !line.starts_with("#crc"))
+                    .collect();
+                overwrite(
+                    disk,
+                    &path,
+                    format!("0\n{}\n{}\n", lines.len(), lines.join("\n")).as_bytes(),
+                );
+            }
+            _ => {}
+        }
+    }
+}

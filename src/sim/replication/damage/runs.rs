@@ -1,0 +1,160 @@
+//! A few seeds in every test run, each mistake that must be found, and damage on all replicas at once.
+
+use super::harm::overwrite;
+use super::{Counts, DamageWorld, Mistake};
+use crate::protocol::record_batch::Batches;
+use crate::sim::disk::Luck;
+use crate::sim::soak::{self, from_environment};
+
+const STEPS: u64 = 6_000;
+
+fn run(seed: u64, mistake: Mistake) -> (DamageWorld, Result<(), String>) {
+    let mut world = DamageWorld::new(seed, mistake);
+    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.run(STEPS)));
+    (world, ended.unwrap_or_else(|_| Err("a panic".to_owned())))
+}
+
+#[test]
+fn one_damaged_node_costs_no_record_and_heals() {
+    let mut all = Counts::default();
+    for seed in 1..=30 {
+        let (world, result) = run(seed, Mistake::None);
+        assert_eq!(result, Ok(()), "seed {seed}");
+        all.harms += world.counts.harms;
+        all.repairs += world.counts.repairs;
+    }
+    assert!(
+        all.harms > 100 && all.repairs > 20,
+        "too little happened: {all:?}"
+    );
+}
+
+#[test]
+fn the_faults_of_earlier_releases_are_found() {
+    for (mistake, first_seed) in [
+        (Mistake::NoManifest, 1),
+        (Mistake::UncheckedLogStart, 1),
+        (Mistake::UnverifiedReads, 1),
+        (Mistake::FollowersObey, 1),
+        (Mistake::NoRepair, 1),
+    ] {
+        let mut runs = (first_seed..first_seed + 200).map(|seed| (seed, run(seed, mistake).1));
+        let (seed, error) = runs
+            .find(|(_, result)| result.is_err())
+            .unwrap_or_else(|| panic!("{mistake:?} is not found"));
+        println!(
+            "{mistake:?} is found by seed {seed}: {:.200}",
+            error.unwrap_err()
+        );
+        assert_eq!(
+            run(seed, Mistake::None).1,
+            Ok(()),
+            "seed {seed} fails without {mistake:?}, too"
+        );
+    }
+}
+
+#[test]
+fn replicas_that_are_all_damaged_in_different_places_lose_nothing() {
+    for seed in 1..=12 {
+        let mut world = DamageWorld::new(seed, Mistake::None);
+        (0..1_500).for_each(|_| world.step().unwrap());
+        world.come_to_rest().unwrap();
+        let replicas: Vec<usize> = world
+            .world
+            .cluster
+            .replicas()
+            .iter()
+            .map(|node| node.id as usize - 1)
+            .collect();
+        let folders: Vec<_> = replicas
+            .iter()
+            .map(|at| world.folder(*at).unwrap())
+            .collect();
+        let cluster = &mut world.world.cluster;
+        let end = cluster.nodes[replicas[0]]
+            .partition
+            .as_ref()
+            .unwrap()
+            .offsets()
+            .log_end
+            .0;
+        for (rank, (at, folder)) in replicas.iter().zip(&folders).enumerate() {
+            match seed % 2 {
+                0 => cluster.stop(*at, Luck::Everything),
+                _ => cluster.lose_power(*at, Luck::Everything),
+            }
+            cluster.nodes[*at].owes.1 = 0;
+            let disk = &cluster.nodes[*at].disk;
+            for (path, mut bytes) in disk
+                .files_in(folder)
+                .into_iter()
+                .filter(|(path, _)| path.extension().is_some_and(|it| it == "log"))
+            {
+                let batches: Vec<_> = Batches::new(&bytes).map(|batch| batch.unwrap().0).collect();
+                let mut position = 0;
+                for header in batches {
+                    // Batches have at most a few records, so no two replicas lose the same batch or adjacent ones.
+                    if header.base_offset.0 % 25 == rank as i64 * 5 && header.next_offset().0 < end
+                    {
+                        bytes[position + [7, 11, 15, 20, 62][seed as usize % 5]] ^= 2;
+                    }
+                    position += header.size_in_bytes();
+                }
+                overwrite(disk, &path, &bytes);
+            }
+        }
+        assert_eq!(world.come_to_rest(), Ok(()), "seed {seed}");
+        assert!(world.counts.repairs > 0, "seed {seed}");
+    }
+}
+
+/// `DOHLE_SIM_SEED=7 cargo test --lib sim::replication::damage::runs::replay -- --ignored --nocapture`
+#[test]
+#[ignore = "runs the seed of DOHLE_SIM_SEED"]
+fn replay() {
+    let (world, result) = run(
+        from_environment("DOHLE_SIM_SEED").expect("DOHLE_SIM_SEED"),
+        Mistake::None,
+    );
+    println!("{}", world.world.cluster.events.join("\n"));
+    assert_eq!(result, Ok(()));
+}
+
+/// `DOHLE_SIM_SECONDS=3600 cargo test --release --lib sim::replication::damage::runs::soak -- --ignored --nocapture`
+#[test]
+#[ignore = "runs for DOHLE_SIM_SECONDS"]
+fn soak() {
+    let threads = soak::soak(
+        |seed, (seeds, counts, failed): &mut (u64, Vec<Counts>, Vec<u64>)| {
+            let (world, result) = run(seed, Mistake::None);
+            if let Err(error) = result {
+                println!("seed {seed}: {error:.300}");
+                failed.push(seed);
+            }
+            *seeds += 1;
+            counts.push(world.counts);
+        },
+    );
+    let sum = |of: fn(&Counts) -> u64| {
+        threads
+            .iter()
+            .flat_map(|(_, counts, _)| counts)
+            .map(of)
+            .sum::<u64>()
+    };
+    let seeds: u64 = threads.iter().map(|(seeds, ..)| seeds).sum();
+    let failed: Vec<u64> = threads
+        .iter()
+        .flat_map(|(.., failed)| failed)
+        .copied()
+        .collect();
+    println!(
+        "{seeds} seeds, {} damaged files, {} repairs, {} yields, {} recopies",
+        sum(|one| one.harms),
+        sum(|one| one.repairs),
+        sum(|one| one.yields),
+        sum(|one| one.recopies)
+    );
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
