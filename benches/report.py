@@ -32,6 +32,7 @@ GOALS = {
     ("1,000 partitions, durable", "MB/s"): ("≥", 0.8, ("1,000 partitions", "dohle", "MB/s")),
     ("produce to consume, 1,000/s", "p50 ms"): ("≤", 0.4, None),
     ("produce to consume, 1,000/s", "p99 ms"): ("≤", 1.5, None),
+    ("beside the scrubber", "p99 ms scrubbing"): ("≤", 1.1, ("beside the scrubber", "dohle", "p99 ms alone")),
     ("compaction", "CPU s/GB"): ("≤", 1, ("compaction", "kafka", "CPU s/GB")),
     ("compaction", "until clean s"): ("≤", 1, ("compaction", "kafka", "until clean s")),
     ("100,000 partitions at rest", "RSS MB"): ("≤", 512, None),

@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import secured
-from brokers import free_port, let_the_disk_rest, metadata_request
+from brokers import Dohle, free_port, let_the_disk_rest, metadata_request
 from fetch import WORK, Failed, run
 from probe import FirstRecord
 
@@ -168,6 +168,36 @@ def forget(broker, topic):
             # What is not on the disk yet would stay.
             os.fsync(file.fileno())
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def cold_read(broker, records, size):
+    """The broker's CPU time for a consumer that reads from the disk, where dohle verifies every byte, and from the page cache."""
+    franz("create", broker, "-topic", "old")
+    rdkafka("produce", broker, "old", records, size)
+    forget(broker, "old")
+    figures = {}
+    for how in ("cold", "warm"):
+        seen, cpu_s = broker.cpu_during(lambda: rdkafka("consume", broker, "old", records, size))
+        figures |= {f"{how} MB/s": seen["mb_per_s"], f"{how} CPU s/GB": cpu_s / (records * size / 1e9)}
+    return figures
+
+
+def beside_scrubber(broker, records, old, size):
+    """Produce to consume at 1,000 records a second, without the scrubber and while it reads from the disk at its default speed.
+    Kafka has no scrubber, so its two figures show the noise."""
+    franz("create", broker, "-topic", "old")
+    rdkafka("produce", broker, "old", old, size)
+
+    def paced(how, bytes_per_second):
+        franz("create", broker, "-topic", how)
+        forget(broker, "old")
+        if isinstance(broker, Dohle):
+            subprocess.run([broker.binary, "configs", "set", "broker", f"log.scrub.max.bytes.per.second={bytes_per_second}",
+                            "log.scrub.interval.ms=1000", "--bootstrap-server", broker.bootstrap], check=True, stdout=subprocess.DEVNULL)
+        seen = latency_figures(franz("paced", broker, "-topic", how, "-records", records, "-warm-up", records // 3))
+        return {f"{figure} {how}": value for figure, value in seen.items()}
+
+    return paced("alone", 0) | paced("scrubbing", 8 << 20)
 
 
 def cold_beside_hot(broker, records, old, size):
@@ -409,6 +439,8 @@ def rows(few):
         ("TLS handshakes", lambda b: secured.handshakes(b, single // 2), PAGE_CACHE + secured.TLS, secured.TLS),
         ("beside 10,000 slow handshakes", lambda b: secured.beside_slow_handshakes(b, single, 10_000), PAGE_CACHE + secured.TLS,
          secured.TLS),
+        ("cold read 1 KiB", lambda b: cold_read(b, 2 * bulk, 1024), PAGE_CACHE, []),
+        ("beside the scrubber", lambda b: beside_scrubber(b, single, bulk, 1024), PAGE_CACHE, []),
         ("cold reads beside hot ones", lambda b: cold_beside_hot(b, single, 2 * bulk, 1024), PAGE_CACHE, []),
         ("compaction", lambda b: compaction(b, 3 * bulk, bulk // 2, 1024, "none"), PAGE_CACHE + CLEAN_AT_ONCE,
          CLEAN_AT_ONCE),

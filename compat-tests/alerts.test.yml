@@ -174,3 +174,46 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, limit: "max.connections", instance: "kafka-1:9404"}
             exp_annotations: {summary: "kafka-1:9404 refuses connections: max.connections"}
+  - name: LogDamageNotRepaired
+    interval: 1m
+    input_series:
+      - {series: 'dohle_log_damaged_replicas{instance="kafka-1:9404",status="no_copy"}', values: '0x5 2x20'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: LogDamageNotRepaired}
+      - eval_time: 17m
+        alertname: LogDamageNotRepaired
+        exp_alerts:
+          - exp_labels: {severity: page, status: "no_copy", instance: "kafka-1:9404"}
+            exp_annotations: {summary: "2 damaged replicas on kafka-1:9404 are not repaired (no_copy): run dohle explain"}
+  - name: LogDamageFound
+    interval: 1m
+    input_series:
+      - {series: 'dohle_log_damage_found_total{instance="at-startup"}', values: '1x100'}
+      - {series: 'process_start_time_seconds{instance="at-startup"}', values: '0x100'}
+      - {series: 'dohle_log_damage_found_total{instance="later"}', values: '0x80 1x20'}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: LogDamageFound
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: "at-startup"}
+            exp_annotations: {summary: "at-startup has found damaged log files: read its log and check its disk"}
+      - {eval_time: 70m, alertname: LogDamageFound}
+      - eval_time: 90m
+        alertname: LogDamageFound
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: "later"}
+            exp_annotations: {summary: "later has found damaged log files: read its log and check its disk"}
+  - name: ScrubOverdue
+    interval: 1m
+    input_series:
+      - {series: 'dohle_log_scrub_last_pass_time_seconds{instance="never"}', values: '0x20'}
+      - {series: 'process_start_time_seconds{instance="never"}', values: '-1209000x20'}
+      - {series: 'dohle_log_scrub_last_pass_time_seconds{instance="recently"}', values: '60x20'}
+      - {series: 'process_start_time_seconds{instance="recently"}', values: '-1209000x20'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: ScrubOverdue}
+      - eval_time: 15m
+        alertname: ScrubOverdue
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: "never"}
+            exp_annotations: {summary: "never has not verified all its logs for two weeks"}

@@ -36,6 +36,11 @@ groups:
         expr: dohle_log_dir_full == 1
         labels: {severity: page}
         annotations: {summary: "{{ $labels.dir }} on {{ $labels.instance }} refuses producers"}
+      - alert: LogDamageNotRepaired
+        expr: dohle_log_damaged_replicas > 0
+        for: 10m
+        labels: {severity: page}
+        annotations: {summary: "{{ $value }} damaged replicas on {{ $labels.instance }} are not repaired ({{ $labels.status }}): run dohle explain"}
       - alert: DiskFullSoon
         expr: predict_linear(dohle_log_dir_free_bytes[6h], 2 * 86400) < dohle_log_dir_min_free_bytes
         for: 30m
@@ -45,6 +50,15 @@ groups:
         expr: dohle_metadata_damage_total > 0
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.instance }} has found damaged metadata ({{ $labels.kind }}) since its start: read its log and check its disk"}
+      - alert: LogDamageFound
+        # Damage that is found at startup precedes the first scrape, so it is no increase.
+        expr: increase(dohle_log_damage_found_total[1h]) > 0 or (dohle_log_damage_found_total > 0 and time() - process_start_time_seconds < 3600)
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} has found damaged log files: read its log and check its disk"}
+      - alert: ScrubOverdue
+        expr: time() - (dohle_log_scrub_last_pass_time_seconds > 0 or (process_start_time_seconds and dohle_log_scrub_last_pass_time_seconds)) > 14 * 86400
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} has not verified all its logs for two weeks"}
       - alert: ServerNotReady
         expr: dohle_ready == 0
         for: 5m

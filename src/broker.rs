@@ -42,6 +42,7 @@ use crate::runtime::maintenance::{self, MaintenanceStop};
 use crate::runtime::metadata_repair;
 use crate::runtime::partitions::{Partitions, TopicConfigs};
 use crate::runtime::readiness::{Phase, Readiness};
+use crate::runtime::repairs;
 use crate::runtime::replica_fetcher::{FetcherParts, ReplicaFetchers};
 use crate::runtime::replication_quotas::ReplicationQuotas;
 use crate::runtime::share_coordinator::ShareCoordinators;
@@ -390,6 +391,7 @@ async fn start_node(
     let mut threads = start_threads(&node, &maintenance)?;
     threads.push(start_cleaner(&cleaner)?);
     threads.push(start_repairs(&node, &fetchers)?);
+    threads.push(repairs::jobs::start(&node).map_err(BrokerError::Thread)?);
     tokio::spawn(directory_assignments::run(
         Arc::clone(&node),
         shutdown.subscribe(),
@@ -565,7 +567,7 @@ fn start_repairs(
         tokio::runtime::Handle::current(),
     );
     let thread = std::thread::Builder::new().name("log-repairs".into());
-    let spawned = thread.spawn(move || crate::runtime::repairs::run(&node, &fetchers, &runtime));
+    let spawned = thread.spawn(move || repairs::run(&node, &fetchers, &runtime));
     spawned.map_err(BrokerError::Thread)
 }
 

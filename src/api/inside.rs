@@ -8,9 +8,11 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::RequestContext;
+use crate::explain::damage;
 use crate::explain::inside::{Question, TAG};
 use crate::explain::stalled_disk;
 use crate::runtime::disk_monitor;
+use crate::runtime::repairs::status::damaged_replicas;
 use crate::security::authorizer::CLUSTER;
 use crate::security::{Operation, ResourceType};
 
@@ -27,7 +29,23 @@ pub(super) fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTre
         let disks = json(disk_monitor::stalled_disks(&ctx.node));
         fields.extend(disks.map(|disks| (stalled_disk::TAG, disks.into())));
     }
+    if asked.contains_key(&damage::TAG) {
+        fields.extend(damaged(ctx).map(|replicas| (damage::TAG, replicas.into())));
+    }
     fields
+}
+
+fn damaged(ctx: &RequestContext) -> Option<Vec<u8>> {
+    const MAX_REPLICAS: usize = 1000;
+    const MAX_FILES: usize = 100;
+    let may = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
+    let mut replicas = may(ResourceType::Cluster, CLUSTER).then(|| damaged_replicas(&ctx.node))?;
+    replicas.retain(|replica| may(ResourceType::Topic, &replica.topic));
+    replicas.truncate(MAX_REPLICAS);
+    for replica in &mut replicas {
+        replica.files.truncate(MAX_FILES);
+    }
+    json(replicas)
 }
 
 fn json(told: impl Serialize) -> Option<Vec<u8>> {

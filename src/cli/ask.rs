@@ -8,6 +8,7 @@ use dohle::config::{BrokerConfig, ClientAuth, PAGES};
 use dohle::net::http_access::path_of_owners_token;
 use dohle::net::https;
 use dohle::security::http_login;
+use serde::de::DeserializeOwned;
 
 use super::complain;
 
@@ -74,17 +75,45 @@ pub(super) fn change(
     request: &str,
     user: Option<&str>,
 ) -> Result<Answer, String> {
-    let shown = match (user, &config.http_token) {
-        (Some(user), _) => Some(http_login::basic(user, &password(config, user)?)),
-        (None, Some(token)) => Some(format!("Bearer {}", token.text())),
-        (None, None) => owners_token(config)?.map(|token| format!("Bearer {token}")),
-    };
-    let header = shown.map(|shown| authorization(&shown));
-    let dial: Dial = match user.is_some() || config.http_token.is_some() {
-        true => https::dial,
-        false => https::dial_to_read,
-    };
-    ask_node(config, request, &header.unwrap_or_default(), dial)
+    Session::open(config, user)?.send(request)
+}
+
+/// Several requests with the credentials of `change`. The password is read only once.
+pub(super) struct Session<'a> {
+    config: &'a BrokerConfig,
+    header: String,
+    dial: Dial,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn open(config: &'a BrokerConfig, user: Option<&str>) -> Result<Self, String> {
+        let shown = match (user, &config.http_token) {
+            (Some(user), _) => Some(http_login::basic(user, &password(config, user)?)),
+            (None, Some(token)) => Some(format!("Bearer {}", token.text())),
+            (None, None) => owners_token(config)?.map(|token| format!("Bearer {token}")),
+        };
+        let header = shown.map(|shown| authorization(&shown)).unwrap_or_default();
+        let dial: Dial = match user.is_some() || config.http_token.is_some() {
+            true => https::dial,
+            false => https::dial_to_read,
+        };
+        Ok(Self {
+            config,
+            header,
+            dial,
+        })
+    }
+
+    fn send(&self, request: &str) -> Result<Answer, String> {
+        ask_node(self.config, request, &self.header, self.dial)
+    }
+
+    pub(super) fn json<T: DeserializeOwned>(&self, request: &str) -> Result<T, String> {
+        let body = successful(self.config, self.send(request)?)?;
+        let address = &self.config.http_listen;
+        serde_json::from_str(&body)
+            .map_err(|error| format!("{address}: unexpected response: {error}"))
+    }
 }
 
 /// The same, where anything but a change made is an error.
@@ -93,12 +122,20 @@ pub(super) fn changed(
     request: &str,
     user: Option<&str>,
 ) -> Result<(), String> {
-    match change(config, request, user)? {
-        answer if answer.status == 200 => Ok(()),
+    successful(config, change(config, request, user)?).map(drop)
+}
+
+fn successful(config: &BrokerConfig, answer: Answer) -> Result<String, String> {
+    match answer {
+        answer if answer.status == 200 => Ok(answer.body),
         answer if answer.status == 401 => Err(format!(
             "{}: {}\nRun it with the options of the node (--config FILE) as the owner of its data, or with --user NAME",
             config.http_listen,
             answer.body.trim()
+        )),
+        answer if answer.body.trim().is_empty() => Err(format!(
+            "{}: HTTP status {}: the node may still be starting, or run an earlier release",
+            config.http_listen, answer.status
         )),
         answer => Err(answer.body.trim().to_owned()),
     }

@@ -30,7 +30,7 @@ pub enum ClientCommand {
     Reassign(reassign::Reassign),
     /// Transactional ids and open transactions
     Transactions(transactions::Transactions),
-    /// What logs take on disks, and how they are trimmed
+    /// Show the sizes of logs, trim them, and verify their files
     Log(log::Log),
     /// Say why a group lags, or why a partition has no leader
     Explain(explain::Explain),

@@ -6,7 +6,9 @@ use std::io::IsTerminal as _;
 use clap::{Args, Subcommand};
 use dohle::client::Client;
 use dohle::explain::inside::ClientActivity;
-use dohle::explain::{Answer, Finding, broker, client, cluster, disk, group, partition, retention};
+use dohle::explain::{
+    Answer, Finding, broker, client, cluster, damage, disk, group, partition, retention,
+};
 use dohle::facts;
 use serde_json::json;
 
@@ -146,7 +148,8 @@ fn run_one(what: What) -> Result<(), String> {
         What::Partition { partition, asked } => partitions(&partition, &asked),
         What::Broker { id, asked } => tell(&asked, async |client| {
             let found = facts::broker(client, id).await?;
-            let findings = broker::explain(&found);
+            let damaged = facts::damage_on_brokers(client, std::slice::from_ref(&found)).await;
+            let findings = damage::explain(damaged, broker::explain(&found));
             let findings = facts::with_stalled_disks(client, &[found], findings).await;
             Ok(Answer::of(findings, broker::well(id)))
         }),
@@ -186,6 +189,7 @@ fn all(asked: &Asked) -> Result<(), String> {
         let partitions = facts::troubled(client, TOPICS).await?;
         let disks = facts::troubled_disks(client).await;
         let findings = cluster::explain(&brokers, &partitions, &disks);
+        let findings = damage::explain(facts::damage_on_brokers(client, &brokers).await, findings);
         let findings = facts::with_stalled_disks(client, &brokers, findings).await;
         Ok(Answer::of(findings, cluster::WELL.to_owned()))
     })
@@ -195,6 +199,7 @@ fn partitions(asked_for: &str, asked: &Asked) -> Result<(), String> {
     tell(asked, async |client| {
         let facts = facts::partitions(client, asked_for).await?;
         let findings = facts.iter().flat_map(partition::explain).collect();
+        let findings = damage::explain(facts::damage_in_partitions(client, &facts).await, findings);
         Ok(behind_quorum(client, findings, partition::well(asked_for)).await)
     })
 }

@@ -212,7 +212,7 @@ fn absolute(file: &Path) -> Result<String, String> {
 }
 
 /// As a part of a URL.
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {

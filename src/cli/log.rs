@@ -1,4 +1,4 @@
-//! `dohle log`: what logs take on the brokers' disks, and how their beginning is cut off.
+//! `dohle log`: the sizes of logs and the deletion of old records. `verify` and `skip` are in `log_damage`.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::connect::{ConnectArgs, Failure, all_well};
 use super::output::{OutputArgs, Rows};
+use super::{NodeArgs, log_damage};
 
 const WITHIN_MS: i32 = 30_000;
 
@@ -54,10 +55,31 @@ enum Action {
         #[command(flatten)]
         connect: ConnectArgs,
     },
+    /// Check the segments and indexes of one broker for damage; fails while damage remains
+    ///
+    /// A running broker reads its files now, without a throttle, and repairs them from other replicas. The files of a stopped broker are only read.
+    Verify(log_damage::Verify),
+    /// Give up damaged records of which no replica has a good copy
+    ///
+    /// Run it against the broker with the damaged replica. It shows the offsets that will be lost, and asks for confirmation.
+    Skip(log_damage::Skip),
+}
+
+impl Log {
+    /// The options of a command that works on one node.
+    pub(super) fn node(&mut self) -> Option<&mut NodeArgs> {
+        match &mut self.action {
+            Action::Verify(verify) => Some(&mut verify.node),
+            Action::Skip(skip) => Some(&mut skip.node),
+            Action::Dirs { .. } | Action::Sizes { .. } | Action::Trim { .. } => None,
+        }
+    }
 }
 
 pub fn run(log: Log) -> Result<(), String> {
     match log.action {
+        Action::Verify(verify) => log_damage::verify(verify),
+        Action::Skip(skip) => log_damage::skip(skip),
         Action::Dirs { output, connect } => connect.run(async |client| {
             dirs(&read(client).await?).print(output);
             Ok(())

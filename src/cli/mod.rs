@@ -23,6 +23,7 @@ mod import;
 mod kafka;
 mod link;
 mod log;
+mod log_damage;
 mod output;
 mod produce;
 mod progress;
@@ -165,6 +166,14 @@ impl Cli {
     fn options(&mut self) -> OptionArgs {
         let mut options = std::mem::take(&mut self.options);
         options.config = options.config.or(self.file.take());
+        if let Some(Command::Client(client_command::ClientCommand::Log(log))) = &mut self.command
+            && let Some(node) = log.node()
+        {
+            let behind = node.take();
+            options.set.extend(behind.set);
+            options.config = behind.config.or(options.config);
+            node.options = std::mem::take(&mut options);
+        }
         let behind = match &mut self.command {
             // The options of a client are its own.
             None

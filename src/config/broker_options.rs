@@ -178,6 +178,8 @@ option_table! {
         log_retention_hours: i32 = "log.retention.hours" "168" Any, Hours, ReadOnly, [] "The same in hours.";
         log_retention_bytes: i64 = "log.retention.bytes" "-1" Any, Bytes, ClusterWide, [] "How much of a partition is kept; -1: everything.";
         log_retention_check_interval_ms: i64 = "log.retention.check.interval.ms" "300000" AtLeast(1), Ms, ReadOnly, [] "How often it is looked for what may go.";
+        log_scrub_max_bytes_per_second: i64 = "log.scrub.max.bytes.per.second" "8388608" AtLeast(0), Bytes, ClusterWide, [] "How fast the background scrubber reads segments to find damage, over all log directories. 0 disables the scrubber.";
+        log_scrub_interval_ms: i64 = "log.scrub.interval.ms" "604800000" AtLeast(1000), Ms, ClusterWide, [] "The longest time between the starts of two scrubber passes, unless a pass takes longer. A broker with little data repeats sooner.";
         log_cleanup_policy: CleanupPolicy = "log.cleanup.policy" "delete" Any, None, ClusterWide, [] "delete: old segments go; compact: the last record of each key stays; both by a comma.";
         log_cleaner_enable: bool = "log.cleaner.enable" "true" Any, None, ReadOnly, [] "Whether topics with cleanup.policy=compact are compacted.";
         transaction_max_timeout_ms: i32 = "transaction.max.timeout.ms" "900000" AtLeast(1), Ms, ReadOnly, [] "How long a transaction may take; one that is open for five minutes longer is counted as late.";

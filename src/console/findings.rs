@@ -15,8 +15,9 @@ use super::{NoPage, answer, clients, json, seen};
 use crate::controller::image::MetadataImage;
 use crate::controller::topic_image::PartitionState;
 use crate::explain::broker::{self, BrokerFacts};
+use crate::explain::damage::DamagedReplica;
 use crate::explain::partition::{self, PartitionFacts};
-use crate::explain::{Answer, Finding, client, cluster, disk, group, retention};
+use crate::explain::{Answer, Finding, client, cluster, damage, disk, group, retention};
 use crate::facts;
 use crate::security::{Operation, ResourceType};
 use crate::types::{NodeId, TopicPartition};
@@ -152,6 +153,8 @@ async fn explain(
             let brokers = facts::ask_brokers(&client, brokers).await;
             let disks = facts::troubled_disks(&client).await;
             let findings = cluster::explain(&brokers, &partitions, &disks);
+            let damaged = facts::damage_on_brokers(&client, &brokers).await;
+            let findings = with_damage(viewer, damaged, findings);
             let findings = facts::with_stalled_disks(&client, &brokers, findings).await;
             Ok(Answer::of(findings, cluster::WELL.to_owned()))
         }
@@ -160,7 +163,9 @@ async fn explain(
             brokers.retain(|facts| facts.id.to_string() == *id);
             let found = facts::ask_brokers(&client, brokers).await.pop();
             let found = found.ok_or_else(|| NoPage::None(format!("broker {id}")))?;
+            let damaged = facts::damage_on_brokers(&client, std::slice::from_ref(&found)).await;
             let (findings, well) = (broker::explain(&found), broker::well(found.id));
+            let findings = with_damage(viewer, damaged, findings);
             let findings = facts::with_stalled_disks(&client, &[found], findings).await;
             Ok(Answer::of(findings, well))
         }
@@ -195,6 +200,15 @@ async fn explain(
     }
 }
 
+fn with_damage(
+    viewer: &Viewer,
+    mut damaged: Vec<DamagedReplica>,
+    findings: Vec<Finding>,
+) -> Vec<Finding> {
+    damaged.retain(|replica| viewer.may_describe_cluster() && viewer.may_describe(&replica.topic));
+    damage::explain(damaged, findings)
+}
+
 /// Without a quorum the metadata stands still, and makes everything look well.
 fn behind_quorum(state: &ConsoleState, viewer: &Viewer, findings: Vec<Finding>) -> Vec<Finding> {
     let node = state.node().ok().filter(|_| viewer.may_describe_cluster());
@@ -214,6 +228,8 @@ async fn of_partitions(
         return Err(NoPage::None(format!("topic or partition {asked}")));
     }
     let findings = found.iter().flat_map(partition::explain).collect();
+    let damaged = facts::damage_in_partitions(&*state.client()?, &found).await;
+    let findings = with_damage(viewer, damaged, findings);
     Ok(Answer::of(
         behind_quorum(state, viewer, findings),
         partition::well(asked),

@@ -5,6 +5,8 @@
 pub mod broker;
 pub mod client;
 pub mod cluster;
+#[doc(hidden)]
+pub mod damage;
 pub mod disk;
 pub mod group;
 pub mod inside;

@@ -3,6 +3,7 @@
 //! Decides nothing. What only dohle's brokers tell (`explain/inside.rs`) is left out where they do not.
 
 mod broker;
+mod damage;
 mod disk;
 mod group;
 mod partition;
@@ -17,6 +18,8 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
 pub use broker::{ask_brokers, broker, brokers};
+#[doc(hidden)]
+pub use damage::{damage_in_partitions, damage_on_brokers};
 pub use disk::{disks, troubled_disks};
 pub use group::{LOOK_FOR, any_group, group};
 pub use partition::{partitions, troubled};

@@ -61,6 +61,8 @@ pub use claim::Admitted;
 pub use flush::{FlushPoint, FlushWork, JournalPart};
 pub(crate) use flush::{MANY_LOGS, flushed_together};
 pub use future_log::{CopyBounds, can_be_moved};
+#[doc(hidden)]
+pub use integrity::offline::verify_stopped;
 pub use journal::{Journal, JournalError};
 pub use journal_preparation::Urgency;
 pub use leader_epoch_cache::LeaderEpochCache;

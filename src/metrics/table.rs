@@ -77,6 +77,11 @@ metrics! {
     JOURNAL_FLUSH_DURATION: Histogram "dohle_log_journal_flush_duration_seconds" [] "One write and flush of a log directory's journal";
     JOURNAL_BYTES: Counter "dohle_log_journal_bytes_total" [] "Bytes of record batches written a second time, to a journal";
     COLD_READS: Counter "dohle_cold_reads_total" [] "Pieces of logs and indexes that a reader waited for since they were not in memory";
+    LOG_DAMAGED_REPLICAS: Gauge "dohle_log_damaged_replicas" ["status"] "Replicas on this broker with damaged files: repairing, waiting (for an unreachable replica), no_copy (on any replica) or failing (the repair cannot be written)";
+    LOG_DAMAGE_FOUND: Counter "dohle_log_damage_found_total" [] "Damaged ranges of segments, and damaged indexes, that this broker has detected";
+    LOG_SEGMENTS_REPAIRED: Counter "dohle_log_segments_repaired_total" [] "Damaged segments that were rewritten and are now intact";
+    LOG_SCRUBBED_BYTES: Counter "dohle_log_scrubbed_bytes_total" [] "Bytes of segments that the scrubber and dohle log verify have checked";
+    LOG_SCRUB_LAST_PASS: Gauge "dohle_log_scrub_last_pass_time_seconds" [] "When the scrubber last completed a pass over all replicas, in seconds since 1970; 0 if it has not since the start";
     COLD_READ_BYTES: Counter "dohle_cold_read_bytes_total" [] "Bytes in these pieces";
     COLD_READ_WAIT: Histogram "dohle_cold_read_wait_seconds" [] "How long a reader waited for such a piece";
     TOPIC_MESSAGES_IN: Counter "dohle_topic_messages_in_total" ["topic"] "Records appended";

@@ -2,7 +2,7 @@
 //!
 //! `GET /` says what there is. `GET /metrics` `/health/live` `/health/ready` `/health/reads` `/health/in-sync` `/ensemble` `/balance` `/loggers`, `PUT /loggers/<logger>?level=debug`,
 //! `DELETE /loggers/<logger>`, `PUT /balance?paused=true`, `PUT` and `DELETE /balance/draining/<node>`; who may do what changes something is
-//! said by `http_access`. Links to other clusters are `http_links`'s, the pages of the cluster `console`'s. Live from the moment it listens; ready (200, else 503) while a client can do everything here.
+//! said by `http_access`. Links to other clusters are `http_links`'s, damaged logs `http_logs`'s, the pages of the cluster `console`'s. Live from the moment it listens; ready (200, else 503) while a client can do everything here.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use super::http_access::{Access, Refused};
 use super::http_limit::Limited;
 use super::http_links;
+use super::http_logs;
 use super::https::HttpsListener;
 use super::kept_out;
 use super::listener_security::ListenerSecurity;
@@ -33,6 +34,7 @@ use crate::logging::LogLevels;
 use crate::metrics::Metrics;
 use crate::runtime::Node;
 use crate::runtime::readiness::Readiness;
+use crate::runtime::repairs::status::repairable_replicas;
 use crate::runtime::zab_peer::{MetadataHandle, spread, view};
 use crate::security::Operation;
 use crate::security::http_login::Shown;
@@ -80,6 +82,7 @@ pub(crate) async fn serve(
         .route("/loggers", get(loggers))
         .route("/loggers/{logger}", put(set_level).delete(unset_level))
         .merge(http_links::routes())
+        .merge(http_logs::routes())
         .merge(console::routes(console))
         .layer(middleware::from_fn_with_state(state.clone(), check_access))
         .with_state(state)
@@ -235,9 +238,20 @@ async fn in_sync(State(state): State<HttpState>) -> Response {
     let Some((me, image)) = here.filter(|_| state.readiness.is_ready()) else {
         return (StatusCode::SERVICE_UNAVAILABLE, "not ready\n").into_response();
     };
-    match tokio::task::spawn_blocking(move || image.partitions_behind(me)).await {
-        Ok(0) => "in sync\n".into_response(),
-        Ok(behind) => {
+    let node = state.node.get().cloned();
+    let counts = move || {
+        (
+            image.partitions_behind(me),
+            node.as_deref().map_or(0, repairable_replicas),
+        )
+    };
+    match tokio::task::spawn_blocking(counts).await {
+        Ok((0, 0)) => "in sync\n".into_response(),
+        Ok((0, damaged)) => {
+            let message = format!("damaged replicas awaiting repair: {damaged}\n");
+            (StatusCode::SERVICE_UNAVAILABLE, message).into_response()
+        }
+        Ok((behind, _)) => {
             let told = format!("not in sync with {behind} partitions\n");
             (StatusCode::SERVICE_UNAVAILABLE, told).into_response()
         }

@@ -7,6 +7,7 @@ pub(crate) mod http;
 pub mod http_access;
 mod http_limit;
 mod http_links;
+mod http_logs;
 pub mod https;
 mod https_client;
 mod kept_out;

@@ -36,6 +36,7 @@ impl Collect for NodeCollector {
         ensemble(&node, samples);
         replication_quotas(&node, samples);
         log_dirs(&node, samples);
+        super::repairs::status::collect(&node, samples);
         topics(&node, samples);
         partitions(&node, samples);
         groups(&node, samples);

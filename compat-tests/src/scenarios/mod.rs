@@ -10,6 +10,9 @@ pub mod console_consumer;
 mod consumer_groups;
 pub mod controllers;
 pub mod cross;
+mod damage;
+mod damage_commands;
+mod damage_table;
 pub mod dohle;
 pub mod exactly_once;
 mod explain;
@@ -322,6 +325,8 @@ pub fn listed() -> Vec<Test> {
     tests.extend(kill::listed());
     tests.extend(log_code::listed());
     tests.extend(log_dirs::listed());
+    tests.extend(damage_commands::listed());
+    tests.extend(damage_table::listed());
     tests.extend(compaction::listed());
     tests.extend(cluster::listed());
     tests.extend(controllers::listed());

@@ -13,7 +13,7 @@ use super::replication::{create, create_with, partitions, wait_until_in_sync};
 use crate::ensemble::{Cluster, Nodes as _};
 
 /// The binary of an older release.
-const OLDER: &str = "DOHLE_OLDER_BIN";
+pub(super) const OLDER: &str = "DOHLE_OLDER_BIN";
 
 pub fn listed() -> Vec<Test> {
     let mut upgrade = Test::new("rolling::from_an_older_release", from_older).ours_only();

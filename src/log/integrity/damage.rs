@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::blocks::Point;
 use super::verify::SegmentVerifier;
+use crate::explain::damage::{DamagedFile, OffsetRange};
 use crate::log::partition_log::PartitionLog;
 use crate::types::Offset;
 
@@ -45,6 +46,23 @@ impl std::fmt::Display for DamagedRange {
         match self.has_records() {
             true => write!(f, " at offsets {} to {}", self.first, self.end.plus(-1)),
             false => Ok(()),
+        }
+    }
+}
+
+impl From<&DamagedRange> for DamagedFile {
+    fn from(range: &DamagedRange) -> Self {
+        let last = if range.end.0 == i64::MAX {
+            i64::MAX
+        } else {
+            range.end.0 - 1
+        };
+        Self {
+            path: range.file.display().to_string(),
+            offsets: range.has_records().then_some(OffsetRange {
+                first: range.first.0,
+                last,
+            }),
         }
     }
 }

@@ -14,6 +14,7 @@ pub(super) mod blocks;
 mod damage;
 pub(super) mod manifest;
 pub(super) mod manifest_file;
+pub(super) mod offline;
 mod repair;
 mod repair_source;
 pub(super) mod scan;

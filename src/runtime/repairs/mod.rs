@@ -3,7 +3,11 @@
 //! A read or the scrubber that finds damage wakes the thread. It also looks at all partitions every few seconds, for damage that the cleaner or
 //! a replica move has found. Repairs run on threads of their own, so that a long one does not delay the decisions about the others.
 
+pub(crate) mod jobs;
 mod peers;
+mod scrub_schedule;
+mod scrubber;
+pub(crate) mod status;
 
 use std::collections::HashSet;
 use std::io;
@@ -43,6 +47,8 @@ pub(crate) struct Repairs {
     /// Since the start of the process.
     pub ranges_found: AtomicU64,
     pub segments_repaired: AtomicU64,
+    scrubber: scrubber::Scrubber,
+    pub jobs: jobs::Jobs,
 }
 
 /// A damaged replica, and the log start that its fetcher last reported to the leader.
@@ -66,6 +72,8 @@ impl Repairs {
 
     pub(crate) fn stop(&self) {
         self.signal(|signals| signals.is_stopping = true);
+        self.scrubber.stop();
+        self.jobs.stop();
     }
 
     fn is_stopping(&self) -> bool {

@@ -1,0 +1,397 @@
+//! The scrubber, `dohle log verify` and `dohle log skip`, and the data directory across a rollback.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
+
+use super::Test;
+use super::damage::{Fault, files, flip_text, log_command, metric, outcome, stop};
+use crate::broker::run_dohle;
+use crate::ensemble::{Cluster, Nodes as _};
+use crate::spoken::{self, settled};
+use crate::wait;
+
+const NO_SCRUBBER: &str = "log.scrub.max.bytes.per.second=0";
+const RECORDS: usize = 60;
+
+pub fn listed() -> Vec<Test> {
+    let mut rollback = Test::new("damage::rollback_and_second_upgrade", |_| rollback()).ours_only();
+    if std::env::var_os(super::rolling::OLDER).is_none() {
+        rollback.forbidden = Some(format!(
+            "{}=path names the older binary",
+            super::rolling::OLDER
+        ));
+    }
+    vec![
+        Test::new("damage::running_brokers_repair_each_other", |_| running()).ours_only(),
+        Test::new("damage::verify_only_reads_a_stopped_broker", |_| stopped()).ours_only(),
+        Test::new("damage::skip_gives_up_the_last_copy", |_| skip()).ours_only(),
+        rollback,
+    ]
+}
+
+/// Writes `TOPIC-0`, `TOPIC-1` and so on, one batch each, in several segments.
+fn fill(cluster: &Cluster, topic: &str, replicas: &[u16]) -> Result<Vec<String>> {
+    let (address, values) = (cluster.address(1), spoken::values(topic, RECORDS));
+    spoken::create(
+        &address,
+        topic,
+        replicas,
+        &[("internal.segment.bytes", "1024")],
+    )?;
+    spoken::write(&address, topic, -1, &values)?;
+    Ok(values)
+}
+
+fn folder(cluster: &Cluster, node: u16, topic: &str) -> PathBuf {
+    cluster.data_dir(node).join(format!("{topic}-0"))
+}
+
+fn expect((is_success, text): (bool, String), should_succeed: bool, parts: &[&str]) -> Result<()> {
+    ensure!(
+        is_success == should_succeed && parts.iter().all(|part| text.contains(part)),
+        "expected success: {should_succeed}, and {parts:?}, in:\n{text}"
+    );
+    Ok(())
+}
+
+/// Reads with librdkafka's defaults, which check no CRC, until the last of `expected` has arrived.
+fn check_records(cluster: &Cluster, topic: &str, expected: &[String]) -> Result<()> {
+    use rdkafka::consumer::{BaseConsumer, Consumer as _};
+    use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
+    let consumer: BaseConsumer = ClientConfig::new()
+        .set("bootstrap.servers", cluster.bootstrap())
+        .set("group.id", "reader")
+        .set("enable.auto.commit", "false")
+        .create()?;
+    let mut assignment = TopicPartitionList::new();
+    assignment.add_partition_offset(topic, 0, Offset::Beginning)?;
+    consumer.assign(&assignment)?;
+    let mut read = Vec::new();
+    while read.last() != expected.last() {
+        let record = consumer
+            .poll(wait::SOON)
+            .with_context(|| format!("no record after {read:?}"))??;
+        read.push(String::from_utf8_lossy(record.payload().unwrap_or_default()).into_owned());
+    }
+    ensure!(read == expected, "{read:?}");
+    Ok(())
+}
+
+fn wait_until_repaired(segment: &Path, text: &str) -> Result<()> {
+    wait::until("the segment is repaired", wait::SOON, || {
+        let bytes = fs::read(segment).unwrap_or_default();
+        Ok(bytes
+            .windows(text.len())
+            .any(|found| found == text.as_bytes())
+            .then_some(()))
+    })
+}
+
+/// A consumer, the command and the scrubber each find a flipped bit.
+fn running() -> Result<()> {
+    let cluster = Cluster::start(3, &[NO_SCRUBBER, "auto.rebalance.enable=false"])?;
+    cluster.wait_until_whole()?;
+    let values = fill(&cluster, "t", &[1, 2, 3])?;
+
+    // The broker trusts bytes that it has just written, unless the file's modification time changes.
+    let segment = flip_text(&folder(&cluster, 1, "t"), "t-20")?;
+    std::thread::sleep(std::time::Duration::from_millis(50));
+    fs::File::open(&segment)?.set_modified(SystemTime::now())?;
+    check_records(&cluster, "t", &values)?;
+    wait_until_repaired(&segment, "t-20")?;
+
+    let segment = flip_text(&folder(&cluster, 2, "t"), "t-30")?;
+    let name = segment.file_name().context("no name")?.to_string_lossy();
+    expect(
+        log_command(&cluster, 2, "verify --topic t")?,
+        true,
+        &[&name, "30-30", "all damage repaired"],
+    )?;
+    expect(
+        log_command(&cluster, 2, "verify")?,
+        true,
+        &["no damage found"],
+    )?;
+    expect(
+        log_command(&cluster, 2, "verify --topic t --partition 1")?,
+        false,
+        &["no online replica of t-1"],
+    )?;
+    expect(
+        log_command(&cluster, 2, "verify --offline")?,
+        false,
+        &["in use by a running broker"],
+    )?;
+
+    let segment = flip_text(&folder(&cluster, 3, "t"), "t-40")?;
+    let scrubbed = || {
+        metric(
+            &cluster.http_get(3, "/metrics")?,
+            "dohle_log_scrubbed_bytes_total",
+        )
+    };
+    ensure!(scrubbed()? == 0.0, "a disabled scrubber has run");
+    let args = format!(
+        "configs set broker/3 log.scrub.max.bytes.per.second=8388608 --bootstrap-server {}",
+        cluster.address(3)
+    );
+    expect(dohle(&cluster, &args)?, true, &[])?;
+    wait_until_repaired(&segment, "t-40")?;
+    ensure!(scrubbed()? > 0.0);
+    Ok(())
+}
+
+fn dohle(cluster: &Cluster, args: &str) -> Result<(bool, String)> {
+    let args: Vec<String> = args.split(' ').map(str::to_owned).collect();
+    Ok(outcome(&run_dohle(&cluster.node_dir(1), &args)?))
+}
+
+/// The content and modification time of every file.
+fn snapshot(dir: &Path, found: &mut BTreeMap<PathBuf, (Vec<u8>, SystemTime)>) -> Result<()> {
+    for path in fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path())) {
+        let path = path?;
+        found.insert(
+            path.clone(),
+            (
+                fs::read(&path).unwrap_or_default(),
+                path.metadata()?.modified()?,
+            ),
+        );
+        if path.is_dir() {
+            snapshot(&path, found)?;
+        }
+    }
+    Ok(())
+}
+
+fn stopped() -> Result<()> {
+    let cluster = Cluster::start(1, &[NO_SCRUBBER])?;
+    for topic in ["new", "old", "gone"] {
+        fill(&cluster, topic, &[1])?;
+    }
+    stop(&cluster, 1, Signal::KILL)?;
+    // An unfinished write is no damage.
+    let active = files(&folder(&cluster, 1, "new"), ".log")
+        .pop()
+        .context("no segment")?;
+    fs::write(&active, [fs::read(&active)?, vec![7; 20]].concat())?;
+    expect(
+        log_command(&cluster, 1, "verify")?,
+        true,
+        &["3 partitions", "stopped broker: no damage found"],
+    )?;
+    cluster.restart(1)?;
+    cluster.wait_until_whole()?;
+    stop(&cluster, 1, Signal::TERM)?;
+    // An earlier release has no manifest.
+    files(&folder(&cluster, 1, "old"), "manifest")
+        .iter()
+        .try_for_each(fs::remove_file)?;
+    expect(
+        log_command(&cluster, 1, "verify")?,
+        true,
+        &["no damage found"],
+    )?;
+
+    let mut parts = vec![
+        "gone-0".to_owned(),
+        format!("0-{}", RECORDS - 1),
+        "50-50".to_owned(),
+        "51-51".to_owned(),
+    ];
+    Fault::Missing.apply(&folder(&cluster, 1, "gone"))?;
+    for (topic, text) in [("new", "new-50"), ("old", "old-51")] {
+        let folder = folder(&cluster, 1, topic);
+        let missing = files(&folder, ".log").swap_remove(1);
+        Fault::Missing.apply(&missing)?;
+        let damaged = [missing, flip_text(&folder, text)?];
+        parts.extend(damaged.map(|path| {
+            format!(
+                "{topic}-0/{}",
+                path.file_name().unwrap_or_default().display()
+            )
+        }));
+    }
+    Fault::Flipped.apply(&files(&folder(&cluster, 1, "new"), ".timeindex")[0])?;
+    parts.push("0.timeindex".to_owned());
+    let (mut before, mut after) = (BTreeMap::new(), BTreeMap::new());
+    snapshot(&cluster.data_dir(1), &mut before)?;
+    let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+    expect(log_command(&cluster, 1, "verify")?, false, &parts)?;
+    let (_, json) = log_command(&cluster, 1, "verify --json")?;
+    ensure!(json.matches("\"damaged\"").count() == 6, "{json}");
+    snapshot(&cluster.data_dir(1), &mut after)?;
+    ensure!(before == after, "the verification has changed a file");
+    Ok(())
+}
+
+fn skip() -> Result<()> {
+    let options = [
+        NO_SCRUBBER,
+        "offsets.topic.num.partitions=1",
+        "auto.rebalance.enable=false",
+    ];
+    let cluster = Cluster::start(3, &options)?;
+    cluster.wait_until_whole()?;
+    let mut values = fill(&cluster, "t", &[1, 3])?;
+    let skip = "skip --topic t --partition 0";
+    expect(log_command(&cluster, 1, skip)?, false, &["nothing to skip"])?;
+
+    // While the other replica is down, it may still have a copy.
+    stop(&cluster, 3, Signal::TERM)?;
+    for node in [1, 3] {
+        flip_text(&folder(&cluster, node, "t"), &values[25])?;
+    }
+    expect(
+        log_command(&cluster, 1, "verify --topic t")?,
+        false,
+        &["25-25", "waiting"],
+    )?;
+    expect(
+        log_command(&cluster, 1, skip)?,
+        false,
+        &["25-25", "broker 3 may have a good copy", "--yes"],
+    )?;
+    ensure!(
+        cluster.http_get(1, "/health/in-sync").is_err(),
+        "in sync despite a pending repair"
+    );
+    cluster.restart(3)?;
+    wait::until("no replica has a copy", wait::SOON, || {
+        let metrics = cluster.http_get(1, "/metrics")?;
+        Ok(
+            (metric(&metrics, "dohle_log_damaged_replicas{status=\"no_copy\"}")? == 1.0)
+                .then_some(()),
+        )
+    })?;
+    for about in ["explain", "explain t-0", "explain broker 1"] {
+        let explained = dohle(
+            &cluster,
+            &format!("{about} --bootstrap-server {}", cluster.address(1)),
+        )?;
+        expect(
+            explained,
+            true,
+            &["t-0 on broker 1 is damaged", "25-25", "dohle log skip"],
+        )?;
+    }
+    expect(
+        log_command(&cluster, 1, &format!("{skip} --offsets 0-9 --yes"))?,
+        false,
+        &["nothing to skip"],
+    )?;
+    expect(
+        log_command(&cluster, 1, &format!("{skip} --yes"))?,
+        true,
+        &["skipped offsets 25-25"],
+    )?;
+    values.remove(25);
+    check_records(&cluster, "t", &values)?;
+    wait::until("the other replica copies the skip", wait::SOON, || {
+        Ok(log_command(&cluster, 3, "verify --topic t")?
+            .0
+            .then_some(()))
+    })?;
+    skip_a_commit(&cluster)
+}
+
+/// A coordinator that cannot load its partition works again after the skip, with the other groups' offsets.
+fn skip_a_commit(cluster: &Cluster) -> Result<()> {
+    const OFFSETS: &str = "__consumer_offsets";
+    let coordinator =
+        || anyhow::Ok(cluster.address(spoken::coordinator(&cluster.address(2), 0, "kept")?));
+    for group in ["lost-group", "kept"] {
+        spoken::commit(&coordinator()?, group, "t", 7)?;
+    }
+    for node in 1..=3 {
+        stop(cluster, node, Signal::TERM)?;
+    }
+    for folder in (1..=3)
+        .map(|node| folder(cluster, node, OFFSETS))
+        .filter(|folder| folder.exists())
+    {
+        flip_text(&folder, "lost-group")?;
+    }
+    cluster.restart_all()?;
+    cluster.wait_until_whole()?;
+    let leader = spoken::shown(&cluster.address(2), OFFSETS, |shown| shown.leader.is_some())?
+        .leader
+        .context("no leader")?;
+    expect(
+        log_command(cluster, leader, &format!("verify --topic {OFFSETS}"))?,
+        false,
+        &[OFFSETS],
+    )?;
+    expect(
+        log_command(
+            cluster,
+            leader,
+            &format!("skip --topic {OFFSETS} --partition 0 --yes"),
+        )?,
+        true,
+        &["skipped offsets"],
+    )?;
+    wait::until("the coordinator loads its partition", wait::SOON, || {
+        let response = spoken::ask(
+            &coordinator()?,
+            "OffsetFetch",
+            7,
+            &spoken::offset_fetch("kept", "t"),
+        )?;
+        Ok((spoken::committed_in(&response) == 7).then_some(()))
+    })
+}
+
+/// The older release opens our files and changes them; ours opens them again and finds no damage.
+fn rollback() -> Result<()> {
+    let older = std::env::var_os(super::rolling::OLDER).context("no older binary")?;
+    let cluster = Cluster::start(1, &[])?;
+    let (address, mut values) = (cluster.address(1), fill(&cluster, "t", &[1])?);
+    for (round, signal) in [Signal::TERM, Signal::KILL].into_iter().enumerate() {
+        stop(&cluster, 1, signal)?;
+        let mut command = std::process::Command::new(&older);
+        command.current_dir(cluster.node_dir(1)).arg("dohle.toml");
+        let log = fs::File::create(cluster.node_dir(1).join("older.log"))?;
+        let mut process = command.stdout(log.try_clone()?).stderr(log).spawn()?;
+        let used = (|| {
+            wait::until("the older release is ready", wait::SOON, || {
+                Ok(cluster.http_get(1, "/health/ready").ok())
+            })?;
+            let more = spoken::values(&format!("older{round}"), RECORDS);
+            spoken::write(&address, "t", -1, &more)?;
+            values.extend(more);
+            values.drain(..20);
+            let topics =
+                serde_json::json!([{"name": "t", "partitions": [{"offset": 20 * (round + 1)}]}]);
+            settled(
+                &address,
+                "DeleteRecords",
+                2,
+                &serde_json::json!({"topics": topics, "timeout_ms": 30_000}),
+            )?;
+            check_records(&cluster, "t", &values)
+        })();
+        rustix::process::kill_process(rustix::process::Pid::from_child(&process), signal)?;
+        process.wait()?;
+        used?;
+        expect(
+            log_command(&cluster, 1, "verify")?,
+            true,
+            &["stopped broker: no damage found"],
+        )?;
+        cluster.restart(1)?;
+        cluster.wait_until_whole()?;
+        check_records(&cluster, "t", &values)?;
+        expect(
+            log_command(&cluster, 1, "verify")?,
+            true,
+            &["no damage found"],
+        )?;
+    }
+    Ok(())
+}

@@ -1,0 +1,303 @@
+//! Damaged replicas, as a broker reports them: over HTTP to `dohle log`, and as JSON in a tagged field of DescribeCluster to `dohle explain`.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Finding, listed};
+
+/// The tagged field: empty in a request, a list of `DamagedReplica` in the response.
+pub(crate) const TAG: i32 = 9419;
+/// Further replicas are only counted.
+const EXPLAINED_REPLICAS: usize = 10;
+const EXPLAINED_FILES: usize = 5;
+
+/// Both ends are inclusive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OffsetRange {
+    pub first: i64,
+    pub last: i64,
+}
+
+impl OffsetRange {
+    pub fn covers(self, other: Self) -> bool {
+        self.first <= other.first && other.last <= self.last
+    }
+
+    pub fn overlaps(self, other: Self) -> bool {
+        self.first <= other.last && other.first <= self.last
+    }
+}
+
+impl fmt::Display for OffsetRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.last {
+            i64::MAX => write!(f, "{}-end", self.first),
+            last => write!(f, "{}-{last}", self.first),
+        }
+    }
+}
+
+impl std::str::FromStr for OffsetRange {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        match (first.parse(), last.parse()) {
+            (Ok(first), Ok(last)) if first <= last => Ok(Self { first, last }),
+            _ => Err("expected FIRST-LAST, such as 300-399"),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DamagedFile {
+    pub path: String,
+    /// `None` if no record is affected, as with an index.
+    pub offsets: Option<OffsetRange>,
+}
+
+impl fmt::Display for DamagedFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.offsets {
+            Some(offsets) => write!(f, "{}, offsets {offsets}", self.path),
+            None => f.write_str(&self.path),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RepairState {
+    Repairing,
+    /// These brokers may have a copy, and cannot be reached.
+    Waiting(Vec<i32>),
+    NoCopy,
+    /// Holds the error.
+    Failing(String),
+}
+
+impl RepairState {
+    pub(crate) const LABELS: [&str; 4] = ["repairing", "waiting", "no_copy", "failing"];
+
+    pub fn label(&self) -> &'static str {
+        let [repairing, waiting, no_copy, failing] = Self::LABELS;
+        match self {
+            Self::Repairing => repairing,
+            Self::Waiting(_) => waiting,
+            Self::NoCopy => no_copy,
+            Self::Failing(_) => failing,
+        }
+    }
+}
+
+impl fmt::Display for RepairState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Repairing => f.write_str("the repair is in progress"),
+            Self::Waiting(brokers) => {
+                let brokers: Vec<String> =
+                    brokers.iter().map(|id| format!("broker {id}")).collect();
+                write!(
+                    f,
+                    "{} may have a good copy but cannot be reached",
+                    listed(&brokers)
+                )
+            }
+            Self::NoCopy => f.write_str("no replica has a good copy"),
+            Self::Failing(error) => write!(f, "the repair is failing: {error}"),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DamagedReplica {
+    pub broker: i32,
+    pub topic: String,
+    pub partition: i32,
+    pub state: RepairState,
+    pub files: Vec<DamagedFile>,
+}
+
+impl DamagedReplica {
+    pub fn next_step(&self) -> String {
+        let Self {
+            broker,
+            topic,
+            partition,
+            ..
+        } = self;
+        let skip =
+            format!("`dohle log skip --topic {topic} --partition {partition}` on broker {broker}");
+        match self.state {
+            RepairState::Repairing => {
+                format!("wait for the repair, and check the disk of broker {broker}")
+            }
+            RepairState::Waiting(_) => format!(
+                "start the unreachable brokers; if they are lost for good, give up the records with {skip}"
+            ),
+            RepairState::NoCopy => {
+                format!("restore the file from a backup, or give up the records with {skip}")
+            }
+            RepairState::Failing(_) => format!(
+                "check the disk of broker {broker}; a repair needs free space for one segment"
+            ),
+        }
+    }
+
+    fn finding(&self) -> Finding {
+        let Self {
+            broker,
+            topic,
+            partition,
+            state,
+            files,
+        } = self;
+        let mut evidence: Vec<String> = files
+            .iter()
+            .take(EXPLAINED_FILES)
+            .map(ToString::to_string)
+            .collect();
+        if files.len() > EXPLAINED_FILES {
+            evidence.push(format!("and {} more", files.len() - EXPLAINED_FILES));
+        }
+        Finding {
+            cause: format!(
+                "the replica of {topic}-{partition} on broker {broker} is damaged, and {state}"
+            ),
+            evidence,
+            next: self.next_step(),
+        }
+    }
+}
+
+/// Puts the damaged replicas before the other findings, which are often their effects. Replicas that need an operator come first.
+pub fn explain(mut replicas: Vec<DamagedReplica>, others: Vec<Finding>) -> Vec<Finding> {
+    replicas.sort_by_key(|replica| replica.state == RepairState::Repairing);
+    let explained = replicas.iter().take(EXPLAINED_REPLICAS);
+    let rest = (replicas.len() > EXPLAINED_REPLICAS).then(|| Finding {
+        cause: "more replicas are damaged".to_owned(),
+        evidence: vec![format!("at least {} in all", replicas.len())],
+        next: "run `dohle log verify` on each broker for the complete list".to_owned(),
+    });
+    explained
+        .map(DamagedReplica::finding)
+        .chain(rest)
+        .chain(others)
+        .collect()
+}
+
+/// The progress and result of a verification or a skip that an operator has requested.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobReport {
+    pub is_done: bool,
+    pub partitions: usize,
+    pub bytes: u64,
+    pub total_bytes: u64,
+    pub found: Vec<FoundDamage>,
+    /// Findings that `found` has no room for.
+    pub unlisted: usize,
+    pub skipped: Vec<OffsetRange>,
+    /// Why the job is incomplete.
+    pub errors: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundDamage {
+    pub topic: String,
+    pub partition: i32,
+    pub file: DamagedFile,
+}
+
+impl JobReport {
+    const MAX_FINDINGS: usize = 10_000;
+    const MAX_ERRORS: usize = 100;
+
+    pub(crate) fn add_damage(&mut self, topic: &str, partition: i32, file: DamagedFile) {
+        let topic = topic.to_owned();
+        match self.found.len() < Self::MAX_FINDINGS {
+            true => self.found.push(FoundDamage {
+                topic,
+                partition,
+                file,
+            }),
+            false => self.unlisted += 1,
+        }
+    }
+
+    pub(crate) fn add_error(&mut self, error: String) {
+        if self.errors.len() < Self::MAX_ERRORS {
+            self.errors.push(error);
+        }
+    }
+}
+
+/// The partitions that a request is about. The default is all of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Scope {
+    pub topic: Option<String>,
+    pub partition: Option<i32>,
+}
+
+impl Scope {
+    pub(crate) fn contains(&self, topic: &str, partition: i32) -> bool {
+        self.topic.as_deref().is_none_or(|wanted| wanted == topic)
+            && self.partition.is_none_or(|wanted| wanted == partition)
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.topic, self.partition) {
+            (Some(topic), Some(partition)) => write!(f, "{topic}-{partition}"),
+            (Some(topic), None) => write!(f, "topic {topic}"),
+            (None, _) => f.write_str("any topic"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn replica(state: RepairState) -> DamagedReplica {
+        let file = DamagedFile {
+            path: "/d/t-0/0.log".to_owned(),
+            offsets: "30-39".parse().ok(),
+        };
+        DamagedReplica {
+            broker: 2,
+            topic: "t".to_owned(),
+            partition: 0,
+            state,
+            files: vec![file],
+        }
+    }
+
+    #[test]
+    fn replicas_that_need_an_operator_come_first() {
+        let mut replicas = vec![replica(RepairState::Repairing); 20];
+        replicas.push(replica(RepairState::NoCopy));
+        let findings = explain(replicas, Vec::new());
+        let expected = "\
+the replica of t-0 on broker 2 is damaged, and no replica has a good copy
+  /d/t-0/0.log, offsets 30-39
+  next: restore the file from a backup, or give up the records with `dohle log skip --topic t --partition 0` on broker 2
+";
+        assert_eq!(findings[0].to_string(), expected);
+        assert_eq!(findings.len(), EXPLAINED_REPLICAS + 1);
+        assert_eq!(
+            findings[EXPLAINED_REPLICAS].evidence,
+            ["at least 21 in all"]
+        );
+    }
+
+    #[test]
+    fn offset_ranges_are_parsed() {
+        assert_eq!("7".parse(), Ok(OffsetRange { first: 7, last: 7 }));
+        for bad in ["", "9-3", "-1-4", "1-", "a-b", "1--2"] {
+            assert!(bad.parse::<OffsetRange>().is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! `/logs`: the routes of `dohle log verify` and `dohle log skip`.
+//!
+//! | route | response | ACLs |
+//! | --- | --- | --- |
+//! | `GET /logs/damage?topic=&partition=` | the damaged replicas | Describe on the cluster |
+//! | `POST /logs/verify?topic=&partition=` | a job id | Alter on the cluster |
+//! | `POST /logs/skip/<first>-<last>?topic=&partition=` | a job id | Alter on the cluster, and Delete on the topic as for DeleteRecords |
+//! | `GET /logs/jobs/<id>` | the job's report | Describe on the cluster |
+//!
+//! `http::check_access` checks Alter. Topics that the user may not describe are left out, as if they did not exist.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::extract::{ConnectInfo, FromRequestParts, Path, Query};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+
+use super::http::{HttpState, Peer};
+use super::http_access::{Access, Refused, Visitor};
+use crate::explain::damage::{OffsetRange, Scope};
+use crate::runtime::Node;
+use crate::runtime::partition::Partition;
+use crate::runtime::repairs::jobs::{MAX_RUNNING_JOBS, Task};
+use crate::runtime::repairs::status::{damaged_ranges, damaged_replicas};
+use crate::security::authorizer::{Asker, CLUSTER};
+use crate::security::http_login::Shown;
+use crate::security::{Operation, ResourceType};
+
+pub(super) fn routes() -> Router<HttpState> {
+    Router::new()
+        .route("/logs/damage", get(damage))
+        .route("/logs/verify", post(verify))
+        .route("/logs/skip/{offsets}", post(skip))
+        .route("/logs/jobs/{id}", get(job))
+}
+
+/// A user who may describe the cluster.
+struct Operator {
+    node: Arc<Node>,
+    access: Arc<Access>,
+    visitor: Visitor,
+    host: IpAddr,
+}
+
+fn error(status: StatusCode, message: &str) -> Response {
+    (status, format!("{message}\n")).into_response()
+}
+
+impl FromRequestParts<HttpState> for Operator {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, state: &HttpState) -> Result<Self, Response> {
+        let peer = parts.extensions.get::<ConnectInfo<Peer>>();
+        let host = peer
+            .ok_or_else(|| Refused::NeedsToken.response())?
+            .from
+            .ip();
+        let shown = Shown::parse(
+            parts
+                .headers
+                .get(header::AUTHORIZATION)
+                .map(|value| value.as_bytes()),
+        );
+        let guesses = shown != Shown::Nothing;
+        let visitor = match state.access.visitor(shown, host).await {
+            Ok(visitor) => visitor,
+            Err(refused) => return Err(state.access.refuse(refused, guesses).await),
+        };
+        let Some(node) = state.node.get().cloned() else {
+            return Err(error(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this node has no open logs: it is still starting, or is not a broker",
+            ));
+        };
+        let operator = Self {
+            node,
+            access: Arc::clone(&state.access),
+            visitor,
+            host,
+        };
+        match operator.may(Operation::Describe, ResourceType::Cluster, CLUSTER) {
+            true => Ok(operator),
+            false => Err(error(
+                StatusCode::FORBIDDEN,
+                "this user is not authorized to describe the cluster",
+            )),
+        }
+    }
+}
+
+impl Operator {
+    fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        match &self.visitor {
+            Visitor::Anybody | Visitor::Owner => true,
+            Visitor::User(principal) => {
+                let asker = Asker {
+                    principal,
+                    host: self.host,
+                };
+                self.access.allows(asker, operation, (kind, name))
+            }
+        }
+    }
+
+    fn may_describe(&self, topic: &str) -> bool {
+        self.may(Operation::Describe, ResourceType::Topic, topic)
+    }
+
+    fn partitions(&self, scope: &Scope) -> Vec<Arc<Partition>> {
+        let mut partitions = self.node.partitions.all();
+        partitions
+            .retain(|one| scope.contains(&one.topic, one.index.0) && self.may_describe(&one.topic));
+        partitions.sort_by(|one, other| (&one.topic, one.index).cmp(&(&other.topic, other.index)));
+        partitions
+    }
+
+    fn no_replica(&self, scope: &Scope) -> Response {
+        let message = format!("broker {} has no online replica of {scope}", self.node.id);
+        error(StatusCode::NOT_FOUND, &message)
+    }
+
+    fn submit(&self, task: Task) -> Response {
+        match self.node.partitions.repairs().jobs.submit(task) {
+            Some(id) => Json(id).into_response(),
+            None => {
+                let message = format!(
+                    "{MAX_RUNNING_JOBS} verifications or skips are already running; retry when one has finished"
+                );
+                error(StatusCode::TOO_MANY_REQUESTS, &message)
+            }
+        }
+    }
+}
+
+/// Walking all partitions must not block a thread that serves clients.
+async fn blocking(respond: impl FnOnce() -> Response + Send + 'static) -> Response {
+    let response = tokio::task::spawn_blocking(respond).await;
+    response.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+}
+
+async fn damage(operator: Operator, Query(scope): Query<Scope>) -> Response {
+    blocking(move || {
+        if scope.topic.is_some() && operator.partitions(&scope).is_empty() {
+            return operator.no_replica(&scope);
+        }
+        let mut replicas = damaged_replicas(&operator.node);
+        replicas.retain(|one| {
+            scope.contains(&one.topic, one.partition) && operator.may_describe(&one.topic)
+        });
+        Json(replicas).into_response()
+    })
+    .await
+}
+
+async fn verify(operator: Operator, Query(scope): Query<Scope>) -> Response {
+    blocking(move || match operator.partitions(&scope) {
+        none if none.is_empty() && scope.topic.is_some() => operator.no_replica(&scope),
+        partitions => operator.submit(Task::Verify(partitions)),
+    })
+    .await
+}
+
+async fn skip(
+    operator: Operator,
+    Path(offsets): Path<String>,
+    Query(scope): Query<Scope>,
+) -> Response {
+    let (Ok(offsets), Some(_), Some(_)) = (
+        offsets.parse::<OffsetRange>(),
+        &scope.topic,
+        scope.partition,
+    ) else {
+        return error(
+            StatusCode::BAD_REQUEST,
+            "expected /logs/skip/FIRST-LAST?topic=NAME&partition=NUMBER",
+        );
+    };
+    blocking(move || {
+        let Some(partition) = operator.partitions(&scope).pop() else {
+            return operator.no_replica(&scope);
+        };
+        if !operator.may(Operation::Delete, ResourceType::Topic, &partition.topic) {
+            let message = format!(
+                "this user is not authorized to delete records of topic {}",
+                partition.topic
+            );
+            return error(StatusCode::FORBIDDEN, &message);
+        }
+        if !damaged_ranges(&partition)
+            .into_iter()
+            .any(|damaged| offsets.covers(damaged))
+        {
+            let message = format!("{scope} has no damaged range within offsets {offsets}");
+            return error(StatusCode::CONFLICT, &message);
+        }
+        operator.submit(Task::Skip(partition, offsets))
+    })
+    .await
+}
+
+/// Only the user who started a job knows its id, so the report needs no further filter.
+async fn job(operator: Operator, Path(id): Path<u64>) -> Response {
+    match operator.node.partitions.repairs().jobs.poll(id) {
+        Some(report) => Json(report).into_response(),
+        None => error(
+            StatusCode::NOT_FOUND,
+            "no such job: the broker may have restarted; run the command again",
+        ),
+    }
+}
