@@ -59,7 +59,7 @@ enum Action {
     ///
     /// A running broker reads its files now, without a throttle, and repairs them from other replicas. The files of a stopped broker are only read.
     Verify(log_damage::Verify),
-    /// Give up damaged records of which no replica has a good copy
+    /// Discard damaged records that no replica can repair
     ///
     /// Run it against the broker with the damaged replica. It shows the offsets that will be lost, and asks for confirmation.
     Skip(log_damage::Skip),

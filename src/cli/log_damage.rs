@@ -31,7 +31,7 @@ pub(super) struct Verify {
     /// Verify only this partition of the topic
     #[arg(long, value_name = "NUMBER", requires = "topic")]
     partition: Option<i32>,
-    /// Read the files in log.dirs, and fail if a broker is using them
+    /// Read log.dirs directly. Fails if a broker is using it
     #[arg(long)]
     offline: bool,
     /// The user to log in as, with the password in DOHLE_PASSWORD or on the first line of the input
@@ -198,7 +198,7 @@ pub(super) fn verify(mut args: Verify) -> Result<(), String> {
         })),
         None if rows.is_empty() => {}
         None => problems.push(
-            "damage found: start the broker and run this command again to repair it".to_owned(),
+            "damage found. A running broker repairs it from other replicas; without one, restore the files from a backup".to_owned(),
         ),
     }
     if !args.output.json {
@@ -309,7 +309,7 @@ pub(super) fn skip(mut args: Skip) -> Result<(), String> {
     let replica = remaining_damage(&session, &scope)?.pop();
     let ranges = ranges_to_skip(replica.as_ref(), &scope, args.offsets)?;
     println_line(&format!(
-        "The records at these offsets of {scope} will be lost for good, on all replicas that lack them:"
+        "The records at these offsets of {scope} will be permanently lost:"
     ));
     for (offsets, path) in &ranges {
         println_line(&format!("  {offsets}  in {path}"));
@@ -336,7 +336,7 @@ pub(super) fn skip(mut args: Skip) -> Result<(), String> {
         }
         if report.skipped.is_empty() {
             println_line(&format!(
-                "offsets {offsets} of {scope} were repaired from another replica"
+                "offsets {offsets} of {scope} were repaired, so they were not skipped"
             ));
         }
     }
@@ -357,7 +357,7 @@ fn ranges_to_skip<'a>(
     let Some(replica) = replica.filter(|_| !ranges.is_empty()) else {
         let place = wanted.map_or(String::new(), |wanted| format!(" at offsets {wanted}"));
         return Err(format!(
-            "nothing to skip: this broker knows of no damaged records in {scope}{place}. `dohle log verify` looks for damage"
+            "nothing to skip: this broker has detected no damaged records in {scope}{place}. Run `dohle log verify` to check the files"
         ));
     };
     if matches!(

@@ -140,7 +140,7 @@ impl DamagedReplica {
                 format!("restore the file from a backup, or give up the records with {skip}")
             }
             RepairState::Failing(_) => format!(
-                "check the disk of broker {broker}; a repair needs free space for one segment"
+                "check the disk of broker {broker}; if it is full, free enough space for one segment"
             ),
         }
     }

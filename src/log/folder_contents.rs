@@ -2,13 +2,14 @@
 //!
 //! Only names and sizes are compared, so that a start reads no closed segment. A node may have a hundred thousand folders: each is listed once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::cleaner;
 use super::epoch_file::NEW_EPOCHS;
+use super::integrity::blocks::{Block, BlockState, Point};
 use super::integrity::manifest::{Manifest, Replacement, SegmentEntry, Summary};
 use super::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST, read_manifest};
 use super::integrity::scan::{Depth, check_block};
@@ -73,6 +74,9 @@ impl<'a> FolderContents<'a> {
         if let Some(manifest) = manifest.filter(|manifest| manifest.owner.topic_id == open.topic_id)
         {
             contents.compare(storage, dir, manifest)?;
+        }
+        if contents.manifest.is_none() && open.clean {
+            contents.add_missing_segments(dir, &entries);
         }
         leftovers.extend(contents.adopt_indexes(dir, &entries));
         remove_files(storage, &leftovers)?;
@@ -141,6 +145,34 @@ impl<'a> FolderContents<'a> {
         }
         (self.manifest, self.is_manifest_stale) = (Some(manifest), is_stale);
         Ok(())
+    }
+
+    /// Without a manifest, only its offset index shows that a segment is missing. Valid only after a clean shutdown: a crash
+    /// during a deletion also leaves an index behind.
+    fn add_missing_segments(&mut self, dir: &Arc<Path>, entries: &[DirEntry]) {
+        let stems = entries
+            .iter()
+            .filter_map(|entry| entry.name.strip_suffix(".index"));
+        let bases: BTreeSet<Offset> = stems
+            .filter_map(|stem| stem.parse().ok().map(Offset))
+            .collect();
+        for base in bases.into_iter().rev() {
+            let Err(at) = self.index_of(base) else {
+                continue;
+            };
+            let next = self.segments.get(at).map(LogSegment::base_offset);
+            if let Some(offset) = next.filter(|next| *next > self.log_start) {
+                let mut segment = LogSegment::new(Arc::clone(dir), base, 0);
+                segment.record_block(Block {
+                    end: Point {
+                        position: 0,
+                        offset,
+                    },
+                    state: BlockState::Damaged(None),
+                });
+                self.segments.insert(at, segment);
+            }
+        }
     }
 
     /// The file is read only if its size fits both the old segment and the new one.

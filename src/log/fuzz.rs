@@ -445,13 +445,21 @@ fn open_log(
     open(Arc::clone(storage), Path::new(DIR), opened, &|_| {})
 }
 
-/// Every batch, read as a consumer reads.
+/// Every batch before the first damage, read as a consumer reads.
 fn read_all(log: &PartitionLog) -> Vec<u8> {
     let end = log.log_end_offset();
     let mut at = log.log_start_offset();
     let mut all = Vec::new();
     while at < end {
-        let Some(slice) = log.read(at, 1000, end, true).unwrap() else {
+        let slice = match log.read(at, 1000, end, true) {
+            Err(super::ReadError::Io(error))
+                if super::integrity::DamagedRange::of(&error).is_some() =>
+            {
+                None
+            }
+            read => read.unwrap(),
+        };
+        let Some(slice) = slice else {
             break;
         };
         let mut bytes = vec![0; slice.len as usize];
@@ -550,7 +558,7 @@ pub fn recovery(data: &[u8]) {
     let mut more = BatchBuilder::new(Offset::ZERO, Compression::None);
     more.append(NOW, None, Some(b"more"), &[]);
     let end = log.log_end_offset();
-    if end.0 > i64::MAX - 10 {
+    if end.0 > i64::MAX - 10 || !log.damage().is_empty() {
         return;
     }
     let epoch = LeaderEpoch(i32::MAX);

@@ -276,6 +276,31 @@ impl PartitionLog {
         Ok(())
     }
 
+    /// Creates the folder again if another program has deleted it, and marks all segments as damaged. Returns whether it did.
+    pub(crate) fn restore_folder(&mut self) -> io::Result<bool> {
+        // Without this file the whole disk may have been unmounted.
+        let identity = self
+            .dir
+            .with_file_name(crate::disk::log_dir::META_PROPERTIES);
+        if self.unmade || self.storage.exists(&self.dir) || !self.storage.exists(&identity) {
+            return Ok(false);
+        }
+        tracing::error!(dir = %self.dir.display(), "partition directory is missing; recreating it");
+        self.unmade = true;
+        self.ensure_made()?;
+        if let Some(log_dir) = self.dir.parent() {
+            self.storage.sync_dir(log_dir)?;
+        }
+        for segment in &self.segments {
+            let mut state = segment.state();
+            state.blocks.mark_missing_beyond(0);
+            state.on_files_changed();
+        }
+        self.snapshot_offset = None;
+        (self.epochs_dirty, self.names_dirty, self.manifest.is_stale) = (true, true, true);
+        Ok(true)
+    }
+
     /// What `partition.metadata` says.
     pub(super) fn metadata(&self) -> PartitionMetadata {
         PartitionMetadata {

@@ -230,6 +230,9 @@ impl<'a> Opening<'a> {
     fn check_segments(&mut self, count: usize, end: Offset) -> io::Result<()> {
         self.restore_epochs(count)?;
         let (storage, contents) = (self.storage, &mut self.contents);
+        // A damaged manifest suggests more damage, and nothing else would reveal a missing transaction index.
+        let is_suspect =
+            self.open.clean && contents.has_manifest_file && contents.manifest.is_none();
         for at in 0..count {
             let next = contents.segments.get(at + 1).map(LogSegment::base_offset);
             let summary = contents
@@ -240,7 +243,8 @@ impl<'a> Opening<'a> {
             let Some(segment) = rest.first_mut() else {
                 break;
             };
-            if !segment.adopt_aborted(storage, summary.as_ref(), next.unwrap_or(end))? {
+            if !segment.adopt_aborted(storage, summary.as_ref(), next.unwrap_or(end))? || is_suspect
+            {
                 tracing::warn!(file = %segment.path(".txnindex").display(), "rebuilding damaged or missing transaction index");
                 let sources = Sources {
                     storage,

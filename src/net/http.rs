@@ -506,7 +506,7 @@ mod tests {
             "{head}"
         );
         let links: Vec<&str> = body.split("<a href=\"").skip(1).collect();
-        assert_eq!(links.len(), 10);
+        assert_eq!(links.len(), 11);
         for link in links {
             let path = format!("/{}", link.split('"').next().unwrap());
             assert_ne!(served.status("GET", &path).await, 404, "{path}");

@@ -93,7 +93,7 @@ pub(crate) struct Repair {
     shortfall: Option<Shortfall>,
     error: Option<String>,
     is_unfit: bool,
-    /// Another in-sync replica should serve the partition instead of this one.
+    /// Another in-sync or eligible replica should serve the partition instead of this one.
     has_better_replica: bool,
 }
 
@@ -143,10 +143,15 @@ impl Repair {
 
     /// `Ok(None)`: the log was not ready, or has changed meanwhile.
     pub fn on_attempt_ended(&mut self, outcome: Result<Option<Shortfall>, String>, now: Tick) {
+        let before = self.status();
         self.is_attempting = false;
         self.error = outcome.as_ref().err().cloned();
         if let Ok(Some(shortfall)) = outcome {
             self.shortfall = Some(shortfall);
+        }
+        if self.status() == RepairStatus::NoCopy && before != RepairStatus::NoCopy {
+            // Waiting cannot help, and followers that are stuck at the damage would drop out of the ISR meanwhile.
+            self.keeps_role_until = now;
         }
         self.next_attempt = now.plus_ms(self.retry_ms);
         let longest = match self.status() {
@@ -170,10 +175,9 @@ impl Repair {
         let (leader, is_in_sync) = (partition.leader, partition.isr.contains(&me));
         let is_overdue = now >= self.keeps_role_until;
         self.is_unfit = leader != me && self.may_be_better(leader) && (is_overdue || !is_in_sync);
-        self.has_better_replica = partition
-            .isr
-            .iter()
-            .any(|node| *node != me && self.may_be_better(*node));
+        let is_better = |node: &NodeId| *node != me && self.may_be_better(*node);
+        self.has_better_replica =
+            partition.isr.iter().any(is_better) || partition.elr().iter().any(is_better);
         if leader == me && is_overdue && self.has_better_replica {
             self.keeps_role_until = now.plus_ms(GRACE_MS);
             actions.yield_leadership = true;
@@ -235,6 +239,7 @@ mod tests {
         ] {
             let mut repair = after(Shortfall {
                 no_better: nodes(no_better),
+                unreachable: nodes(&[4]),
                 ..Shortfall::default()
             });
             let actions = repair.review(ME, &partition(leader, isr), Tick(at));
@@ -244,6 +249,21 @@ mod tests {
                 "{leader} {isr:?} {no_better:?} {at}"
             );
         }
+    }
+
+    #[test]
+    fn a_leader_yields_at_once_if_no_replica_has_the_damaged_records() {
+        let mut repair = after(Shortfall::default());
+        assert!(
+            repair
+                .review(ME, &partition(1, &[1, 2]), Tick(0))
+                .yield_leadership
+        );
+        assert!(
+            !repair
+                .review(ME, &partition(1, &[1, 2]), Tick(1))
+                .yield_leadership
+        );
     }
 
     #[test]

@@ -68,6 +68,10 @@ impl Trust {
         })
     }
 
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.doubt != Doubt::None
+    }
+
     pub fn on_answered_alone(&mut self, now: impl FnOnce() -> Tick) {
         if self.doubt != Doubt::None {
             self.alone_since.get_or_insert_with(now);
@@ -95,7 +99,7 @@ impl Trust {
     pub fn on_refused(&mut self) {
         if self.yields() == Some(Lack::Suspected) {
             self.yields = false;
-            self.refusals += 1;
+            self.refusals = self.refusals.saturating_add(1);
             if self.refusals >= ATTEMPTS {
                 self.doubt = Doubt::None;
             }

@@ -307,6 +307,16 @@ impl Partition {
             held_back: false,
             is_unsure: false,
         };
+        // A restarted leader may have lost the end of its log. Consumers must not rewind before the followers have confirmed it.
+        let is_unconfirmed = |state: &State| {
+            request.isolation != Isolation::LogEnd
+                && state.leading.is_some()
+                && state.trust.is_in_doubt()
+                && state.is_sole_leader().is_err()
+        };
+        if request.offset > outcome.log_end_offset && is_unconfirmed(&state) {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
         if request.last_fetched_epoch != LeaderEpoch::UNKNOWN {
             let led_in = state.leading.unwrap_or(LeaderEpoch::UNKNOWN);
             let (epoch, end) = state
@@ -314,6 +324,9 @@ impl Partition {
                 .end_offset_up_to(request.last_fetched_epoch, led_in)
                 .ok_or(NotRead::Refused(ErrorCode::OffsetOutOfRange))?;
             if epoch < request.last_fetched_epoch || end < request.offset {
+                if is_unconfirmed(&state) {
+                    return Err(ErrorCode::NotLeaderOrFollower.into());
+                }
                 outcome.diverging = Some((epoch, end));
                 return Ok(outcome);
             }
@@ -642,6 +655,11 @@ impl State {
         if is_disk_full(error) {
             self.place.flusher.monitor().on_no_space();
             tracing::warn!(%partition, %error, "a write failed: the producer tries again");
+        } else if error.kind() == io::ErrorKind::NotFound
+            && self.closed.is_none()
+            && self.log.restore_folder().unwrap_or(false)
+        {
+            partition.note_damage(self);
         } else if !tell_of_limit(error) {
             if self.place.dir.is_online() {
                 tracing::error!(%partition, %error, "the log cannot be written: the partition goes offline");

@@ -113,7 +113,17 @@ struct LogDirectory<'a> {
 
 impl<'a> LogDirectory<'a> {
     fn read(storage: &dyn Storage, path: &'a Path, scope: &Scope) -> io::Result<Self> {
-        let entries = storage.list(path)?.into_iter().filter(|entry| entry.is_dir);
+        let entries = storage.list(path)?;
+        let is_known = |entry: &DirEntry| {
+            entry.name == crate::disk::log_dir::META_PROPERTIES
+                || entry.is_dir && checkpoint::parse_directory_name(&entry.name).is_some()
+        };
+        if !entries.iter().any(is_known) {
+            return Err(io::Error::other(
+                "not a log directory: it contains neither meta.properties nor a partition",
+            ));
+        }
+        let entries = entries.into_iter().filter(|entry| entry.is_dir);
         let folders = entries.filter_map(|entry| {
             Some((
                 checkpoint::parse_directory_name(&entry.name)?,

@@ -84,6 +84,7 @@ impl PartitionLog {
     /// Closes the segment at `base_offset` if it is the active one. The log must be flushed before `begin_repair`.
     pub(crate) fn prepare_repair(&mut self, base_offset: Offset) -> io::Result<()> {
         self.cleaning.abort();
+        self.restore_folder()?;
         match self.active()?.base_offset() == base_offset {
             true => self.roll(),
             false => Ok(()),

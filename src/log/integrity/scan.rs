@@ -345,8 +345,7 @@ fn check_order(
         return Order::Right;
     }
     let Some(next) = next.map(|next| next.header.base_offset) else {
-        // A copy of a compacted log may begin a segment before a gap.
-        let follows = batch.position == expected.position && batch.position > 0;
+        let follows = batch.position == expected.position;
         let is_one_bit_off = (base.0 ^ expected.offset.0).count_ones() == 1;
         let is_flipped = stretch.is_dense_tail && is_one_bit_off && follows;
         return if is_flipped {

@@ -551,6 +551,39 @@ fn segments_of_an_earlier_release_are_verified_and_gain_checksums() {
 }
 
 #[test]
+fn a_missing_segment_is_repaired_without_a_manifest() {
+    let files = without_manifest(fixture(Stop::Clean));
+    let mut good = opened(&storage_with(&files), small_segments(), Stop::Clean);
+    let expected = observed(&mut good);
+    for name in &segments(&files)[..3] {
+        let storage = storage_with(&Harm::Remove.apply(&files, name));
+        let mut log = opened(&storage, small_segments(), Stop::Clean);
+        assert_eq!(
+            (log.log_start_offset(), log.damage().len()),
+            (Offset::ZERO, 1)
+        );
+        assert_eq!(repair(&mut log, &Others(vec![Some(&good)]), None), None);
+        assert_eq!(observed(&mut log), expected, "{name}");
+    }
+}
+
+#[test]
+fn a_folder_that_is_deleted_under_an_open_log_is_repaired() {
+    let files = fixture(Stop::Clean);
+    let mut good = opened(&storage_with(&files), small_segments(), Stop::Clean);
+    let expected = observed(&mut good);
+    let storage = storage_with(&files);
+    let mut log = opened(&storage, small_segments(), Stop::Clean);
+    storage.remove_dir_all(Path::new(DIR)).unwrap();
+    assert!(!log.restore_folder().unwrap(), "the disk may be unmounted");
+    storage
+        .open(Path::new("/data/meta.properties"), OpenMode::Create)
+        .unwrap();
+    assert_eq!(repair(&mut log, &Others(vec![Some(&good)]), None), None);
+    assert_eq!(observed(&mut log), expected);
+}
+
+#[test]
 fn retention_does_not_believe_a_time_index_without_a_checksum() {
     let files = without_manifest(fixture(Stop::Clean));
     let name = "00000000000000000000.timeindex";

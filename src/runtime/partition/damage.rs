@@ -369,7 +369,9 @@ impl Partition {
             tracing::warn!(partition = %self, first = offsets.start.0, last = offsets.end.0 - 1, "skipped damaged records at an operator's request");
         }
         if is_complete {
-            tracing::info!(partition = %self, segment = base_offset.0, "damaged segment repaired");
+            if skipped.is_empty() {
+                tracing::info!(partition = %self, segment = base_offset.0, "damaged segment repaired");
+            }
             self.state
                 .lock()
                 .health
@@ -397,11 +399,7 @@ impl Partition {
                     .as_ref()
                     .is_some_and(|one| one.no_better.contains(node))
             };
-            leading
-                .replicas
-                .isr()
-                .iter()
-                .any(|node| *node != state.me && !no_better(node))
+            leading.replicas.heirs().any(|node| !no_better(&node))
         });
         state
             .log

@@ -128,7 +128,7 @@ impl DamageWorld {
         Self {
             earlier: vec![Snapshot::default(); cluster.nodes.len()],
             world: World::with(cluster),
-            chance: Chance::new(seed ^ 0xda3a_6e),
+            chance: Chance::new(seed ^ 0x00da_3a6e),
             mistake,
             damaged: None,
             is_sheltered: false,
@@ -149,9 +149,12 @@ impl DamageWorld {
 
     fn come_to_rest(&mut self) -> Result<(), String> {
         self.is_over = true;
-        for _ in 0..60_000 {
+        for step in 0..60_000 {
             self.step()?;
-            if self.world.is_whole() && (0..self.earlier.len()).all(|at| !self.scrub(at)) {
+            if step % 200 == 0
+                && self.world.is_whole()
+                && (0..self.earlier.len()).all(|at| !self.scrub(at))
+            {
                 return self.world.come_to_rest();
             }
         }

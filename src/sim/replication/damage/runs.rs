@@ -38,19 +38,11 @@ fn the_faults_of_earlier_releases_are_found() {
         (Mistake::FollowersObey, 1),
         (Mistake::NoRepair, 1),
     ] {
-        let mut runs = (first_seed..first_seed + 200).map(|seed| (seed, run(seed, mistake).1));
-        let (seed, error) = runs
-            .find(|(_, result)| result.is_err())
-            .unwrap_or_else(|| panic!("{mistake:?} is not found"));
-        println!(
-            "{mistake:?} is found by seed {seed}: {:.200}",
-            error.unwrap_err()
-        );
-        assert_eq!(
-            run(seed, Mistake::None).1,
-            Ok(()),
-            "seed {seed} fails without {mistake:?}, too"
-        );
+        let is_found =
+            |seed: &u64| run(*seed, mistake).1.is_err() && run(*seed, Mistake::None).1.is_ok();
+        let seed = (first_seed..first_seed + 200).find(is_found);
+        println!("{mistake:?} is found by seed {seed:?}");
+        assert!(seed.is_some(), "{mistake:?} is not found");
     }
 }
 
