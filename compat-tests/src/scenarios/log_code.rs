@@ -1,4 +1,6 @@
 //! Kafka's log code and ours on the same directories: whatever state they are in, both must make the same log of them.
+//!
+//! The exception is damage that is not an unfinished write. Kafka truncates the log there; dohle keeps it for a repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -83,6 +85,17 @@ struct Case {
     from: &'static [From],
     /// The log's start, in parts of its length: 0 to 8, and beyond its end.
     log_start: i64,
+}
+
+impl Case {
+    /// Whether the edits may destroy durable records.
+    fn may_be_damage(&self, from: From) -> bool {
+        self.edits.iter().any(|edit| match edit {
+            Edit::Cut(_, "log", _) => matches!(from, From::End),
+            Edit::Flip(_, from_end) => *from_end > 0,
+            _ => false,
+        })
+    }
 }
 
 fn case(
@@ -375,7 +388,11 @@ fn copy(from: &Path, to: &Path) -> Result<PathBuf> {
     fs::create_dir_all(&to)?;
     for entry in fs::read_dir(from)? {
         let path = entry?.path();
-        fs::copy(&path, to.join(path.file_name().context("no name")?))?;
+        let name = path.file_name().context("no name")?;
+        // Kafka has no manifest. With one, dohle would know more about the log than Kafka can.
+        if !name.to_string_lossy().starts_with("segments.manifest") {
+            fs::copy(&path, to.join(name))?;
+        }
     }
     Ok(to)
 }
@@ -531,6 +548,7 @@ impl Judges {
                         first.join("\n")
                     ));
                 }
+                (Ok(_), Err(_)) if case.may_be_damage(*from) => {}
                 (kafka, we) => self.differing.push(format!(
                     "{what}: Kafka: {:?}, dohle: {:?}",
                     kafka.err().map(|error| error.to_string()),

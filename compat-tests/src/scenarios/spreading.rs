@@ -61,11 +61,10 @@ fn coordinators_grow(_shared: &str) -> Result<()> {
         pay()?;
         Ok((min_isr(&bootstrap)? == "2").then_some(()))
     })?;
-    let copies = partitions(&bootstrap, "__transaction_state")?;
-    ensure!(
-        copies.len() == 4 && copies.iter().all(|(_, isr)| *isr == 3),
-        "{copies:?}"
-    );
+    wait::until("all three replicas are in sync", wait::SOON, || {
+        let copies = partitions(&bootstrap, "__transaction_state")?;
+        Ok((copies.len() == 4 && copies.iter().all(|(_, isr)| *isr == 3)).then_some(()))
+    })?;
     Ok(pay()?)
 }
 

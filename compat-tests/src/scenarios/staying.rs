@@ -214,12 +214,11 @@ fn last_one_damaged(_shared: &str) -> Result<()> {
     File::create(cluster.data_dir(1).join("cut-0/00000000000000000000.log"))?;
     fs::remove_dir_all(cluster.data_dir(1).join("removed-0"))?;
     cluster.tell(&["restart", "1", "2", "3"])?;
-    for topic in topics {
-        shown(&first, topic, |t| t.leader.is_none())?;
-        set(&first, topic, "unclean.leader.election.enable", "true")?;
-        all_have(&cluster, topic, &written)?;
-    }
-    Ok(())
+    // The manifest identifies the missing batches, so a repair needs no election.
+    all_have(&cluster, "cut", &written)?;
+    shown(&first, "removed", |t| t.leader.is_none())?;
+    set(&first, "removed", "unclean.leader.election.enable", "true")?;
+    all_have(&cluster, "removed", &written)
 }
 
 /// The controller's volume is not mounted.
