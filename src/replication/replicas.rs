@@ -155,6 +155,12 @@ impl Replicas {
         })
     }
 
+    /// Whether every in-sync follower has fetched from this leader.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        let mut followers = self.followers.iter();
+        followers.all(|follower| follower.log_end.is_some() || !self.isr.contains(&follower.node))
+    }
+
     pub fn has_heir(&self) -> bool {
         self.heirs().next().is_some()
     }

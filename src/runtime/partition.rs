@@ -228,6 +228,11 @@ impl Partition {
                 if let AppendError::Disk(cause) = &error {
                     state.on_failed_write(self, cause);
                 }
+                if error.code() == ErrorCode::OutOfOrderSequenceNumber
+                    && state.is_log_end_unconfirmed()
+                {
+                    return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
+                }
                 return Err(error.into());
             }
         };
@@ -307,12 +312,8 @@ impl Partition {
             held_back: false,
             is_unsure: false,
         };
-        // A restarted leader may have lost the end of its log. Consumers must not rewind before the followers have confirmed it.
         let is_unconfirmed = |state: &State| {
-            request.isolation != Isolation::LogEnd
-                && state.leading.is_some()
-                && state.trust.is_in_doubt()
-                && state.is_sole_leader().is_err()
+            request.isolation != Isolation::LogEnd && state.is_log_end_unconfirmed()
         };
         if request.offset > outcome.log_end_offset && is_unconfirmed(&state) {
             return Err(ErrorCode::NotLeaderOrFollower.into());

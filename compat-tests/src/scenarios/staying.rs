@@ -215,7 +215,12 @@ fn last_one_damaged(_shared: &str) -> Result<()> {
     fs::remove_dir_all(cluster.data_dir(1).join("removed-0"))?;
     cluster.tell(&["restart", "1", "2", "3"])?;
     // The manifest identifies the missing batches, so a repair needs no election.
-    all_have(&cluster, "cut", &written)?;
+    shown(&first, "cut", |t| t.leader == Some(1) && t.in_sync == 3)?;
+    wait::until("the replicas are equal", wait::SOON, || {
+        Ok(replicas_are_equal(&cluster, "cut", 1).ok())
+    })?;
+    let left = read(&first, "cut")?;
+    ensure!(left == written, "{left:?}");
     shown(&first, "removed", |t| t.leader.is_none())?;
     set(&first, "removed", "unclean.leader.election.enable", "true")?;
     all_have(&cluster, "removed", &written)

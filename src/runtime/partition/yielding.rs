@@ -25,6 +25,13 @@ impl State {
         (committed.leader == self.me).then_some(elected)
     }
 
+    /// A restarted leader may have lost the end of its log. Until its followers have fetched, it must not tell a client that its
+    /// offset or sequence number is too high.
+    pub(super) fn is_log_end_unconfirmed(&self) -> bool {
+        let leading = self.replicated.as_ref();
+        self.trust.is_in_doubt() && leading.is_some_and(|leading| !leading.replicas.is_confirmed())
+    }
+
     /// What the controller is asked for while it yields.
     pub(super) fn wanted_to_yield(&self) -> Option<WantedIsr> {
         Some(WantedIsr {

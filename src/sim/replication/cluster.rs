@@ -282,6 +282,8 @@ impl Cluster {
     fn disturb(&mut self, at: usize) {
         match self.chance.below(16) {
             15 if !self.durable => self.switch_durable_acks_on(),
+            // A reassignment could remove the only good copies.
+            4..=6 if self.has_damage => {}
             4..=6 => self.reassign(),
             13 if self.remakes_topics => self.delete_topic(),
             14 => self.move_log(at),

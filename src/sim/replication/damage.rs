@@ -346,7 +346,10 @@ impl DamageWorld {
         cluster.nodes[at].owes = (TopicId::ZERO, 0);
         (self.damaged, self.is_sheltered) = (Some(at), harm.may_hide_loss);
         self.counts.harms += 1;
-        if occasion == Occasion::Running {
+        if occasion == Occasion::Running && harm.is_of_identity {
+            // These files are read only at startup.
+            cluster.stop(at, Luck::Everything);
+        } else if occasion == Occasion::Running {
             // The page cache has dropped the file.
             partition.with_log(|log| log.distrust_files());
             return Ok(());
