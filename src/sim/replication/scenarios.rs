@@ -207,6 +207,9 @@ fn late_fetch(world: &mut World) -> Result<(), String> {
 }
 
 fn consumer_at_old_leader(world: &mut World) -> Result<(), String> {
+    world.writes(1);
+    world.cluster.copies(2);
+    world.cluster.copies(3);
     world.cluster.is_gone(1);
     assert_eq!(world.cluster.leader(), 2);
     world.writes(2);
@@ -217,7 +220,7 @@ fn consumer_at_old_leader(world: &mut World) -> Result<(), String> {
         history,
         ..
     } = world;
-    while consumers[0].position == 0 {
+    while consumers[0].position < 2 {
         consumers[0].knows = cluster.versions.len() - 1;
         consumers[0].read(1, false, cluster, history)?;
     }
