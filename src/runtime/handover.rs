@@ -1,4 +1,4 @@
-//! Planned changes of leader without duplicates: the leaders that a command replaces stop appending and finish their waiting produces first.
+//! Planned changes of leader: the leaders that a command replaces stop appending and finish their waiting produces first.
 //!
 //! Runs on the node that submits the command. Other leaders are asked through a tagged field of DescribeCluster, which an earlier release ignores. The
 //! drain is best effort and bounded: the command is submitted whatever the leaders answer, and only committed metadata changes a leader.
