@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use crate::disk::log_dir_storage::is_damage;
 use crate::disk::storage::{File, read_exact_at};
 use crate::protocol::record_batch::{BatchHeader, HEADER_BYTES};
 
@@ -61,7 +62,15 @@ impl BatchScan {
         let start = (self.position - self.chunk_at) as usize;
         if self.chunk.len() < start + HEADER_BYTES {
             self.chunk.resize(CHUNK_BYTES.min(room as usize), 0);
-            read_exact_at(&*self.file, &mut self.chunk, u64::from(self.position))?;
+            let position = u64::from(self.position);
+            match read_exact_at(&*self.file, &mut self.chunk, position) {
+                // The missing or unreadable bytes may lie behind this header.
+                Err(error) if is_damage(&error) => {
+                    self.chunk.truncate(HEADER_BYTES);
+                    read_exact_at(&*self.file, &mut self.chunk, position)?;
+                }
+                read => read?,
+            }
             self.chunk_at = self.position;
         }
         let start = (self.position - self.chunk_at) as usize;

@@ -2,14 +2,14 @@
 //!
 //! Only names and sizes are compared, so that a start reads no closed segment. A node may have a hundred thousand folders: each is listed once.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod unexpected;
+
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::cleaner;
 use super::epoch_file::NEW_EPOCHS;
-use super::integrity::blocks::{Block, BlockState, Point};
 use super::integrity::manifest::{Manifest, Replacement, SegmentEntry, Summary};
 use super::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST, read_manifest};
 use super::integrity::scan::{Depth, check_block};
@@ -19,8 +19,9 @@ use super::partition_log::remove_files;
 use super::producer_recovery::{ProducerSnapshots, invalid};
 use super::recovery::OpenLog;
 use super::transaction_index::TransactionIndex;
+use super::{checkpoint, cleaner};
 use crate::disk::storage::{DirEntry, Storage};
-use crate::types::Offset;
+use crate::types::{LeaderEpoch, Offset};
 
 pub(super) struct FolderContents<'a> {
     /// In order, and never empty. A segment whose file is missing is among them, with all blocks damaged.
@@ -32,6 +33,7 @@ pub(super) struct FolderContents<'a> {
     /// The manifest is damaged, or does not list every closed segment as it is.
     pub(super) is_manifest_stale: bool,
     pub(super) log_start: Offset,
+    pub(super) checkpointed_epochs: Vec<(LeaderEpoch, Offset)>,
 }
 
 impl<'a> FolderContents<'a> {
@@ -70,14 +72,19 @@ impl<'a> FolderContents<'a> {
             has_manifest_file,
             is_manifest_stale: has_manifest_file,
             log_start: open.log_start,
+            checkpointed_epochs: checkpoint::read_epochs(
+                storage,
+                &dir.join(checkpoint::LEADER_EPOCHS),
+            )?,
         };
         if let Some(manifest) = manifest.filter(|manifest| manifest.owner.topic_id == open.topic_id)
         {
             contents.compare(storage, dir, manifest)?;
         }
-        if contents.manifest.is_none() && open.clean {
-            contents.add_missing_segments(dir, &entries);
+        if open.clean {
+            contents.remove_empty_beyond(storage, open.recovery_point)?;
         }
+        contents.add_unlisted_losses(dir, &entries, open);
         leftovers.extend(contents.adopt_indexes(dir, &entries));
         remove_files(storage, &leftovers)?;
         if contents.segments.is_empty() {
@@ -117,6 +124,8 @@ impl<'a> FolderContents<'a> {
             manifest.segments.push(replacement.segment);
             manifest.segments.sort_by_key(SegmentEntry::base_offset);
         }
+        self.restore_names(storage, dir, &manifest)?;
+        self.remove_empty_within(storage, &manifest)?;
         let is_split = |entry: &SegmentEntry| {
             let next = self
                 .segments
@@ -145,34 +154,6 @@ impl<'a> FolderContents<'a> {
         }
         (self.manifest, self.is_manifest_stale) = (Some(manifest), is_stale);
         Ok(())
-    }
-
-    /// Without a manifest, only its offset index shows that a segment is missing. Valid only after a clean shutdown: a crash
-    /// during a deletion also leaves an index behind.
-    fn add_missing_segments(&mut self, dir: &Arc<Path>, entries: &[DirEntry]) {
-        let stems = entries
-            .iter()
-            .filter_map(|entry| entry.name.strip_suffix(".index"));
-        let bases: BTreeSet<Offset> = stems
-            .filter_map(|stem| stem.parse().ok().map(Offset))
-            .collect();
-        for base in bases.into_iter().rev() {
-            let Err(at) = self.index_of(base) else {
-                continue;
-            };
-            let next = self.segments.get(at).map(LogSegment::base_offset);
-            if let Some(offset) = next.filter(|next| *next > self.log_start) {
-                let mut segment = LogSegment::new(Arc::clone(dir), base, 0);
-                segment.record_block(Block {
-                    end: Point {
-                        position: 0,
-                        offset,
-                    },
-                    state: BlockState::Damaged(None),
-                });
-                self.segments.insert(at, segment);
-            }
-        }
     }
 
     /// The file is read only if its size fits both the old segment and the new one.

@@ -295,7 +295,7 @@ fn repair_from_journal(log: &mut PartitionLog, entries: &[Journaled]) -> io::Res
     }) {
         log.prepare_repair(segment.base_offset)?;
         log.flush_now()?;
-        let Some(plan) = log.begin_repair(segment.base_offset)? else {
+        let Some(plan) = log.begin_repair(segment.base_offset, Offset::ZERO)? else {
             continue;
         };
         let swapped = plan

@@ -129,7 +129,7 @@ fn the_holes_of_a_leader_are_no_lost_ends() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
     let mut log = rooted(&storage, 0);
     let mut wanted = vec![0];
-    for base in [100, 200, 1 << 40, (1 << 40) + 7] {
+    for base in [100, 200, 1 << 40, (1 << 40) + 5] {
         let mut copied = batch(2, 1, 100);
         copied[..8].copy_from_slice(&i64::to_be_bytes(base));
         // Each where a segment begins.

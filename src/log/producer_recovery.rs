@@ -196,7 +196,10 @@ impl Sources<'_> {
         segment: &mut LogSegment,
         producers: &mut Replayed,
     ) -> io::Result<()> {
+        let damaged_index = segment.state().damaged_index;
         let aborted = producers.replay(self, segment, segment.all_offsets())?;
+        // The replay has compared the batches with the index that is replaced here.
+        segment.state().damaged_index = damaged_index;
         segment.reset_aborted(self.storage)?;
         for aborted in aborted {
             segment.record_aborted(self.storage, aborted)?;

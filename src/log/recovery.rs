@@ -8,7 +8,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::checkpoint;
 use super::folder_contents::FolderContents;
 use super::integrity::manifest::Manifest;
 use super::integrity::manifest_file::ManifestFile;
@@ -53,7 +52,7 @@ pub fn open(
         .map_or(Offset::ZERO, Manifest::end);
     open.log_start = contents.log_start;
     open.recovery_point = open.recovery_point.max(listed_end);
-    let mut opening = Opening::new(&*storage, &dir, &open, contents)?;
+    let mut opening = Opening::new(&*storage, &dir, &open, contents);
     let clean_end = match open.clean {
         true => end_after_clean_shutdown(&*storage, &mut opening.contents.segments),
         false => None,
@@ -146,9 +145,9 @@ impl<'a> Opening<'a> {
         storage: &'a dyn Storage,
         dir: &'a Arc<Path>,
         open: &'a OpenLog,
-        contents: FolderContents<'a>,
-    ) -> io::Result<Self> {
-        let in_file = checkpoint::read_epochs(storage, &dir.join(checkpoint::LEADER_EPOCHS))?;
+        mut contents: FolderContents<'a>,
+    ) -> Self {
+        let in_file = std::mem::take(&mut contents.checkpointed_epochs);
         let mut epochs = in_file.clone();
         // The checkpoint has no checksum, so the manifest wins as far as it reaches.
         if let Some(manifest) = &contents.manifest {
@@ -167,14 +166,14 @@ impl<'a> Opening<'a> {
             epochs.truncate_from_start(open.log_start);
             epochs
         };
-        Ok(Self {
+        Self {
             storage,
             dir,
             open,
             are_epochs_changed: trimmed(epochs.clone()) != trimmed(in_file),
             epochs: LeaderEpochCache::new(epochs),
             contents,
-        })
+        }
     }
 
     /// Takes the files as a clean shutdown has left them.
@@ -211,6 +210,8 @@ impl<'a> Opening<'a> {
             epochs: self.epochs.clone(),
             producers: Replayed::default(),
             last_epoch: None,
+            last_end: None,
+            is_dense: !self.open.config.cleanup_policy.compact,
             progress,
         };
         let end = recovery.run(

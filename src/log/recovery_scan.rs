@@ -36,6 +36,10 @@ pub(super) struct Recovery<'a> {
     /// As of the batch that is being read.
     pub(super) producers: Replayed,
     pub(super) last_epoch: Option<LeaderEpoch>,
+    /// The end of the last batch. `None` at the start and after damage.
+    pub(super) last_end: Option<Offset>,
+    /// The topic is not compacted, and no batch has followed a gap so far.
+    pub(super) is_dense: bool,
     pub(super) progress: &'a dyn Fn(u64),
 }
 
@@ -109,17 +113,30 @@ impl Recovery<'_> {
         segment.set_lacks_indexes(false);
         segment.suspect_reserve();
         segment.reset_aborted(self.storage)?;
-        let mut listed = segment.all_offsets();
+        let (mut listed, damaged_index) = (segment.all_offsets(), segment.state().damaged_index);
         while let Some(step) = segment.walk(self.storage, self.recorded_epochs, &mut listed)? {
             match step {
                 Walked::Batches(batches) => batches
                     .iter()
                     .try_for_each(|batch| self.record(segment, batch))?,
-                Walked::Damage(first) => self.producers.on_damage(first),
+                Walked::Damage(first) => self.on_damage(first),
             }
         }
+        // The walk has compared the batches with an index that it was still rebuilding.
+        segment.state().damaged_index = damaged_index;
         segment.keep_largest(known_largest);
+        let is_unlisted = segment.state().blocks.end().position < segment.size();
         let is_whole = self.recover_unlisted(segment, next_base)?;
+        let end = segment.state().blocks.end().offset;
+        if let Some(next) =
+            next_base.filter(|next| end < *next && *next <= self.open.recovery_point)
+            && is_whole
+            && is_unlisted
+            && !self.open.config.cleanup_policy.compact
+        {
+            segment.suspect_gap_until(next);
+            self.on_damage(end);
+        }
         if !is_whole {
             let valid = segment.state().blocks.end().position;
             tracing::warn!(
@@ -157,8 +174,7 @@ impl Recovery<'_> {
                 previous_epoch: self.last_epoch,
                 epochs: self.recorded_epochs,
                 epochs_known_below: recovery_point,
-                is_dense_tail: !self.open.config.cleanup_policy.compact
-                    && start.offset >= self.open.log_start,
+                is_dense_tail: self.is_dense && start.offset >= self.open.log_start,
             };
             let scanned =
                 scan_unchecked(Some(&*file), &stretch, Depth::HeadersBelow(recovery_point))?;
@@ -169,7 +185,7 @@ impl Recovery<'_> {
                         return Ok(false);
                     };
                     block.end.offset = offset;
-                    self.producers.on_damage(start.offset);
+                    self.on_damage(start.offset);
                 }
                 while let Some(batch) = batches.next_if(|batch| batch.end() <= block.end.position) {
                     self.record(segment, batch)?;
@@ -200,8 +216,15 @@ impl Recovery<'_> {
         Ok((!is_unfinished).then_some(block.end.offset))
     }
 
+    fn on_damage(&mut self, first: Offset) {
+        self.producers.on_damage(first);
+        self.last_end = None;
+    }
+
     fn record(&mut self, segment: &mut LogSegment, batch: &FoundBatch) -> io::Result<()> {
         let header = &batch.header;
+        let previous = self.last_end.replace(header.next_offset());
+        self.is_dense &= previous.is_none_or(|end| end == header.base_offset);
         if let Some(aborted) = record_producer(&mut self.producers.state, header, batch.marker) {
             segment.record_aborted(self.storage, aborted)?;
         }

@@ -79,8 +79,7 @@ impl PartitionLog {
         }
         self.producers.decided_below(self.log_start);
         self.epochs_dirty |= self.epochs.truncate_from_start(self.log_start);
-        // Otherwise the next start would take the segments for lost.
-        self.retract_manifest(self.log_end)?;
+        self.record_log_start()?;
         for segment in &gone {
             paths.extend(self.rename_doomed(segment.base_offset(), &DOOMED_FIRST)?);
         }

@@ -79,6 +79,8 @@ pub(crate) struct RepairActions {
     pub yield_leadership: bool,
     /// Truncate the log at the damage and fetch the rest from the leader again.
     pub recopy: bool,
+    /// Every other replica's log ends before the damage, and none may lead. Truncate the log there unless the records are committed.
+    pub discard_uncommitted: bool,
 }
 
 /// Exists while a replica has damage.
@@ -182,6 +184,12 @@ impl Repair {
             self.keeps_role_until = now.plus_ms(GRACE_MS);
             actions.yield_leadership = true;
         }
+        let is_unreplicated = self.error.is_none() && self.shortfall == Some(Shortfall::default());
+        actions.discard_uncommitted = leader == me
+            && is_unreplicated
+            && partition.replicas.len() > 1
+            && !self.has_better_replica
+            && !self.is_attempting;
         let is_mismatched = self
             .shortfall
             .as_ref()
@@ -264,6 +272,28 @@ mod tests {
                 .review(ME, &partition(1, &[1, 2]), Tick(1))
                 .yield_leadership
         );
+    }
+
+    #[test]
+    fn only_a_leader_without_a_successor_discards_damage_that_no_replica_has_reached() {
+        for (leader, isr, unreachable, no_better, discards) in [
+            (1, &[1][..], &[][..], &[][..], true),
+            (1, &[1, 2], &[], &[], false),
+            (1, &[1], &[3], &[], false),
+            (1, &[1], &[], &[3], false),
+            (2, &[2], &[], &[], false),
+        ] {
+            let mut repair = after(Shortfall {
+                unreachable: nodes(unreachable),
+                no_better: nodes(no_better),
+                ..Shortfall::default()
+            });
+            let actions = repair.review(ME, &partition(leader, isr), Tick(0));
+            assert_eq!(
+                actions.discard_uncommitted, discards,
+                "{leader} {isr:?} {unreachable:?} {no_better:?}"
+            );
+        }
     }
 
     #[test]

@@ -34,6 +34,17 @@ pub(in crate::log) struct Block {
 }
 
 impl Block {
+    /// Offsets up to `end` that have no batch, where no checksum tells a loss from compaction or retention. The block counts as damaged
+    /// until the other replicas have answered. It has no bytes, and the checksum of no batches.
+    pub fn suspected_gap(end: Point) -> Self {
+        let state = BlockState::Damaged(Some(0));
+        Self { end, state }
+    }
+
+    pub fn is_suspected_gap(&self, start: Point) -> bool {
+        *self == Self::suspected_gap(self.end) && start.position == self.end.position
+    }
+
     pub fn is_damaged(&self) -> bool {
         matches!(self.state, BlockState::Damaged(_))
     }

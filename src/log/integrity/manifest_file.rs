@@ -254,6 +254,12 @@ impl PartitionLog {
         }
     }
 
+    /// Call before retention deletes segments, so that the next start does not take them for lost.
+    pub(in crate::log) fn record_log_start(&mut self) -> io::Result<()> {
+        self.manifest.listed_until.get_or_insert(Offset::ZERO);
+        self.retract_manifest(self.log_end)
+    }
+
     /// Call before the log is truncated to `offset`.
     pub(in crate::log) fn retract_manifest_from(&mut self, offset: Offset) -> io::Result<()> {
         if self

@@ -5,7 +5,8 @@
 //! the blocks and the checksums of the indexes beside Kafka's files (`manifest`), which also tells a missing file from a deleted one.
 //!
 //! `scan` compares a block with its bytes. `verify` decides which blocks a read has to check first. A block that fails is marked as
-//! damaged: reads of it return an error, and `repair` rewrites the segment with batches from other replicas.
+//! damaged: reads of it return an error, and `repair` rewrites the segment with batches from other replicas. `unlisted` looks
+//! for losses where no manifest exists yet.
 //!
 //! Invariants: the log end never moves back below a block that the manifest lists; the manifest stops listing bytes before the log
 //! deletes or replaces them; damaged bytes stay on disk until they are replaced or an operator skips them.
@@ -20,6 +21,7 @@ mod repair_source;
 pub(super) mod scan;
 #[cfg(test)]
 mod tests;
+mod unlisted;
 pub(super) mod verify;
 mod window;
 

@@ -366,6 +366,7 @@ impl<'a> Folder<'a> {
             dir: self.path,
             base_offset: base,
             epochs: &self.epochs,
+            is_dense: false,
         };
         let (mut start, mut was_damaged, mut expected) = (blocks.start_of(0), false, None);
         for block in blocks.list() {

@@ -54,6 +54,7 @@ pub(crate) struct RepairPlan {
     all_aborted: Option<Vec<AbortedTxn>>,
     epochs: LeaderEpochCache,
     log_start: Offset,
+    high_watermark: Offset,
     is_compacted: bool,
     index_interval: u32,
     last_written: Option<TimestampMs>,
@@ -75,6 +76,8 @@ pub(crate) struct Repaired {
 enum Piece {
     Batches(Vec<Bytes>),
     Deleted(Offset),
+    /// A suspected gap that no replica can fill.
+    Gap(Range<Offset>),
     Skipped(Range<Offset>),
     /// Holds the old bytes to keep, where the offsets end, and the checksum that they should have.
     StillDamaged(Range<u32>, Offset, Option<u32>),
@@ -92,7 +95,11 @@ impl PartitionLog {
     }
 
     /// Takes the cleaner's slot, which `end_repair` frees. `None` if the segment is gone or not ready.
-    pub(crate) fn begin_repair(&mut self, base_offset: Offset) -> io::Result<Option<RepairPlan>> {
+    pub(crate) fn begin_repair(
+        &mut self,
+        base_offset: Offset,
+        high_watermark: Offset,
+    ) -> io::Result<Option<RepairPlan>> {
         let at = self
             .segments
             .partition_point(|segment| segment.base_offset() < base_offset);
@@ -135,6 +142,7 @@ impl PartitionLog {
             all_aborted,
             epochs: self.epochs.clone(),
             log_start: self.log_start,
+            high_watermark,
             is_compacted,
             index_interval: self.config.index_interval_bytes,
         };
@@ -163,6 +171,7 @@ impl RepairPlan {
                 epochs: &self.epochs,
                 is_compacted: self.is_compacted,
                 aborted: self.all_aborted.as_deref(),
+                high_watermark: self.high_watermark,
                 shortfall: Shortfall::default(),
             },
         };
@@ -290,22 +299,28 @@ impl Refill<'_> {
             return sink(Piece::Batches(batches)).map(drop);
         }
         let (mut next, mut salvaged) = (start.offset, None);
+        let is_suspected = block.is_suspected_gap(start);
         while next.max(plan.log_start) < end {
             let wanted = next.max(plan.log_start);
-            let (piece, reached) = match self.replicas.ask(next, wanted, end) {
+            let (piece, reached) = match self.replicas.ask(next, wanted, end, is_suspected) {
                 Offer::Batches(batches, reached) => (Piece::Batches(batches), reached),
                 Offer::Deleted(log_start) => (Piece::Deleted(log_start), log_start),
+                Offer::Gap(until) => (Piece::Gap(wanted..until), until),
                 Offer::Nothing {
                     is_final: false, ..
                 } if self.skip.is_none() => {
-                    let checksum = block.checksum().filter(|_| next == start.offset);
+                    let checksum = block
+                        .checksum()
+                        .filter(|_| next == start.offset || is_suspected);
                     (
                         Piece::StillDamaged(start.position..block.end.position, end, checksum),
                         end,
                     )
                 }
                 Offer::Nothing { until, is_gap, .. } => {
+                    // If another replica has the gap, the base offset behind it is correct.
                     if next == start.offset
+                        && !is_gap
                         && let Some(batches) = relabelled()?
                     {
                         return sink(Piece::Batches(batches)).map(drop);
@@ -407,6 +422,13 @@ impl<'a> Target<'a> {
         match piece {
             Piece::Batches(batches) => batches.iter().try_for_each(|batch| self.append(batch))?,
             Piece::Deleted(log_start) => repaired.log_start = Some(log_start),
+            Piece::Gap(offsets) => {
+                let file = self.segment.path(".log");
+                tracing::warn!(file = %file.display(), first = offsets.start.0, last = offsets.end.0 - 1, "no replica has these offsets; assuming that compaction or retention removed them");
+                if offsets.start <= repaired.log_start.unwrap_or(self.plan.log_start) {
+                    repaired.log_start = Some(offsets.end);
+                }
+            }
             Piece::Skipped(offsets) => {
                 let epoch = self.plan.epochs.epoch_of(offsets.start);
                 self.append(&empty_batch(

@@ -63,6 +63,8 @@ pub(super) enum Offer {
     Batches(Vec<Bytes>, Offset),
     /// Retention or DeleteRecords has removed everything below this offset.
     Deleted(Offset),
+    /// A suspected gap is no loss up to this offset.
+    Gap(Offset),
     /// No replica has a batch below `until`.
     Nothing {
         until: Offset,
@@ -79,12 +81,13 @@ pub(super) struct Replicas<'a> {
     pub is_compacted: bool,
     /// The aborted transactions that this log knows of, if that list is complete.
     pub aborted: Option<&'a [AbortedTxn]>,
+    pub high_watermark: Offset,
     pub shortfall: Shortfall,
 }
 
 impl Replicas<'_> {
-    /// `wanted` is `from`, or the log start if that is higher. The damage ends at `end`.
-    pub fn ask(&mut self, from: Offset, wanted: Offset, end: Offset) -> Offer {
+    /// `wanted` is `from`, or the log start if that is higher. The damage ends at `end`; `is_suspected` if it is only a suspected gap.
+    pub fn ask(&mut self, from: Offset, wanted: Offset, end: Offset, is_suspected: bool) -> Offer {
         let (mut until, mut is_gap, mut deleted) = (end, false, None);
         let (mut no_better, mut mismatched) = (Vec::new(), Vec::new());
         for replica in self.source.replicas() {
@@ -121,10 +124,15 @@ impl Replicas<'_> {
         }
         let have_all_answered = self.shortfall.unreachable.is_empty();
         let is_final = have_all_answered || !no_better.is_empty();
+        // A log that ends before the gap is no evidence, unless the offsets were committed: the batches may not have been replicated yet.
+        let is_confirmed =
+            is_gap || have_all_answered && (!no_better.is_empty() || until <= self.high_watermark);
+        let is_harmless = is_suspected && mismatched.is_empty();
         self.shortfall.no_better.extend(no_better);
         self.shortfall.mismatched.extend(mismatched);
-        match deleted.filter(|start| have_all_answered && *start > wanted) {
+        match deleted.filter(|start| (have_all_answered || is_harmless) && *start > wanted) {
             Some(log_start) => Offer::Deleted(log_start.min(until)),
+            None if is_harmless && is_confirmed => Offer::Gap(until),
             None => Offer::Nothing {
                 until,
                 is_gap: is_gap && have_all_answered,

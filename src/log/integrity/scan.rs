@@ -127,6 +127,9 @@ pub(in crate::log) fn check_block(
     block: Block,
     depth: Depth,
 ) -> io::Result<Scanned> {
+    if block.is_suspected_gap(start) {
+        return Ok(Scanned::all_damaged(block));
+    }
     let end = block.end;
     let mut window = depth.window(file, end.position)?;
     let (mut found, mut checksum, mut position) = (Vec::new(), 0, start.position);
@@ -181,7 +184,7 @@ pub(in crate::log) struct Unchecked<'a> {
     pub epochs: &'a LeaderEpochCache,
     /// Below this offset `epochs` lists every epoch.
     pub epochs_known_below: Offset,
-    /// No upper bound is known, but the log has no gaps between offsets.
+    /// No upper bound is known, but the log has had no gap between offsets so far.
     pub is_dense_tail: bool,
 }
 
@@ -271,10 +274,17 @@ fn divide(
     let (mut previous_epoch, mut is_suspect) = (stretch.previous_epoch, false);
     // Where the last rejected batch would end, had it followed its predecessor.
     let mut rejected_end = None;
+    let mut is_dense = stretch.is_dense_tail;
     for (at, batch) in batches.iter().enumerate() {
         let next = batches.get(at + 1).or(lookahead.as_ref());
         let expected = blocks.end();
-        let order = check_order(stretch, expected, batch, next);
+        let has_gap =
+            batch.position == expected.position && batch.header.base_offset > expected.offset;
+        // Nothing follows that could contradict the last batch, so the first gap of a log is more likely a corrupt base offset.
+        let order = match next.is_none() && has_gap && is_dense {
+            true => Order::Wrong,
+            false => check_order(stretch, expected, batch, next),
+        };
         let is_rejected = std::mem::replace(&mut is_suspect, order == Order::Ambiguous)
             || order != Order::Right
             || is_epoch_outlier(stretch, previous_epoch, batch, next);
@@ -287,6 +297,7 @@ fn divide(
         if batch.position > expected.position {
             blocks.push(damaged_until(batch.position, batch.header.base_offset));
         }
+        is_dense &= !has_gap;
         blocks.append(&batch.header);
         previous_epoch = Some(batch.header.leader_epoch);
         sound.push(*batch);
@@ -345,14 +356,7 @@ fn check_order(
         return Order::Right;
     }
     let Some(next) = next.map(|next| next.header.base_offset) else {
-        let follows = batch.position == expected.position;
-        let is_one_bit_off = (base.0 ^ expected.offset.0).count_ones() == 1;
-        let is_flipped = stretch.is_dense_tail && is_one_bit_off && follows;
-        return if is_flipped {
-            Order::Wrong
-        } else {
-            Order::Right
-        };
+        return Order::Right;
     };
     if next >= batch.header.next_offset() || next < expected.offset {
         Order::Right

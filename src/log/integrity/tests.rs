@@ -193,8 +193,12 @@ fn repair(
     for damaged in log.damage() {
         log.prepare_repair(damaged.base_offset).unwrap();
         flush(log);
-        let plan = log.begin_repair(damaged.base_offset).unwrap().unwrap();
+        let end = log.log_end_offset();
+        let plan = log.begin_repair(damaged.base_offset, end).unwrap().unwrap();
         let repaired = plan.run(others, skip).unwrap();
+        if let Some(log_start) = repaired.log_start {
+            log.delete_records_before(log_start).unwrap();
+        }
         if let Some(segment) = repaired.segment {
             let old = log.swap_cleaned(segment, TimestampMs(0)).unwrap();
             log.storage.sync_dir(&log.dir).unwrap();
@@ -283,6 +287,7 @@ impl Harm {
         }
         let starts = batch_starts(bytes);
         all.push(Harm::Truncate(starts[starts.len() / 2]));
+        all.push(Harm::Truncate(starts[starts.len() - 1]));
         for start in [starts[0], starts[6], starts[starts.len() - 1]] {
             // The base offset, the length, the epoch, the magic byte, the CRC, the attributes, the last offset, the largest timestamp and a record.
             let fields = [
@@ -564,6 +569,138 @@ fn a_missing_segment_is_repaired_without_a_manifest() {
         );
         assert_eq!(repair(&mut log, &Others(vec![Some(&good)]), None), None);
         assert_eq!(observed(&mut log), expected, "{name}");
+    }
+}
+
+/// Opens the files, checks that nothing wrong is read, and repairs them from an intact replica.
+fn heals(intact: &Files, damaged: &Files, stop: Stop) {
+    let mut good = opened(&storage_with(intact), small_segments(), stop);
+    let (expected, batches) = (observed(&mut good), readable(&good));
+    let storage = storage_with(damaged);
+    let mut log = opened(&storage, small_segments(), stop);
+    assert_eq!(log.log_start_offset(), Offset::ZERO);
+    let read = readable(&log);
+    assert!(
+        read.iter()
+            .all(|(offset, bytes)| batches.get(offset) == Some(bytes))
+    );
+    // A restart must not forget a suspicion.
+    log.manifest_update()
+        .iter()
+        .for_each(|update| update.run().unwrap());
+    let mut log = opened(&storage, small_segments(), stop);
+    assert_eq!(repair(&mut log, &Others(vec![Some(&good)]), None), None);
+    assert_eq!(observed(&mut log), expected);
+}
+
+fn stem_of(name: &str) -> &str {
+    name.split('.').next().unwrap()
+}
+
+#[test]
+fn closed_segments_that_are_lost_or_shortened_are_repaired_without_a_manifest() {
+    for stop in [Stop::Clean, Stop::Crash] {
+        let files = without_manifest(fixture(stop));
+        for name in &segments(&files)[..3] {
+            let starts = batch_starts(&files[name]);
+            let harms = [0, starts[1], starts[starts.len() - 1]].map(Harm::Truncate);
+            for harm in harms.into_iter().chain([Harm::Remove]) {
+                println!("{stop:?} {name} {harm:?}");
+                heals(&files, &harm.apply(&files, name), stop);
+            }
+            println!("{stop:?} {name} with its indexes");
+            let mut damaged = files.clone();
+            damaged.retain(|other, _| stem_of(other) != stem_of(name));
+            heals(&files, &damaged, stop);
+        }
+    }
+}
+
+#[test]
+fn a_transaction_index_is_checked_against_the_markers_without_a_manifest() {
+    let files = without_manifest(fixture(Stop::Clean));
+    for (name, bytes) in files.iter().filter(|(name, _)| name.ends_with(".txnindex")) {
+        for harm in [
+            Harm::Remove,
+            Harm::Truncate(bytes.len() - 34),
+            Harm::Flip(9, 0),
+        ] {
+            println!("{name} {harm:?}");
+            let damaged = harm.apply(&files, name);
+            let log = opened(&storage_with(&damaged), small_segments(), Stop::Clean);
+            readable(&log);
+            let aborted = log.collect_aborted(Offset::ZERO, Offset(END));
+            assert!(aborted.is_err_and(|error| DamagedRange::of(&error).is_some()));
+            heals(&files, &damaged, Stop::Clean);
+        }
+    }
+}
+
+#[test]
+fn a_suspected_gap_that_no_replica_can_fill_is_accepted_once() {
+    let files = without_manifest(fixture(Stop::Clean));
+    let names = segments(&files);
+    let mut remaining = files.clone();
+    remaining.retain(|name, _| {
+        ![&names[0], &names[2]]
+            .iter()
+            .any(|gone| stem_of(gone) == stem_of(name))
+    });
+    for has_replica in [false, true] {
+        let other = opened(&storage_with(&remaining), small_segments(), Stop::Clean);
+        let storage = storage_with(&remaining);
+        let mut log = opened(&storage, small_segments(), Stop::Clean);
+        assert!(
+            repair(&mut log, &Others(vec![None]), None).is_some(),
+            "the unreachable replica may have the records"
+        );
+        let others = Others(has_replica.then_some(Some(&other)).into_iter().collect());
+        assert_eq!(repair(&mut log, &others, None), None);
+        assert_eq!(
+            log.log_start_offset().0.to_string(),
+            stem_of(&names[1]).trim_start_matches('0')
+        );
+        log.close_clean().unwrap();
+        let log = opened(&storage, small_segments(), Stop::Clean);
+        log.scrub_now().unwrap();
+        assert_eq!(log.damage(), Vec::new());
+    }
+}
+
+#[test]
+fn renamed_and_foreign_segment_files_change_nothing() {
+    let files = fixture(Stop::Clean);
+    let expected = observed(&mut opened(
+        &storage_with(&files),
+        small_segments(),
+        Stop::Clean,
+    ));
+    for base in [5, 200, 1_000] {
+        let foreign = format!("{base:020}.log");
+        let renamed = segments(&files).into_iter().map(Some);
+        for name in renamed.chain([None]) {
+            let mut changed = files.clone();
+            let bytes = name.as_ref().and_then(|name| changed.remove(name));
+            assert!(
+                changed
+                    .insert(foreign.clone(), bytes.unwrap_or_default())
+                    .is_none()
+            );
+            let mut log = opened(&storage_with(&changed), small_segments(), Stop::Clean);
+            assert_eq!(observed(&mut log), expected, "{name:?} as {foreign}");
+        }
+    }
+}
+
+#[test]
+fn any_change_of_the_last_base_offset_is_found_after_a_crash() {
+    let files = fixture(Stop::CrashBeforeCheckpoint);
+    let active = segments(&files).pop().unwrap();
+    let last = *batch_starts(&files[&active]).last().unwrap();
+    for (at, mask) in [(7, 0xd6), (6, 0x06), (5, 0xff), (0, 0x7f)] {
+        let mut damaged = files.clone();
+        damaged.get_mut(&active).unwrap()[last + at] ^= mask;
+        heals(&files, &damaged, Stop::CrashBeforeCheckpoint);
     }
 }
 

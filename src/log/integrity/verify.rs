@@ -51,6 +51,8 @@ pub(in crate::log) struct Verdict {
     block: Block,
     /// The blocks that replace it.
     parts: Vec<Block>,
+    /// The block aborts a transaction that the transaction index does not list.
+    has_unindexed_abort: bool,
 }
 
 #[derive(Debug)]
@@ -67,6 +69,8 @@ pub(in crate::log) struct SegmentState {
     pub index_checksums: Option<IndexChecksums>,
     /// The suffix of an index file that is damaged.
     pub damaged_index: Option<&'static str>,
+    /// The topic was not compacted when the log was opened, so a gap between offsets is suspicious.
+    pub is_dense: bool,
     /// The manifest lacks something that verification has learned.
     pub is_changed: bool,
     /// Raised when the files are truncated or renamed, which voids verifications in progress.
@@ -87,6 +91,7 @@ impl SegmentState {
             blocks,
             index_checksums: None,
             damaged_index: None,
+            is_dense: false,
             is_changed: false,
             generation: 0,
             findings: Vec::new(),
@@ -222,6 +227,9 @@ impl SegmentState {
     }
 
     pub fn apply(&mut self, verdict: Verdict) {
+        if verdict.has_unindexed_abort {
+            self.damaged_index = Some(".txnindex");
+        }
         let index = self.blocks.index_at(verdict.start.position);
         let current = self.blocks.iter_from(index).next();
         if current != Some((verdict.start, verdict.block)) {
@@ -260,11 +268,13 @@ pub(in crate::log) struct SegmentFiles<'a> {
     pub dir: &'a Path,
     pub base_offset: Offset,
     pub epochs: &'a LeaderEpochCache,
+    /// See `SegmentState::is_dense`.
+    pub is_dense: bool,
 }
 
 impl SegmentFiles<'_> {
     /// Opens by name, so that a file that was deleted or replaced behind an open descriptor is noticed.
-    fn open(&self, suffix: &str) -> io::Result<Option<Arc<dyn File>>> {
+    pub(super) fn open(&self, suffix: &str) -> io::Result<Option<Arc<dyn File>>> {
         match self.storage.open(
             &self.dir.join(file_name(self.base_offset, suffix)),
             OpenMode::Read,
@@ -283,7 +293,7 @@ impl SegmentFiles<'_> {
         wanted: Offset,
         depth: Depth,
     ) -> io::Result<(Verdict, Scanned)> {
-        let mut parts = Blocks::new(start);
+        let (mut parts, mut has_unindexed_abort) = (Blocks::new(start), false);
         let scanned = match block.state {
             BlockState::Unchecked => {
                 parts.extend_unchecked(self.indexed_start(file, (start, block), wanted)?);
@@ -296,7 +306,20 @@ impl SegmentFiles<'_> {
                     epochs_known_below: Offset::ZERO,
                     is_dense_tail: false,
                 };
-                scan_unchecked(file, &stretch, depth)?
+                let mut scanned = scan_unchecked(file, &stretch, depth)?;
+                if let Some(last) = scanned.blocks.last() {
+                    scanned
+                        .blocks
+                        .extend(self.missing_end(last.end, block.end)?);
+                }
+                // A marker among the damaged batches may have ended a transaction.
+                let first_damage = scanned.blocks.iter().find(|part| part.is_damaged());
+                let sound = scanned.batches.partition_point(|batch| {
+                    first_damage.is_none_or(|part| batch.position < part.end.position)
+                });
+                has_unindexed_abort =
+                    self.has_unindexed_abort(stretch.start, scanned.batches.split_at(sound).0)?;
+                scanned
             }
             BlockState::Sound(_) | BlockState::Damaged(_) => {
                 check_block(file, start, block, depth)?
@@ -310,6 +333,7 @@ impl SegmentFiles<'_> {
                 start,
                 block,
                 parts,
+                has_unindexed_abort,
             },
             scanned,
         ))
@@ -364,6 +388,7 @@ pub(crate) struct SegmentVerifier {
     /// The checksum of the transaction index; `None` if its content is already known to be wrong.
     aborted: Option<FileChecksum>,
     is_active: bool,
+    is_dense: bool,
 }
 
 impl SegmentVerifier {
@@ -384,6 +409,7 @@ impl SegmentVerifier {
             epochs,
             aborted,
             is_active,
+            is_dense: locked.is_dense,
         }
     }
 
@@ -397,6 +423,7 @@ impl SegmentVerifier {
             dir: &self.dir,
             base_offset: self.base_offset,
             epochs: &self.epochs,
+            is_dense: self.is_dense,
         }
     }
 

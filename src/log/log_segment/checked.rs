@@ -89,7 +89,10 @@ impl LogSegment {
             summary: Some(Summary {
                 largest: self.confirmed_largest(),
                 indexes: state.index_checksums,
-                aborted: self.aborted.checksum(),
+                aborted: self
+                    .aborted
+                    .checksum()
+                    .filter(|_| state.damaged_index != Some(".txnindex")),
             }),
         }
     }
@@ -113,6 +116,17 @@ impl LogSegment {
             position: self.size,
             offset: end,
         });
+    }
+
+    /// Marks the offsets between the last block and `end` as a suspected gap, if there are any.
+    pub(in crate::log) fn suspect_gap_until(&mut self, end: Offset) {
+        let reached = self.state().blocks.end();
+        if reached.offset < end {
+            self.record_block(Block::suspected_gap(Point {
+                offset: end,
+                ..reached
+            }));
+        }
     }
 
     /// Adds a block whose bytes are in the file already.
@@ -154,6 +168,7 @@ impl LogSegment {
                 dir: &self.dir,
                 base_offset: self.base_offset,
                 epochs,
+                is_dense: self.state().is_dense,
             };
             let (verdict, scanned) =
                 files.check(Some(&*file), (start, block), offsets.start, Depth::HEADERS)?;
@@ -245,7 +260,8 @@ impl LogSegment {
         let found = self
             .aborted
             .read_checksum(storage, &self.path(".txnindex"))?;
-        match found.is_some() && found == self.aborted.checksum() {
+        let is_incomplete = self.state().damaged_index == Some(".txnindex");
+        match found.is_some() && found == self.aborted.checksum() && !is_incomplete {
             true => self.aborted(storage).map(Some),
             false => Ok(None),
         }

@@ -92,6 +92,17 @@ struct Attempt {
     skipped: Vec<Range<Offset>>,
 }
 
+impl State {
+    pub(super) fn first_damaged_records(&self) -> Option<DamagedRange> {
+        let mut ranges = self
+            .log
+            .damage()
+            .into_iter()
+            .flat_map(|segment| segment.ranges);
+        ranges.find(DamagedRange::has_records)
+    }
+}
+
 impl Partition {
     /// Before the partition is shared.
     pub(in crate::runtime) fn report_damage_to(&self, repairs: &Arc<Repairs>) {
@@ -235,6 +246,28 @@ impl Partition {
         Some(actions)
     }
 
+    /// Truncates a leader's log at its first damage, if the records from there on were never committed. Followers could not fetch past it.
+    /// Returns whether it did; nothing is appended before `Partitions::settle_cuts`.
+    pub(crate) fn discard_uncommitted_damage(self: &Arc<Self>) -> bool {
+        let mut state = self.state.lock();
+        let (Ok(epoch), Some(range)) = (state.leading_epoch(), state.first_damaged_records())
+        else {
+            return false;
+        };
+        // With a minimum of one, the high watermark in the checkpoint may be behind records that only this replica had.
+        let needs_two_copies = state.config.min_insync_replicas > 1 && state.config.durable_acks;
+        let is_inherited = state.log.log_end_offset() == state.leading_from && !state.mirrors;
+        if range.first < state.high_watermark || !needs_two_copies || !is_inherited {
+            return false;
+        }
+        tracing::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged records were never replicated or committed; truncating the log");
+        let truncated = self.cut_locked(&mut state, |state| Ok(state.log.cut_to(range.first)?));
+        let end = state.log.log_end_offset();
+        state.log.assign_epoch_start(epoch, end);
+        state.leading_from = end;
+        truncated.is_ok()
+    }
+
     /// Repairs every damaged segment as far as `source` allows. Offsets in `skip` that no replica has are given up, and returned.
     /// Blocks on the disk and on the other replicas.
     pub(crate) fn repair(
@@ -289,9 +322,12 @@ impl Partition {
         self.flush();
         let plan = {
             let mut state = self.state.lock();
+            let high_watermark = state.high_watermark;
             prepared
                 .filter(|()| is_usable(&state))
-                .map_or(Ok(None), |()| state.log.begin_repair(base_offset))?
+                .map_or(Ok(None), |()| {
+                    state.log.begin_repair(base_offset, high_watermark)
+                })?
         };
         let Some(plan) = plan else {
             attempt.is_incomplete = true;

@@ -227,7 +227,13 @@ impl Partition {
             if end < state.high_watermark {
                 self.before_losing_committed(state, end)?;
             }
-            Ok(state.log.cut_to(end)?)
+            let is_damaged = state.first_damaged_records().is_some();
+            let cut = state.log.cut_to(end)?;
+            // A damaged block is removed as a whole, and with it records that this replica has acknowledged.
+            if is_damaged && state.log.log_end_offset() < end {
+                state.trust.on_discarded(end);
+            }
+            Ok(cut)
         })
     }
 
@@ -267,8 +273,7 @@ impl Partition {
     pub(crate) fn discard_from_damage(self: &Arc<Self>) -> Result<Position, FollowError> {
         let epoch = self.state.lock().leader_epoch;
         self.cut(epoch, |state| {
-            let mut ranges = state.log.damage().into_iter().flat_map(|segment| segment.ranges);
-            let first = ranges.find(|range| range.has_records()).filter(|_| state.leading.is_none() && !state.health.is_in_sync());
+            let first = state.first_damaged_records().filter(|_| state.leading.is_none() && !state.health.is_in_sync());
             let range = first.ok_or(FollowError::Stale)?;
             tracing::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged range does not match the leader's log; fetching the rest of the log again");
             state.trust.on_discarded(state.log.log_end_offset());
@@ -293,7 +298,15 @@ impl Partition {
     ) -> Result<Position, FollowError> {
         let mut state = self.state.lock();
         state.follows(leader_epoch)?;
-        match cut(&mut state) {
+        self.cut_locked(&mut state, cut)
+    }
+
+    pub(super) fn cut_locked(
+        self: &Arc<Self>,
+        state: &mut State,
+        cut: impl FnOnce(&mut State) -> Result<Option<CutLog>, FollowError>,
+    ) -> Result<Position, FollowError> {
+        match cut(state) {
             Ok(Some(cut)) => state.cut = Cut::ToSettle(cut),
             Ok(None) => {}
             Err(FollowError::Disk(error)) => {
@@ -303,7 +316,7 @@ impl Partition {
             Err(error) => return Err(error),
         }
         state.health.on_log_matches_leader();
-        self.note_damage(&mut state);
+        self.note_damage(state);
         for (_, waiting) in state.commits.drain(..) {
             let _ = waiting.send(Err(ErrorCode::NotLeaderOrFollower));
         }

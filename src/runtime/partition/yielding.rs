@@ -68,7 +68,12 @@ impl Partition {
         let is_heir = leading.is_some_and(|led| led.replicas.heirs().any(|heir| heir == follower));
         // An epoch that has not begun yet can only be a damaged header.
         let is_from_future = Some(inherited.0) > state.leading && !state.mirrors;
-        if is_heir && (theirs > inherited || is_from_future) && cut < theirs.1 {
+        let is_ahead = (theirs > inherited || is_from_future) && cut < theirs.1;
+        // A follower outside the ISR cannot refuse, so it waits until the ISR has confirmed the end of this log.
+        if is_ahead && !is_heir && state.is_log_end_unconfirmed() {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        if is_ahead && is_heir {
             state.trust.on_heir_ahead(monotonic_clock());
             if state.trust.yields().is_some() {
                 tracing::warn!(

@@ -170,6 +170,9 @@ fn review<'scope>(
     if actions.recopy {
         fetchers.recopy(partition);
     }
+    if actions.discard_uncommitted && partition.discard_uncommitted_damage() {
+        node.partitions.settle_cuts(std::slice::from_ref(partition));
+    }
     if actions.attempt {
         let own = Arc::clone(partition);
         let thread = std::thread::Builder::new().name("log-repair".into());

@@ -29,7 +29,7 @@ use crate::types::{LeaderEpoch, NodeId, Offset, TopicId};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mistake {
     None,
-    /// A log has no manifest, so a missing or shortened segment goes unnoticed.
+    /// Nothing records what a log should contain, so a missing or shortened segment goes unnoticed.
     NoManifest,
     /// The log start checkpoint has neither a checksum nor a copy.
     UncheckedLogStart,
@@ -175,14 +175,13 @@ impl DamageWorld {
         let cluster = &mut self.world.cluster;
         (cluster.has_damage, cluster.is_calm) =
             (self.damaged.is_some(), self.is_sheltered || self.is_over);
+        for (at, node) in cluster.nodes.iter_mut().enumerate() {
+            node.is_damaged = self.damaged == Some(at);
+        }
         if let Some(at) = self.damaged {
             let node = &mut cluster.nodes[at];
-            // Its files are not expected to be complete, and a truncation at the damage lowers its high watermark.
+            // Its files are not expected to be complete.
             node.owes = (TopicId::ZERO, 0);
-            node.shown = node
-                .partition
-                .as_ref()
-                .map_or(0, |one| node.shown.min(one.offsets().high_watermark.0));
             if let Some(partition) = node
                 .partition
                 .as_ref()
@@ -263,13 +262,18 @@ impl DamageWorld {
         let Some(actions) = partition.review_damage(&known, true) else {
             return;
         };
-        if actions != Default::default() {
+        if actions.attempt || actions.yield_leadership || actions.recopy {
             cluster.note(at, &format!("{actions:?} {:?}", partition.damage_report()));
         }
         self.counts.yields += u64::from(actions.yield_leadership);
         let Some(broker) = &cluster.nodes[at].broker else {
             return;
         };
+        if actions.discard_uncommitted && partition.discard_uncommitted_damage() {
+            broker
+                .partitions()
+                .settle_cuts(std::slice::from_ref(&partition));
+        }
         if actions.recopy {
             self.counts.recopies += u64::from(partition.discard_from_damage().is_ok());
             broker.partitions().settle_cuts(&[partition]);

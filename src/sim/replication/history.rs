@@ -123,7 +123,8 @@ impl History {
         };
         let topic = partition.topic_id;
         let high_watermark = partition.offsets().high_watermark.0;
-        if high_watermark < node.shown && self.is_lossy(topic) {
+        // A truncation at the damage lowers the high watermark of a damaged replica.
+        if high_watermark < node.shown && (self.is_lossy(topic) || node.is_damaged) {
             node.shown = high_watermark;
         }
         if high_watermark < node.shown {

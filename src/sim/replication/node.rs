@@ -131,6 +131,8 @@ pub(in crate::sim) struct SimNode {
     pub(super) registration: Option<(u64, Option<usize>)>,
     /// Up to where the history has seen what it shows.
     pub(super) shown: i64,
+    /// One of its files was damaged, and it has not healed yet.
+    pub(super) is_damaged: bool,
     /// What its disk has promised of which topic.
     pub(super) owes: (TopicId, i64),
     pub(super) found: Option<Found>,
@@ -162,6 +164,7 @@ impl SimNode {
             hears_of_isr_at: None,
             registration: None,
             shown: 0,
+            is_damaged: false,
             owes: (TopicId::ZERO, 0),
             found: None,
             paused_until: 0,
@@ -590,7 +593,10 @@ impl SimNode {
     pub(super) fn has(&self, value: Option<u64>) -> bool {
         let start = self.partition.as_ref().map(|one| one.offsets().log_start);
         let mut records = self.records(0, i64::MAX).into_iter();
-        start > Some(Offset::ZERO) || records.any(|record| Some(record.value) == value)
+        let is_unreadable = |one: &Arc<Partition>| one.with_log(|log| !log.damage().is_empty());
+        start > Some(Offset::ZERO)
+            || self.partition.as_ref().is_some_and(is_unreadable)
+            || records.any(|record| Some(record.value) == value)
     }
 
     /// What a consumer is given.

@@ -128,6 +128,11 @@ impl Harm {
         if !matches!(kind, Kind::Missing | Kind::Unreadable) {
             overwrite(disk, &file, &bytes);
         }
+        // As after an upgrade, or a job that deletes `*.tmp`.
+        if is_closed && occasion != Occasion::Running && position.is_multiple_of(3) {
+            let manifests = files.keys().filter(|path| is_named(path, "manifest"));
+            manifests.for_each(|path| remove(disk, path));
+        }
         let is_of_identity = is_named(&file, "partition.metadata");
         let holds_tail = segments.iter().rev().take(2).any(|last| *last == file)
             || is_named(&file, "journal")
@@ -149,6 +154,7 @@ fn put_back(disk: &SimDisk, folder: &Path, mistake: Mistake) {
             Mistake::NoManifest | Mistake::UncheckedLogStart if is_named(&path, "manifest") => {
                 remove(disk, &path)
             }
+            Mistake::NoManifest if is_named(&path, "leader-epoch") => remove(disk, &path),
             Mistake::UncheckedLogStart if is_named(&path, "checkpoint.copy") => remove(disk, &path),
             Mistake::UncheckedLogStart if is_named(&path, "log-start") => {
                 let text = String::from_utf8_lossy(&bytes);
