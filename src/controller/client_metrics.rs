@@ -23,14 +23,9 @@ pub const CONFIGS: [(&str, &str, bool, &str); 3] = [
         MATCH,
         "",
         true,
-        "Which clients it is for: patterns of what they say of themselves",
+        "Patterns that select the clients of this subscription by their attributes, such as client_id",
     ),
-    (
-        METRICS,
-        "",
-        true,
-        "Prefixes of the names of the metrics that are wanted",
-    ),
+    (METRICS, "", true, "Name prefixes of the metrics to collect"),
 ];
 
 const MATCH_PARAMETERS: [&str; 6] = [

@@ -72,7 +72,7 @@ pub fn format(
     if !image.cluster_id().is_empty() {
         return Err(ApiError::new(
             ErrorCode::InvalidRequest,
-            format!("The cluster has an id already: {}", image.cluster_id()),
+            format!("The cluster already has an ID: {}", image.cluster_id()),
         ));
     }
     let mut records = vec![Record::Cluster(ClusterRecord {

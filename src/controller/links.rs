@@ -143,7 +143,7 @@ fn refuse<T>(why: impl Into<String>) -> Result<T, ApiError> {
 fn known<'a>(image: &'a MetadataImage, link: &str) -> Result<&'a Arc<Link>, ApiError> {
     match image.links().link(link) {
         Some(link) => Ok(link),
-        None => refuse(format!("There is no link {link}")),
+        None => refuse(format!("Cluster link {link} does not exist")),
     }
 }
 
@@ -187,11 +187,11 @@ fn create(
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if name.is_empty() || name.len() > MAX_NAME_LENGTH || !name.chars().all(is_plain) {
         return refuse(format!(
-            "'{name}' cannot be the name of a link: it has letters, digits, '.', '_' and '-', at most {MAX_NAME_LENGTH}"
+            "Invalid cluster link name '{name}': use 1 to {MAX_NAME_LENGTH} letters, digits, '.', '_' or '-'"
         ));
     }
     if image.links().link(name).is_some() {
-        return refuse(format!("There is a link {name} already"));
+        return refuse(format!("Cluster link {name} already exists"));
     }
     if let Err(why) = TopicPattern::new(&link.topics) {
         return refuse(format!("--topics {}: {why}", link.topics));
@@ -207,13 +207,14 @@ fn delete(image: &MetadataImage, name: &str) -> Result<Vec<Record>, ApiError> {
     let mut left = image.links().topics_of(name);
     if let Some(topic) = left.find(|topic| topic.state != MirrorState::Own) {
         return refuse(format!(
-            "Link {name} still copies {}: promote its topics first. With --as-it-is that does not wait",
+            "Cluster link {name} is still mirroring topic {}: promote its topics first. \
+             To promote without waiting for the source cluster, use --as-it-is",
             topic.name
         ));
     }
     if link.writes_back() {
         return refuse(format!(
-            "Link {name} still writes back: end that with dohle link reverse --finish, or --stop"
+            "Cluster link {name} still has an active reverse link: run dohle link reverse with --finish or --stop first"
         ));
     }
     let remove = LinkRecord::RemoveLink(name.to_owned());
@@ -238,7 +239,8 @@ fn reverse(image: &MetadataImage, reverse: &Reverse) -> Result<Vec<Record>, ApiE
         || groups.any(|group| group.state == MirrorState::Own || group.is_read);
     if reverse.returns == Returns::Finishing && !link.writes_back() && !has_own {
         return refuse(format!(
-            "Nothing of link {} is promoted, so there is no way back to finish. Clients can stay at the other cluster",
+            "Cluster link {} has no promoted topics or groups, so there is no failback to finish. \
+             Clients can stay on the source cluster",
             link.name
         ));
     }
@@ -308,7 +310,10 @@ fn mirror(
 ) -> Result<Vec<Record>, ApiError> {
     known(image, &wanted.link)?;
     if image.links().was_deleted(&wanted.link, &wanted.name) {
-        return refuse(format!("{} was promoted, and then deleted", wanted.name));
+        return refuse(format!(
+            "Topic {} is not mirrored again because it was promoted and then deleted",
+            wanted.name
+        ));
     }
     // A move must not leave a topic with fewer copies than it had, where there are servers for them.
     let brokers = image.brokers().filter(|broker| broker.takes_replicas());
@@ -355,7 +360,7 @@ fn mirrored<'a>(
     let linked = linked.filter(|topic| topic.state != MirrorState::Own);
     match linked.zip(image.topic(name)) {
         Some(found) => Ok(found),
-        None => refuse(format!("Topic {name} is not copied from another cluster")),
+        None => refuse(format!("Topic {name} is not a mirror topic")),
     }
 }
 

@@ -41,7 +41,7 @@ pub fn create(
                 return Err(ApiError::new(
                     ErrorCode::InvalidPartitions,
                     format!(
-                        "Topic {} is copied from another cluster, and gets its partitions from there.",
+                        "Topic {} is a mirror topic: its partition count follows the source cluster.",
                         topic.name
                     ),
                 ));
@@ -63,7 +63,11 @@ pub(super) fn replay_on_scratch(image: &mut MetadataImage, records: &[Record]) {
     let mut delta = MetadataDelta::default();
     for record in records {
         let replayed = image.replay(image.applied(), record, &mut delta);
-        debug_assert_eq!(replayed, Ok(()), "a decision contradicts its own image");
+        debug_assert_eq!(
+            replayed,
+            Ok(()),
+            "a decision's records do not apply to the image it was based on"
+        );
     }
 }
 
@@ -89,7 +93,8 @@ pub(super) fn add_to_topic(
         return Err(ApiError::new(
             ErrorCode::InvalidPartitions,
             format!(
-                "The number of partitions of {} cannot be changed: groups and transactions would lose their state. It is set by an option before the topic is made.",
+                "The partition count of {} cannot be changed: groups and transactions would lose their state. \
+                 The count is set by a broker option before the topic is created.",
                 request.name
             ),
         ));
@@ -243,7 +248,7 @@ pub(super) fn check_manual_assignment(
         }
         if broker.observes {
             return refuse(format!(
-                "The manual partition assignment includes broker {node}, which only observes (observer.topics)."
+                "The manual partition assignment includes broker {node}, but that broker only hosts observer replicas (observer.topics)."
             ));
         }
         if !seen.insert(node) {

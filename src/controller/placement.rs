@@ -40,9 +40,12 @@ fn left_out(image: &MetadataImage) -> String {
             false => format!(" {told}: {}.", ids.join(", ")),
         }
     };
-    let drained = "These are drained, and get replicas again after dohle drain NODE --cancel";
+    let drained = "Drained brokers (excluded until you run dohle drain NODE --cancel)";
     named(|broker| broker.draining, drained)
-        + &named(|broker| broker.observes, "These are observers")
+        + &named(
+            |broker| broker.observes,
+            "Observers (excluded from placement)",
+        )
 }
 
 struct Candidate<'a> {

@@ -459,7 +459,8 @@ pub(crate) mod uuid_bytes {
     }
 
     pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Uuid, DecodeError> {
-        Uuid::from_slice(d.bytes()?).map_err(|_| DecodeError::message("a uuid has 16 bytes"))
+        Uuid::from_slice(d.bytes()?)
+            .map_err(|_| DecodeError::message("a UUID must be 16 bytes long"))
     }
 }
 

@@ -19,7 +19,7 @@ use crate::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
 pub enum ReplayError {
     #[error("the record at zxid {record:#x} is not newer than the image at {image:#x}")]
     NotNewer { image: Zxid, record: Zxid },
-    #[error("the cluster id changes from {old} to {new}")]
+    #[error("the record changes the cluster ID from {old} to {new}")]
     ClusterIdChanged { old: String, new: String },
     #[error("topic {0} is created twice")]
     DuplicateTopic(String),
@@ -27,11 +27,11 @@ pub enum ReplayError {
     UnknownTopic(TopicId),
     #[error("partition {1} of topic id {0} is unknown")]
     UnknownPartition(TopicId, PartitionId),
-    #[error("partition {1} of topic id {0} comes out of order")]
+    #[error("partition {1} of topic id {0} is created out of order")]
     PartitionOutOfOrder(TopicId, PartitionId),
     #[error("broker {0} is not registered under epoch {1:#x}")]
     UnknownBroker(NodeId, Zxid),
-    #[error("the next producer id goes back from {old} to {new}")]
+    #[error("the next producer id decreases from {old} to {new}")]
     ProducerIdsWentBack { old: ProducerId, new: ProducerId },
     #[error("command {1} of node {0} is applied twice")]
     AppliedTwice(NodeId, u64),

@@ -13,9 +13,11 @@ use crate::types::{ProducerId, Zxid};
 /// Why bytes are not the records they should be.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordsError {
-    #[error("the records cannot be decoded ({0}): they are damaged, or a newer version wrote them")]
+    #[error(
+        "cannot decode metadata records ({0}): they are corrupt or were written by a newer version"
+    )]
     Decode(#[from] minicbor::decode::Error),
-    #[error("the records contradict each other: {0}")]
+    #[error("inconsistent metadata records: {0}")]
     Replay(#[from] ReplayError),
 }
 

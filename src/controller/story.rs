@@ -121,21 +121,22 @@ impl Changes {
         let orphaned = self.orphaned.remove(&node).unwrap_or_default();
         let mut text = match moved {
             0 => String::new(),
-            moved => format!("; {} by others now", are_led(moved)),
+            moved => format!(
+                "; leadership of {} moved to other brokers",
+                partition_count(moved)
+            ),
         };
         if !orphaned.is_empty() {
-            text += &format!(
-                "; nobody leads {orphaned}: no other replica that is there has all records"
-            );
+            text += &format!("; no leader for {orphaned}: no other live replica has all records");
         }
         (!orphaned.is_empty(), text)
     }
 }
 
-fn are_led(partitions: usize) -> String {
+fn partition_count(partitions: usize) -> String {
     match partitions {
-        1 => "1 partition that it led is led".to_owned(),
-        count => format!("{count} partitions that it led are led"),
+        1 => "1 partition".to_owned(),
+        count => format!("{count} partitions"),
     }
 }
 
@@ -151,9 +152,9 @@ fn fate(
         (true, false) if after.in_controlled_shutdown => Some((false, "is shutting down")),
         (true, false) => Some((
             true,
-            "is gone: its process has ended, or nothing was heard of it for broker.session.timeout.ms",
+            "is down: its process exited or it did not respond within broker.session.timeout.ms",
         )),
-        (false, true) => Some((false, "is back")),
+        (false, true) => Some((false, "is back online")),
         (true, true) if before.incarnation != after.incarnation => Some((false, "has restarted")),
         _ => None,
     }
@@ -175,8 +176,8 @@ pub fn between(before: &MetadataImage, after: &MetadataImage) -> Vec<Event> {
         if now.is_some_and(BrokerRegistration::is_active) {
             text += &match after.partitions_behind(broker.id) {
                 0 => String::new(),
-                1 => "; it has to catch up with 1 partition".to_owned(),
-                behind => format!("; it has to catch up with {behind} partitions"),
+                1 => "; it is catching up on 1 partition".to_owned(),
+                behind => format!("; it is catching up on {behind} partitions"),
             };
         }
         let text = format!("broker {} {fate}{text}", broker.id);
@@ -192,24 +193,27 @@ pub fn between(before: &MetadataImage, after: &MetadataImage) -> Vec<Event> {
         );
     }
     for (node, partitions) in &changes.orphaned {
-        let text = format!("nobody leads {partitions} any more; broker {node} did");
+        let text = format!("no leader for {partitions}; the previous leader was broker {node}");
         tell(true, text);
     }
     if !changes.led_again.is_empty() {
-        let text = format!("there is a leader again for {}", changes.led_again);
+        let text = format!(
+            "leader elected for previously offline partitions: {}",
+            changes.led_again
+        );
         tell(false, text);
     }
     for (node, partitions) in &changes.fell_behind {
         if !told.contains(node) && after.is_active(*node) {
             let text = format!(
-                "broker {node} is not in sync any more with {partitions}: it is slow, or cannot reach their leaders"
+                "broker {node} dropped out of the ISR of {partitions}: it is slow or cannot reach the partition leaders"
             );
             tell(true, text);
         }
     }
     for node in &changes.caught_up {
         if after.is_active(*node) && after.partitions_behind(*node) == 0 {
-            let text = format!("broker {node} is in sync with all of its partitions");
+            let text = format!("broker {node} is in sync on all of its partitions");
             tell(false, text);
         }
     }
@@ -249,8 +253,8 @@ mod tests {
         commit(image, &[Record::PartitionChange(change)]);
     }
 
-    const GONE: &str = "broker 1 is gone: its process has ended, or nothing was heard of it for broker.session.timeout.ms; \
-                        1 partition that it led is led by others now";
+    const GONE: &str = "broker 1 is down: its process exited or it did not respond within broker.session.timeout.ms; \
+                        leadership of 1 partition moved to other brokers";
 
     /// Each step changes the cluster a little more; what the log says of it.
     #[test]
@@ -272,13 +276,13 @@ mod tests {
                 |image| isr(image, &[1]),
                 &[(
                     true,
-                    "broker 2 is not in sync any more with t (0): it is slow, or cannot reach their leaders",
+                    "broker 2 dropped out of the ISR of t (0): it is slow or cannot reach the partition leaders",
                 )],
             ),
             (
                 "and catches up",
                 |image| isr(image, &[1, 2]),
-                &[(false, "broker 2 is in sync with all of its partitions")],
+                &[(false, "broker 2 is in sync on all of its partitions")],
             ),
             ("the leader dies", |image| fence(image, 1), &[(true, GONE)]),
             (
@@ -286,7 +290,7 @@ mod tests {
                 |image| change_broker(image, 1, Some(false), None),
                 &[(
                     false,
-                    "broker 1 is back; it has to catch up with 1 partition",
+                    "broker 1 is back online; it is catching up on 1 partition",
                 )],
             ),
             (
@@ -294,7 +298,7 @@ mod tests {
                 |image| change_broker(image, 2, None, Some(true)),
                 &[(
                     true,
-                    "broker 2 is shutting down; nobody leads t (0): no other replica that is there has all records",
+                    "broker 2 is shutting down; no leader for t (0): no other live replica has all records",
                 )],
             ),
             ("its process ends", |image| fence(image, 2), &[]),

@@ -12,7 +12,7 @@ use crate::protocol::varint;
 
 /// The record does not say what its version says it should.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the record ends early or holds an impossible length at byte {at}")]
+#[error("the record is truncated or has an invalid length at byte {at}")]
 pub struct Malformed {
     pub at: usize,
 }

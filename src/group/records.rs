@@ -106,9 +106,9 @@ pub enum Decoded {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    #[error("a record without a key")]
+    #[error("the record has no key")]
     NoKey,
-    #[error("{what} of unknown version {version}")]
+    #[error("{what} has unknown version {version}")]
     UnknownVersion { what: &'static str, version: i16 },
     #[error(transparent)]
     Malformed(#[from] Malformed),
@@ -174,7 +174,7 @@ impl Record {
                 let group = key.string()?;
                 let mut value = value.map(Reader::new);
                 if let Some(value) = &mut value {
-                    version_of(value, "a share group's record", 0)?;
+                    version_of(value, "share group record", 0)?;
                     value.flexible = true;
                 }
                 let record = ShareRecord::decode(version, &mut key, value.as_mut())?;
@@ -184,7 +184,7 @@ impl Record {
                 let group = key.string()?;
                 let mut value = value.map(Reader::new);
                 if let Some(value) = &mut value {
-                    version_of(value, "a streams group's record", 0)?;
+                    version_of(value, "streams group record", 0)?;
                     value.flexible = true;
                 }
                 let record = StreamsRecord::decode(version, &mut key, value.as_mut())?;
@@ -194,7 +194,7 @@ impl Record {
                 let group = key.string()?;
                 let mut value = value.map(Reader::new);
                 if let Some(value) = &mut value {
-                    version_of(value, "a consumer group's record", 0)?;
+                    version_of(value, "consumer group record", 0)?;
                     value.flexible = true;
                 }
                 let record = ConsumerRecord::decode(version, &mut key, value.as_mut())?;
@@ -230,7 +230,7 @@ fn encode_offset(value: &OffsetCommitValue) -> Vec<u8> {
 
 fn decode_offset(bytes: &[u8]) -> Result<OffsetCommitValue, RecordError> {
     let mut value = Reader::new(bytes);
-    let version = version_of(&mut value, "an offset commit", 4)?;
+    let version = version_of(&mut value, "offset commit record", 4)?;
     let offset = Offset(value.int64()?);
     let leader_epoch = match version {
         3.. => LeaderEpoch(value.int32()?),
@@ -281,7 +281,7 @@ fn encode_group(value: &GroupMetadataValue) -> Vec<u8> {
 
 fn decode_group(bytes: &[u8]) -> Result<GroupMetadataValue, RecordError> {
     let mut value = Reader::new(bytes);
-    let version = version_of(&mut value, "a group", 4)?;
+    let version = version_of(&mut value, "group metadata record", 4)?;
     let protocol_type = value.string()?;
     let generation = value.int32()?;
     let protocol = value.nullable_string()?;

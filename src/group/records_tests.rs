@@ -227,7 +227,7 @@ fn says_no_to_what_it_cannot_read() {
     assert_eq!(
         Record::decode(Some(&hex(GROUP_KEY)), Some(&[0, 5])),
         Err(RecordError::UnknownVersion {
-            what: "a group",
+            what: "group metadata record",
             version: 5
         })
     );

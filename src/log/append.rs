@@ -75,7 +75,7 @@ pub enum AppendError {
         found: Offset,
         log_end: Offset,
     },
-    #[error("the disk: {0}")]
+    #[error("disk error: {0}")]
     Disk(#[from] io::Error),
 }
 

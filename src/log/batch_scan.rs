@@ -53,7 +53,7 @@ impl BatchScan {
     }
 
     fn header(&mut self) -> io::Result<ScannedBatch> {
-        let cut = || io::Error::new(io::ErrorKind::InvalidData, "a batch is cut off");
+        let cut = || io::Error::new(io::ErrorKind::InvalidData, "truncated record batch");
         let room = self.end - self.position;
         if (room as usize) < HEADER_BYTES {
             return Err(cut());

@@ -49,36 +49,32 @@ fn all_directories_are_judged_together() {
         (
             &["new", "ours"],
             nothing,
-            Some("/a is empty, but /b holds logs"),
+            Some("/a is empty, but /b contains this node's logs"),
         ),
         (
             &["begun", "ours"],
             nothing,
-            Some("/a is empty, but /b holds logs"),
+            Some("/a is empty, but /b contains this node's logs"),
         ),
         (&["new", "ours"], others_vote, None),
         (
             &["new", "ours,zab"],
             nothing,
-            Some("lies in /b, and /a is named before it"),
+            Some("is in /b, but /a is listed first"),
         ),
-        (
-            &["ours", "ours,zab"],
-            others_vote,
-            Some("lies in /b, and /a"),
-        ),
+        (&["ours", "ours,zab"], others_vote, Some("is in /b, but /a")),
         (
             &["ours", "ours"],
             nothing,
-            Some("/a holds logs of the cluster c and not its metadata"),
+            Some("/a contains logs of cluster c but no cluster metadata"),
         ),
-        (&["notes"], nothing, Some("/a is not empty (it holds notes")),
+        (&["notes"], nothing, Some("/a is not empty (found notes")),
         (&["notes"], other_files, None),
         (&["ours,zab", "notes"], nothing, Some("/b is not empty")),
         (
             &["ours,zab", "kafka"],
             other_files,
-            Some("/b holds the data of Apache Kafka"),
+            Some("/b contains Apache Kafka data"),
         ),
     ] {
         let names = ["/a", "/b"];
@@ -127,7 +123,7 @@ fn nothing_is_written_before_every_directory_was_looked_at() {
     put(&storage, "/b/meta.properties", OURS);
     let refused = claim(Admitted::default()).unwrap_err().to_string();
     assert!(
-        refused.contains("/a is empty, but /b holds logs"),
+        refused.contains("/a is empty, but /b contains this node's logs"),
         "{refused}"
     );
     assert!(!storage.exists(Path::new("/a/meta.properties")));

@@ -59,7 +59,8 @@ impl LogManager {
         }
         tracing::warn!(
             dir = %dir.display(),
-            "the metadata (zab) is gone from the first log directory: it is taken from the other servers, and this one votes again when it has it"
+            "cluster metadata (the zab directory) is missing from the first log directory; \
+             this node will copy it from the other nodes and will not vote until then"
         );
         let path = dir.join(META_PROPERTIES);
         let kept = text

@@ -59,7 +59,7 @@ impl<E: IndexEntry> IndexFile<E> {
             if entries.last().is_some_and(|last| !entry.may_follow(last)) {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
-                    format!("the {} does not ascend", E::NAME),
+                    format!("the entries of the {} are not in ascending order", E::NAME),
                 ));
             }
             entries.push(entry);

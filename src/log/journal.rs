@@ -66,10 +66,10 @@ pub(super) fn exists(storage: &dyn Storage, dir: &Path) -> bool {
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
     /// Nothing was promised and nothing is known to be lost: the logs' own files may still take it.
-    #[error("the journal cannot be written: {0}")]
+    #[error("cannot write the journal: {0}")]
     Write(io::Error),
     /// Nobody knows what the disk has: the directory cannot be trusted any more.
-    #[error("the journal cannot be synced: {0}")]
+    #[error("cannot flush the journal: {0}")]
     Sync(io::Error),
 }
 
@@ -207,7 +207,7 @@ impl Journal {
         writing: &'a mut Writing,
     ) -> Result<&'a mut BlockWriter, JournalError> {
         if writing.failed {
-            let before = io::Error::other("an earlier sync of it failed");
+            let before = io::Error::other("an earlier flush failed");
             return Err(JournalError::Sync(before));
         }
         let writer = match writing.writer.take() {
@@ -271,7 +271,11 @@ impl Journal {
 
 impl Writing {
     fn finish_group(&mut self, entries: usize) -> Result<(), JournalError> {
-        let too_long = || JournalError::Write(io::Error::other("a group is too long"));
+        let too_long = || {
+            JournalError::Write(io::Error::other(
+                "the group of journal entries is too large",
+            ))
+        };
         let begun = self.writer.as_mut();
         let writer = begun.ok_or_else(|| JournalError::Write(io::ErrorKind::NotFound.into()))?;
         let group = writer.pushed();

@@ -159,7 +159,7 @@ fn read_file(file: Arc<dyn File>) -> io::Result<Option<(u64, Vec<Keyed>)>> {
             let Some((key, entry, end)) = parse_entry(&file, &group, at) else {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
-                    "a whole group of the journal cannot be read: it was written by another version",
+                    "cannot decode an intact group of journal entries: it was written by a different version of dohle",
                 ));
             };
             entries.push((key, entry));
@@ -230,7 +230,7 @@ impl JournalContents {
                     partition = %log.topic_partition(),
                     log_end = %log.log_end_offset(),
                     from = %entry.from,
-                    "the journal has batches that do not follow the log's end: what lies between them is lost"
+                    "gap between the end of the log and its batches in the journal; the records in the gap are lost"
                 );
                 break;
             }
@@ -239,14 +239,14 @@ impl JournalContents {
             match append_missing(log, &bytes) {
                 // An outdated journal file. Its batches belong to a log that was truncated since.
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    tracing::warn!(partition = %log.topic_partition(), %error, "ignoring journal entries that do not fit the log");
+                    tracing::warn!(partition = %log.topic_partition(), %error, "ignoring journal entries that do not match the log");
                     break;
                 }
                 bytes => appended += bytes?,
             }
         }
         if appended > 0 {
-            tracing::info!(partition = %log.topic_partition(), bytes = appended, log_end = %log.log_end_offset(), "the end of a log comes from the journal");
+            tracing::info!(partition = %log.topic_partition(), bytes = appended, log_end = %log.log_end_offset(), "recovered the end of the log from the journal");
         }
         Ok(appended)
     }

@@ -32,7 +32,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub enum OpenError {
     #[error("log.dirs: {} is in use by another process", .0.display())]
     InUse(PathBuf),
-    #[error("log.dirs: {} holds the data of {what} {found}, not of {wanted}", .dir.display())]
+    #[error("log.dirs: {} belongs to {what} {found}, not to {what} {wanted}", .dir.display())]
     Foreign {
         dir: PathBuf,
         what: &'static str,
@@ -40,19 +40,25 @@ pub enum OpenError {
         wanted: String,
     },
     #[error(
-        "log.dirs: {} holds the data of Apache Kafka ({found}), which dohle does not take over. Give it a directory of its own; dohle import copies the data of a stopped Kafka, and dohle link that of a running one", .dir.display()
+        "log.dirs: {} contains Apache Kafka data ({found}), which dohle cannot use in place. Give dohle its own directory. \
+         To migrate the data, use dohle import for a stopped Kafka cluster or dohle link for a running one", .dir.display()
     )]
     Kafkas { dir: PathBuf, found: &'static str },
     #[error(
-        "log.dirs: {} holds logs of the cluster {cluster} and not its metadata (zab). Either another directory is to be named first, or these are logs of Apache Kafka's, which dohle does not take over: give it a directory of its own; dohle import copies the data of a stopped Kafka, and dohle link that of a running one", .dir.display()
+        "log.dirs: {} contains logs of cluster {cluster} but no cluster metadata (the zab directory). If another directory \
+         has the metadata, list that one first. If these are Apache Kafka logs, dohle cannot use them in place: give dohle its own \
+         directory, and migrate the data with dohle import for a stopped Kafka cluster or dohle link for a running one", .dir.display()
     )]
     NoMetadata { dir: PathBuf, cluster: String },
     #[error(
-        "log.dirs: the metadata of the cluster lies in {}, and {} is named before it. Name the directory with the metadata first; nothing was changed in either", .metadata.display(), .first.display()
+        "log.dirs: the cluster metadata is in {}, but {} is listed first. \
+         List the directory with the metadata first. Neither directory was modified", .metadata.display(), .first.display()
     )]
     NotFirst { first: PathBuf, metadata: PathBuf },
     #[error(
-        "log.dirs: {} is empty, but {} holds logs of this server in the cluster {cluster}, whose metadata was in the directory that is named first. Leave {} as it is. If the disk of {} is not mounted, mount it; if it was emptied or replaced, restore it from a backup. Then start again; nothing was changed in either", .first.display(), .logs.display(), .logs.display(), .first.display()
+        "log.dirs: {} is empty, but {} contains this node's logs for cluster {cluster}. The first log directory \
+         should contain the cluster metadata. Do not modify {}. If the disk for {} is not mounted, mount it; if it was wiped or \
+         replaced, restore it from a backup. Then start the node again. Neither directory was modified", .first.display(), .logs.display(), .logs.display(), .first.display()
     )]
     Emptied {
         first: PathBuf,
@@ -60,10 +66,12 @@ pub enum OpenError {
         cluster: String,
     },
     #[error(
-        "log.dirs: {} is not empty (it holds {found}, for one), and no directory of dohle's: it has no meta.properties. Name an empty directory, or one that does not exist; with log.dirs.allow.other.files=true this one is used all the same, and what is in it is left alone", .dir.display()
+        "log.dirs: {} is not empty (found {found}) and is not a dohle log directory (no meta.properties). \
+         Specify an empty or new directory, or set log.dirs.allow.other.files=true to use this one \
+         and leave the existing files untouched", .dir.display()
     )]
     Filled { dir: PathBuf, found: String },
-    #[error("log.dirs: {}: an import into it has not ended. Run dohle import again", .dir.display())]
+    #[error("log.dirs: {}: an import into this directory did not finish. Run dohle import again", .dir.display())]
     Importing { dir: PathBuf },
     #[error("log.dirs: {} and {} have the same directory.id {id}: one is a copy of the other", .first.display(), .second.display())]
     SameId {
@@ -148,7 +156,7 @@ impl LogManager {
             }
             match act(dir) {
                 Err(OpenError::Io { path, error }) if at > 0 => {
-                    dir.fail(&format!("{} could not be used", path.display()), &error);
+                    dir.fail(&format!("cannot use {}", path.display()), &error);
                 }
                 other => other?,
             }
@@ -180,8 +188,9 @@ impl LogManager {
     pub fn store_of(&self, path: &Path) -> io::Result<&ReplicaStore> {
         let mut stores = self.stores.iter();
         let store = stores.find(|store| path.starts_with(store.dir().path()));
-        store
-            .ok_or_else(|| io::Error::other(format!("{} lies in no log directory", path.display())))
+        store.ok_or_else(|| {
+            io::Error::other(format!("{} is not in any log directory", path.display()))
+        })
     }
 
     pub fn failures(&self) -> &LogDirFailureChannel {

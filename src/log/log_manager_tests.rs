@@ -106,7 +106,7 @@ fn a_directory_is_one_nodes_of_one_cluster() {
     // As Kafka leaves a directory whose metadata is elsewhere, and as ours are that were not the first.
     let error = logs.claim(NodeId(1), None).unwrap_err().to_string();
     assert!(
-        error.contains("logs of the cluster c1 and not its metadata (zab)"),
+        error.contains("logs of cluster c1 but no cluster metadata (the zab directory)"),
         "{error}"
     );
     storage
@@ -114,15 +114,11 @@ fn a_directory_is_one_nodes_of_one_cluster() {
         .unwrap();
     assert_eq!(logs.claim(NodeId(1), None).unwrap(), first);
     for (node, cluster, said) in [
-        (
-            2,
-            "c1",
-            "log.dirs: /data holds the data of node 1, not of 2",
-        ),
+        (2, "c1", "log.dirs: /data belongs to node 1, not to node 2"),
         (
             1,
             "c2",
-            "log.dirs: /data holds the data of cluster c1, not of c2",
+            "log.dirs: /data belongs to cluster c1, not to cluster c2",
         ),
     ] {
         let error = logs.claim(NodeId(node), Some(cluster)).unwrap_err();
@@ -467,7 +463,7 @@ fn the_data_of_apache_kafka_is_left_alone() {
         let refused = manager(&storage).claim(NodeId(1), None).unwrap_err();
         let told = refused.to_string();
         assert!(
-            told.starts_with("log.dirs: /data holds the data of Apache Kafka"),
+            told.starts_with("log.dirs: /data contains Apache Kafka data"),
             "{told}"
         );
         let mut after = names(&storage);

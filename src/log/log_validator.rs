@@ -197,7 +197,9 @@ impl Checks<'_> {
         self.run(&mut summary)?;
         self.check(&summary)?;
         if !summary.numbered {
-            return Err(BatchError::Structure("records are not numbered one after another").into());
+            return Err(
+                BatchError::Structure("record offsets in the batch are not consecutive").into(),
+            );
         }
         Ok(TimestampMs(summary.max_timestamp))
     }

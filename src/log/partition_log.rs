@@ -56,13 +56,13 @@ pub struct FetchedSlice {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    #[error("offset {offset} is not between {log_start} and {log_end}")]
+    #[error("offset {offset} is outside the log's range of {log_start} to {log_end}")]
     OffsetOutOfRange {
         offset: Offset,
         log_start: Offset,
         log_end: Offset,
     },
-    #[error("the disk: {0}")]
+    #[error("disk error: {0}")]
     Io(#[from] io::Error),
     /// Only where it was not to be waited for.
     #[error(transparent)]
@@ -349,13 +349,13 @@ impl PartitionLog {
     pub(super) fn active(&self) -> io::Result<&LogSegment> {
         self.segments
             .last()
-            .ok_or_else(|| io::Error::other("a log without a segment"))
+            .ok_or_else(|| io::Error::other("the log has no segments"))
     }
 
     pub(super) fn active_mut(&mut self) -> io::Result<&mut LogSegment> {
         self.segments
             .last_mut()
-            .ok_or_else(|| io::Error::other("a log without a segment"))
+            .ok_or_else(|| io::Error::other("the log has no segments"))
     }
 
     /// Whether a batch goes into a new segment. Kafka's rule: the active one is full, too old, its indexes
@@ -517,7 +517,9 @@ impl PartitionLog {
 
     fn write_for_next_start(&mut self) -> io::Result<()> {
         if self.flushed < self.log_end {
-            return Err(io::Error::other("a log is closed that is not flushed"));
+            return Err(io::Error::other(
+                "cannot close a log that has unflushed records",
+            ));
         }
         if self.unmade {
             return Ok(());

@@ -71,9 +71,9 @@ pub enum ProducerStateError {
         incoming: i32,
         current: i32,
     },
-    #[error("producer {producer} has a transaction open and sends a batch that is not part of it")]
+    #[error("producer {producer} sent a non-transactional batch while it has an open transaction")]
     NotTransactional { producer: ProducerId },
-    #[error("a batch of producer {producer} is not part of an ongoing transaction")]
+    #[error("the batch from producer {producer} is not part of an ongoing transaction")]
     NotInTransaction { producer: ProducerId },
     #[error(
         "invalid coordinator epoch for producer {producer}: {epoch} (zombie), {seen} (current)"

@@ -301,7 +301,7 @@ impl<'a> Opening<'a> {
     /// The log ends before its start: nothing of it counts, and its offsets are not assigned again.
     fn start_over(&mut self) -> io::Result<()> {
         let log_start = self.open.log_start;
-        tracing::warn!(dir = %self.dir.display(), %log_start, "a log ends before it starts: it starts over empty");
+        tracing::warn!(dir = %self.dir.display(), %log_start, "log end offset is below the log start offset; resetting to an empty log");
         let mut empty = LogSegment::new(Arc::clone(self.dir), log_start, 0);
         empty.start_empty();
         for segment in std::mem::replace(&mut self.contents.segments, vec![empty]) {

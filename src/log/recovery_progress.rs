@@ -58,14 +58,14 @@ impl RecoveryState {
 impl fmt::Display for RecoveryState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const MEGABYTE: f64 = 1e6;
-        write!(f, "{} of {} logs are open", self.logs_done, self.logs)?;
+        write!(f, "{} of {} logs loaded", self.logs_done, self.logs)?;
         if self.bytes > 0 {
             let megabytes = |bytes: u64| bytes as f64 / MEGABYTE;
             let (done, all) = (megabytes(self.bytes_done), megabytes(self.bytes));
             write!(f, ", {done:.1} of {all:.1} MB read")?;
         }
         match self.left {
-            Some(left) => write!(f, ", about {} s left", left.as_secs_f64().ceil()),
+            Some(left) => write!(f, ", about {} s remaining", left.as_secs_f64().ceil()),
             None => Ok(()),
         }
     }
@@ -160,10 +160,13 @@ mod tests {
         let text = |bytes, seconds| {
             RecoveryState::new((300, 12), bytes, Duration::from_secs(seconds)).to_string()
         };
-        assert_eq!(text((0, 0), 0), "12 of 300 logs are open, about 0 s left");
+        assert_eq!(
+            text((0, 0), 0),
+            "12 of 300 logs loaded, about 0 s remaining"
+        );
         assert_eq!(
             text((20_000_000, 5_000_000), 10),
-            "12 of 300 logs are open, 5.0 of 20.0 MB read, about 30 s left"
+            "12 of 300 logs loaded, 5.0 of 20.0 MB read, about 30 s remaining"
         );
     }
 

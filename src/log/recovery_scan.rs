@@ -91,7 +91,7 @@ impl Recovery<'_> {
             }
         }
         for segment in segments.drain(at.max(1)..) {
-            tracing::warn!(file = %segment.path(".log").display(), "a segment behind the end of the log is removed");
+            tracing::warn!(file = %segment.path(".log").display(), "deleting a segment beyond the recovered end of the log");
             remove_files(self.storage, &segment.files())?;
         }
         // Only the last segment is appended to. The others will not be recovered again, so their indexes are synced here.
@@ -125,7 +125,7 @@ impl Recovery<'_> {
             tracing::warn!(
                 file = %segment.path(".log").display(),
                 bytes = segment.size() - valid,
-                "the end of a log was not whole and is cut off"
+                "truncating an incomplete write at the end of the log"
             );
             segment.truncate_to_blocks(self.storage)?;
         }

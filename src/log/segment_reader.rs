@@ -39,7 +39,7 @@ pub enum Reads {
 
 /// What is missing in memory.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("it is not in memory")]
+#[error("the data is not cached in memory")]
 pub struct NotCached(Missing);
 
 #[derive(Debug, Clone)]

@@ -57,7 +57,7 @@ impl AbortedTxn {
         let version = bytes.get_i16();
         if version != VERSION {
             return Err(invalid(format!(
-                "an aborted transaction has version {version}"
+                "transaction index entry has unknown version {version}"
             )));
         }
         Ok(Self {
@@ -264,7 +264,7 @@ impl TransactionIndex {
                 return Ok(true);
             }
             Err(invalid(format!(
-                "{txn:?} has no place in the transaction index of the offsets {base_offset} to {end}"
+                "invalid entry {txn:?} in the transaction index for offsets {base_offset} to {end}"
             )))
         })
     }

@@ -66,9 +66,9 @@ impl From<Compression> for CodecLevel {
 /// Why a payload could not be decompressed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecompressError {
-    #[error("decompressed to more than the limit of {limit} bytes")]
+    #[error("decompressed size exceeds the limit of {limit} bytes")]
     TooLarge { limit: usize },
-    #[error("not valid {codec}: {reason}")]
+    #[error("invalid {codec} data: {reason}")]
     Invalid { codec: &'static str, reason: String },
 }
 
@@ -187,7 +187,7 @@ mod tests {
         let error = decompress(Compression::Lz4, &frame, NO_LIMIT).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "not valid lz4: blocks depend on one another"
+            "invalid lz4 data: dependent blocks are not supported"
         );
     }
 

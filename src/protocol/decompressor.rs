@@ -208,7 +208,7 @@ enum Snappy<'a> {
 impl<'a> Snappy<'a> {
     fn new(input: &'a [u8]) -> Result<Self, DecompressError> {
         if input.is_empty() {
-            return Err(DecompressError::invalid("snappy", "nothing at all"));
+            return Err(DecompressError::invalid("snappy", "the input is empty"));
         }
         Ok(if input.starts_with(&XERIAL_MAGIC) {
             Self::Framed(input)
@@ -229,14 +229,13 @@ impl<'a> Snappy<'a> {
                 // Streams may be joined: a head may stand wherever a chunk may.
                 while rest.starts_with(&XERIAL_MAGIC) {
                     *rest = rest.get(XERIAL_HEAD..).ok_or_else(|| {
-                        DecompressError::invalid("snappy", "the frame ends inside its head")
+                        DecompressError::invalid("snappy", "truncated frame header")
                     })?;
                 }
                 if rest.is_empty() {
                     return Ok(false);
                 }
-                let ends_early =
-                    || DecompressError::invalid("snappy", "the frame ends inside a chunk");
+                let ends_early = || DecompressError::invalid("snappy", "truncated chunk");
                 let (size, tail) = rest.split_first_chunk::<4>().ok_or_else(ends_early)?;
                 let size = u32::from_be_bytes(*size) as usize;
                 let (chunk, tail) = tail.split_at_checked(size).ok_or_else(ends_early)?;
@@ -258,7 +257,7 @@ fn snappy_block(block: &[u8], room: &mut Room<'_>) -> Result<(), DecompressError
     if claimed > block.len().saturating_mul(22) {
         return Err(DecompressError::invalid(
             "snappy",
-            "claims more than its bytes can hold",
+            "the declared uncompressed size is too large for the input",
         ));
     }
     let written = snap::raw::Decoder::new()
@@ -295,7 +294,7 @@ impl<'a> Lz4<'a> {
     }
 
     fn ends_early() -> DecompressError {
-        Self::invalid("the frame ends early")
+        Self::invalid("truncated frame")
     }
 
     fn new(input: &'a [u8]) -> Result<Self, DecompressError> {
@@ -303,22 +302,22 @@ impl<'a> Lz4<'a> {
             .split_first_chunk::<4>()
             .ok_or_else(Self::ends_early)?;
         if *magic != LZ4_MAGIC {
-            return Err(Self::invalid("no lz4 frame"));
+            return Err(Self::invalid("wrong magic number"));
         }
         let (&[flags, descriptor], _) =
             rest.split_first_chunk::<2>().ok_or_else(Self::ends_early)?;
         if flags & 0b1100_0000 != LZ4_VERSION || flags & 0b11 != 0 {
-            return Err(Self::invalid("an unknown frame version, or a dictionary"));
+            return Err(Self::invalid("unsupported frame version or dictionary"));
         }
         if flags & LZ4_INDEPENDENT == 0 {
-            return Err(Self::invalid("blocks depend on one another"));
+            return Err(Self::invalid("dependent blocks are not supported"));
         }
         if descriptor & 0b1000_1111 != 0 {
             return Err(Self::invalid("reserved bits are set"));
         }
         let max_block = match descriptor >> 4 {
             size @ 4..=7 => 1usize << (8 + 2 * size),
-            _ => return Err(Self::invalid("an unknown block size")),
+            _ => return Err(Self::invalid("unknown block size")),
         };
         let described = if flags & LZ4_CONTENT_SIZE != 0 { 10 } else { 2 };
         let (description, rest) = rest
@@ -326,7 +325,7 @@ impl<'a> Lz4<'a> {
             .ok_or_else(Self::ends_early)?;
         let (checksum, rest) = rest.split_first().ok_or_else(Self::ends_early)?;
         if *checksum != lz4_head_checksum(description) {
-            return Err(Self::invalid("the head's checksum is wrong"));
+            return Err(Self::invalid("header checksum mismatch"));
         }
         Ok(Self {
             flags,
@@ -372,7 +371,7 @@ impl<'a> Lz4<'a> {
             self.block(block, room)?;
         }
         if self.flags & LZ4_BLOCK_CHECKSUM != 0 && self.word()? != XxHash32::oneshot(0, block) {
-            return Err(Self::invalid("a block's checksum is wrong"));
+            return Err(Self::invalid("block checksum mismatch"));
         }
         Ok(true)
     }

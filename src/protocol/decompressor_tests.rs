@@ -97,7 +97,7 @@ fn lz4_blocks_are_held_to_their_checksums() {
     let error = drain(Compression::Lz4, &frame, NO_LIMIT).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "not valid lz4: a block's checksum is wrong"
+        "invalid lz4 data: block checksum mismatch"
     );
 }
 

@@ -42,13 +42,13 @@ impl EndTxnMarker {
     }
 
     fn parse(key: &[u8], value: &[u8]) -> Result<EndTxnMarker, BatchError> {
-        let cut = || BatchError::invalid("a transaction marker is cut off");
+        let cut = || BatchError::invalid("truncated transaction marker");
         let [v0, v1, t0, t1] = *key.first_chunk().ok_or_else(cut)?;
         let [w0, w1, e0, e1, e2, e3] = *value.first_chunk().ok_or_else(cut)?;
         for version in [i16::from_be_bytes([v0, v1]), i16::from_be_bytes([w0, w1])] {
             if version < 0 {
                 return Err(BatchError::invalid(format!(
-                    "a transaction marker has version {version}"
+                    "transaction marker has invalid version {version}"
                 )));
             }
         }
@@ -57,7 +57,7 @@ impl EndTxnMarker {
             COMMIT => true,
             other => {
                 return Err(BatchError::invalid(format!(
-                    "control record type {other} does not end a transaction"
+                    "control record type {other} is not a transaction marker"
                 )));
             }
         };

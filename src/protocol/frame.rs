@@ -10,9 +10,9 @@ pub const LENGTH_BYTES: usize = 4;
 /// Why a frame's length is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("a frame of negative length {0}")]
+    #[error("frame has negative length {0}")]
     Negative(i32),
-    #[error("a frame of {size} bytes is larger than {limit} (socket.request.max.bytes)")]
+    #[error("frame of {size} bytes exceeds the limit of {limit} (socket.request.max.bytes)")]
     TooLarge { size: usize, limit: usize },
 }
 
@@ -60,7 +60,7 @@ pub fn encode_response<T: Encodable>(
     body.encode(&mut out, version)?;
     ensure!(
         out.len() == LENGTH_BYTES + size,
-        "a response of {} bytes was announced as {size}",
+        "the encoded response has {} bytes, but its computed size was {size}",
         out.len() - LENGTH_BYTES
     );
     Ok(out)

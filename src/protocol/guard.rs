@@ -4,7 +4,7 @@
 //! really there. The walk allocates nothing, its depth is the schema's, and its time is linear in the body:
 //! each element of an array takes at least a byte (a test of the table says so).
 //!
-//! Stricter than Kafka in what no client does: a null other than length -1, a string that is not UTF-8, a
+//! Stricter than Kafka in what no client does: a null other than length -1, string is not valid UTF-8, a
 //! tagged field whose size is not that of its value. As lenient as Kafka about bytes after the body, which
 //! its parser never looks at, and about varints longer than they need be.
 
@@ -48,15 +48,19 @@ impl fmt::Display for GuardError {
         write!(f, "{place}.{field} at byte {}: ", self.position)?;
         match self.reason {
             Reason::UnknownVersion(version) => write!(f, "version {version} is unknown"),
-            Reason::EndsEarly => write!(f, "the body ends early"),
-            Reason::VarintTooLong => write!(f, "a varint runs on"),
-            Reason::Null => write!(f, "null where null is not allowed"),
-            Reason::NegativeLength(length) => write!(f, "length {length}"),
-            Reason::TooMany(count) => write!(f, "{count} is more than the rest of the body holds"),
-            Reason::StringTooLong(length) => write!(f, "a string of {length} bytes"),
-            Reason::NotUtf8 => write!(f, "a string that is not UTF-8"),
-            Reason::Presence(byte) => write!(f, "{byte} is neither null nor present"),
-            Reason::TaggedFieldSize => write!(f, "a tagged field is not as long as it says"),
+            Reason::EndsEarly => write!(f, "the body is truncated"),
+            Reason::VarintTooLong => write!(f, "varint is too long"),
+            Reason::Null => write!(f, "null in a non-nullable field"),
+            Reason::NegativeLength(length) => write!(f, "negative length {length}"),
+            Reason::TooMany(count) => {
+                write!(f, "length {count} exceeds the remaining size of the body")
+            }
+            Reason::StringTooLong(length) => write!(f, "string of {length} bytes is too long"),
+            Reason::NotUtf8 => write!(f, "string is not valid UTF-8"),
+            Reason::Presence(byte) => {
+                write!(f, "invalid presence byte {byte} for a nullable struct")
+            }
+            Reason::TaggedFieldSize => write!(f, "tagged field does not match its declared size"),
         }
     }
 }

@@ -32,7 +32,7 @@ pub enum HeaderError {
         correlation_id: i32,
     },
     #[error(
-        "header of API key {api_key} version {api_version}, correlation id {correlation_id}: {reason}"
+        "invalid request header for API key {api_key} version {api_version}, correlation id {correlation_id}: {reason}"
     )]
     Malformed {
         api_key: i16,
@@ -119,8 +119,8 @@ fn tagged_fields_bytes(frame: &[u8]) -> Result<usize, &'static str> {
     let mut at = 0;
     let mut varint = |skip: u32| -> Result<u32, &'static str> {
         at += skip as usize;
-        let rest = frame.get(at..).ok_or("a tagged field ends early")?;
-        let (value, size) = varint::read_u32(rest).ok_or("a tagged field ends early")?;
+        let rest = frame.get(at..).ok_or("a tagged field is truncated")?;
+        let (value, size) = varint::read_u32(rest).ok_or("a tagged field is truncated")?;
         at += size;
         Ok(value)
     };
@@ -131,7 +131,7 @@ fn tagged_fields_bytes(frame: &[u8]) -> Result<usize, &'static str> {
     }
     let end = at + skip as usize;
     if end > frame.len() {
-        return Err("a tagged field ends early");
+        return Err("a tagged field is truncated");
     }
     Ok(end)
 }
@@ -189,14 +189,14 @@ mod tests {
                 frame(3, 8, b"\x7f\xffa"),
                 "the client id is longer than the request",
             ),
-            (frame(3, 9, b"\0\0"), "a tagged field ends early"),
+            (frame(3, 9, b"\0\0"), "a tagged field is truncated"),
             (
                 frame(3, 9, b"\0\0\x01\x00\x05xx"),
-                "a tagged field ends early",
+                "a tagged field is truncated",
             ),
             (
                 frame(3, 9, b"\0\0\xff\xff\xff\xff\xff"),
-                "a tagged field ends early",
+                "a tagged field is truncated",
             ),
         ];
         for (frame, text) in cases {

@@ -77,7 +77,7 @@ pub struct KraftScram {
 
 /// It ends early, or says what cannot be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a record of the metadata is damaged, or of a version that is not known")]
+#[error("a KRaft metadata record is corrupt or has an unknown version")]
 pub struct Unreadable;
 
 const FRAME_VERSION: u32 = 1;

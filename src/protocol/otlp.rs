@@ -8,7 +8,7 @@ use super::varint;
 
 /// The bytes are no protocol buffers, or a text in them is not UTF-8.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not OpenTelemetry's MetricsData")]
+#[error("the payload is not valid OpenTelemetry MetricsData")]
 pub struct Malformed;
 
 /// One value of a metric.

@@ -59,7 +59,7 @@ fn what_is_wrong_is_said_with_the_field() {
     let error = ProduceRequest::parse(Bytes::from_static(b"\xff\xff\0"), 8).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "ProduceRequest.acks at byte 2: the body ends early"
+        "ProduceRequest.acks at byte 2: the body is truncated"
     );
     let error = ProduceRequest::parse(Bytes::new(), 2).unwrap_err();
     assert_eq!(

@@ -210,7 +210,7 @@ struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
     fn ends_early() -> BatchError {
-        BatchError::invalid("a record ends early")
+        BatchError::invalid("truncated record")
     }
 
     fn take(&mut self, size: usize) -> Result<&'a [u8], BatchError> {

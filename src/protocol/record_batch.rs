@@ -38,7 +38,7 @@ const KNOWN_ATTRIBUTES: i16 = 0x7f;
 /// Why bytes are not a batch, or not one that may be appended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    #[error("the batch ends early: {have} of {need} bytes")]
+    #[error("truncated record batch: {have} of {need} bytes")]
     Truncated { have: usize, need: usize },
     #[error("record batch is corrupt (the size {0} is smaller than the minimum allowed)")]
     TooSmall(i32),
@@ -47,7 +47,7 @@ pub enum BatchError {
     #[error("record is corrupt (stored crc = {stored}, computed crc = {computed})")]
     Crc { stored: u32, computed: u32 },
     /// A size field that no size can be made of.
-    #[error("a batch of {0} bytes and its head is more than Kafka can count")]
+    #[error("batch length {0} plus the header overflows a 32-bit size")]
     SizeOverflows(i32),
     #[error("unknown compression type id: {0}")]
     UnknownCompression(u8),
@@ -57,7 +57,7 @@ pub enum BatchError {
     #[error("{0}")]
     Decompress(#[from] DecompressError),
     /// A record whose size field runs on, in a batch that is not compressed.
-    #[error("the size of a record never ends")]
+    #[error("the varint that holds a record's size is too long")]
     EndlessSize,
     /// A time before 1970 in a batch that must be written anew.
     #[error("invalid negative timestamp {0}")]
@@ -495,7 +495,7 @@ pub fn single_batch(
 ) -> Result<(BatchHeader, &[u8]), BatchError> {
     let Some(batch) = next_batch(records)? else {
         return Err(BatchError::Structure(
-            "a partition's records must hold one record batch",
+            "a produce request must contain a record batch for each partition",
         ));
     };
     let header = BatchHeader::parse(batch)?;
@@ -506,7 +506,7 @@ pub fn single_batch(
     let rest = records.get(batch.len()..).unwrap_or_default();
     if next_batch(rest)?.is_some() {
         return Err(BatchError::Structure(
-            "a partition's records must hold exactly one record batch",
+            "a produce request must contain exactly one record batch per partition",
         ));
     }
     Ok((header, batch))

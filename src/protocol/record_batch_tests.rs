@@ -264,9 +264,9 @@ fn a_record_that_is_not_what_it_says_is_an_error() {
             "found invalid number of record headers -1",
         ),
         (&[0, 0, 0, 1, 1, 2, 1], "invalid negative header key size"),
-        (&[0, 0, 0, 1, 8, 0], "a record ends early"),
-        (&[0, 0, 0, 0x80], "a record ends early"),
-        (&[], "a record ends early"),
+        (&[0, 0, 0, 1, 8, 0], "truncated record"),
+        (&[0, 0, 0, 0x80], "truncated record"),
+        (&[], "truncated record"),
     ];
     let read = |body: &[u8]| {
         let batch = batch_of(body);

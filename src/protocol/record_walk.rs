@@ -98,7 +98,7 @@ impl Source for Plain<'_> {
 }
 
 impl Source for Decompressor<'_> {
-    const ENDLESS_SIZE: BatchError = BatchError::Structure("a record ends early");
+    const ENDLESS_SIZE: BatchError = BatchError::Structure("truncated record");
 
     fn peek(&mut self, want: usize) -> Result<&[u8], BatchError> {
         while self.available().len() < want && self.fill()? {}
@@ -110,7 +110,7 @@ impl Source for Decompressor<'_> {
     }
 }
 
-const ENDS_EARLY: BatchError = BatchError::Structure("a record ends early");
+const ENDS_EARLY: BatchError = BatchError::Structure("truncated record");
 
 /// Not `ok_or`: that makes the error for each field and drops it again, by a call that a `release` build does not inline.
 #[inline(always)]
@@ -176,7 +176,7 @@ impl<R: Source> Walker<R> {
         }
         if self.left != 0 {
             return Err(BatchError::Structure(
-                "a record's parts do not fill its size",
+                "a record's fields do not add up to its declared size",
             ));
         }
         sink.record(RecordShape {

@@ -30,11 +30,11 @@ pub struct Record {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    #[error("a record without a key")]
+    #[error("the record has no key")]
     NoKey,
-    #[error("a transaction of unknown version {0}")]
+    #[error("transaction record has unknown version {0}")]
     UnknownVersion(i16),
-    #[error("a transaction in unknown state {0}")]
+    #[error("transaction record has unknown state {0}")]
     UnknownState(i8),
     #[error(transparent)]
     Malformed(#[from] Malformed),

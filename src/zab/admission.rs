@@ -44,11 +44,12 @@ impl Hello {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error(
-        "node {node} speaks version {version} of the ensemble's protocol, this node version {PROTOCOL_VERSION}"
+        "node {node} uses ensemble protocol version {version}, but this node uses version {PROTOCOL_VERSION}"
     )]
     Version { node: NodeId, version: u16 },
     #[error(
-        "node {node} belongs to the cluster {theirs}, this node to {ours}: one of them has the wrong address or the wrong data directory"
+        "node {node} belongs to cluster {theirs}, but this node belongs to cluster {ours}: \
+         one of them is configured with the wrong address or log directory"
     )]
     Cluster {
         node: NodeId,
@@ -56,13 +57,15 @@ pub enum Refusal {
         ours: String,
     },
     #[error(
-        "node {0} belongs to another cluster with the same cluster.id: one of the two was founded on empty disks. Give those servers their own disks back, or start the servers whose records are not needed with empty ones"
+        "node {0} belongs to a different cluster with the same cluster.id: one of the two clusters was bootstrapped on empty disks. \
+         Reattach the original disks to that cluster's nodes, or restart the nodes whose data you do not need with empty log directories"
     )]
     Founding(NodeId),
-    #[error("node {0} is this node's own id: two servers are configured with the same node.id")]
+    #[error("duplicate node.id {0}: another node is configured with the same ID as this node")]
     SameNode(NodeId),
     #[error(
-        "node {node} comes with the directory.id {directory} of voter {of}: its data directory is a copy. Start node {node} with an empty one"
+        "node {node} has the same directory.id ({directory}) as voter {of}, so its log directory is a copy. \
+         Restart node {node} with an empty log directory"
     )]
     Copy {
         node: NodeId,
@@ -134,13 +137,14 @@ pub(crate) struct Belonging<'a> {
 pub(crate) fn why_link_ends(theirs: &Hello, own: Belonging<'_>) -> Option<&'static str> {
     let Some(ours) = own.cluster_id else {
         let is_observer = theirs.cluster_id.is_some() && !own.voters.contains(theirs.node);
-        let why = "it belongs to a cluster, and this server has not finished founding its own";
+        let why =
+            "the peer already belongs to a cluster, and this node is still bootstrapping its own";
         return (own.leads && is_observer).then_some(why);
     };
     let has_other_id = theirs.cluster_id.as_deref().is_some_and(|id| id != ours);
     let mut marks = theirs.founding.zip(own.founding).into_iter();
     let is_other = has_other_id || marks.any(|(one, other)| one != other);
-    is_other.then_some("it belongs to another cluster")
+    is_other.then_some("the peer belongs to a different cluster")
 }
 
 #[cfg(test)]
@@ -211,8 +215,8 @@ mod tests {
         assert_eq!(ask(&replaced), Ok(()), "another disk, which has no vote");
         let refusals = [
             (hello(3, 7, Some("c")), "a copy"),
-            (hello(2, 7, Some("d")), "belongs to the cluster d"),
-            (hello(1, 7, Some("c")), "same node.id"),
+            (hello(2, 7, Some("d")), "belongs to cluster d"),
+            (hello(1, 7, Some("c")), "duplicate node.id"),
             (
                 Hello {
                     version: 9,

@@ -199,7 +199,7 @@ impl Peer {
             return;
         }
         if zxid > last {
-            let what = "an acknowledgement of what was never proposed";
+            let what = "ACK for a zxid that was never proposed";
             self.ready.events.push(Event::Violation { by: from, what });
             self.on_learner_left(from);
             return;

@@ -15,13 +15,13 @@ use crate::zab::voters::Voters;
 /// Bytes that are no message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
-    #[error("a message is cut short")]
+    #[error("truncated message")]
     Short,
-    #[error("tag {0} is no message")]
+    #[error("unknown message tag {0}")]
     Tag(u8),
-    #[error("a message of tag {0} holds what it cannot")]
+    #[error("invalid field in message with tag {0}")]
     Field(u8),
-    #[error("{0} bytes are left behind a message of tag {1}")]
+    #[error("{0} trailing bytes after message with tag {1}")]
     Left(usize, u8),
 }
 

@@ -164,7 +164,7 @@ impl Peer {
             ) => {
                 let is_too_old = zxid <= self.history.last() && !has_diverged;
                 if is_too_old || length > self.settings.max_snapshot_bytes {
-                    return Err(Violation("a snapshot that is too old or too large"));
+                    return Err(Violation("snapshot is too old or too large"));
                 }
                 let receiver = Receiver::new(zxid, voters, length, checksum);
                 if self.ends_overruled() {
@@ -175,7 +175,9 @@ impl Peer {
             }
             (Stage::Snapshot(receiver), Message::SnapChunk { position, bytes }) => {
                 if !receiver.on_chunk(position, &bytes) {
-                    return Err(Violation("a piece of a snapshot that does not fit"));
+                    return Err(Violation(
+                        "snapshot chunk has an unexpected position or size",
+                    ));
                 }
                 self.on_snapshot_progress()
             }
@@ -219,7 +221,9 @@ impl Peer {
             }
             // It has been told by FOLLOWERINFO that this server begins anew.
             (_, Message::LeaderInfo { .. }) => Ok(()),
-            _ => Err(Violation("a message that has no place in this stage")),
+            _ => Err(Violation(
+                "unexpected message for the current protocol phase",
+            )),
         }
     }
 
@@ -324,11 +328,11 @@ impl Peer {
             return Ok(());
         }
         let wrong = if to < self.history.delivered() {
-            Some("TRUNC of what was committed")
+            Some("TRUNC would remove committed proposals")
         } else if self.history.synchronization(to) != Synchronization::Diff
             || to > self.history.last()
         {
-            Some("TRUNC to what is not in the history")
+            Some("TRUNC to a zxid that is not in this node's log")
         } else {
             None
         };
@@ -365,7 +369,7 @@ impl Peer {
             return Ok(());
         }
         let Some((zxid, voters, body)) = receiver.finish() else {
-            return Err(Violation("a snapshot whose checksum is wrong"));
+            return Err(Violation("snapshot checksum mismatch"));
         };
         self.set_stage(FollowingStage::Synchronization);
         if has_diverged {
@@ -422,10 +426,10 @@ impl Peer {
             return Ok(false);
         }
         if !follows(self.history.last(), proposal.zxid) {
-            return Err(Violation("a proposal that leaves a hole"));
+            return Err(Violation("proposal would leave a gap in the log"));
         }
         self.append(proposal, is_written)
-            .map_err(|_| Violation("a configuration that cannot be read"))?;
+            .map_err(|_| Violation("proposal contains an invalid voter configuration"))?;
         Ok(true)
     }
 
@@ -435,7 +439,7 @@ impl Peer {
             return Ok(());
         };
         if epoch != following.epoch {
-            return Err(Violation("NEWLEADER of another epoch"));
+            return Err(Violation("NEWLEADER for a different epoch"));
         }
         following.stage = FollowingStage::NewLeader;
         let leader = following.leader;
@@ -464,7 +468,9 @@ impl Peer {
     /// Everything that is committed was sent before.
     fn commit_to(&mut self, zxid: Zxid) -> Step {
         if zxid > self.history.last() {
-            return Err(Violation("a commit of what was never proposed here"));
+            return Err(Violation(
+                "COMMIT for a proposal that this node never received",
+            ));
         }
         self.committed = self.committed.max(zxid);
         self.deliver();

@@ -91,11 +91,13 @@ pub enum Missing {
 impl fmt::Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Missing::Unasked => "it has not answered yet",
-            Missing::Away => "it cannot be reached",
-            Missing::Untold => "it runs an older release, which cannot say whether its disk is new",
-            Missing::OtherDisk => "its disk is new, and has no vote before there is a leader",
-            Missing::Rival => "it does not lead, and its disk is not empty",
+            Missing::Unasked => "it has not responded yet",
+            Missing::Away => "it is unreachable",
+            Missing::Untold => {
+                "it runs an older release that does not report whether its disk is new"
+            }
+            Missing::OtherDisk => "it has a new disk and cannot vote until a leader is elected",
+            Missing::Rival => "it is not the ensemble leader, and its disk is not empty",
         })
     }
 }
@@ -104,7 +106,8 @@ impl fmt::Display for Missing {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
     #[error(
-        "ensemble.voters names node {node}, which belongs to the cluster {theirs}, and this server's disk belongs to {ours}. One server cannot serve two clusters: correct ensemble.voters, give this server its own disk, or start the server whose records are not needed with an empty one"
+        "ensemble.voters lists node {node}, which belongs to cluster {theirs}, but this node's disk belongs to cluster {ours}. \
+         Correct ensemble.voters, attach this node's own disk, or restart the node whose data you do not need with an empty disk"
     )]
     OtherCluster {
         node: NodeId,
@@ -112,27 +115,35 @@ pub enum Conflict {
         ours: String,
     },
     #[error(
-        "the voters that ensemble.voters names belong to different clusters ({0} and {1}): correct it, or start those whose records are not needed with empty disks"
+        "the nodes in ensemble.voters belong to different clusters ({0} and {1}). \
+         Correct ensemble.voters, or restart the nodes whose data you do not need with empty disks"
     )]
     Disagreement(String, String),
     #[error(
-        "cluster.id is {wanted}, and this server's disk, or the cluster that its voters have, is of {found}: correct cluster.id, or what log.dirs and ensemble.voters name"
+        "cluster.id is {wanted}, but this node's disk or the configured voters belong to cluster {found}. \
+         Correct cluster.id, log.dirs or ensemble.voters"
     )]
     OtherId { wanted: String, found: String },
     #[error(
-        "the first log directory is empty, and the others belong to the cluster {0}: its metadata was in the first. Put that disk back, or name its directory first in log.dirs"
+        "the first log directory, which should contain the cluster metadata, is empty, but the others belong to cluster {0}. \
+         Reattach the disk with the metadata, or list its directory first in log.dirs"
     )]
     MetadataLost(String),
     #[error(
-        "this server's disk belongs to a cluster with the voters {0}, and ensemble.voters is not set, so that it would reach none of them. Set it as on the other servers"
+        "this node's disk belongs to a cluster with voters {0}, but ensemble.voters is not set, so the node cannot reach them. \
+         Set ensemble.voters to the same value as on the other nodes"
     )]
     NobodyNamed(String),
     #[error(
-        "dohle standalone has made node {0} the only voter of this cluster, and this server's disk may have changes that others agreed upon without node {0}. Start this server with an empty disk, and it copies everything from there. Or, if its own records are the ones that are needed, stop node {0} and start that one with an empty disk"
+        "dohle standalone made node {0} the only voter of this cluster, but this node's disk may contain changes that were \
+         committed without node {0}. Restart this node with an empty disk to copy everything from that node. \
+         To keep this node's data instead, restart node {0} with an empty disk"
     )]
     Overruled(NodeId),
     #[error(
-        "by its disk this server is the only voter of its cluster, and node {0} leads the same cluster without it: dohle standalone was run although others can go on, or this disk is an old copy. Start the server whose records are not needed with an empty disk"
+        "this node's disk lists it as the only voter, but node {0} is leading the same cluster without it. Either dohle standalone \
+         was run while the other voters still had a quorum, or this disk is an old copy. \
+         Restart the node whose data you do not need with an empty disk"
     )]
     LedWithout(NodeId),
 }

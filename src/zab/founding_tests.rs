@@ -297,7 +297,7 @@ fn the_disk_and_the_option_are_compared_before_anybody_is_asked() {
     assert_eq!(can_be_alone(NodeId(1), &voters(&[1])), Ok(()));
     let refused = can_be_alone(NodeId(1), &at(&[(1, "a"), (2, "b")])).unwrap_err();
     let refused = refused.to_string();
-    assert!(refused.contains("the voters 1@a:9093,2@b:9093, and ensemble.voters is not set"));
+    assert!(refused.contains("with voters 1@a:9093,2@b:9093, but ensemble.voters is not set"));
     let observer = can_be_alone(NodeId(2), &voters(&[1]));
     assert_eq!(observer, Err(Conflict::NobodyNamed("1".to_owned())));
 

@@ -80,7 +80,7 @@ impl History {
     pub fn truncate(&mut self, to: Zxid) {
         assert!(
             to >= self.delivered,
-            "what is behind {to:#x} was delivered up to {:#x} and cannot be cut off",
+            "cannot truncate to {to:#x}: proposals up to {:#x} were already delivered",
             self.delivered
         );
         while let Some(cut) = self.proposals.pop_back_if(|last| last.zxid > to) {

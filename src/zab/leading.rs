@@ -177,7 +177,7 @@ impl Peer {
         let accepted = leading.learners.values().map(|l| l.info.accepted_epoch);
         let newest = accepted.max().unwrap_or(0).max(self.seen_epoch);
         let newest = newest.max(self.epochs.accepted);
-        assert!(newest < u32::MAX, "all epochs are used up");
+        assert!(newest < u32::MAX, "the epoch counter is exhausted");
         let epoch = newest + 1;
         let Some(leading) = self.leading() else {
             return;

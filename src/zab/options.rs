@@ -8,15 +8,15 @@ use crate::zab::voters::{InvalidVoters, Voters};
 
 /// Nothing can be proposed here now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this server does not lead")]
+#[error("this node is not the ensemble leader")]
 pub struct NotLeading;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EnsembleError {
-    #[error("ensemble.voters names no voter")]
+    #[error("ensemble.voters lists no voters")]
     NoVoters,
     /// The log is whole but cannot be what it should be.
-    #[error("the voters at zxid {0:#x} of the log cannot be read: {1}")]
+    #[error("cannot read the voter configuration at zxid {0:#x} of the metadata log: {1}")]
     Voters(Zxid, InvalidVoters),
 }
 

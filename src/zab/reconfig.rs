@@ -26,21 +26,21 @@ pub enum Change {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ReconfigError {
-    #[error("this server does not lead")]
+    #[error("this node is not the ensemble leader")]
     NotLeading,
-    #[error("the change of the voters before this one is not committed yet")]
+    #[error("the previous voter change is not committed yet")]
     Pending,
-    #[error("node {0} is a voter already")]
+    #[error("node {0} is already a voter")]
     AlreadyAVoter(NodeId),
     #[error("node {0} is not a voter")]
     NotAVoter(NodeId),
     #[error("node {0} is the last voter")]
     LastVoter(NodeId),
-    #[error("node {0} is not connected, or has not caught up: start it as an observer first")]
+    #[error("node {0} is not connected or has not caught up: start it as an observer first")]
     NotUpToDate(NodeId),
-    #[error("an ensemble has at most {MAX_VOTERS} voters")]
+    #[error("an ensemble can have at most {MAX_VOTERS} voters")]
     TooMany,
-    #[error("the host of node {0} is not one")]
+    #[error("the host name of node {0} is empty or too long")]
     Host(NodeId),
 }
 

@@ -11,7 +11,7 @@ use crate::zab::ready::{Answer, Request};
 
 /// Nobody can be asked now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this server is not up to date with a leader")]
+#[error("this node is not synchronized with an ensemble leader")]
 pub struct NoLeader;
 
 impl Peer {

@@ -65,7 +65,7 @@ impl fmt::Display for Voters {
 
 /// Bytes that are no configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the bytes are not a configuration of voters")]
+#[error("invalid voter configuration")]
 pub struct InvalidVoters;
 
 impl Voters {

@@ -145,7 +145,7 @@ impl Inspector<'_> {
         match snapshot::read_file(self.storage, path) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if indicates_damage(&error) => {
-                self.find(path, format!("it cannot be read: {error}"));
+                self.find(path, format!("the file cannot be read: {error}"));
                 Ok(None)
             }
             Err(error) => Err(ZabLogError::io(path, error)),
@@ -163,7 +163,7 @@ impl Inspector<'_> {
         }
         let value = self.read(&path)?.and_then(|bytes| decode(&bytes));
         if value.is_none() {
-            self.find(&path, "its content is invalid");
+            self.find(&path, "the file's content is invalid");
         }
         Ok(value.map_or(Small::Damaged, Small::Intact))
     }
@@ -192,7 +192,7 @@ impl Inspector<'_> {
             .first()
             .filter(|_| lacks_start && snapshots.is_empty())
         {
-            self.find(path, "the snapshot that precedes it is missing");
+            self.find(path, "the snapshot that precedes this segment is missing");
         }
         self.is_cut_short |= lacks_start;
         for (index, (place, path)) in segments.iter().enumerate() {
@@ -255,7 +255,7 @@ impl Inspector<'_> {
             _ => None,
         };
         let (Some(bytes), Some(header)) = (bytes, header) else {
-            self.find(path, "its header is damaged");
+            self.find(path, "the file header is invalid");
             self.report.unusable.push(path.to_owned());
             if is_last {
                 self.highest = UNKNOWN;
@@ -303,7 +303,7 @@ impl Inspector<'_> {
             } else {
                 self.find(
                     path,
-                    format!("the changes between {last:#x} and {zxid:#x} are missing"),
+                    format!("the changes between zxid {last:#x} and {zxid:#x} are missing"),
                 );
                 self.is_cut_short = true;
             }
@@ -334,7 +334,7 @@ impl Inspector<'_> {
             let path = files.find(starts_before).cloned();
             let path = path.unwrap_or_else(|| self.dir.join(format!("{LOG_PREFIX}*")));
             let why = format!(
-                "the log was durable up to change {missing:#x} and is intact only up to {last:#x}, so a file is truncated, corrupt, outdated or missing"
+                "the log was durable up to zxid {missing:#x} but is intact only up to {last:#x}, so a file is truncated, corrupt, outdated or missing"
             );
             self.find(&path, why);
         }
@@ -359,9 +359,11 @@ impl Inspector<'_> {
             }
             Small::Missing if least == 0 && self.report.files.is_empty() => return,
             Small::Intact(epoch) => {
-                format!("it holds epoch {epoch}, but epoch {least} was accepted")
+                format!(
+                    "the file contains epoch {epoch}, but this node had already accepted epoch {least}"
+                )
             }
-            Small::Missing | Small::Damaged => "it is missing".to_owned(),
+            Small::Missing | Small::Damaged => "the file is missing".to_owned(),
         };
         self.find(&self.dir.join(ACCEPTED_EPOCH), why);
         self.report.is_promise_lost = extent.is_none();
@@ -378,9 +380,11 @@ impl Inspector<'_> {
             }
             Small::Missing if least == 0 => return 0,
             Small::Intact(epoch) => {
-                format!("it holds epoch {epoch}, but epoch {least} was current")
+                format!(
+                    "the file contains epoch {epoch}, but this node had already reached epoch {least}"
+                )
             }
-            Small::Missing | Small::Damaged => "it is missing".to_owned(),
+            Small::Missing | Small::Damaged => "the file is missing".to_owned(),
         };
         self.find(&self.dir.join(CURRENT_EPOCH), why);
         self.report.recovered.current_epoch = least;

@@ -27,7 +27,9 @@ pub enum ZabLogError {
     #[error("{}: {}", path.display(), in_words(source))]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "the metadata in {} is damaged: {why}. If the cluster has other voters, start this node with ensemble.voters set, and it resynchronizes from them. Otherwise restore {} from a backup, or run dohle standalone to continue with the intact part and lose the later changes",
+        "the metadata in {} is damaged: {why}. If the cluster has other voters, start this node with ensemble.voters set \
+         to resynchronize from them. Otherwise restore {} from a backup, or run dohle standalone \
+         to continue with the intact part and lose the later changes",
         path.display(), dir.parent().unwrap_or(dir).display()
     )]
     Damaged {
@@ -36,16 +38,16 @@ pub enum ZabLogError {
         why: String,
     },
     #[error(
-        "the history cannot be cut back to {zxid:#x}: it is in the snapshot at {snapshot:#x}, and so it was committed"
+        "cannot truncate the metadata log to zxid {zxid:#x}: the snapshot already contains committed changes up to {snapshot:#x}"
     )]
     IntoSnapshot { zxid: Zxid, snapshot: Zxid },
-    #[error("{} was written by a newer version ({version}): start that version", path.display())]
+    #[error("{} was written by a newer release of dohle (format version {version}): run that release instead", path.display())]
     Version { path: PathBuf, version: u32 },
     #[error("log.dirs: {} is in use by another process", .0.display())]
     InUse(PathBuf),
-    #[error("{0} bytes of metadata changes are too many for one write")]
+    #[error("{0} bytes of metadata changes exceed the limit for a single write")]
     TooLarge(usize),
-    #[error("the metadata log failed before and takes nothing more until a restart")]
+    #[error("the metadata log rejects writes after an earlier failure; restart the node")]
     Failed,
 }
 
@@ -66,7 +68,7 @@ impl ZabLogError {
     }
 
     pub(super) fn hole(path: &Path, before: Zxid, next: Zxid) -> Self {
-        let why = format!("{next:#x} follows {before:#x}, and what is between is missing");
+        let why = format!("the changes between zxid {before:#x} and {next:#x} are missing");
         Self::damaged(path, why)
     }
 }
@@ -245,10 +247,7 @@ impl Names {
                 }
                 // Whether the log makes up for it shows when the log is read.
                 Err(why) => {
-                    tracing::warn!(
-                        "the metadata snapshot {} cannot be used: {why}",
-                        path.display()
-                    );
+                    tracing::warn!("cannot use metadata snapshot {}: {why}", path.display());
                     unreadable = Some((path, why));
                 }
             }
@@ -269,7 +268,7 @@ impl Names {
         let segments = self.segments.iter().map(named(LOG_PREFIX));
         for (place, path) in segments.chain(self.snapshots.iter().map(named(snapshot::PREFIX))) {
             if place.generation > self.generation {
-                let why = "the snapshot that its history begins with is missing";
+                let why = "the snapshot that precedes this file is missing";
                 return Err(ZabLogError::damaged(&path, why));
             }
             if place.generation < self.generation {
@@ -291,11 +290,12 @@ fn read_epoch(storage: &dyn Storage, path: &Path) -> Result<u32, ZabLogError> {
         return Ok(0);
     };
     line::decode_epoch(&bytes)
-        .ok_or_else(|| ZabLogError::damaged(path, "it does not hold an epoch"))
+        .ok_or_else(|| ZabLogError::damaged(path, "the file does not contain a valid epoch"))
 }
 
 fn read_rival(storage: &dyn Storage, path: &Path) -> Result<Option<Rival>, ZabLogError> {
-    let invalid = || ZabLogError::damaged(path, "it does not hold a node and an epoch");
+    let invalid =
+        || ZabLogError::damaged(path, "the file does not contain a valid node ID and epoch");
     let bytes = read_if_present(storage, path)?;
     let rival = bytes.map(|bytes| line::decode_rival(&bytes).ok_or_else(invalid));
     rival.transpose()
@@ -339,15 +339,18 @@ impl LogReader<'_> {
                 let path = path.to_owned();
                 return Err(ZabLogError::Version { path, version });
             }
-            Err(_) => return Err(ZabLogError::damaged(path, "its header is damaged")),
+            Err(_) => return Err(ZabLogError::damaged(path, "the file header is invalid")),
         };
         if header.first != first || header.generation != self.generation {
-            return Err(ZabLogError::damaged(path, "its name is not its own"));
+            return Err(ZabLogError::damaged(
+                path,
+                "the file name does not match the file header",
+            ));
         }
         let scanned = segment::scan(&bytes, header.stamp);
         if let Tail::Damaged { good_again } = scanned.tail {
             let why = format!(
-                "bytes {} to {good_again} are bad, and good ones follow",
+                "bytes {} to {good_again} are corrupt and are followed by valid data",
                 scanned.end
             );
             return Err(ZabLogError::damaged(path, why));
@@ -361,11 +364,15 @@ impl LogReader<'_> {
         let mut written = bytes.len() as u64;
         if scanned.tail == Tail::Torn {
             if !is_last {
-                let why = format!("it ends at byte {end}, and another segment follows");
+                let why =
+                    format!("the segment is truncated at byte {end} but is not the last segment");
                 return Err(ZabLogError::damaged(path, why));
             }
             // Nobody was told that it is durable, or it is of another segment. It goes before anything is written over it.
-            tracing::debug!("cut the metadata log {} off at byte {end}", path.display());
+            tracing::debug!(
+                "truncating metadata log segment {} at byte {end}",
+                path.display()
+            );
             let file = self.storage.open(path, OpenMode::Write).map_err(at_path)?;
             file.truncate(end).map_err(at_path)?;
             file.sync_data().map_err(at_path)?;
@@ -393,7 +400,7 @@ impl LogReader<'_> {
         if proposals.first().is_none_or(|p| p.zxid != first) {
             return Err(ZabLogError::damaged(
                 path,
-                "it does not begin as its name says",
+                "the first zxid in the segment does not match the file name",
             ));
         }
         for proposal in proposals {
@@ -433,12 +440,15 @@ impl LogReader<'_> {
         let path = dir.join(ACCEPTED_EPOCH);
         let newest = self.last.max(snapshot).epoch();
         if newest > accepted_epoch {
-            let why =
-                format!("it says {accepted_epoch}, but there are proposals of epoch {newest}");
+            let why = format!(
+                "the file contains epoch {accepted_epoch}, but the log has proposals from epoch {newest}"
+            );
             return Err(ZabLogError::damaged(&path, why));
         }
         if current_epoch > accepted_epoch {
-            let why = format!("it says {accepted_epoch}, but epoch {current_epoch} is current");
+            let why = format!(
+                "the file contains epoch {accepted_epoch}, but the current epoch is {current_epoch}"
+            );
             return Err(ZabLogError::damaged(&path, why));
         }
         Ok(())

@@ -123,7 +123,7 @@ fn cut_history(inspection: &Inspection, quarantine: &Quarantine<'_>) -> Result<(
         } else if inspection.partly_usable.contains(path) {
             let bytes = quarantine.copy_in(path)?;
             let header = Header::decode(&bytes)
-                .map_err(|_| ZabLogError::damaged(path, "its header is damaged"))?;
+                .map_err(|_| ZabLogError::damaged(path, "the file header is invalid"))?;
             let last = inspection.recovered.last_zxid();
             write(storage, path, &segment::cut(&bytes, header.stamp, last))?;
         }

@@ -87,7 +87,7 @@ impl ZabLog {
         let bytes = snapshot::read_file(&*self.storage, &segment.path)
             .map_err(|error| ZabLogError::io(&segment.path, error))?;
         let header = Header::decode(&bytes)
-            .map_err(|_| ZabLogError::damaged(&segment.path, "its header is damaged"))?;
+            .map_err(|_| ZabLogError::damaged(&segment.path, "the file header is invalid"))?;
         Ok((bytes, header))
     }
 

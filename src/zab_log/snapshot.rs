@@ -78,33 +78,33 @@ pub(super) fn encode(generation: u32, snapshot: &Snapshot) -> Vec<u8> {
 pub(super) fn decode(place: Place, bytes: &[u8]) -> Result<(Option<Voters>, Bytes), String> {
     let version = match (bytes.starts_with(MAGIC), u32_at(bytes, 8)) {
         (true, Some(version)) => version,
-        _ => return Err("its header is damaged".into()),
+        _ => return Err("the file header is invalid".into()),
     };
     let header_len = match version {
         1 => HEADER_LEN_V1,
         VERSION => HEADER_LEN,
-        other => return Err(format!("version {other} is unknown here")),
+        other => return Err(format!("unknown format version {other}")),
     };
-    let header = bytes.get(..header_len - 4).ok_or("it is cut short")?;
+    let header = bytes.get(..header_len - 4).ok_or("the file is truncated")?;
     if u32_at(bytes, header_len - 4) != Some(crc_of(&[header])) {
-        return Err("its header is damaged".into());
+        return Err("the file header is invalid".into());
     }
     let names_itself = u64_at(header, 16) == Some(place.zxid.0);
     if !names_itself || u32_at(header, 32) != Some(place.generation) {
-        return Err("its name is not its own".into());
+        return Err("the file name does not match the file header".into());
     }
     let rest = bytes.get(header_len..).unwrap_or_default();
     let voters_len = u32_at(header, 36).unwrap_or(0);
     let body_len = u64_at(header, 24).unwrap_or(0);
     if u64::from(voters_len).checked_add(body_len) != Some(rest.len() as u64) {
-        return Err("its length is wrong".into());
+        return Err("the file length does not match the file header".into());
     }
     if u32_at(header, 12) != Some(crc_of(&[rest])) {
-        return Err("its checksum is wrong".into());
+        return Err("checksum mismatch".into());
     }
     let (voters, body) = rest
         .split_at_checked(voters_len as usize)
-        .ok_or("its length is wrong")?;
+        .ok_or("the file length does not match the file header")?;
     let body = Bytes::copy_from_slice(body);
     if version == 1 {
         return Ok((None, body));

@@ -174,7 +174,10 @@ fn snapshots_let_the_log_go_and_leave_a_spare() {
     // Both are bad: nothing begins at the beginning.
     flip(&dir.join("snapshot.000000010000000f"), 45);
     let refusal = refused(&dir);
-    assert!(refusal.contains("0x10000000b follows 0x0"), "{refusal}");
+    assert!(
+        refusal.contains("between zxid 0x0 and 0x10000000b are missing"),
+        "{refusal}"
+    );
 }
 
 #[test]
@@ -269,26 +272,26 @@ fn damage_is_refused_with_what_to_do() {
 
     flip(&path, 60);
     let refusal = refused(&dir);
-    assert!(refusal.contains("bytes 32 to 72 are bad"), "{refusal}");
+    assert!(refusal.contains("bytes 32 to 72 are corrupt"), "{refusal}");
     assert!(refusal.contains("from a backup"), "{refusal}");
     std::fs::write(&path, &whole).unwrap();
 
     flip(&path, 3);
-    assert!(refused(&dir).contains("its header is damaged"));
+    assert!(refused(&dir).contains("the file header is invalid"));
     std::fs::write(&path, &whole).unwrap();
 
     std::fs::write(dir.join("acceptedEpoch"), "0\n").unwrap();
-    assert!(refused(&dir).contains("it says 0, but there are proposals of epoch 1"));
+    assert!(refused(&dir).contains("contains epoch 0, but the log has proposals from epoch 1"));
     std::fs::write(dir.join("acceptedEpoch"), "1\n").unwrap();
     std::fs::write(dir.join("currentEpoch"), "2\n").unwrap();
-    assert!(refused(&dir).contains("it says 1, but epoch 2 is current"));
+    assert!(refused(&dir).contains("contains epoch 1, but the current epoch is 2"));
     std::fs::write(dir.join("currentEpoch"), "one").unwrap();
-    assert!(refused(&dir).contains("it does not hold an epoch"));
+    assert!(refused(&dir).contains("does not contain a valid epoch"));
     std::fs::write(dir.join("currentEpoch"), "1\n").unwrap();
 
     // A later segment without what comes before it.
     std::fs::rename(&path, dir.join("log.0000000100000009")).unwrap();
-    assert!(refused(&dir).contains("its name is not its own"));
+    assert!(refused(&dir).contains("the file name does not match the file header"));
     std::fs::rename(dir.join("log.0000000100000009"), &path).unwrap();
     assert_eq!(open(&dir).recovered.proposals.len(), 2);
 }
@@ -307,7 +310,7 @@ fn a_hole_between_segments_is_refused() {
     std::fs::remove_file(dir.join("log.0000000100000004")).unwrap();
     let refusal = refused(&dir);
     assert!(
-        refusal.contains("0x100000007 follows 0x100000003"),
+        refusal.contains("between zxid 0x100000003 and 0x100000007 are missing"),
         "{refusal}"
     );
 }
@@ -431,7 +434,7 @@ fn what_a_snapshot_has_is_not_cut_off() {
     assert!(
         refused
             .to_string()
-            .contains("cannot be cut back to 0x100000003"),
+            .contains("cannot truncate the metadata log to zxid 0x100000003"),
         "{refused}"
     );
     drop(log);
@@ -475,9 +478,9 @@ fn an_installed_snapshot_is_all_there_is() {
     let installed = dir.join(expected[3]);
     let whole = std::fs::read(&installed).unwrap();
     flip(&installed, 50);
-    assert!(refused(&dir).contains("its checksum is wrong"));
+    assert!(refused(&dir).contains("checksum mismatch"));
     std::fs::remove_file(&installed).unwrap();
-    assert!(refused(&dir).contains("the snapshot that its history begins with is missing"));
+    assert!(refused(&dir).contains("the snapshot that precedes this file is missing"));
     std::fs::write(&installed, whole).unwrap();
     assert_eq!(open(&dir).recovered.proposals.len(), 2);
 }

@@ -225,21 +225,23 @@ impl PartitionTrouble {
         let (from, to) = (self.from, self.to);
         match self.trouble {
             Trouble::Diverged => format!(
-                "the source has lost offsets {from} to {} that were copied before, and goes on without them",
+                "the source cluster lost offsets {from} to {} after they were mirrored, so the two logs have diverged",
                 to.0 - 1
             ),
             Trouble::Missed => format!(
-                "the source has deleted offsets {from} to {} before they were copied",
+                "the source cluster deleted offsets {from} to {} before they were mirrored",
                 to.0 - 1
             ),
             Trouble::Passed => format!(
-                "from offset {from} on the other cluster may have records that are not here: the way back went on behind them"
+                "starting at offset {from}, the source cluster may have records that this cluster lacks; \
+                 the reverse link continued writing after them"
             ),
             Trouble::MadeAgain => {
-                "the topic was deleted at the source, and another one has its name".to_owned()
+                "the topic was deleted and recreated on the source cluster".to_owned()
             }
             Trouble::Unreadable => format!(
-                "the source has records from offset {from} on that cannot be kept as they are: they are in a format from before Kafka 0.11, or damaged"
+                "the source cluster's records starting at offset {from} cannot be mirrored: \
+                 they are corrupt or use a format older than Kafka 0.11"
             ),
         }
     }
@@ -265,7 +267,7 @@ impl LinkedTopic {
     pub fn why_stopped(&self) -> Option<String> {
         let trouble = self.troubles.iter().find(|known| known.trouble.stops())?;
         Some(format!(
-            "{}-{} lacks records: {}. With --as-it-is it is promoted with what is here",
+            "Mirroring of {}-{} has stopped: {}. Use --as-it-is to promote the topic with the records mirrored so far",
             self.name,
             trouble.partition,
             trouble.what()

@@ -68,7 +68,10 @@ pub(super) fn begin(image: &MetadataImage, promote: &Promote) -> Result<Vec<Reco
     let of_link = || image.links().topics_of(&promote.link);
     let copied: BTreeSet<&str> = of_link().map(|topic| topic.name.as_str()).collect();
     if let Some(unknown) = named.difference(&copied).next() {
-        return refuse(format!("Link {} does not copy {unknown}", promote.link));
+        return refuse(format!(
+            "Cluster link {} does not mirror topic {unknown}",
+            promote.link
+        ));
     }
     let state = match (promote.cancels, promote.as_it_is) {
         (true, _) => MirrorState::Mirrored,
@@ -147,7 +150,7 @@ pub(super) fn end_of_group(
 pub(super) fn end(image: &MetadataImage, promoted: &Promoted) -> Result<Vec<Record>, ApiError> {
     let (linked, topic) = mirrored(image, &promoted.topic)?;
     if linked.state != MirrorState::Promoting || promoted.ends.len() != topic.partition_count() {
-        return refuse(format!("{} is not being promoted", promoted.topic));
+        return refuse(format!("Topic {} is not being promoted", promoted.topic));
     }
     match linked.why_stopped() {
         Some(why) => refuse(why),

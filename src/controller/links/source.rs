@@ -107,7 +107,10 @@ pub fn absent(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Abs
 
 /// What is said of a topic of `Absent::taken`.
 pub fn name_is_taken(topic: &str) -> String {
-    format!("{topic} is not copied: another topic has its name here. Delete that one, and it comes")
+    format!(
+        "topic {topic} is not mirrored: a topic with that name already exists on this cluster. \
+     Delete the existing topic to start mirroring"
+    )
 }
 
 #[cfg(test)]

@@ -149,11 +149,16 @@ fn what_would_lose_records_is_refused_by_name() {
     let known = image.links().topic("orders").unwrap();
     assert!(known.is_stopped(PartitionId(1)) && !known.is_stopped(PartitionId(0)));
     let refused = ask(&mut image, promote(&[], false)).unwrap_err();
-    assert!(refused.starts_with("orders-1 lacks records: the source has lost offsets 20 to 29"));
+    assert!(refused.starts_with(
+        "Mirroring of orders-1 has stopped: the source cluster lost offsets 20 to 29"
+    ));
     let refused = ask(&mut image, LinkCommand::Delete("old".to_owned())).unwrap_err();
-    assert!(refused.contains("still copies orders"), "{refused}");
+    assert!(
+        refused.contains("still mirroring topic orders"),
+        "{refused}"
+    );
     let refused = ask(&mut image, promote(&["order"], false)).unwrap_err();
-    assert_eq!(refused, "Link old does not copy order");
+    assert_eq!(refused, "Cluster link old does not mirror topic order");
     ask(&mut image, promote(&[], true)).unwrap();
     assert!(states(&image).iter().all(|(_, _, mirrored)| !mirrored));
 }
@@ -162,10 +167,10 @@ fn what_would_lose_records_is_refused_by_name() {
 fn a_link_is_made_once_and_of_what_can_be_read() {
     let mut image = cluster_of(&[(1, None)]);
     let table = [
-        (link("", ".*"), "'' cannot be the name"),
-        (link("a b", ".*"), "'a b' cannot be the name"),
+        (link("", ".*"), "Invalid cluster link name ''"),
+        (link("a b", ".*"), "Invalid cluster link name 'a b'"),
         (link("old", "("), "--topics (: Not a regular expression"),
-        (orders(&[0]), "There is no link old"),
+        (orders(&[0]), "Cluster link old does not exist"),
     ];
     for (command, why) in table {
         let refused = ask(&mut image, command).unwrap_err();
@@ -322,7 +327,10 @@ fn a_loss_that_is_found_during_a_promotion_stops_it() {
     ask(&mut image, promote(&[], false)).unwrap();
     ask(&mut image, report(Trouble::Diverged, 20, 30)).unwrap();
     let refused = ask(&mut image, promoted(&[10, 30])).unwrap_err();
-    assert!(refused.starts_with("orders-1 lacks records"), "{refused}");
+    assert!(
+        refused.starts_with("Mirroring of orders-1 has stopped"),
+        "{refused}"
+    );
 }
 
 #[test]

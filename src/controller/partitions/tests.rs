@@ -44,7 +44,7 @@ fn what_coordinators_are_found_by_stays() {
         make(&mut image, vec![topic(name, 3, 1)]);
         let told = ask(&image, name, 5, None);
         assert!(
-            told.starts_with("INVALID_PARTITIONS: The number of partitions of __"),
+            told.starts_with("INVALID_PARTITIONS: The partition count of __"),
             "{told}"
         );
     }

@@ -202,7 +202,7 @@ fn who_lacks_brokers_is_told_of_those_that_are_drained() {
         run(&mut image, Command::MarkBrokers(drained));
         told.push(place(&image, None, 1, 3, 7).unwrap_err().to_string());
     }
-    let behind = " These are drained, and get replicas again after dohle drain NODE --cancel: ";
+    let behind = " Drained brokers (excluded until you run dohle drain NODE --cancel): ";
     assert!(told[0].contains("only 2 broker(s)"), "{told:?}");
     assert!(told[0].ends_with(&format!("{behind}2.")), "{told:?}");
     assert!(told[1].ends_with(&format!("{behind}1, 2, 3.")), "{told:?}");

@@ -554,7 +554,7 @@ impl ClassicGroup {
         if let Some(leader) = &self.leader {
             assert!(
                 self.members.contains_key(leader),
-                "leader {leader} is no member"
+                "leader {leader} is not a member"
             );
         } else {
             assert!(self.members.is_empty(), "members without a leader");

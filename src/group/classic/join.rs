@@ -129,9 +129,9 @@ fn join_existing_member(
         State::PreparingRebalance | State::CompletingRebalance | State::Stable => {
             let who = group.member(&member_id).map(ClassicGroupMember::shown);
             let what = if unchanged {
-                "joined again"
+                "rejoined"
             } else {
-                "reads other topics now"
+                "changed its subscription"
             };
             group.note_change(turn.now.wall, format!("{} {what}", who.unwrap_or_default()));
             group.update_member(

@@ -263,7 +263,7 @@ pub(in crate::group) fn expire_session(
     }
     let who = group.member(member_id).map(ClassicGroupMember::shown);
     remove_member(group, turn, member_id);
-    let silent = "was not heard of for its session.timeout.ms";
+    let silent = "sent no heartbeat within its session.timeout.ms";
     group.note_change(
         turn.now.wall,
         format!("{} {silent}", who.unwrap_or_default()),

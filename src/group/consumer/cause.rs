@@ -17,7 +17,7 @@ pub(in crate::group) struct Cause {
 impl Cause {
     /// `by_member`: what `of_record` said last. Without it the cause is in the cluster.
     pub(super) fn new(at: TimestampMs, by_member: Option<String>) -> Self {
-        let what = by_member.unwrap_or_else(|| "its topics have changed".to_owned());
+        let what = by_member.unwrap_or_else(|| "its subscribed topics changed".to_owned());
         Self { at, what }
     }
 }

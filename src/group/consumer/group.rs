@@ -281,14 +281,17 @@ impl ConsumerGroup {
         }
         assert!(
             owners.iter().eq(self.owners.iter()),
-            "owners are not those of the members"
+            "the owner index does not match the members' assignments"
         );
         for (instance_id, member_id) in &self.static_members {
             let member = &self.members[member_id];
             assert_eq!(member.metadata.instance_id.as_ref(), Some(instance_id));
         }
         for member_id in self.target.keys() {
-            assert!(self.members.contains_key(member_id), "a target for nobody");
+            assert!(
+                self.members.contains_key(member_id),
+                "target assignment for an unknown member"
+            );
         }
         let regexes: BTreeSet<_> = self.regexes.keys().cloned().collect();
         assert!(regexes.is_subset(&self.subscribed_regexes()));

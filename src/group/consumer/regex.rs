@@ -34,7 +34,7 @@ fn compile(pattern: &str) -> Result<Regex, Refusal> {
         .size_limit(MAX_COMPILED_BYTES)
         .build();
     // Its syntax is right.
-    compiled.map_err(|_| refused("it takes too much memory"))
+    compiled.map_err(|_| refused("the compiled expression is too large"))
 }
 
 /// Lets go of expressions that nobody is subscribed to any more.

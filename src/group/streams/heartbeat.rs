@@ -220,13 +220,13 @@ fn update_metadata(
     }
     if size_of_member(&metadata) + before.member_id.len() > MAX_MEMBER_BYTES {
         return Err(invalid(format!(
-            "The member's ids, endpoint and tags take more than {MAX_MEMBER_BYTES} bytes."
+            "The member's IDs, endpoint and tags exceed the limit of {MAX_MEMBER_BYTES} bytes."
         )));
     }
     let has_moved = metadata.process_id != known.process_id;
     // Only who joins is known to have no tasks.
     if has_moved && request.member_epoch != 0 {
-        let why = "The process id of a member changes only when it rejoins.";
+        let why = "A member must rejoin the group to change its process ID.";
         return Err(Refusal::new(ErrorCode::FencedMemberEpoch, why));
     }
     // A static member that is back from another host, or under another client id, keeps what it had.

@@ -254,7 +254,7 @@ impl Planner<'_> {
         let count: u64 = tasks.values().map(|n| u64::from(n.unsigned_abs())).sum();
         if count > MAX_TASKS as u64 {
             return Err(badly_partitioned(format!(
-                "The topics have partitions for {count} tasks. An application has at most {MAX_TASKS}."
+                "The topology requires {count} tasks, which exceeds the limit of {MAX_TASKS} per application."
             )));
         }
         Ok(tasks)

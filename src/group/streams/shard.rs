@@ -176,7 +176,7 @@ impl GroupCoordinatorShard {
         let others = self.streams_seen.iter().filter(|(id, _)| **id != group_id);
         let others = others.filter_map(|(_, seen)| Some(seen.description.as_ref()?.size()));
         if size > description::MAX_BYTES || size + others.sum::<usize>() > MAX_DESCRIPTIONS_BYTES {
-            let why = "The coordinator has no room for a description of this size.";
+            let why = "The topology description is too large for the coordinator to store.";
             let error = ErrorCode::StreamsTopologyDescriptionUpdateFailed;
             return Err(Refusal::new(error, why));
         }

@@ -150,14 +150,16 @@ impl Topology {
         }
         if super::records::size_of_topology(self) > MAX_BYTES {
             return Err(invalid(format!(
-                "The topology takes more than {MAX_BYTES} bytes."
+                "The topology exceeds the size limit of {MAX_BYTES} bytes."
             )));
         }
         let mut ids = BTreeSet::new();
         for subtopology in &self.subtopologies {
             let id = &subtopology.id;
             if !ids.insert(id) {
-                return Err(invalid(format!("Subtopology {id} is there twice.")));
+                return Err(invalid(format!(
+                    "Subtopology {id} is defined more than once."
+                )));
             }
             subtopology.check()?;
         }

@@ -32,15 +32,15 @@ const MAX_DECOMPRESSED_BYTES: usize = if cfg!(test) { 1 << 20 } else { 256 << 20
 #[derive(Debug, thiserror::Error)]
 pub enum CleanError {
     /// The log was cut, deleted or moved, or the broker stops. Nothing is wrong.
-    #[error("it was stopped")]
+    #[error("the operation was aborted")]
     Aborted,
     /// A file cannot be read or written; the log is as it was.
-    #[error("the disk: {0}")]
+    #[error("disk error: {0}")]
     Disk(#[from] io::Error),
     /// A swap failed half-way: the log must be opened anew.
-    #[error("the disk, while segments were swapped: {0}")]
+    #[error("disk error while swapping segments: {0}")]
     Broken(io::Error),
-    #[error("{} at {position}: {error}", .file.display())]
+    #[error("{} at byte {position}: {error}", .file.display())]
     Damaged {
         file: PathBuf,
         position: u32,
@@ -162,7 +162,7 @@ impl Cleaner {
         if let Some(first) = members.first().filter(|_| !half_way) {
             let removed = swap::remove_cleaned(&*plan.storage, &plan.dir, first.base_offset);
             if let Err(error) = removed {
-                tracing::warn!(dir = %plan.dir.display(), %error, "temporary files of a compaction could not be removed");
+                tracing::warn!(dir = %plan.dir.display(), %error, "cannot remove temporary compaction files");
             }
         }
     }
@@ -351,7 +351,7 @@ impl Source {
                         // No CRC covers the base offset.
                         let (first, last) = (header.base_offset, header.last_offset());
                         if first < next_offset || last < first || last >= self.end_offset {
-                            let error = BatchError::invalid("a batch has offsets out of order");
+                            let error = BatchError::invalid("batch offsets are out of order");
                             return Err(damaged(position, error));
                         }
                         next_offset = header.next_offset();
@@ -397,7 +397,9 @@ impl Target {
     fn append(&mut self, header: &BatchHeader) -> Result<(), BatchError> {
         let size = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
         if self.segment.size().saturating_add(size) > i32::MAX as u32 {
-            return Err(BatchError::invalid("a cleaned segment would be too large"));
+            return Err(BatchError::invalid(
+                "the compacted segment would exceed 2 GiB",
+            ));
         }
         self.segment.record(header, self.interval);
         Ok(())

@@ -189,7 +189,7 @@ impl BatchFilter {
         let start = out.len();
         out.resize(start + HEADER_BYTES, 0);
         compress(header.compression()?, &self.written, out)
-            .map_err(|error| BatchError::Invalid(format!("cannot be compressed: {error}")))?;
+            .map_err(|error| BatchError::Invalid(format!("cannot compress the batch: {error}")))?;
         seal(&mut rewritten, out, start)?;
         Ok(rewritten)
     }
@@ -282,7 +282,7 @@ fn write_empty(header: &BatchHeader, out: &mut Vec<u8>) -> Result<BatchHeader, B
 fn seal(header: &mut BatchHeader, out: &mut [u8], start: usize) -> Result<(), BatchError> {
     let batch = out.get_mut(start..).unwrap_or_default();
     header.batch_length = i32::try_from(batch.len().saturating_sub(LOG_OVERHEAD))
-        .map_err(|_| BatchError::invalid("a batch has grown too large"))?;
+        .map_err(|_| BatchError::invalid("the compacted batch is too large"))?;
     for with_crc in [false, true] {
         if with_crc {
             header.crc = compute_crc(batch).unwrap_or_default();

@@ -20,7 +20,7 @@ pub(super) struct RawRecord<'a> {
 }
 
 fn ends_early() -> BatchError {
-    BatchError::invalid("a record ends early")
+    BatchError::invalid("truncated record")
 }
 
 /// Takes the next record off `rest`.

@@ -245,7 +245,7 @@ fn complete(
     kinds: &[&str],
     names: &[&str],
 ) -> io::Result<()> {
-    tracing::info!(dir = %dir.display(), %base_offset, "an interrupted swap of a cleaned segment is completed");
+    tracing::info!(dir = %dir.display(), %base_offset, "completing an interrupted swap of a compacted segment");
     // Without the log among them the old files were gone already.
     if kinds.contains(&".log") {
         let end = replaced_end(storage, dir, base_offset, kinds)?;
@@ -283,12 +283,12 @@ fn replaced_end(
         let end = text.and_then(|text| text.parse().ok());
         return end
             .map(Offset)
-            .ok_or_else(|| invalid("a damaged .replaces file"));
+            .ok_or_else(|| invalid("the .replaces file is damaged"));
     }
     // Of one segment, or Kafka's: what is left in it says how far it reached.
     let path = place(dir, base_offset, ".log", SWAP);
     let file = storage.open(&path, OpenMode::Read)?;
-    let size = u32::try_from(file.len()?).map_err(|_| invalid("a segment is too large"))?;
+    let size = u32::try_from(file.len()?).map_err(|_| invalid("the segment file is too large"))?;
     let mut end = base_offset.plus(1);
     for batch in BatchScan::new(file, 0, size) {
         end = end.max(batch?.header.next_offset());

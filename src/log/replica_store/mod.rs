@@ -145,14 +145,15 @@ impl ReplicaStore {
         let is_known = entries.iter().any(|entry| entry.name == PARTITION_METADATA);
         if !is_known && !holds_only_a_log(&entries) {
             return Err(io::Error::other(format!(
-                "{} is not this server's and is left alone: move it elsewhere, and restart this server",
+                "{} already exists and is not a partition directory of this broker; it was left untouched. \
+                 Move it elsewhere and restart the broker",
                 path.display()
             )));
         }
         if entries.is_empty() {
             return Ok(());
         }
-        self.rename_aside(path, name, "a new one is to be in its place")
+        self.rename_aside(path, name, "a new log needs the same directory name")
     }
 
     /// Deletes a replica. Its folder gets another name; its files go after the delay, when nobody reads them any more. Nothing
@@ -197,7 +198,7 @@ impl ReplicaStore {
         tracing::error!(
             log = %path.display(),
             to = %stray.display(),
-            "a log is put aside, and its records are kept there: {why}"
+            "renamed a stray log and kept its records: {why}"
         );
         self.dir.strays_added(1);
         Ok(())
@@ -236,17 +237,17 @@ impl ReplicaStore {
         }
         for files in files.into_iter().take_while(|_| goes_on()) {
             if let Err(error) = files.remove(&*self.storage) {
-                tracing::warn!(%error, "deleted segments could not be removed");
+                tracing::warn!(%error, "cannot remove the files of deleted segments");
             }
         }
         for folder in folders.into_iter().take_while(|_| goes_on()) {
             match self.remove_log(&folder) {
                 Ok(true) => {}
                 Ok(false) => {
-                    tracing::warn!(dir = %folder.display(), "a deleted log has files in it that are none of a log: it stays");
+                    tracing::warn!(dir = %folder.display(), "keeping the directory of a deleted log because it contains unrecognized files");
                 }
                 Err(error) => {
-                    tracing::warn!(dir = %folder.display(), %error, "a deleted log could not be removed");
+                    tracing::warn!(dir = %folder.display(), %error, "cannot remove the directory of a deleted log");
                 }
             }
         }

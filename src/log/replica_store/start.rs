@@ -95,7 +95,7 @@ impl ReplicaStore {
             storage.remove_file(&mark).map_err(OpenError::at(&mark))?;
             storage.sync_dir(dir).map_err(at_dir())?;
         } else if !waiting.is_empty() {
-            tracing::info!(dir = %dir.display(), logs = waiting.len(), "the last shutdown was not clean: recovering logs");
+            tracing::info!(dir = %dir.display(), logs = waiting.len(), "recovering logs after an unclean shutdown");
         }
         let mut logs = self.open_all(waiting, &journal, opening)?;
         if !clean {
@@ -125,8 +125,12 @@ impl ReplicaStore {
                     }
                 };
                 let written = self.checkpoint(kind, gather);
-                unless_full(written, dir, "its checkpoints are not written yet")
-                    .map_err(at_dir())?;
+                unless_full(
+                    written,
+                    dir,
+                    "cannot write the log directory's checkpoints yet; continuing startup",
+                )
+                .map_err(at_dir())?;
             }
         }
         empty_journal()?;
@@ -259,7 +263,11 @@ impl ReplicaStore {
             let file = path.join(checkpoint::PARTITION_METADATA);
             tracing::warn!(file = %file.display(), "file is damaged or missing; restoring it from the segment manifest");
             let written = write_atomically(&*self.storage, &file, owner.to_string().as_bytes());
-            unless_full(written, &file, "the file is not restored yet")?;
+            unless_full(
+                written,
+                &file,
+                "cannot restore the file yet; continuing startup",
+            )?;
         }
         Ok(Some(owner))
     }
@@ -272,10 +280,10 @@ impl ReplicaStore {
         error: &io::Error,
     ) -> io::Result<()> {
         if !self.has_records(path)? && self.remove_log(path)? {
-            tracing::info!(%error, "a log that never came to the disk is removed");
+            tracing::info!(%error, "removed an empty log that was never fully written to disk");
             return Ok(());
         }
-        self.rename_aside(path, name, "it has lost its topic's id")
+        self.rename_aside(path, name, "its topic ID is missing or unreadable")
     }
 
     fn has_records(&self, path: &Path) -> io::Result<bool> {
@@ -288,14 +296,14 @@ impl ReplicaStore {
         let dir = self.path().display();
         if strays > 0 {
             self.dir.strays_added(strays);
-            tracing::warn!(%dir, strays, "logs lie here that were put aside (*{STRAY_SUFFIX}): nothing uses or deletes them");
+            tracing::warn!(%dir, strays, "found stray logs (*{STRAY_SUFFIX}); they are not used and are never deleted automatically");
         }
         if !others.is_empty() {
             let mut names = others.get(..TOLD_AT_MOST).unwrap_or(others).join(", ");
             if others.len() > TOLD_AT_MOST {
                 names += ", …";
             }
-            tracing::warn!(%dir, folders = others.len(), "folders lie here that are no logs of this server, and are left alone: {names}");
+            tracing::warn!(%dir, folders = others.len(), "ignoring directories that are not partition logs of this broker: {names}");
         }
     }
 
@@ -389,7 +397,7 @@ impl ReplicaStore {
                 flushed = unless_full(
                     flushed,
                     log.directory(),
-                    "a recovered log is not flushed yet",
+                    "cannot flush a recovered log yet; continuing startup",
                 );
             }
             if let Err(error) = flushed {

@@ -432,7 +432,7 @@ fn what_is_no_log_is_left_alone() {
         refused
             .unwrap_err()
             .to_string()
-            .contains("/data/run-1 is not this server's")
+            .contains("/data/run-1 already exists and is not a partition directory of this broker")
     );
     assert!(is_there("run-1/result.csv"));
     // What somebody has put into a log's folder outlives the log.

@@ -227,7 +227,10 @@ fn a_field_that_the_version_lacks_is_dropped_or_refused() {
     };
     assert!(encode(&request, 7).is_ok());
     let error = encode(&request, 6).unwrap_err().to_string();
-    assert_eq!(error, "require_stable is set, which version 6 cannot carry");
+    assert_eq!(
+        error,
+        "require_stable is set, but version 6 does not support it"
+    );
     assert!(request.compute_size(6).is_err());
     // The member epoch may be: Kafka marks it as ignorable.
     let group = offset_fetch_request::OffsetFetchRequestGroup {
@@ -258,7 +261,10 @@ fn a_field_that_the_version_lacks_is_dropped_or_refused() {
 fn a_decoder_of_ours_reserves_no_more_than_there_is() {
     let mut body = Bytes::from_static(b"\xff\xff\xff\xff\x0f\0\0\0");
     let error = StreamsGroupDescribeRequest::decode(&mut body, 0).unwrap_err();
-    assert!(error.to_string().contains("more than the rest"), "{error}");
+    assert!(
+        error.to_string().contains("exceeds the remaining size"),
+        "{error}"
+    );
 }
 
 fn any_version() -> impl Strategy<Value = (&'static Api, i16)> {

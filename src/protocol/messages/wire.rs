@@ -131,7 +131,7 @@ impl<B: BufMut> Sink for Out<'_, B> {
 
 /// A field is set that the version has no place for, and that must not be dropped.
 pub(crate) fn unavailable(field: &str, version: i16) -> anyhow::Error {
-    anyhow::anyhow!("{field} is set, which version {version} cannot carry")
+    anyhow::anyhow!("{field} is set, but version {version} does not support it")
 }
 
 /// Null is allowed in some versions of a field only.
@@ -154,7 +154,7 @@ pub(crate) fn check_version(name: &str, version: i16, min: i16, max: i16) -> Res
 macro_rules! fixed {
     ($($name:ident $type:ty,)*) => {$(
         pub(crate) fn $name<B: ByteBuf>(input: &mut B) -> Result<$type> {
-            ensure!(input.remaining() >= size_of::<$type>(), "the message ends early");
+            ensure!(input.remaining() >= size_of::<$type>(), "the message is truncated");
             let mut bytes = [0; size_of::<$type>()];
             input.copy_to_slice(&mut bytes);
             Ok(<$type>::from_be_bytes(bytes))
@@ -175,7 +175,7 @@ pub(crate) fn boolean<B: ByteBuf>(input: &mut B) -> Result<bool> {
 }
 
 pub(crate) fn uuid<B: ByteBuf>(input: &mut B) -> Result<Uuid> {
-    ensure!(input.remaining() >= 16, "the message ends early");
+    ensure!(input.remaining() >= 16, "the message is truncated");
     Ok(Uuid::from_u128(input.get_u128()))
 }
 
@@ -190,7 +190,7 @@ pub(crate) fn varint<B: ByteBuf>(input: &mut B) -> Result<u32> {
             return Ok(value);
         }
     }
-    bail!("a varint runs on")
+    bail!("varint is too long")
 }
 
 fn checked(length: i64) -> Result<Option<usize>> {
@@ -217,7 +217,7 @@ pub(crate) fn optional<B: ByteBuf, T>(
     match int8(input)? {
         -1 => Ok(None),
         1 => read(input).map(Some),
-        other => bail!("{other} is neither null nor present"),
+        other => bail!("invalid presence byte {other} for a nullable struct"),
     }
 }
 
@@ -238,7 +238,10 @@ pub(crate) fn string<B: ByteBuf>(input: &mut B, flexible: bool) -> Result<Option
         return Ok(None);
     };
     // The compact form could say more; Kafka refuses it.
-    ensure!(size <= i16::MAX as usize, "a string of {size} bytes");
+    ensure!(
+        size <= i16::MAX as usize,
+        "string of {size} bytes is too long"
+    );
     Ok(Some(StrBytes::from_utf8(input.try_get_bytes(size)?)?))
 }
 
@@ -256,7 +259,7 @@ pub(crate) fn array<B: ByteBuf, T>(
     };
     ensure!(
         count <= input.remaining(),
-        "{count} is more than the rest of the message holds"
+        "length {count} exceeds the remaining size of the message"
     );
     let mut elements = Vec::with_capacity(count.min(MAX_RESERVED));
     for _ in 0..count {
@@ -283,10 +286,13 @@ pub(crate) fn skip_tagged<B: ByteBuf>(input: &mut B, flexible: bool) -> Result<(
 }
 
 pub(crate) fn finished(rest: &Bytes) -> Result<()> {
-    ensure!(rest.is_empty(), "a tagged field is not as long as it says");
+    ensure!(
+        rest.is_empty(),
+        "tagged field does not match its declared size"
+    );
     Ok(())
 }
 
 pub(crate) fn some<T>(value: Option<T>) -> Result<T> {
-    value.ok_or_else(|| anyhow::anyhow!("null where null is not allowed"))
+    value.ok_or_else(|| anyhow::anyhow!("null in a non-nullable field"))
 }

@@ -73,7 +73,7 @@ impl Parser {
     fn message(&mut self, kind: &str, api: &str) -> Outcome<Message> {
         let line = self.lines.get(self.at).ok_or("a message is missing")?;
         if line.word(0)? != kind {
-            return Err(line.error("out of place"));
+            return Err(line.error("unexpected line"));
         }
         self.versions = range(line, line.word(1)?, i16::MAX)?;
         self.flexible = match line.words.get(2) {
@@ -189,7 +189,7 @@ impl Parser {
                 "ignorable" => field.ignorable = true,
                 _ => match word.strip_prefix('=') {
                     Some(value) => field.default = Some(value),
-                    None => return Err(line.error("an unknown word")),
+                    None => return Err(line.error("unknown keyword")),
                 },
             }
         }

@@ -151,14 +151,14 @@ fn names_tags_and_ranges_are_sane() {
 fn a_mistake_in_the_notation_is_named() {
     for (text, reason) in [
         ("x Fetch", "line 1: no API key"),
-        ("1 Fetch\nresponse 0", "line 2: out of place"),
+        ("1 Fetch\nresponse 0", "line 2: unexpected line"),
         (
             "1 Fetch\nrequest 0-1\n  a int32 0-x",
             "line 3: not a range of versions",
         ),
         (
             "1 Fetch\nrequest 0-1\n  a int32 sometimes",
-            "line 3: an unknown word",
+            "line 3: unknown keyword",
         ),
         ("1 Fetch\nrequest 0-1\n  a Missing", "no struct Missing"),
         (

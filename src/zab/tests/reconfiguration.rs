@@ -298,7 +298,7 @@ fn the_disks_of_voters_are_recorded_and_no_copy_of_one_is_admitted() {
         incarnation: Uuid::nil(),
     };
     let refused = ensemble.peer(2).admit(&copy).unwrap_err().to_string();
-    assert!(refused.contains("of voter 1"), "{refused}");
+    assert!(refused.contains("as voter 1"), "{refused}");
 }
 
 /// The removal is in its log because it came back as an observer: it is not the one that voted, and others, who do not

@@ -384,7 +384,9 @@ impl ShareCoordinatorShard {
                 }
                 self.exists(key)?;
                 if write.batches.iter().any(|batch| batch.last < batch.first) {
-                    return Err(invalid("A batch ends before it begins."));
+                    return Err(invalid(
+                        "The last offset of a state batch is less than its first offset.",
+                    ));
                 }
                 // Its sender has given it up, and later ones came first. What became of the records in between is forgotten.
                 let (start_offset, complete) =

@@ -53,11 +53,11 @@ pub struct Update {
 /// Why a record cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    #[error("a record without a key")]
+    #[error("the record has no key")]
     NoKey,
-    #[error("a share partition's state of unknown version {0}")]
+    #[error("share group state record has unknown version {0}")]
     UnknownVersion(i16),
-    #[error("a share partition's record in unknown state {0}")]
+    #[error("share group state record has unknown delivery state {0}")]
     UnknownState(i8),
     #[error(transparent)]
     Malformed(#[from] Malformed),

@@ -111,7 +111,9 @@ pub struct Write {
 
 /// The state that was stored is none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("records from {first} to {last} are not behind what comes before them")]
+#[error(
+    "the stored state batch for offsets {first} to {last} is out of order or overlaps an earlier one"
+)]
 pub struct Inconsistent {
     first: i64,
     last: i64,
