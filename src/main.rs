@@ -1,4 +1,4 @@
-//! The binary: everything it does is in the library, what it is told is in `cli`.
+//! The `dohle` binary. Command-line handling is in `cli`; everything else is in the library.
 
 #[cfg(feature = "jemalloc")]
 #[global_allocator]

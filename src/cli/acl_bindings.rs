@@ -1,4 +1,4 @@
-//! ACLs as brokers are asked for them: `dohle acls` and `kafka-acls` stand on this. Codes are Kafka's.
+//! ACL requests shared by `dohle acls` and `kafka-acls`. The numeric codes are Kafka's.
 
 use dohle::client::{Client, ClientError, Refusal, To};
 use dohle::protocol::messages::create_acls_request::AclCreation;
@@ -81,7 +81,7 @@ pub async fn described(client: &Client, filter: &Filter) -> Result<Vec<Binding>,
         .with_permission_type(filter.permission.unwrap_or(ANY));
     let answer = client.ask(To::Any, &request).await?;
     if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
-        return Err(refusal.about("the rules"));
+        return Err(refusal.about("ACLs"));
     }
     let mut found = Vec::new();
     for resource in answer.resources {

@@ -1,4 +1,4 @@
-//! `dohle acls`: who may do what.
+//! `dohle acls`: lists, adds and removes ACLs.
 
 use std::str::FromStr;
 
@@ -19,26 +19,27 @@ pub struct Acls {
     action: Action,
 }
 
-/// Who, what and to what.
+/// The principal, operations and resource of an ACL.
 #[derive(Debug, Args)]
 struct Rule {
-    /// User:NAME, or User:* for everybody
+    /// The principal: User:NAME, or User:* for all users
     principal: Principal,
-    /// read, write, describe, create, delete, alter, …, or all; several by commas
+    /// Comma-separated operations (read, write, describe, create, delete, alter, …), or all
     operations: Operations,
-    /// topic/NAME, group/NAME, transactional-id/NAME, user/NAME, delegation-token/NAME or cluster; a * at the end of a name: all that begin so
+    /// topic/NAME, group/NAME, transactional-id/NAME, user/NAME, delegation-token/NAME or cluster. A trailing * makes the name a prefix
     resource: Pattern,
-    /// Only from this address, or these (10.0.0.0/8)
+    /// The client IP address or CIDR range (10.0.0.0/8) that the ACL applies to
     #[arg(long, default_value = "*")]
     host: String,
 }
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show the rules, or those that are about one resource or one user
+    /// List ACLs, optionally filtered by resource or principal
     List {
-        /// topic/NAME, group/NAME, …: rules for names that begin like it, and for all, are among them
+        /// Show only ACLs that apply to this resource (topic/NAME, group/NAME, …), including prefix and wildcard ACLs
         resource: Option<Pattern>,
+        /// Show only ACLs for this principal
         #[arg(long)]
         principal: Option<Principal>,
         #[command(flatten)]
@@ -46,21 +47,21 @@ enum Action {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Let somebody do something
+    /// Allow a principal to perform operations on a resource
     Allow {
         #[command(flatten)]
         rule: Rule,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Keep somebody from doing something, whatever else allows it
+    /// Deny a principal operations on a resource. A deny ACL overrides any allow ACL
     Deny {
         #[command(flatten)]
         rule: Rule,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Take rules back, those that allow and those that deny
+    /// Remove the matching allow and deny ACLs
     Remove {
         #[command(flatten)]
         rule: Rule,
@@ -103,7 +104,7 @@ fn parse_operation(text: &str) -> Result<Operation, String> {
         .ok_or_else(|| {
             let all = (0..=i8::MAX).filter_map(Operation::from_code);
             let names: Vec<String> = all.map(|one| one.name().to_lowercase()).collect();
-            format!("there is none; there are {}", names.join(", "))
+            format!("unknown operation; expected one of: {}", names.join(", "))
         })
 }
 
@@ -256,7 +257,7 @@ async fn remove(client: &Client, rule: &Rule) -> Result<(), Failure> {
     }
     all_well(&failed)?;
     match removed {
-        0 => Err("there is no such rule: dohle acls list shows those that there are".into()),
+        0 => Err("no matching ACL; run `dohle acls list` to see the existing ACLs".into()),
         removed => {
             println_line(&format!("removed {removed}"));
             Ok(())

@@ -1,4 +1,4 @@
-//! Starts this program again as whoever a folder belongs to: the image does so where root starts it, and a volume is somebody else's.
+//! Re-executes this program as the owner of a directory. The container image uses it when started as root with a volume that another user owns.
 
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt as _;

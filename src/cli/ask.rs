@@ -1,4 +1,4 @@
-//! One question to a node's HTTP pages.
+//! A minimal HTTP client for a node's admin endpoints.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, TcpStream};
@@ -129,12 +129,12 @@ fn successful(config: &BrokerConfig, answer: Answer) -> Result<String, String> {
     match answer {
         answer if answer.status == 200 => Ok(answer.body),
         answer if answer.status == 401 => Err(format!(
-            "{}: {}\nRun it with the options of the node (--config FILE) as the owner of its data, or with --user NAME",
+            "{}: {}\nRun the command as the owner of the node's log directory with the node's configuration (--config FILE), or log in with --user NAME",
             config.http_listen,
             answer.body.trim()
         )),
         answer if answer.body.trim().is_empty() => Err(format!(
-            "{}: HTTP status {}: the node may still be starting, or run an earlier release",
+            "{}: HTTP status {}: the node may still be starting, or may be running an earlier release",
             config.http_listen, answer.status
         )),
         answer => Err(answer.body.trim().to_owned()),
@@ -160,7 +160,7 @@ fn is_own(theirs: IpAddr, ours: IpAddr) -> bool {
 fn password(config: &BrokerConfig, user: &str) -> Result<String, String> {
     if !config.http_tls && !is_here(&config.http_listen)? {
         return Err(format!(
-            "http.listen: {}: a password is sent to another machine only where http.tls is true",
+            "http.listen: {}: refusing to send a password to another machine without TLS; set http.tls=true",
             config.http_listen
         ));
     }
@@ -185,13 +185,13 @@ fn failed(address: &str, error: &std::io::Error) -> String {
     match error.kind() {
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
             format!(
-                "http.listen: {address}: no answer within {} s",
+                "http.listen: {address}: no response within {} s",
                 WITHIN.as_secs()
             )
         }
         ErrorKind::ConnectionRefused => format!(
-            "http.listen: {address}: no broker answers there. Start one, or say where it is: --set http.listen=HOST:PORT, \
-             or --config FILE with the file that it runs with. For the nodes of dohle cluster, use dohle cluster status"
+            "http.listen: {address}: connection refused. Start the broker, or specify its address with --set http.listen=HOST:PORT \
+             or its configuration file with --config FILE. For nodes started by `dohle cluster`, use `dohle cluster status`"
         ),
         _ => format!("http.listen: {address}: {error}"),
     }
@@ -223,8 +223,8 @@ fn ask<S: Read + Write>(
     stream.read_to_end(&mut answer).map_err(failed)?;
     read(&answer).ok_or_else(|| {
         let why = match answer.starts_with(TLS_ALERT) {
-            true => "it speaks TLS: http.tls=true asks it so",
-            false => "no HTTP server",
+            true => "the port requires TLS: set http.tls=true",
+            false => "not an HTTP server",
         };
         format!("http.listen: {address}: {why}")
     })
@@ -263,9 +263,9 @@ mod tests {
         };
         let table: [(&[u8], _); 4] = [
             (b"HTTP/1.1 200 OK\r\n\r\nready", Ok("ready")),
-            (b"", Err("no HTTP server")),
-            (b"\0\0\0\x01 200 ", Err("no HTTP server")),
-            (b"\x15\x03\x03\0\x02\x022", Err("http.tls=true asks it so")),
+            (b"", Err("not an HTTP server")),
+            (b"\0\0\0\x01 200 ", Err("not an HTTP server")),
+            (b"\x15\x03\x03\0\x02\x022", Err("set http.tls=true")),
         ];
         for (answer, expected) in table {
             let told = told(answer);

@@ -1,4 +1,4 @@
-//! `dohle balance` and `dohle drain`: how evenly the cluster is spread, and a broker that is to be empty.
+//! `dohle balance` shows and pauses automatic rebalancing. `dohle drain` moves all replicas off a broker.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -35,7 +35,9 @@ pub(super) fn drain(
     let path = format!("/balance/draining/{node}");
     if cancel {
         ask::changed(config, &format!("DELETE {path}"), user)?;
-        println_line(&format!("node {node} is used again"));
+        println_line(&format!(
+            "drain canceled; node {node} accepts replicas again"
+        ));
         return Ok(());
     }
     let find = |shown: Spread| shown.brokers.into_iter().find(|broker| broker.id == node);
@@ -50,7 +52,7 @@ pub(super) fn drain(
             return Ok(());
         }
         if told.replace(left) != Some(left) {
-            println_line(&format!("node {node}: {left} replicas left"));
+            println_line(&format!("node {node}: {left} replicas remaining"));
         }
         let staying = broker.as_ref().and_then(staying);
         stays = staying.as_ref().map_or(0, |_| stays + 1);
@@ -58,12 +60,12 @@ pub(super) fn drain(
             let has_room = broker.is_some_and(|broker| broker.nowhere_to_go.count == 0);
             if has_room || was_draining {
                 return Err(format!(
-                    "{why}\nThe rest leaves node {node}. It gets no new replicas until dohle drain {node} --cancel"
+                    "{why}\nThe other replicas continue to move off node {node}. It accepts no new replicas until you run `dohle drain {node} --cancel`"
                 ));
             }
             ask::changed(config, &format!("DELETE {path}"), user)?;
             return Err(format!(
-                "{why}\nNode {node} is used as before. To empty it, add another node first, or give these topics fewer replicas (kafka-reassign-partitions.sh)"
+                "{why}\nThe drain of node {node} was canceled. Add another node first, or reduce the replication factor of these topics (kafka-reassign-partitions.sh)"
             ));
         }
         std::thread::sleep(LOOK_EVERY);
@@ -80,11 +82,11 @@ fn staying(broker: &BrokerShare) -> Option<String> {
     let reasons = [
         (
             nowhere,
-            "have nowhere to go, since every other node has one or takes none",
+            "cannot be moved, because every other node already has a replica or accepts no new ones",
         ),
         (
             leaderless,
-            "cannot be copied, since their partitions have no leader",
+            "cannot be copied, because their partitions have no leader",
         ),
     ];
     let reasons = reasons.iter().filter(|(named, _)| named.count > 0);
@@ -138,14 +140,14 @@ fn text(shown: &Spread) -> String {
     }
     let _ = writeln!(
         text,
-        "{} partitions are moving, {} to come with {} replicas to copy{}",
+        "partitions moving: {}, pending: {}, replicas to copy: {}{}",
         shown.moving,
         shown.partitions_to_come,
         shown.copies_to_come,
         if shown.paused { "; paused" } else { "" }
     );
     if shown.leaderless {
-        text.push_str("no leader of the ensemble answers: this is how it last was\n");
+        text.push_str("the ensemble leader is not responding; showing the last known state\n");
     }
     text
 }
@@ -154,11 +156,11 @@ fn state(broker: &BrokerShare) -> &'static str {
     if broker.draining {
         "draining"
     } else if broker.fenced {
-        "away"
+        "fenced"
     } else if broker.observes {
-        "observes"
+        "observer"
     } else {
-        "serves"
+        "active"
     }
 }
 
@@ -180,9 +182,9 @@ mod tests {
             staying(&serde_json::from_value(broker).unwrap())
         };
         assert_eq!(told(4, 0, 3), None, "one is on its way");
-        let nowhere = "3 replicas of node 2 have nowhere to go, since every other node has one or takes none: all-0, all-1, …";
+        let nowhere = "3 replicas of node 2 cannot be moved, because every other node already has a replica or accepts no new ones: all-0, all-1, …";
         assert_eq!(told(9, 3, 0).unwrap(), nowhere);
-        let leaderless = "2 replicas of node 2 cannot be copied, since their partitions have no leader: lost-0, lost-1";
+        let leaderless = "2 replicas of node 2 cannot be copied, because their partitions have no leader: lost-0, lost-1";
         assert_eq!(told(5, 3, 2).unwrap(), format!("{nowhere}\n{leaderless}"));
     }
 
@@ -196,14 +198,12 @@ mod tests {
                 {"id": 3, "rack": "b", "fenced": false, "draining": false, "observes": true, "replicas": 0, "preferred_leaders": 0},
             ],
         });
-        let expected = "  node  rack          replicas   leaders  state\n     1  a                   12         4  serves\n     2  -                    3         0  draining\n     3  b                    0         0  observes\n2 partitions are moving, 4 to come with 5 replicas to copy; paused\n";
+        let expected = "  node  rack          replicas   leaders  state\n     1  a                   12         4  active\n     2  -                    3         0  draining\n     3  b                    0         0  observer\npartitions moving: 2, pending: 4, replicas to copy: 5; paused\n";
         let mut shown: Spread = serde_json::from_value(shown).unwrap();
         assert_eq!(text(&shown), expected);
         shown.leaderless = true;
-        assert!(
-            text(&shown).ends_with(
-                "; paused\nno leader of the ensemble answers: this is how it last was\n"
-            )
-        );
+        assert!(text(&shown).ends_with(
+            "; paused\nthe ensemble leader is not responding; showing the last known state\n"
+        ));
     }
 }

@@ -1,4 +1,4 @@
-//! The commands that speak to any Kafka cluster as its clients do. Each is a file of its own.
+//! The commands that connect as a Kafka client, and so work with any Kafka cluster. Each has its own module.
 
 use clap::Subcommand;
 
@@ -14,25 +14,25 @@ pub enum ClientCommand {
     Topics(topics::Topics),
     /// Write records to a topic
     Produce(produce::Produce),
-    /// Read records of topics
+    /// Read records from topics
     Consume(consume::Consume),
-    /// Consumer groups: list, describe, reset and delete them
+    /// List, describe and delete consumer groups, and reset their offsets
     Groups(groups::Groups),
-    /// Options of topics, brokers and groups while they run
+    /// Show and change the options of topics, brokers and groups at runtime
     Configs(configs::Configs),
-    /// Who may do what
+    /// List, add and remove ACLs
     Acls(acls::Acls),
-    /// Who logs in by SCRAM
+    /// Manage SCRAM users and their passwords
     Users(users::Users),
-    /// How much users and clients may take
+    /// List, set and remove client quotas
     Quotas(quotas::Quotas),
-    /// Which brokers hold a topic
+    /// Move the replicas of a topic to other brokers
     Reassign(reassign::Reassign),
-    /// Transactional ids and open transactions
+    /// List transactional ids and describe transactions
     Transactions(transactions::Transactions),
-    /// Show the sizes of logs, trim them, and verify their files
+    /// Show log sizes, delete old records, and verify log files
     Log(log::Log),
-    /// Say why a group lags, or why a partition has no leader
+    /// Diagnose problems such as consumer lag or a partition without a leader
     Explain(explain::Explain),
 }
 

@@ -1,8 +1,8 @@
-//! `dohle cluster`: several nodes on this machine, each a process of its own, to try a cluster and to see it fail.
+//! `dohle cluster`: runs a multi-node cluster on this machine, one process per node, for trying out replication and failover.
 //!
-//! Everything there is to know is in the directory: `cluster.toml` says how many nodes on which ports, `secret` is what the nodes know
-//! each other by, `node-N` holds node N's options, data, log and process id. So other commands with the same directory find the nodes, whoever
-//! started them. Only a process that runs with a node's own options file is ever ended.
+//! All state is in the cluster directory: `cluster.toml` records the node count and ports, `secret` authenticates peer connections, and
+//! `node-N` holds the configuration, data, log and process id of node N. Any command given the same directory therefore finds the nodes.
+//! A process is signaled only if its command line contains the node's configuration file.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -36,7 +36,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Args)]
 pub(super) struct ClusterArgs {
-    /// Where the cluster is kept; it goes on where it was
+    /// The directory for the cluster's data. A cluster that already exists there is resumed
     #[arg(
         long,
         global = true,
@@ -44,16 +44,16 @@ pub(super) struct ClusterArgs {
         value_name = "DIR"
     )]
     dir: PathBuf,
-    /// How many nodes; 3 for a new cluster
+    /// The number of nodes [default: 3 for a new cluster]
     #[arg(long)]
     nodes: Option<u16>,
-    /// How many more nodes are controllers on servers of their own: they alone vote, and serve no clients. None for a new cluster, so that every node does both
+    /// The number of additional, dedicated controllers, which are then the only voters and serve no clients [default: 0 for a new cluster, so every node has both roles]
     #[arg(long)]
     controllers: Option<u16>,
-    /// Of the first node; the others have those that follow. 100 above it is the ensemble's port, 200 above HTTP's
+    /// The client port of the first node; the other nodes use the following ports. Each node also uses its port + 100 for peer connections and + 200 for HTTP
     #[arg(long)]
     port: Option<u16>,
-    /// One option of every node; kept until others are given. May be repeated
+    /// Set an option on every node. The options are saved until a later run specifies different ones. May be repeated
     #[arg(long, value_name = "KEY=VALUE", visible_alias = "override")]
     pub(super) set: Vec<String>,
     #[command(subcommand)]
@@ -62,17 +62,19 @@ pub(super) struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// End nodes as a crash would (kill -9), several at once
+    /// Kill one or more nodes (kill -9) to simulate a crash
     Kill {
+        /// The node ids
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<u16>,
     },
-    /// Start nodes again; one that runs is stopped before
+    /// Restart nodes, stopping them first if they are running
     Restart {
+        /// The node ids
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<u16>,
     },
-    /// Show every node and what it takes itself for
+    /// Show each node's process id, role and view of the ensemble
     Status,
 }
 
@@ -165,7 +167,7 @@ fn settle_layout(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<Layou
                 || differs(args.port, existing.port)
             {
                 return Err(format!(
-                    "{} holds a cluster of {} on the ports from {} on: leave out --nodes, --controllers and --port, or take another --dir",
+                    "{} already contains a cluster of {} starting at port {}: omit --nodes, --controllers and --port, or use another --dir",
                     dir.display(),
                     existing.describe(),
                     existing.port
@@ -188,12 +190,14 @@ fn settle_layout(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<Layou
         },
     };
     if layout.nodes == 0 || layout.nodes.saturating_add(layout.controllers) > MOST_NODES {
-        return Err(format!("--nodes: 1 to {MOST_NODES}, with --controllers"));
+        return Err(format!(
+            "--nodes must be at least 1, and --nodes plus --controllers at most {MOST_NODES}"
+        ));
     }
     let last = layout.port.checked_add(HTTP_OFFSET + layout.all());
     if layout.port == 0 || last.is_none() {
         return Err(format!(
-            "--port: {} leaves no room for the ports of all nodes",
+            "--port: {} is out of range: the ports of all nodes must be between 1 and 65535",
             layout.port
         ));
     }
@@ -230,7 +234,7 @@ fn all(dir: &Path) -> Result<Vec<Node>, String> {
     let layout = read_layout(dir)?;
     let layout = layout.ok_or_else(|| {
         format!(
-            "{}: there is no cluster here; dohle cluster --dir DIR starts one",
+            "{}: no cluster found; start one with `dohle cluster --dir DIR`",
             dir.display()
         )
     })?;
@@ -243,7 +247,7 @@ fn find(dir: &Path, ids: &[u16]) -> Result<Vec<Node>, String> {
     let count = nodes.len();
     if let Some(id) = ids.iter().find(|id| !nodes.iter().any(|n| n.id == **id)) {
         return Err(format!(
-            "there is no node {id}: the cluster has the nodes 1 to {count}"
+            "node {id} does not exist: the cluster has nodes 1 to {count}"
         ));
     }
     nodes.retain(|node| ids.contains(&node.id));
@@ -253,7 +257,7 @@ fn find(dir: &Path, ids: &[u16]) -> Result<Vec<Node>, String> {
 fn kill(nodes: &[Node]) -> Result<(), String> {
     let running = nodes.iter().map(|node| {
         let process = node.process();
-        process.ok_or_else(|| format!("node {} does not run", node.id))
+        process.ok_or_else(|| format!("node {} is not running", node.id))
     });
     let running: Vec<Process> = running.collect::<Result<_, _>>()?;
     for (node, process) in nodes.iter().zip(&running) {
@@ -261,7 +265,7 @@ fn kill(nodes: &[Node]) -> Result<(), String> {
     }
     for (node, process) in nodes.iter().zip(&running) {
         node.wait_until_gone(process)?;
-        println_line(&format!("node {} is killed", node.id));
+        println_line(&format!("killed node {}", node.id));
     }
     Ok(())
 }
@@ -292,14 +296,14 @@ fn wait_until_ready(
         while !waited_for.is_ready() {
             for (node, child) in nodes.iter().zip(children.iter_mut()) {
                 if let Ok(Some(status)) = child.try_wait() {
-                    return failed(node, format!("has ended ({status})"));
+                    return failed(node, format!("exited ({status})"));
                 }
             }
             if is_interrupted() {
                 return Ok(());
             }
             if Instant::now() > until {
-                return failed(waited_for, "is not ready".to_owned());
+                return failed(waited_for, "did not become ready in time".to_owned());
             }
             std::thread::sleep(LOOK_EVERY);
         }
@@ -337,7 +341,7 @@ fn options(node: &Node, layout: &Layout) -> Result<String, String> {
     for option in &layout.set {
         let (key, value) = option
             .split_once('=')
-            .ok_or_else(|| format!("--set {option}: it is not of the form KEY=VALUE"))?;
+            .ok_or_else(|| format!("--set {option}: expected KEY=VALUE"))?;
         options.insert(key.trim().to_owned(), value.trim().into());
     }
     Ok(options.to_string())
@@ -471,7 +475,7 @@ impl Node {
                 Ok(0) => {
                     let log = self.log();
                     return Err(format!(
-                        "node {} does not stop: see {}",
+                        "node {} did not stop in time: see {}",
                         self.id,
                         log.display()
                     ));
@@ -501,13 +505,13 @@ fn start(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<(), String> {
     let nodes = nodes(dir, &layout);
     if let Some(running) = nodes.iter().find(|node| node.process().is_some()) {
         return Err(format!(
-            "node {} runs already: this cluster was started elsewhere. Press Ctrl-C there, or run dohle cluster kill for each node",
+            "node {} is already running: this cluster was started in another terminal. Press Ctrl-C there, or run `dohle cluster kill` for each node",
             running.id
         ));
     }
     // Before anything is written.
     let ports = nodes.iter().try_for_each(Node::check_ports);
-    ports.map_err(|why| format!("{why}: --port chooses others for a new cluster"))?;
+    ports.map_err(|why| format!("{why}; for a new cluster, choose other ports with --port"))?;
     fs::create_dir_all(dir).map_err(|error| at(dir, &error))?;
     make_secret(dir)?;
     for node in &nodes {
@@ -523,7 +527,7 @@ fn start(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<(), String> {
         .map_err(|error| at(&layout_file(dir), &error))?;
     let mut children = Vec::new();
     let served = serve(dir, &nodes, &mut children);
-    println_line("stopping; Ctrl-C once more kills the nodes");
+    println_line("stopping; press Ctrl-C again to kill the nodes");
     let mut running = Vec::new();
     for (node, child) in nodes.iter().zip(&mut children) {
         // What nobody has waited for keeps its number.
@@ -617,7 +621,7 @@ fn banner(dir: &Path, nodes: &[Node], took: Duration) -> String {
         ]
     }));
     format!(
-        "{} nodes are ready after {:.2} s\n{}bootstrap.servers={}\nCtrl-C stops them. Elsewhere, with --dir {}: dohle cluster kill 1, restart 1, status\n",
+        "{} nodes are ready after {:.2} s\n{}bootstrap.servers={}\nPress Ctrl-C to stop them. In another terminal, try: dohle cluster --dir {} status (or kill 1, restart 1)\n",
         nodes.len(),
         took.as_secs_f64(),
         output::table(&rows),
@@ -634,7 +638,7 @@ fn tell_who_has_ended(nodes: &[Node], children: &mut [Child], told: &mut BTreeSe
             && pid.is_ok_and(|pid| pid.trim() == child.id().to_string())
             && told.insert(node.id)
         {
-            println_line(&format!("node {} has ended: {status}", node.id));
+            println_line(&format!("node {} exited: {status}", node.id));
         }
     }
 }
@@ -719,7 +723,7 @@ mod tests {
         );
         let refused = settle_layout(dir.path(), &args(Some(3), None), &[]).unwrap_err();
         assert!(
-            refused.contains("a cluster of 5 nodes on the ports from 7000 on"),
+            refused.contains("a cluster of 5 nodes starting at port 7000"),
             "{refused}"
         );
         for wrong in [
@@ -846,7 +850,7 @@ mod tests {
             node.process().is_none(),
             "this test has not that options file"
         );
-        assert_eq!(kill(&[node]), Err("node 1 does not run".to_owned()));
+        assert_eq!(kill(&[node]), Err("node 1 is not running".to_owned()));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `dohle configs`: the options of topics, brokers, groups and the cluster, as they are now, and how they are changed while brokers run.
+//! `dohle configs`: shows and changes the options of topics, brokers, groups and the cluster at runtime.
 
 use std::str::FromStr;
 
@@ -46,7 +46,7 @@ impl FromStr for Resource {
         let (kind, name) = text.split_once('/').unwrap_or((text, ""));
         let found = KINDS.iter().find(|(known, _)| *known == kind);
         let known = || {
-            "expected topic/NAME, broker/ID, broker (all of them), group/NAME, logger/ID or client-metrics/NAME"
+            "expected topic/NAME, broker/ID, broker (all brokers), group/NAME, logger/ID or client-metrics/NAME"
                 .to_owned()
         };
         let (_, kind) = found.ok_or_else(known)?;
@@ -95,11 +95,11 @@ pub struct Configs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show options with their values and where these come from
+    /// Show options with their values and sources
     Describe {
-        /// topic/NAME, broker/ID, broker (what is set for all of them), group/NAME, logger/ID or client-metrics/NAME
+        /// topic/NAME, broker/ID, broker (the defaults for all brokers), group/NAME, logger/ID or client-metrics/NAME
         resource: Resource,
-        /// Those with their defaults, too
+        /// Also show default values and options from the broker's configuration file
         #[arg(long)]
         all: bool,
         #[command(flatten)]
@@ -107,17 +107,21 @@ enum Action {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Set options; they apply at once
+    /// Set options; the changes take effect immediately
     Set {
+        /// topic/NAME, broker/ID, broker (the defaults for all brokers), group/NAME, logger/ID or client-metrics/NAME
         resource: Resource,
+        /// The options to change
         #[arg(required = true, value_name = "KEY=VALUE")]
         configs: Vec<String>,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Give options their defaults again
+    /// Reset options to their defaults
     Reset {
+        /// topic/NAME, broker/ID, broker (the defaults for all brokers), group/NAME, logger/ID or client-metrics/NAME
         resource: Resource,
+        /// The options to change
         #[arg(required = true, value_name = "KEY")]
         configs: Vec<String>,
         #[command(flatten)]

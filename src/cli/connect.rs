@@ -1,4 +1,4 @@
-//! Which cluster a command speaks to, and as whom: the options that every command of a client takes.
+//! The connection and authentication flags shared by all client commands.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -12,13 +12,13 @@ const DEFAULT_SERVER: &str = "localhost:9092";
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct ConnectArgs {
-    /// A broker of the cluster, host:port; several by commas [default: that of the file, else localhost:9092]
+    /// Comma-separated brokers to connect to [default: bootstrap.servers from the client properties, or localhost:9092]
     #[arg(long, value_name = "HOST:PORT", help_heading = "Cluster")]
     pub bootstrap_server: Option<String>,
-    /// Options of a client, as Kafka's tools take them: security.protocol, sasl.jaas.config, ssl.truststore.location, …
+    /// A client properties file, as used by Kafka's tools: security.protocol, sasl.jaas.config, ssl.truststore.location, …
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub command_config: Option<PathBuf>,
-    /// The same by a name: ~/.config/dohle/NAME.properties [default: DOHLE_CONTEXT]
+    /// Read the client properties from ~/.config/dohle/NAME.properties [default: DOHLE_CONTEXT]
     #[arg(
         long,
         value_name = "NAME",
@@ -51,7 +51,7 @@ impl ConnectArgs {
         match file.exists() {
             true => Ok(Some(file)),
             false => Err(format!(
-                "--context: {} does not exist; it holds what --command-config takes, and bootstrap.servers",
+                "--context: {} does not exist; create it with bootstrap.servers and any other client properties, as for --command-config",
                 file.display()
             )),
         }

@@ -1,4 +1,4 @@
-//! `dohle consume`: shows the records of topics, from any moment on, and only those that somebody looks for.
+//! `dohle consume`: prints the records of topics from any offset or time, with optional filters.
 
 use std::io::{self, BufWriter, StdoutLock, Write};
 use std::ops::ControlFlow;
@@ -17,9 +17,10 @@ use super::progress::{Progress, records};
 
 #[derive(Debug, Args)]
 pub struct Consume {
+    /// The topics to read
     #[arg(required = true)]
     topics: Vec<String>,
-    /// Where to begin: start, end, an offset, -N (the last N of each partition), 15m (ago), or a time
+    /// Where to start: start, end, an offset, -N (the last N records of each partition), a duration ago (15m), or a timestamp
     #[arg(
         long,
         value_name = "WHERE",
@@ -27,7 +28,7 @@ pub struct Consume {
         allow_hyphen_values = true
     )]
     from: Moment,
-    /// Where to stop, in the same words
+    /// Where to stop; accepts the same values as --from
     #[arg(
         long,
         value_name = "WHERE",
@@ -35,31 +36,31 @@ pub struct Consume {
         allow_hyphen_values = true
     )]
     to: Moment,
-    /// Go on with what comes
+    /// Keep running and print new records as they arrive
     #[arg(long, short, conflicts_with = "to")]
     follow: bool,
-    /// Only this partition. May be repeated
+    /// Read only this partition. May be repeated
     #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
     partition: Vec<i32>,
-    /// Stop after so many records
+    /// Stop after this many records
     #[arg(long, short = 'n', value_name = "COUNT")]
     limit: Option<u64>,
-    /// Only records whose key contains this regular expression
+    /// Show only records whose key contains a match for this regular expression
     #[arg(long, value_name = "REGEX")]
     key: Option<Regex>,
-    /// Only records whose value contains it
+    /// Show only records whose value contains a match for this regular expression
     #[arg(long, value_name = "REGEX")]
     value: Option<Regex>,
-    /// Only records with this header, and with a value of it that contains the regular expression
+    /// Show only records that have this header. With =REGEX, the header's value must contain a match
     #[arg(long, value_name = "NAME[=REGEX]", value_parser = parse_header)]
     header: Vec<WantedHeader>,
-    /// Without records of transactions that are open or aborted
+    /// Omit records of open and aborted transactions (read_committed)
     #[arg(long)]
     committed: bool,
-    /// Values alone, as they are, one a line
+    /// Print only the unformatted values, one per line
     #[arg(long, conflicts_with = "json")]
     raw: bool,
-    /// One JSON object a line; dohle produce --json takes them again
+    /// Print one JSON object per line, in the format that `dohle produce --json` reads
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -119,7 +120,7 @@ async fn show(client: &Client, consume: &Consume) -> Result<(), Failure> {
         && positions.values().all(|position| position.next < offset)
     {
         complain(&format!(
-            "no partition has reached offset {offset}; a time in milliseconds is written @{offset}"
+            "no partition has reached offset {offset}; for a timestamp in milliseconds, write @{offset}"
         ));
     }
     let wanted = positions
@@ -145,7 +146,7 @@ async fn show(client: &Client, consume: &Consume) -> Result<(), Failure> {
                     begins,
                 } => {
                     complain(&format!(
-                        "{partition}: the records from {from} to {} are deleted by now",
+                        "{partition}: skipping offsets {from} to {}, which have been deleted",
                         begins - 1
                     ));
                     continue;
@@ -165,7 +166,7 @@ async fn show(client: &Client, consume: &Consume) -> Result<(), Failure> {
             });
             let next = next.map_err(|error| {
                 format!(
-                    "{}: what the broker sent is damaged: {error}",
+                    "{}: the broker returned corrupt records: {error}",
                     fetched.partition
                 )
             })?;

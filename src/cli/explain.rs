@@ -1,5 +1,5 @@
-//! `dohle explain`: why something is as it is, with evidence and what to do next. The facts come over Kafka's protocol, from any cluster; dohle's own
-//! brokers tell more.
+//! `dohle explain`: diagnoses problems and prints the cause, the evidence and the next step. The facts are collected over the Kafka
+//! protocol, so it works with any cluster; dohle brokers report additional details.
 
 use std::io::IsTerminal as _;
 
@@ -23,14 +23,14 @@ const TOPICS: usize = 100;
 pub struct Explain {
     #[command(subcommand)]
     what: Option<What>,
-    /// A topic, or one of its partitions (orders-0): why it has no leader, or fewer replicas in sync. Without it: all that is wrong in the cluster
+    /// A topic or partition (orders-0) to check for a missing leader or out-of-sync replicas. If omitted, the whole cluster is checked
     #[arg(value_name = "TOPIC[-PARTITION]")]
     partition: Option<String>,
     #[command(flatten)]
     asked: Asked,
 }
 
-/// How, and whom.
+/// The output and connection flags.
 #[derive(Debug, Args)]
 struct Asked {
     #[command(flatten)]
@@ -41,48 +41,53 @@ struct Asked {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Why a consumer group lags
+    /// Explain why a consumer group is lagging
     Group {
+        /// The group id
         group: String,
         #[command(flatten)]
         asked: Asked,
     },
-    /// Why partitions have no leader, or fewer replicas in sync: TOPIC for all of its own, TOPIC-0 for one
+    /// Explain why partitions have no leader or are under-replicated. Specify TOPIC for all partitions, or TOPIC-0 for one
     #[command(visible_alias = "topic")]
     Partition {
+        /// A topic (orders) or one of its partitions (orders-0)
         partition: String,
         #[command(flatten)]
         asked: Asked,
     },
-    /// What is wrong with a broker, and why a produce is slow there
+    /// Check a broker for problems, including slow produce requests
     Broker {
+        /// The broker id
         id: i32,
         #[command(flatten)]
         asked: Asked,
     },
-    /// What fills the disks, and what would free them
+    /// Show which topics use the most disk space, and how to free it
     Disk {
         #[command(flatten)]
         asked: Asked,
     },
-    /// Why old records of a topic are still there
+    /// Explain why old records of a topic have not been deleted
     Retention {
+        /// The topic name
         topic: String,
         #[command(flatten)]
         asked: Asked,
     },
-    /// What a client does, by its client.id, and what holds it back
+    /// Show the activity of a client, identified by its client.id, and whether it is throttled
     Client {
+        /// The client id
         client: String,
         #[command(flatten)]
         asked: Asked,
     },
-    /// Who writes and reads: client, user, address, library and rate
+    /// List active producers and consumers with their client id, user, address, library and throughput
     Clients {
-        /// Only who writes to this topic, or reads it
+        /// Show only clients that produce to or consume from this topic
         #[arg(long)]
         topic: Option<String>,
-        /// Also those that are connected, and write and read nothing
+        /// Also show clients that are connected but idle
         #[arg(long)]
         all: bool,
         #[command(flatten)]
@@ -92,7 +97,9 @@ enum What {
 
 pub fn run(explain: Explain) -> Result<(), String> {
     match (explain.what, explain.partition) {
-        (Some(_), Some(topic)) => Err(format!("{topic}: either a topic or another question")),
+        (Some(_), Some(topic)) => Err(format!(
+            "{topic}: specify either a topic or a subcommand, not both"
+        )),
         (Some(mut what), None) => {
             what.asked().take_from(explain.asked);
             run_one(what)
@@ -240,7 +247,7 @@ fn print(Answer { findings, well }: &Answer, output: OutputArgs) {
 async fn clients(client: &Client) -> Result<Vec<ClientActivity>, Failure> {
     let found = facts::clients(client).await?;
     found.ok_or_else(|| {
-        "no broker tells who is connected: Apache Kafka's do not, and dohle's tell those who may describe the cluster".into()
+        "no broker reported its clients: this requires dohle brokers (not Apache Kafka) and the Describe permission on the cluster".into()
     })
 }
 

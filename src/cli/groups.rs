@@ -1,4 +1,4 @@
-//! `dohle groups`: groups of consumers, how far they have read, and where they go on.
+//! `dohle groups`: lists, describes and deletes consumer groups, and resets their offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,16 +21,18 @@ pub struct Groups {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show all groups, or those whose names contain a regular expression
+    /// List all groups, or those whose names contain a match for a regular expression
     List {
+        /// A regular expression to filter by
         pattern: Option<Regex>,
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Show who reads what, up to where, and how much is left
+    /// Show the committed offset, lag and assigned member for each partition
     Describe {
+        /// The group ids
         #[arg(required = true)]
         groups: Vec<String>,
         #[command(flatten)]
@@ -38,19 +40,20 @@ enum Action {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Set where a group goes on. It must have no members
+    /// Reset the offsets of a group. The group must have no active members
     Reset {
+        /// The group id
         group: String,
-        /// start, end, an offset, -N (N records before the end), 15m (ago), or a time
+        /// The new position: start, end, an offset, -N (N records before the end), a duration ago (15m), or a timestamp
         #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
         to: Moment,
-        /// Only of this topic. May be repeated [default: all that it has read]
+        /// Reset only this topic. May be repeated [default: all partitions with committed offsets]
         #[arg(long)]
         topic: Vec<String>,
-        /// Only of this partition. May be repeated
+        /// Reset only this partition. May be repeated
         #[arg(long, value_name = "NUMBER", value_delimiter = ',', requires = "topic")]
         partition: Vec<i32>,
-        /// Do it; without it is only shown what would be done
+        /// Apply the reset. Without this flag, the new offsets are only shown
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
@@ -58,8 +61,9 @@ enum Action {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Forget groups and their offsets. They must have no members
+    /// Delete groups and their committed offsets. The groups must have no active members
     Delete {
+        /// The group ids
         #[arg(required = true)]
         groups: Vec<String>,
         #[command(flatten)]
@@ -209,7 +213,7 @@ fn head(group: &Group, progress: &[Progress<'_>]) -> String {
     let idle = group.members.iter().filter(|member| member.owns.is_empty());
     let idle = match idle.count() {
         0 => String::new(),
-        idle => format!(" ({idle} of them without a partition)"),
+        idle => format!(" ({idle} with no partitions assigned)"),
     };
     format!(
         "{}  {}, {members} member{plural}{idle}, lag {lag}, coordinated by broker {}",
@@ -267,7 +271,7 @@ async fn reset(
         Ok((group, _)) if !group.members.is_empty() => {
             let members = group.members.len();
             return Err(format!(
-                "group {name} has {members} members: they would commit their own offsets; stop them first"
+                "group {name} has active members ({members}) that would overwrite the new offsets; stop them first"
             )
             .into());
         }
@@ -310,7 +314,7 @@ async fn reset(
     }
     rows.print(output);
     if !yes {
-        super::complain("nothing is changed yet: --yes does it");
+        super::complain("dry run; add --yes to apply the new offsets");
     }
     Ok(())
 }
@@ -348,7 +352,7 @@ mod tests {
         let progress = progress(&group, &ends);
         assert_eq!(
             head(&group, &progress),
-            "g  stable, 2 members (1 of them without a partition), lag 3, coordinated by broker 1"
+            "g  stable, 2 members (1 with no partitions assigned), lag 3, coordinated by broker 1"
         );
         let expected = "\
 group  topic  partition  committed  end  lag  client  host      member

@@ -1,4 +1,4 @@
-//! `dohle import`: the data directories of a Kafka that has stopped become those of a new cluster.
+//! `dohle import`: creates a new cluster from the log directories of a stopped Kafka cluster.
 
 use std::path::PathBuf;
 
@@ -10,16 +10,16 @@ use super::{NodeArgs, print_text, println_line};
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// The log directories of all nodes of the old cluster, one after the other. Kafka has to have stopped
+    /// The log directories of all nodes of the Kafka cluster, separated by spaces. Kafka must be stopped
     #[arg(long, value_name = "DIR", required = true, num_args = 1..)]
     from: Vec<PathBuf>,
-    /// Say what would be taken over, and what would not
+    /// Only report what would and would not be imported
     #[arg(long)]
     dry_run: bool,
-    /// Copy every file, and share none with Kafka by a hard link
+    /// Copy every file instead of creating hard links to Kafka's files
     #[arg(long)]
     copy: bool,
-    /// Import although this is not the voter with the lowest id. No other server of the cluster may import then
+    /// Import on this node even though it is not the voter with the lowest id. Do not run the import on any other node
     #[arg(long)]
     only_here: bool,
     #[command(flatten)]
@@ -31,7 +31,7 @@ fn check_first(node: i32, voters: impl Iterator<Item = i32>) -> Result<(), Strin
     match voters.min().filter(|first| *first != node) {
         None => Ok(()),
         Some(first) => Err(format!(
-            "only one server of a cluster imports: run this on node {first}, and start node {node} with an empty disk. To import here instead, add --only-here"
+            "only one node of a cluster may import: run this on node {first}, and start node {node} with empty log directories. To import on this node instead, add --only-here"
         )),
     }
 }
@@ -63,7 +63,7 @@ pub(super) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
     let taken = runtime.block_on(import(config, (found, !args.copy), log_levels))?;
     println_line(&taken.to_string());
     println_line(&format!(
-        "{}: start dohle with these options, and it goes on",
+        "{}: import complete; start dohle with the same options",
         dirs.join(", ")
     ));
     advise();

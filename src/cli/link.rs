@@ -1,4 +1,4 @@
-//! `dohle link`: topics and groups come from a running Kafka, and become this cluster's own when all of them are here.
+//! `dohle link`: manages cluster links, which mirror topics and groups from a running Kafka cluster until they are promoted.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -23,71 +23,76 @@ const SAY_AGAIN_AFTER: Duration = Duration::from_secs(10);
 pub struct LinkArgs {
     #[command(subcommand)]
     pub(super) action: Action,
-    /// Who asks, with the password in DOHLE_PASSWORD or on the first line of the input
+    /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
     #[arg(long, value_name = "NAME", global = true)]
     user: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Action {
-    /// Copy the topics of another cluster from here on, with their offsets, and where its groups are
+    /// Create a cluster link that mirrors a source cluster's topics, preserving offsets, and its consumer group offsets
     Create {
+        /// The name of the cluster link
         name: String,
-        /// A broker of the other cluster, host:port; several by commas
+        /// Comma-separated brokers of the source cluster
         #[arg(long, value_name = "HOST:PORT")]
         from: String,
-        /// Options of a client, as Kafka's tools take them. The file stays where it is: every server needs it there, and it has to have bootstrap.servers, too
+        /// A client properties file for the source cluster, as used by Kafka's tools. It must include bootstrap.servers. The file is not copied, so it must exist at this path on every node
         #[arg(long, value_name = "FILE")]
         command_config: Option<PathBuf>,
-        /// Which topics: a regular expression for whole names
+        /// The topics to mirror, as a regular expression that must match the whole name
         #[arg(long, value_name = "REGEX", default_value = ".*")]
         topics: String,
-        /// Leave ACLs and quotas of the other cluster where they are
+        /// Do not copy ACLs and quotas from the source cluster
         #[arg(long)]
         without_access: bool,
         #[command(flatten)]
         options: NodeArgs,
     },
-    /// Show how far each topic is, and what would be lost
+    /// Show the state and lag of each mirror topic, and what would be lost
     Status {
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
         options: NodeArgs,
     },
-    /// Make topics or groups this cluster's own; ends when they are
+    /// Promote mirror topics or groups so that clients can use them on this cluster, and wait for completion
     ///
-    /// Stop their clients first. A topic waits until everything has come and nobody writes at the other cluster any more. A group waits until it has no members there, and its offsets are here.
+    /// Stop their clients first. A topic is promoted once all of its records are copied and writes to it on the source cluster have stopped. A group is promoted once it has no members on the source cluster and its offsets are copied.
     Promote {
+        /// The name of the cluster link
         name: String,
         #[command(flatten)]
         what: Promotion,
         #[command(flatten)]
         options: NodeArgs,
     },
-    /// Write what promoted topics get here back to the other cluster, so that clients can return to it
+    /// Start a reverse link, which copies new records of promoted topics back to the source cluster so that clients can fail back
     Reverse {
+        /// The name of the cluster link
         name: String,
-        /// Wait until all records and groups are there, then end it
+        /// Wait until all records and group offsets are copied back, then stop the reverse link
         #[arg(long, conflicts_with = "stop")]
         finish: bool,
-        /// End it at once
+        /// Stop the reverse link immediately
         #[arg(long)]
         stop: bool,
         #[command(flatten)]
         options: NodeArgs,
     },
-    /// Show which permissions, quotas and users of the other cluster are missing here
+    /// Show which ACLs, quotas and users of the source cluster are missing on this cluster
     Access {
+        /// The name of the cluster link
         name: String,
-        /// Make them
+        /// Create the missing entries
         #[arg(long)]
         apply: bool,
         #[command(flatten)]
         options: NodeArgs,
     },
-    /// Forget a link whose topics are all this cluster's own
+    /// Delete a cluster link. All of its topics must have been promoted
     Delete {
+        /// The name of the cluster link
         name: String,
         #[command(flatten)]
         options: NodeArgs,
@@ -96,16 +101,16 @@ pub(super) enum Action {
 
 #[derive(Debug, Args)]
 pub(super) struct Promotion {
-    /// One topic; may be repeated [default: everything]
+    /// Promote this topic. May be repeated [default: all topics and groups]
     #[arg(long, value_name = "TOPIC", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     topic: Vec<String>,
-    /// One group, which may read here before its topics are promoted; may be repeated
+    /// Promote this group, so that it can consume from this cluster before its topics are promoted. May be repeated
     #[arg(long, value_name = "GROUP", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     group: Vec<String>,
-    /// At once, without what has not come: the other cluster is gone
+    /// Promote immediately, without the records that have not been copied yet. Use this if the source cluster is lost
     #[arg(long, conflicts_with = "cancel")]
     as_it_is: bool,
-    /// Call off a promotion that still waits
+    /// Cancel a pending promotion
     #[arg(long)]
     cancel: bool,
 }
@@ -173,7 +178,7 @@ pub(super) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
             ask::changed(config, &format!("DELETE /links/{}", quoted(&name)), user)?;
             let troubles = last.topics.iter().flat_map(|topic| &topic.troubles);
             troubles.for_each(|trouble| println_line(trouble));
-            println_line(&format!("link {name} is gone; what it has copied stays"));
+            println_line(&format!("deleted link {name}; the data it copied is kept"));
             Ok(())
         }
     }
@@ -191,15 +196,15 @@ fn access(
         return Err(answer.body.trim().to_owned());
     }
     let shown: Access = serde_json::from_str(&answer.body).map_err(|error| error.to_string())?;
-    let done = if apply { "made" } else { "missing" };
+    let done = if apply { "created" } else { "missing" };
     for missing in &shown.missing {
         println_line(&format!("{done}: {missing}"));
     }
     for by_hand in &shown.by_hand {
-        println_line(&format!("by hand: {by_hand}"));
+        println_line(&format!("needs manual action: {by_hand}"));
     }
     if shown == Access::default() {
-        println_line("everything is here that the other cluster tells");
+        println_line("this cluster has all ACLs, quotas and users that the source cluster reports");
     }
     Ok(())
 }
@@ -229,7 +234,7 @@ fn fetch(config: &BrokerConfig) -> Result<Vec<LinkStatus>, String> {
     let http = &config.http_listen;
     let answer = ask::page(config, "/links")?;
     if answer.status != 200 {
-        return Err(format!("{http}: the node does not serve yet"));
+        return Err(format!("{http}: the node is not ready yet"));
     }
     serde_json::from_str(&answer.body).map_err(|error| format!("{http}: {error}"))
 }
@@ -245,11 +250,15 @@ fn made(link: &LinkStatus, name: &str) -> String {
     let is_idle = link.topics.is_empty() && link.coming.as_ref().is_some_and(Vec::is_empty);
     let why = match link.errors.first() {
         Some(error) => error.replace("--bootstrap-server", "--from"),
-        None if is_idle => format!("no topic that matches {} can come", link.topics_wanted),
-        None => return format!("link {name} copies; dohle link status shows how far it is"),
+        None if is_idle => format!("no topic matching {} can be mirrored", link.topics_wanted),
+        None => {
+            return format!(
+                "link {name} is mirroring; run `dohle link status` to see its progress"
+            );
+        }
     };
     format!(
-        "link {name} is made, but does not copy yet: {why}\nIt goes on trying. To make it anew, run dohle link delete {name}"
+        "link {name} was created, but is not mirroring yet: {why}\nThe link keeps retrying. To start over, run `dohle link delete {name}`"
     )
 }
 
@@ -280,10 +289,14 @@ fn remarks(shown: &[LinkStatus]) -> String {
             say(&error.replace("--bootstrap-server", "--from"));
         }
         match link.coming.as_deref() {
-            Some([first, more @ ..]) => {
-                say(&format!("{} to come", named(first, more.len(), " still")))
-            }
-            _ if link.topics.is_empty() => say(&format!("no topic of {} is here yet", link.from)),
+            Some([first, more @ ..]) => say(&format!(
+                "{} mirrored yet",
+                named(first, more.len(), " not")
+            )),
+            _ if link.topics.is_empty() => say(&format!(
+                "no topics have been mirrored from {} yet",
+                link.from
+            )),
             _ => {}
         }
         for group in &link.groups {
@@ -318,7 +331,7 @@ fn wait(
     let (mut told, mut told_at) = (String::new(), Instant::now());
     loop {
         let link = fetch(config)?.into_iter().find(|link| link.name == name);
-        let link = link.ok_or_else(|| format!("There is no link {name}"))?;
+        let link = link.ok_or_else(|| format!("link {name} does not exist"))?;
         let Some(what) = waits(&link)? else {
             return Ok(link);
         };
@@ -351,7 +364,7 @@ fn promote(
             let mut coming = link.coming.iter().flatten();
             let topic = coming.find(|topic| what.means(topic) || !what.group.is_empty());
             let topic = topic.filter(|_| link.errors.is_empty());
-            Ok(topic.map(|topic| format!("{topic} is not here yet")))
+            Ok(topic.map(|topic| format!("{topic} is not mirrored yet")))
         })?
     };
     let mut path = format!(
@@ -366,7 +379,9 @@ fn promote(
     }
     ask::changed(config, &path, user)?;
     if what.cancel {
-        println_line("what is not promoted yet stays mirrored");
+        println_line(
+            "promotion canceled; topics and groups that were not yet promoted are still mirrored",
+        );
         return Ok(());
     }
     let link = wait(config, name, |link| waiting(link, what))?;
@@ -391,12 +406,15 @@ fn waiting(link: &LinkStatus, what: &Promotion) -> Result<Option<String>, String
             Some(0) => named(
                 &first.name,
                 others.len(),
-                " complete, unless more is written at the other cluster",
+                " caught up; checking that writes to the source cluster have stopped",
             ),
-            Some(lag) => format!("{lag} records are still to come"),
-            None => "the other cluster does not say how far it is".to_owned(),
+            Some(lag) => format!("{lag} records remain to be copied"),
+            None => "the source cluster has not reported its end offsets".to_owned(),
         },
-        (None, Some(group)) => format!("the offsets of group {} are still to come", group.name),
+        (None, Some(group)) => format!(
+            "the offsets of group {} have not been copied yet",
+            group.name
+        ),
         (None, None) => return is_complete(link, what).map(|()| None),
     };
     Ok(Some(said.unwrap_or(ours)))
@@ -410,7 +428,7 @@ fn is_complete(link: &LinkStatus, what: &Promotion) -> Result<(), String> {
     let group = what.group.iter().find(|name| !is_own(name));
     match topic.map(|topic| &topic.name).or(group) {
         Some(name) => Err(format!(
-            "{name} is not promoted: it is new at the other cluster, or its promotion was called off"
+            "{name} is not promoted: it is new on the source cluster, or its promotion was canceled"
         )),
         None => Ok(()),
     }
@@ -425,18 +443,18 @@ fn promoted((before, link): (&LinkStatus, &LinkStatus), what: &Promotion) -> Str
             .binary_search_by(|was| was.name.cmp(&topic.name));
         let was = at.ok().and_then(|at| before.topics.get(at));
         let more = match (was, topic.closed_ms) {
-            (Some(was), _) if was.state == "own" => " already".to_owned(),
-            (_, Some(ms)) => format!("; nobody could write for {:.1} s", ms as f64 / 1000.0),
+            (Some(was), _) if was.state == "own" => " (no change)".to_owned(),
+            (_, Some(ms)) => format!("; writes were blocked for {:.1} s", ms as f64 / 1000.0),
             (was, None) => match was.and_then(|was| was.lag).filter(|lag| *lag > 0) {
-                Some(lag) => format!("; up to {lag} of its records have not come"),
+                Some(lag) => format!("; up to {lag} of its records were not copied"),
                 None => String::new(),
             },
         };
-        text += &format!("{} is this cluster's own{more}\n", topic.name);
+        text += &format!("{} is promoted{more}\n", topic.name);
         text.extend(topic.troubles.iter().map(|trouble| format!("{trouble}\n")));
     }
     for group in &what.group {
-        text += &format!("group {group} is this cluster's own\n");
+        text += &format!("group {group} is promoted\n");
     }
     if text.is_empty() {
         text = format!("link {} has no topics\n", link.name);
@@ -453,12 +471,12 @@ fn reverse(
     let (on, done) = match (finish, stop) {
         (true, _) => (
             "finish",
-            "all records and groups are at the other cluster: clients can return to it",
+            "all records and group offsets have been copied to the source cluster; clients can fail back to it",
         ),
-        (false, true) => ("false", "nothing more is written back"),
+        (false, true) => ("false", "reverse link stopped"),
         (false, false) => (
             "true",
-            "what promoted topics get is written back; dohle link status shows how far it is",
+            "reverse link started: new records of promoted topics are copied back to the source cluster; run `dohle link status` to see the progress",
         ),
     };
     let path = format!("PUT /links/{}/reverse?on={on}", quoted(name));
@@ -476,12 +494,12 @@ fn returning(link: &LinkStatus) -> Result<Option<String>, String> {
     let said = link.errors.first().or(link.waiting.first()).cloned();
     match link.returns {
         Some(Returns::Finishing) => Ok(Some(said.unwrap_or_else(|| match left {
-            0 => "all records are back, unless more is written here".to_owned(),
-            left => format!("{left} records are still to be written back"),
+            0 => "all records have been copied back; checking that writes to this cluster have stopped".to_owned(),
+            left => format!("{left} records remain to be copied back"),
         }))),
         Some(Returns::Stopped) if left == 0 => Ok(None),
         _ => Err(format!(
-            "it has not finished: {left} records are left. Stop the producers here, and run it again"
+            "the reverse link did not finish: {left} records remain. Stop the producers on this cluster and run the command again"
         )),
     }
 }
@@ -526,11 +544,11 @@ mod tests {
             ..topic("f", "promoting", Some(0))
         };
         let table = [
-            (link(&[&behind, &whole], None), Ok("7 records are still")),
-            (link(&[&whole, &own], None), Ok("b is complete, unless")),
+            (link(&[&behind, &whole], None), Ok("7 records remain")),
+            (link(&[&whole, &own], None), Ok("b is caught up; checking")),
             (
                 link(&[&unknown], None),
-                Ok("the other cluster does not say"),
+                Ok("the source cluster has not reported"),
             ),
             (
                 link(&[&whole], Some("nobody listens")),
@@ -557,13 +575,13 @@ mod tests {
             (
                 &whole,
                 &own,
-                "d is this cluster's own; nobody could write for 1.2 s\n",
+                "d is promoted; writes were blocked for 1.2 s\n",
             ),
-            (&own, &own, "d is this cluster's own already\n"),
+            (&own, &own, "d is promoted (no change)\n"),
             (
                 &behind,
                 &given_up,
-                "a is this cluster's own; up to 7 of its records have not come\n",
+                "a is promoted; up to 7 of its records were not copied\n",
             ),
         ];
         for (before, now, expected) in table {

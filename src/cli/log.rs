@@ -34,20 +34,21 @@ enum Action {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Show how much each topic takes, the largest first
+    /// Show the disk usage of each topic, largest first
     Sizes {
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Delete the records of a topic before an offset or a time
+    /// Delete the records of a topic before an offset or a timestamp
     Trim {
+        /// The topic name
         topic: String,
-        /// An offset, -N (all but the last N), end (all), 7d (ago), or a time
+        /// Delete records before this position: an offset, -N (keep the last N records), end (delete all), a duration ago (7d), or a timestamp
         #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
         before: Moment,
-        /// Only of this partition. May be repeated
+        /// Trim only this partition. May be repeated
         #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
         partition: Vec<i32>,
         #[command(flatten)]
@@ -246,7 +247,7 @@ async fn trim(
     {
         let end = at.until;
         return Err(format!(
-            "{partition} ends at offset {end}, before {offset}: nothing was deleted. --before end deletes all records, and @{offset} is a time in milliseconds"
+            "{partition} ends at offset {end}, before {offset}: nothing was deleted. Use --before end to delete all records, or @{offset} for a timestamp in milliseconds"
         ).into());
     }
     let positions = positions.into_iter();

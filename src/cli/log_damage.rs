@@ -34,7 +34,7 @@ pub(super) struct Verify {
     /// Read log.dirs directly. Fails if a broker is using it
     #[arg(long)]
     offline: bool,
-    /// The user to log in as, with the password in DOHLE_PASSWORD or on the first line of the input
+    /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     #[command(flatten)]
@@ -57,7 +57,7 @@ pub(super) struct Skip {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// The user to log in as, with the password in DOHLE_PASSWORD or on the first line of the input
+    /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! What the command line says, and what is done about it.
+//! Parses the command line and runs the selected command, or the broker if there is none.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -47,7 +47,7 @@ use signals::StopSignals;
 #[derive(Debug, Parser)]
 #[command(version, about, max_term_width = 100)]
 pub struct Cli {
-    /// The same as --config FILE, as kafka-server-start.sh has it
+    /// Same as --config FILE, for compatibility with kafka-server-start.sh
     #[arg(value_name = "FILE", conflicts_with = "config")]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -56,21 +56,21 @@ pub struct Cli {
     command: Option<Command>,
 }
 
-/// May stand before the command and behind it.
+/// Configuration flags, accepted both before and after the command.
 #[derive(Debug, Default, Args)]
 struct OptionArgs {
-    /// A file of options, in TOML or a server.properties of Apache Kafka's
+    /// The configuration file: TOML, or an Apache Kafka server.properties file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// One option; wins over the file. May be repeated
+    /// Set an option, overriding the configuration file. May be repeated
     #[arg(long, value_name = "KEY=VALUE", visible_alias = "override")]
     set: Vec<String>,
 }
 
-/// The same behind a command that is for one node.
+/// Configuration arguments of a command that works on one node.
 #[derive(Debug, Default, Args)]
 struct NodeArgs {
-    /// The same as --config FILE
+    /// Same as --config FILE
     #[arg(value_name = "FILE", conflicts_with = "config")]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -87,64 +87,66 @@ impl NodeArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run the broker (what happens without a command, too)
+    /// Run the broker (the default command)
     Run(NodeArgs),
     /// Print every option with its value, default, unit and origin
     Config(NodeArgs),
-    /// Read a file of options and say what is wrong with it
+    /// Validate a configuration file
     Check {
+        /// The configuration file to validate
         #[arg(required_unless_present = "config")]
         file: Option<PathBuf>,
         #[command(flatten)]
         options: OptionArgs,
     },
-    /// Ask the broker of these options whether it is ready
+    /// Check whether the configured node is ready
     Health(NodeArgs),
-    /// Show the ensemble, as the broker of these options and its leader see it
+    /// Show the state of the ensemble, as reported by the configured node and the ensemble leader
     Status(NodeArgs),
-    /// Show how evenly replicas and leaders are spread over the brokers, and what is moving
+    /// Show the distribution of replicas and leaders across brokers, and the progress of rebalancing
     Balance {
-        /// Nothing moves by itself until --resume
+        /// Pause automatic rebalancing until --resume
         #[arg(long, conflicts_with = "resume")]
         pause: bool,
-        /// It goes on
+        /// Resume automatic rebalancing
         #[arg(long)]
         resume: bool,
-        /// Who asks, with the password in DOHLE_PASSWORD or on the first line of the input
+        /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
         #[arg(long, value_name = "NAME")]
         user: Option<String>,
         #[command(flatten)]
         options: NodeArgs,
     },
-    /// Move everything off a broker; ends when it is empty
+    /// Move all replicas off a broker, and wait until it is empty
     Drain {
+        /// The id of the broker to drain
         node: i32,
-        /// Use it again
+        /// Cancel the drain, so that the broker accepts replicas again
         #[arg(long)]
         cancel: bool,
-        /// Who asks, with the password in DOHLE_PASSWORD or on the first line of the input
+        /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
         #[arg(long, value_name = "NAME")]
         user: Option<String>,
         #[command(flatten)]
         options: NodeArgs,
     },
-    /// Make the disk of a stopped server the only voter, when the others are lost for good
+    /// Make a stopped node the only voter, after the other voters are permanently lost
     ///
-    /// Says first what may be lost. An empty disk founds a cluster without asking the other voters.
+    /// First reports what may be lost. If the node has no data, it bootstraps a new cluster without contacting the other voters.
     Standalone {
-        /// Do it
+        /// Apply the change. Without this flag, only the report is printed
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
         options: NodeArgs,
     },
-    /// Copy topics and groups from a running Kafka, with their offsets, and take them over
+    /// Migrate topics and consumer groups from a running Kafka cluster, preserving offsets
     Link(link::LinkArgs),
-    /// Make a new cluster of the data directories of a Kafka that has stopped, which stay as they are
+    /// Create a cluster from the log directories of a stopped Kafka cluster, without modifying them
     Import(import::ImportArgs),
-    /// Run a cluster of several nodes on this machine, to try it and to see it fail
+    /// Run a multi-node cluster on this machine, to try out replication and failover
     Cluster(cluster::ClusterArgs),
-    /// Start again as whoever a folder belongs to
+    /// Re-execute dohle as the owner of a directory
     #[command(hide = true)]
     AsOwnerOf {
         dir: PathBuf,
@@ -153,11 +155,11 @@ enum Command {
     },
     #[command(flatten)]
     Client(client_command::ClientCommand),
-    /// Put this program into a folder under the names of Kafka's tools: kafka-topics, kafka-console-consumer, …
+    /// Create symbolic links to dohle in a directory, named after Kafka's tools: kafka-topics, kafka-console-consumer, …
     InstallTools { dir: PathBuf },
-    /// Print what makes a shell complete these commands: dohle completions bash > /etc/bash_completion.d/dohle
+    /// Print a shell completion script, for example: dohle completions bash > /etc/bash_completion.d/dohle
     Completions { shell: clap_complete::Shell },
-    /// Write the manual pages of these commands into a folder
+    /// Write man pages for all commands to a directory
     ManPages { dir: PathBuf },
 }
 
@@ -222,7 +224,7 @@ pub fn run() -> ExitCode {
     if let Some(word) = cli.file.as_deref().filter(|file| !file.exists()) {
         let word = word.display();
         complain(&format!(
-            "{word}: there is no such file, and no such command (dohle --help lists them)"
+            "{word}: no such file or command; see `dohle --help`"
         ));
         return ExitCode::FAILURE;
     }
@@ -240,7 +242,7 @@ pub fn run() -> ExitCode {
         Some(Command::Cluster(args)) => {
             if options.config.is_some() {
                 complain(
-                    "--config has no effect: the nodes of dohle cluster have files of their own; --set gives each an option",
+                    "--config has no effect: `dohle cluster` generates a configuration file for each node; use --set to set an option on all nodes",
                 );
             }
             cluster::run(args, &options.set)
@@ -303,7 +305,7 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
         println_line(&format!("warning: {warning}"));
     }
     for line in kafka_only::explain(config.without_effect()) {
-        println_line(&format!("without effect: {line}"));
+        println_line(&format!("option has no effect: {line}"));
     }
     match faults.is_empty() {
         true => Ok(()),
@@ -325,13 +327,13 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
     let is_json = config.log_format == LogFormat::Json;
     let surroundings = config.set_by(Origin::Environment).join(", ");
     if !surroundings.is_empty() {
-        tracing::info!("set by variables of the environment (KAFKA_*): {surroundings}");
+        tracing::info!("options set by KAFKA_* environment variables: {surroundings}");
     }
     for doubt in broker::doubts(&config) {
         tracing::warn!("{doubt}");
     }
     for line in kafka_only::explain(config.without_effect()) {
-        tracing::info!("without effect: {line}");
+        tracing::info!("option has no effect: {line}");
     }
     let threads = usize::try_from(config.worker_threads).unwrap_or(0);
     let runtime = dohle::runtime::build(threads).map_err(|error| error.to_string())?;
@@ -352,11 +354,11 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
         let failed = wait_for_the_end(&broker, &mut signals).await;
         broker.readiness.enter(Phase::ShuttingDown);
         broker::supervisor::stopping();
-        tracing::info!("stopping; Ctrl-C once more ends it at once");
-        on_next_ctrl_c(|| end_unfinished("ended at once"));
+        tracing::info!("stopping; press Ctrl-C again to exit immediately");
+        on_next_ctrl_c(|| end_unfinished("shutdown interrupted"));
         let limit_ms = u64::try_from(broker.node.config().shutdown_timeout_ms).unwrap_or(0);
         let stopped = unless_stopped_within(Duration::from_millis(limit_ms), || {
-            end_unfinished("the stop takes longer than shutdown.timeout.ms");
+            end_unfinished("shutdown exceeded shutdown.timeout.ms");
         });
         let began = Instant::now();
         broker.stop().await;
@@ -385,14 +387,14 @@ async fn outlive_hangups() {
     };
     while hangups.recv().await.is_some() {
         tracing::info!(
-            "SIGHUP changes nothing: certificates, keys and users in files are read again by themselves, and options are changed by dohle configs"
+            "ignoring SIGHUP: certificate, key and user files are reloaded automatically; use `dohle configs` to change options"
         );
     }
 }
 
 /// Says so and ends the process; the next start does what the stop has not.
 fn end_unfinished(why: &str) {
-    tracing::error!("{why}: the next start recovers the logs that are not closed");
+    tracing::error!("{why}: logs that were not closed cleanly will be recovered at the next start");
     std::process::exit(1);
 }
 
@@ -488,7 +490,7 @@ static LOST_OUTPUT: std::sync::OnceLock<String> = std::sync::OnceLock::new();
 /// That nobody reads it any more is no error: `| head` has what it wanted. A full disk is one.
 fn note_lost_output(error: &std::io::Error) {
     if error.kind() != std::io::ErrorKind::BrokenPipe {
-        LOST_OUTPUT.get_or_init(|| format!("the output cannot be written: {error}"));
+        LOST_OUTPUT.get_or_init(|| format!("cannot write to standard output: {error}"));
     }
 }
 

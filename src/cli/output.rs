@@ -1,4 +1,4 @@
-//! What commands print: rows, as a table for people or as one JSON object a line for programs.
+//! Prints the rows that a command produces, as a table or as one JSON object per line.
 
 use clap::Args;
 use dohle::client::record_json::object;
@@ -8,7 +8,7 @@ use super::print_text;
 
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct OutputArgs {
-    /// One JSON object a line instead of a table
+    /// Print one JSON object per line instead of a table
     #[arg(long)]
     pub json: bool,
 }

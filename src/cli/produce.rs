@@ -1,4 +1,4 @@
-//! `dohle produce`: writes records to a topic, from the command line or from the input.
+//! `dohle produce`: writes records from the command line or standard input to a topic.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read as _};
@@ -20,33 +20,35 @@ const AT_ONCE: usize = 1000;
 
 #[derive(Debug, Args)]
 pub struct Produce {
+    /// The topic to write to
     topic: String,
-    /// A record each; without any, each line of the input is one
+    /// The record values. If omitted, each line of standard input is one record
     values: Vec<String>,
-    /// The key of all records
+    /// The key to set on every record
     #[arg(long, conflicts_with_all = ["separator", "json"])]
     key: Option<String>,
-    /// A header of all records. May be repeated
+    /// A header to add to every record. May be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_header)]
     header: Vec<(String, String)>,
-    /// What stands between the key and the value in each line
+    /// The separator between the key and the value in each line
     #[arg(long, value_name = "TEXT", conflicts_with = "json")]
     separator: Option<String>,
-    /// Records are JSON objects, one a line, as dohle consume --json prints them: {"key": …, "value": …, "headers": …}
+    /// Read one JSON object per line, as printed by `dohle consume --json`: {"key": …, "value": …, "headers": …}
     #[arg(long)]
     json: bool,
-    /// Into this partition [default: by the key]
+    /// Write to this partition [default: chosen by key]
     #[arg(long, value_name = "NUMBER")]
     partition: Option<i32>,
-    /// With --json: into the partitions that the records name
+    /// With --json, write each record to the partition in its `partition` field
     #[arg(long, requires = "json", conflicts_with = "partition")]
     keep_partitions: bool,
-    /// Who has to have a record before it counts as written
+    /// The replicas that must acknowledge a write
     #[arg(long, value_enum, default_value = "all")]
     acks: WantedAcks,
+    /// The compression codec
     #[arg(long, value_enum, default_value = "none")]
     compression: Codec,
-    /// The brokers may make the topic, if their options allow it
+    /// Create the topic if it does not exist and the brokers allow automatic topic creation
     #[arg(long)]
     create: bool,
     #[command(flatten)]
@@ -103,7 +105,7 @@ impl Produce {
             (true, _) => record_json::read(line)?,
             (false, Some(separator)) => {
                 let (key, value) = split(line, separator.as_bytes()).ok_or_else(|| {
-                    format!("there is no {separator:?} between a key and a value")
+                    format!("missing separator {separator:?} between key and value")
                 })?;
                 OwnedRecord {
                     key: Some(key.to_vec()),
@@ -160,7 +162,7 @@ impl Summary {
             let records = if *count == 1 { "record" } else { "records" };
             let place = match first {
                 -1 => String::new(),
-                first => format!(" from offset {first} on"),
+                first => format!(" starting at offset {first}"),
             };
             println_line(&format!("{topic}-{partition}: {count} {records}{place}"));
         }
@@ -168,7 +170,7 @@ impl Summary {
 }
 
 pub fn waits(why: &dohle::client::ClientError) {
-    super::complain(&format!("{why}; trying again for two minutes"));
+    super::complain(&format!("{why}; retrying for up to two minutes"));
 }
 
 async fn write(client: &Client, produce: &Produce) -> Result<(), Failure> {
@@ -279,14 +281,14 @@ fn read_chunk(input: &mut BufReader<impl io::Read>) -> Chunk {
             .by_ref()
             .take(LONGEST_LINE)
             .read_until(b'\n', &mut line);
-        let read = read.map_err(|error| format!("the input cannot be read: {error}"))?;
+        let read = read.map_err(|error| format!("cannot read standard input: {error}"))?;
         if read == 0 {
             break;
         }
         if line.pop_if(|last| *last == b'\n').is_some() {
             line.pop_if(|last| *last == b'\r');
         } else if read as u64 == LONGEST_LINE {
-            return Err("a line of the input is longer than any record".to_owned());
+            return Err("input line exceeds the limit of 256 MiB".to_owned());
         }
         lines.push(line);
     }

@@ -1,4 +1,4 @@
-//! Says on the terminal how far long work is. Where the standard error is none it says nothing.
+//! Shows a progress line for long-running commands. Prints nothing unless standard error is a terminal.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
@@ -49,11 +49,11 @@ impl Drop for Progress {
     }
 }
 
-/// `1,204,000 records, 80,000 a second`.
+/// `1,204,000 records, 80,000 per second`.
 pub fn records(count: u64, took: Duration) -> String {
     let rate = count as f64 / took.as_secs_f64().max(0.001);
     format!(
-        "{} records, {} a second",
+        "{} records, {} per second",
         grouped(count),
         grouped(rate as u64)
     )
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn numbers_are_easy_to_read() {
         let told = records(1_204_000, Duration::from_secs(10));
-        assert_eq!(told, "1,204,000 records, 120,400 a second");
+        assert_eq!(told, "1,204,000 records, 120,400 per second");
         assert_eq!(grouped(999), "999");
     }
 }

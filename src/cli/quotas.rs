@@ -1,4 +1,4 @@
-//! `dohle quotas`: how much users, clients and addresses may take.
+//! `dohle quotas`: lists, sets and removes quotas for users, client ids and IP addresses.
 
 use std::str::FromStr;
 
@@ -18,44 +18,45 @@ pub struct Quotas {
     action: Action,
 }
 
-/// Whose quota it is. Of a user and a client together: of that user's connections with that client id.
+/// The quota entity. A user and a client id together select that user's connections with that client id.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 struct Entity {
-    /// A user; "default" is everybody who has none of his own
+    /// The user name, or "default" for all users without a quota of their own
     #[arg(long)]
     user: Option<String>,
-    /// A client id
+    /// The client id
     #[arg(long)]
     client: Option<String>,
-    /// An address
+    /// The client IP address
     #[arg(long, conflicts_with_all = ["user", "client"])]
     ip: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show all quotas
+    /// List all quotas
     List {
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Set quotas, as in produce=10MiB consume=20MiB requests=50
+    /// Set quotas, for example produce=10MiB consume=20MiB requests=50
     Set {
         #[command(flatten)]
         entity: Entity,
-        /// produce and consume in bytes a second, requests in percent of a thread, mutations (partitions made or removed) and connections a second
+        /// produce or consume (bytes per second), requests (percent of one thread), mutations (partitions created or deleted per second), or connections (new connections per second)
         #[arg(required = true, value_name = "QUOTA=VALUE")]
         quotas: Vec<Quota>,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Take quotas away
+    /// Remove quotas
     Reset {
         #[command(flatten)]
         entity: Entity,
+        /// The quotas to remove: produce, consume, requests, mutations or connections
         #[arg(required = true, value_name = "QUOTA", value_parser = parse_name)]
         quotas: Vec<&'static str>,
         #[command(flatten)]
@@ -77,7 +78,7 @@ fn parse_name(text: &str) -> Result<&'static str, String> {
     let found = names.find(|(ours, kafkas)| [ours, kafkas].contains(&&text));
     found.map(|(_, kafkas)| *kafkas).ok_or_else(|| {
         let names: Vec<&str> = NAMES.iter().map(|(ours, _)| *ours).collect();
-        format!("there is none; there are {}", names.join(", "))
+        format!("unknown quota; expected one of: {}", names.join(", "))
     })
 }
 
@@ -98,10 +99,9 @@ impl FromStr for Quota {
             Some((unit, bits)) => (value.trim_end_matches(unit), 1_u64 << bits),
             None => (value, 1),
         };
-        let number: f64 = number
-            .trim()
-            .parse()
-            .map_err(|_| format!("{value} is not a number; it may end in KiB, MiB or GiB"))?;
+        let number: f64 = number.trim().parse().map_err(|_| {
+            format!("{value} is not a number with an optional KiB, MiB or GiB suffix")
+        })?;
         Ok(Self {
             name: parse_name(name)?,
             value: number * factor as f64,
@@ -146,7 +146,7 @@ async fn list(client: &Client, output: OutputArgs) -> Result<(), Failure> {
         .ask(To::Any, &DescribeClientQuotasRequest::default())
         .await?;
     if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
-        return Err(refusal.about("the quotas").into());
+        return Err(refusal.about("quotas").into());
     }
     let mut rows = Rows::new(&["user", "client", "ip", "quota", "value"]);
     for entry in answer.entries.unwrap_or_default() {
@@ -211,7 +211,7 @@ pub async fn alter_quotas(
     let mut entries = answer.entries.iter();
     let refused =
         entries.find_map(|entry| Refusal::of(entry.error_code, entry.error_message.as_deref()));
-    refused.map_or(Ok(()), |refusal| Err(refusal.about("the quotas")))
+    refused.map_or(Ok(()), |refusal| Err(refusal.about("quotas")))
 }
 
 #[cfg(test)]

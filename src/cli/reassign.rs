@@ -1,4 +1,4 @@
-//! `dohle reassign`: which brokers hold a partition.
+//! `dohle reassign`: starts, lists and cancels partition reassignments.
 
 use std::collections::BTreeMap;
 
@@ -28,31 +28,34 @@ pub struct Reassign {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show what moves
+    /// List the reassignments in progress
     List {
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Have these brokers hold a topic's partitions; they are copied while they are used
+    /// Move a topic's partitions to the specified brokers. The partitions remain available during the move
     Move {
+        /// The topic name
         topic: String,
-        /// Broker ids, the preferred leader first. Of several partitions each begins with the next one
+        /// The target broker ids, preferred leader first. The list is rotated by one for each subsequent partition
         #[arg(long, value_name = "ID,ID,…", value_delimiter = ',', required = true)]
         to: Vec<i32>,
-        /// Copies of each partition [default: one on every broker that is named]
+        /// The replication factor [default: the number of brokers in --to]
         #[arg(long, value_name = "COUNT")]
         replicas: Option<usize>,
-        /// Only this partition. May be repeated
+        /// Move only this partition. May be repeated
         #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
         partition: Vec<i32>,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Leave a topic's partitions where they were before the move
+    /// Cancel a topic's reassignments in progress, keeping the original replicas
     Cancel {
+        /// The topic name
         topic: String,
+        /// Cancel only this partition. May be repeated
         #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
         partition: Vec<i32>,
         #[command(flatten)]
@@ -87,7 +90,7 @@ pub fn run(reassign: Reassign) -> Result<(), String> {
             let count = replicas.unwrap_or(to.len());
             if count == 0 || count > to.len() {
                 return Err(format!(
-                    "--replicas {count}: --to names {} brokers",
+                    "--replicas {count}: must be between 1 and {}, the number of brokers in --to",
                     to.len()
                 ));
             }
@@ -118,7 +121,7 @@ pub fn run(reassign: Reassign) -> Result<(), String> {
             });
             let places: Places = places.collect();
             match places.is_empty() {
-                true => Err(format!("nothing of {topic} moves").into()),
+                true => Err(format!("no matching reassignment of {topic} is in progress").into()),
                 false => alter_topic(client, &topic, &places).await,
             }
         }),
@@ -164,7 +167,7 @@ pub async fn moving(client: &Client) -> Result<Vec<Moving>, ClientError> {
         .with_topics(None);
     let answer = client.ask(To::Controller, &request).await?;
     if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
-        return Err(refusal.about("what moves"));
+        return Err(refusal.about("listing reassignments"));
     }
     let mut moving = Vec::new();
     for topic in answer.topics {
@@ -212,7 +215,7 @@ pub async fn alter(
         .with_topics(topics);
     let answer = client.ask(To::Controller, &request).await?;
     if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
-        return Err(refusal.about("the partitions"));
+        return Err(refusal.about("partition reassignment"));
     }
     let mut refused = BTreeMap::new();
     for topic in answer.responses {
@@ -230,7 +233,7 @@ async fn alter_topic(client: &Client, topic: &str, places: &Places) -> Result<()
     let refused = refused.map(|(partition, refusal)| refusal.about(partition).to_string());
     all_well(&refused.collect::<Vec<_>>())?;
     println_line(&format!(
-        "{} partitions of {topic}: dohle reassign list shows what moves",
+        "request accepted for {} partitions of {topic}; run `dohle reassign list` to see the reassignments in progress",
         places.len()
     ));
     Ok(())

@@ -1,4 +1,4 @@
-//! `dohle completions` and `dohle man-pages`: what the shell and its reader know about the commands, made from the commands themselves.
+//! `dohle completions` and `dohle man-pages`: generates shell completions and man pages from the command definitions.
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
-//! The signals that stop a server or a cluster. A server obeys them from the first moment of its start.
+//! The signals that stop a node or a local cluster. A node handles them from the very beginning of startup.
 //!
-//! The first process of a container gets no default action for a signal. Without a handler, a server that is still waiting for its
+//! The first process of a container has no default signal actions. Without a handler, a node that is still waiting for its
 //! cluster or recovering its logs would ignore `docker stop`.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -47,7 +47,7 @@ pub fn hangup() -> impl Future<Output = ()> {
 /// Runs `start`, and ends the process if a signal arrives first. That is safe, because a start may be interrupted anywhere.
 /// No later signal is lost: it waits in the returned `StopSignals`.
 pub async fn ending<T>(start: impl Future<Output = T>) -> Result<(T, StopSignals), String> {
-    let failed = |error: &dyn std::error::Error| format!("signals cannot be waited for: {error}");
+    let failed = |error: &dyn std::error::Error| format!("cannot listen for signals: {error}");
     let mut signals = StopSignals::listen().map_err(|error| failed(&error))?;
     let (started, has_started) = oneshot::channel::<()>();
     // A task of its own, because a start blocks its thread on the disk.
@@ -56,7 +56,7 @@ pub async fn ending<T>(start: impl Future<Output = T>) -> Result<(T, StopSignals
             biased;
             _ = has_started => {}
             () = signals.next() => {
-                tracing::info!("stopped before it was ready");
+                tracing::info!("stopped during startup");
                 std::process::exit(0);
             }
         }

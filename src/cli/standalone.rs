@@ -1,4 +1,4 @@
-//! `dohle standalone`: the way forward when the other voters are lost for good.
+//! `dohle standalone`: makes a stopped node the only voter after the other voters are permanently lost.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -21,9 +21,9 @@ pub(super) fn run(config: &BrokerConfig, confirmed: bool) -> Result<(), String> 
     let survivor = Survivor::open(config).map_err(|error| error.to_string())?;
     print_text(&survivor.describe());
     if !confirmed {
-        return Err("nothing was changed: say --yes to do it".to_owned());
+        return Err("nothing was changed: confirm with --yes".to_owned());
     }
     survivor.stand_alone().map_err(|error| error.to_string())?;
-    println_line(&format!("done: start node {}", config.node_id));
+    println_line(&format!("done; you can now start node {}", config.node_id));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `dohle status`: the ensemble in a table, from any node.
+//! `dohle status`: queries any node and prints the state of the ensemble as a table.
 
 use std::fmt::Write as _;
 
@@ -12,7 +12,7 @@ pub(super) fn show(config: &BrokerConfig) -> Result<(), String> {
     let shown = read(&config.http_listen, ask::page(config, "/ensemble")?)?;
     print_text(&text(&shown));
     match shown.get("quorum").is_none_or(Value::is_null) {
-        true => Err("no leader of the cluster answers".to_owned()),
+        true => Err("no ensemble leader is responding".to_owned()),
         false => Ok(()),
     }
 }
@@ -48,7 +48,7 @@ fn text(shown: &Value) -> String {
         word(&shown["elections"]),
     );
     if let Some(why) = shown.pointer("/waiting/why").and_then(Value::as_str) {
-        let _ = writeln!(text, "waits: {why}");
+        let _ = writeln!(text, "waiting: {why}");
         let missing = shown.pointer("/waiting/missing").and_then(Value::as_array);
         for voter in missing.into_iter().flatten() {
             let address = word(&voter["address"]);
@@ -64,10 +64,10 @@ fn text(shown: &Value) -> String {
     let Some(members) = quorum["members"].as_array() else {
         let _ = writeln!(
             text,
-            "no leader answers{}",
+            "no leader is responding{}",
             match &shown["leader"] {
                 Value::Null => String::new(),
-                leader => format!(" (this node takes node {leader} for it)"),
+                leader => format!(" (this node considers node {leader} the leader)"),
             }
         );
         return text;
@@ -81,7 +81,13 @@ fn text(shown: &Value) -> String {
     );
     let mut rows = vec![
         [
-            "node", "role", "durable", "state", "heard", "ensemble", "broker",
+            "node",
+            "role",
+            "durable",
+            "state",
+            "last seen",
+            "ensemble",
+            "broker",
         ]
         .map(str::to_owned),
     ];
@@ -142,7 +148,7 @@ mod tests {
         let expected = "\
 cluster c  node 2 is follower, epoch 3, applied 3.7, elections 1
 leader 1, epoch 3, committed 3.8
-node  role      durable  state       heard      ensemble  broker
+node  role      durable  state       last seen  ensemble  broker
 1     leader    3.8      up to date  0 ms ago   a:1       PLAINTEXT://localhost:9092
 2     follower  3.7      behind      12 ms ago  b:1       fenced
 9     observer  -        absent      -          -         -
@@ -150,11 +156,14 @@ node  role      durable  state       heard      ensemble  broker
         assert_eq!(text(&shown), expected);
         let mut alone = shown;
         alone["quorum"] = Value::Null;
-        assert!(text(&alone).ends_with("no leader answers (this node takes node 1 for it)\n"));
+        assert!(
+            text(&alone)
+                .ends_with("no leader is responding (this node considers node 1 the leader)\n")
+        );
         alone["waiting"] = json!({"why": "there is none", "missing": [{"id": 3, "address": "c:1", "why": "it sleeps"}]});
-        let waits = "\nwaits: there is none\n  node 3 (c:1): it sleeps\nno leader answers";
+        let waits = "\nwaiting: there is none\n  node 3 (c:1): it sleeps\nno leader is responding";
         assert!(text(&alone).contains(waits));
         alone["leader"] = Value::Null;
-        assert!(text(&alone).ends_with("no leader answers\n"));
+        assert!(text(&alone).ends_with("no leader is responding\n"));
     }
 }

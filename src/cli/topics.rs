@@ -1,4 +1,4 @@
-//! `dohle topics`: what topics there are, and what is made of them.
+//! `dohle topics`: lists, describes, creates, deletes and alters topics.
 
 use std::collections::BTreeMap;
 
@@ -37,16 +37,18 @@ pub struct Topics {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show all topics, or those whose names contain a regular expression
+    /// List all topics, or those whose names contain a match for a regular expression
     List {
+        /// A regular expression to filter by
         pattern: Option<Regex>,
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Show partitions with their leaders, replicas and offsets, and the options that were set
+    /// Show partitions with their leaders, replicas and offsets, and the options set on the topic
     Describe {
+        /// The topic names
         #[arg(required = true)]
         topics: Vec<String>,
         #[command(flatten)]
@@ -54,20 +56,21 @@ enum Action {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Make topics
+    /// Create topics
     Create {
+        /// The topic names
         #[arg(required = true)]
         topics: Vec<String>,
-        /// [default: num.partitions of the brokers]
+        /// The number of partitions [default: the brokers' num.partitions]
         #[arg(long, value_name = "COUNT")]
         partitions: Option<i32>,
-        /// Copies of each partition [default: default.replication.factor of the brokers]
+        /// The replication factor [default: the brokers' default.replication.factor]
         #[arg(long, value_name = "COUNT", visible_alias = "replication-factor")]
         replicas: Option<i16>,
-        /// An option of the topics, as in retention.ms=3600000. May be repeated
+        /// A topic option, for example retention.ms=3600000. May be repeated
         #[arg(long, value_name = "KEY=VALUE")]
         config: Vec<String>,
-        /// One that is there is left alone
+        /// Skip topics that already exist
         #[arg(long)]
         if_not_exists: bool,
         #[command(flatten)]
@@ -75,11 +78,12 @@ enum Action {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Delete topics with all of their records
+    /// Delete topics and all of their records
     Delete {
+        /// The topic names
         #[arg(required = true)]
         topics: Vec<String>,
-        /// One that is not there is no error
+        /// Skip topics that do not exist
         #[arg(long)]
         if_exists: bool,
         #[command(flatten)]
@@ -87,14 +91,15 @@ enum Action {
     },
     /// Add partitions, or change options
     Alter {
+        /// The topic name
         topic: String,
-        /// How many there are to be then. Keys go to other partitions from there on
+        /// The new total number of partitions. Adding partitions changes which partition a key maps to
         #[arg(long, value_name = "COUNT")]
         partitions: Option<i32>,
         /// An option to set. May be repeated
         #[arg(long, value_name = "KEY=VALUE")]
         config: Vec<String>,
-        /// An option that is to have its default again. May be repeated
+        /// An option to reset to its default. May be repeated
         #[arg(long, value_name = "KEY")]
         reset: Vec<String>,
         #[command(flatten)]
@@ -145,7 +150,7 @@ pub fn run(topics: Topics) -> Result<(), String> {
             let changes = configs::changes(&config, &reset)?;
             if partitions.is_none() && changes.is_empty() {
                 return Err(
-                    "nothing to change: --partitions, --config or --reset says what".to_owned(),
+                    "nothing to change: specify --partitions, --config or --reset".to_owned(),
                 );
             }
             connect.run(async |client| alter(client, &topic, partitions, changes).await)

@@ -1,4 +1,4 @@
-//! `dohle transactions`: which there are, and what an open one holds up.
+//! `dohle transactions`: lists transactional ids and describes their current transactions.
 
 use clap::{Args, Subcommand};
 use dohle::client::Client;
@@ -18,15 +18,16 @@ pub struct Transactions {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show all transactional ids
+    /// List all transactional ids
     List {
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Show since when a transaction is open, and which partitions are in it
+    /// Show the state, start time and partitions of a transaction
     Describe {
+        /// The transactional id
         id: String,
         #[command(flatten)]
         output: OutputArgs,

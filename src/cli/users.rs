@@ -1,4 +1,4 @@
-//! `dohle users`: who logs in by SCRAM. Users of PLAIN are in the brokers' own options.
+//! `dohle users`: manages SCRAM credentials. SASL/PLAIN users are defined in each broker's configuration instead.
 
 use std::num::NonZeroU32;
 
@@ -43,28 +43,31 @@ impl From<Mechanism> for ScramMechanism {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show who can log in, and how
+    /// List SCRAM users and their mechanisms
     List {
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Give a user a password: that in DOHLE_PASSWORD, or the first line of the input
+    /// Create a user or change a password. The password is read from DOHLE_PASSWORD or the first line of standard input
     Set {
+        /// The user name
         user: String,
+        /// The SCRAM mechanism
         #[arg(long, value_enum, default_value = "SCRAM-SHA-256")]
         mechanism: Mechanism,
-        /// How long it takes to try a password
+        /// The SCRAM iteration count. Higher values make password guessing slower
         #[arg(long, default_value_t = MIN_ITERATIONS, value_parser = clap::value_parser!(i32).range(i64::from(MIN_ITERATIONS)..=i64::from(MAX_ITERATIONS)))]
         iterations: i32,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Let a user log in no more
+    /// Delete a user's SCRAM credentials
     Delete {
+        /// The user name
         user: String,
-        /// Only by this mechanism
+        /// Delete only the credential for this mechanism
         #[arg(long, value_enum)]
         mechanism: Option<Mechanism>,
         #[command(flatten)]
@@ -166,7 +169,7 @@ pub async fn credentials(
         DescribeUserScramCredentialsRequest::default().with_users(Some(named.unwrap_or_default()));
     let answer = client.ask(To::Any, &request).await?;
     if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
-        return Err(refusal.about("the users"));
+        return Err(refusal.about("SCRAM users"));
     }
     let mut found = Vec::new();
     for result in answer.results {

@@ -1,4 +1,4 @@
-//! Who may do what: ACLs, users with a password of the cluster's own, and quotas. All of it is in the metadata of every broker.
+//! The Access page: ACLs, SCRAM users and quotas, all read from the local metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -147,27 +147,27 @@ pub(super) async fn show(
 
 fn template(viewer: &Viewer, found: &Rights, (words, is_on): (&str, bool)) -> Markup {
     let body = html! {
-        @if !is_on { p.problem { "Everybody may do everything: authorizer.class.name is not set, and ACLs have no effect." } }
-        (finder("A user, topic or group", words))
-        h2 { "What users may do" }
-        @if found.acls.is_empty() { (empty("There is no such ACL.", "Add one with: dohle acls allow User:NAME read topic/NAME")) } @else { div.wide { table {
-            thead { tr { th { "User" } th { "" } th { "Operation" } th { "Of" } th { "Name" } th { "From" } } }
+        @if !is_on { p.problem { "Authorization is disabled: authorizer.class.name is not set, so ACLs have no effect and all operations are allowed." } }
+        (finder("User, topic or group", words))
+        h2 { "ACLs" }
+        @if found.acls.is_empty() { (empty("No ACLs found.", "Add one with: dohle acls allow User:NAME read topic/NAME")) } @else { div.wide { table {
+            thead { tr { th { "User" } th { "Permission" } th { "Operation" } th { "Resource type" } th { "Name" } th { "Host" } } }
             tbody { @for rule in &found.acls { tr {
                 td { (rule.principal) }
-                td { @if rule.allowed { (badge(Tone::Good, "may")) } @else { (badge(Tone::Bad, "may not")) } }
+                td { @if rule.allowed { (badge(Tone::Good, "allow")) } @else { (badge(Tone::Bad, "deny")) } }
                 td { (rule.operation.to_lowercase()) } td { (rule.resource.to_lowercase()) } td { code { (rule.name) } }
-                td { @if rule.host == "*" { span.quiet { "anywhere" } } @else { code { (rule.host) } } }
+                td { @if rule.host == "*" { span.quiet { "any" } } @else { code { (rule.host) } } }
             } } }
         } } }
-        @if found.is_cut { p.quiet { "These are the first " (MOST) "." } }
-        h2 { "Users with a password here" }
-        @if found.users.is_empty() { (empty("The cluster keeps no such user.", "Add one with: dohle users set. Users of PLAIN are in the options of a broker.")) } @else { div.wide { table {
-            thead { tr { th { "User" } th { "Logs in by" } } }
+        @if found.is_cut { p.quiet { "Showing the first " (MOST) " ACLs." } }
+        h2 { "SCRAM users" }
+        @if found.users.is_empty() { (empty("No SCRAM users found.", "Add one with: dohle users set. SASL/PLAIN users are defined in each broker's configuration.")) } @else { div.wide { table {
+            thead { tr { th { "User" } th { "Mechanisms" } } }
             tbody { @for user in &found.users { tr { td { (user.user) } td { (user.mechanisms.join(", ")) } } } }
         } } }
         h2 { "Quotas" }
-        @if found.quotas.is_none() { p.quiet { "You may not see them: you need DescribeConfigs on the cluster." } }
-        @else if found.quotas.iter().all(Vec::is_empty) { (empty("No client has a quota.", "Set one with: dohle quotas set")) } @else { div.wide { table {
+        @if found.quotas.is_none() { p.quiet { "Viewing quotas requires the DescribeConfigs permission on the cluster." } }
+        @else if found.quotas.iter().all(Vec::is_empty) { (empty("No quotas found.", "Set one with: dohle quotas set")) } @else { div.wide { table {
             thead { tr { th { "Client" } th { "Limits" } } }
             tbody { @for quota in found.quotas.iter().flatten() { tr {
                 td { (quota.client) }

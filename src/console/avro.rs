@@ -1,6 +1,6 @@
-//! Reads Avro's binary encoding by its schema, into JSON for people. Only reading is here, and only what a page needs: no schema resolution, no containers.
+//! Decodes Avro binary data to JSON for display. Writing, schema resolution and container files are not supported.
 //!
-//! Pure. Whatever the bytes say, memory and time stay within what one value may take.
+//! Pure. The memory and time spent on one value are bounded for any input.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +70,7 @@ impl Schema {
         let value = reader.value(&self.root, 0)?;
         match reader.rest.len() {
             0 => Ok(value),
-            left => Err(format!("{left} bytes are left over")),
+            left => Err(format!("trailing bytes after the value: {left}")),
         }
     }
 }
@@ -106,7 +106,7 @@ fn parse(
             Ok(Type::Union(branches.collect::<Result<_, _>>()?))
         }
         Value::Object(object) => parse_object(object, namespace, names, depth),
-        other => Err(format!("{other} is no schema")),
+        other => Err(format!("{other} is not a valid schema")),
     }
 }
 
@@ -134,7 +134,7 @@ fn parse_object(
     let of = |field: &str| {
         object
             .get(field)
-            .ok_or_else(|| format!("a schema has no {field}"))
+            .ok_or_else(|| format!("the schema is missing the attribute {field}"))
     };
     let kind = of("type")?;
     let Some(kind) = kind.as_str() else {
@@ -166,7 +166,7 @@ fn parse_object(
             let size = of("size")?
                 .as_u64()
                 .and_then(|size| usize::try_from(size).ok());
-            Type::Fixed(size.ok_or("a fixed type has no size")?)
+            Type::Fixed(size.ok_or("a fixed type has an invalid size")?)
         }
         "enum" => {
             let symbols = of("symbols")?.as_array().into_iter().flatten();
@@ -215,7 +215,7 @@ impl<'a> Reader<'a> {
         let (taken, rest) = self
             .rest
             .split_at_checked(len)
-            .ok_or("the message ends too early for its schema")?;
+            .ok_or("unexpected end of data")?;
         self.rest = rest;
         Ok(taken)
     }
@@ -235,11 +235,11 @@ impl<'a> Reader<'a> {
                 return Ok((value >> 1).cast_signed() ^ -((value & 1).cast_signed()));
             }
         }
-        Err("a number is longer than a long".to_owned())
+        Err("varint is too long".to_owned())
     }
 
     fn bytes(&mut self) -> Result<&'a [u8], String> {
-        let len = usize::try_from(self.long()?).map_err(|_| "a length is negative")?;
+        let len = usize::try_from(self.long()?).map_err(|_| "negative length")?;
         self.take(len)
     }
 
@@ -270,7 +270,7 @@ impl<'a> Reader<'a> {
     fn value(&mut self, of: &Type, depth: usize) -> Result<Value, String> {
         self.values += 1;
         if depth > DEEPEST || self.values > MOST_VALUES {
-            return Err("the message has more in it than a page can show".to_owned());
+            return Err("the value is too large or too deeply nested to display".to_owned());
         }
         Ok(match of {
             Type::Null => Value::Null,
@@ -284,7 +284,7 @@ impl<'a> Reader<'a> {
             Type::Enum(symbols) => {
                 let at = usize::try_from(self.long()?).ok();
                 let symbol = at.and_then(|at| symbols.get(at));
-                Value::from(symbol.ok_or("an enum has no such symbol")?.as_str())
+                Value::from(symbol.ok_or("enum index out of range")?.as_str())
             }
             Type::Array(items) => {
                 let mut values = Vec::new();
@@ -306,7 +306,7 @@ impl<'a> Reader<'a> {
             Type::Union(branches) => {
                 let at = usize::try_from(self.long()?).ok();
                 let branch = at.and_then(|at| branches.get(at));
-                self.value(branch.ok_or("a union has no such branch")?, depth + 1)?
+                self.value(branch.ok_or("union index out of range")?, depth + 1)?
             }
             Type::Record(fields) => {
                 let mut values = Map::new();
@@ -474,12 +474,16 @@ mod tests {
         let itself = r#"{"type": "record", "name": "r", "fields": [{"name": "r", "type": "r"}]}"#;
         let many = [0xfe, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
         let table: [(&str, &[u8], &str); 7] = [
-            ("\"string\"", &[0x06, 0x66], "ends too early"),
-            ("\"string\"", &many, "ends too early"),
-            ("\"long\"", &[0x02, 0x02], "1 bytes are left over"),
-            ("\"long\"", &[0xff; 11], "longer than a long"),
-            (nulls, &many, "more in it than a page can show"),
-            (itself, &[], "more in it than a page can show"),
+            ("\"string\"", &[0x06, 0x66], "unexpected end of data"),
+            ("\"string\"", &many, "unexpected end of data"),
+            (
+                "\"long\"",
+                &[0x02, 0x02],
+                "trailing bytes after the value: 1",
+            ),
+            ("\"long\"", &[0xff; 11], "varint is too long"),
+            (nulls, &many, "too large or too deeply nested"),
+            (itself, &[], "too large or too deeply nested"),
             ("\"unknown\"", &[], "no type unknown"),
         ];
         for (schema, bytes, expected) in table {

@@ -1,4 +1,4 @@
-//! Brokers with their replicas and disks, who leads the cluster, and what is being moved; and the options of one broker.
+//! The Brokers page (replicas, disks, rebalancing and the ensemble), and the page with the options of one broker.
 
 use axum::Extension;
 use axum::extract::{Path, State};
@@ -157,8 +157,8 @@ fn template(viewer: &Viewer, found: &[Broker], (ensemble, spread): (&Value, &Spr
     let body = html! {
         div.wide { table {
             thead { tr {
-                th.number { "Broker" } th { "State" } th.number { "Leads" } th.number { "Replicas" } th.number { "Not in sync" }
-                th { "Rack" } th { "Clients reach it at" } th { "Disks" }
+                th.number { "Broker" } th { "State" } th.number { "Leaders" } th.number { "Replicas" } th.number { "Out of sync" }
+                th { "Rack" } th { "Advertised listeners" } th { "Disks" }
             } }
             tbody { @for broker in found { tr {
                 td.number { a href={ "/console/brokers/" (broker.id) } { (broker.id) } }
@@ -171,14 +171,14 @@ fn template(viewer: &Viewer, found: &[Broker], (ensemble, spread): (&Value, &Spr
                 td { @for one in &broker.disks { (disk(one)) } }
             } } }
         } }
-        p { a href="/console/explain/disk" { "What fills the disks?" } }
+        p { a href="/console/explain/disk" { "Explain disk usage" } }
         h2 { "Balance" }
         dl.tiles {
             (tile("partitions moving", &grouped(spread.moving), Tone::Plain, ""))
             (tile("replicas left to copy", &grouped(spread.copies_to_come), Tone::Plain, ""))
             (tile("automatic balancing", if spread.paused { "paused" } else { "on" }, if spread.paused { Tone::Warn } else { Tone::Plain }, ""))
         }
-        h2 { "Who keeps the metadata" }
+        h2 { "Ensemble" }
         (quorum(ensemble))
     };
     page(viewer, Section::Brokers, "Brokers", body)
@@ -200,15 +200,15 @@ fn quorum(ensemble: &Value) -> Markup {
             .and_then(Value::as_array);
         return html! {
             div.problem {
-                "No leader answers: topics, options and ACLs cannot be changed."
+                "No ensemble leader is responding: topics, options and ACLs cannot be changed."
                 ul { @for one in missing.into_iter().flatten() {
-                    li { "Server " (text(&one["id"])) " at " (text(&one["address"])) ": " (text(&one["why"])) }
+                    li { "Node " (text(&one["id"])) " at " (text(&one["address"])) ": " (text(&one["why"])) }
                 } }
             }
         };
     };
     html! { div.wide { table {
-        thead { tr { th.number { "Server" } th { "Role" } th { "State" } th { "Last transaction" } th.number { "Heard" } th { "Address" } } }
+        thead { tr { th.number { "Node" } th { "Role" } th { "State" } th { "Last transaction" } th.number { "Last seen" } th { "Address" } } }
         tbody { @for one in members { tr {
             td.number { (text(&one["id"])) }
             td { (match (one["leader"].as_bool(), one["voter"].as_bool()) {
@@ -232,14 +232,14 @@ pub(super) async fn options(
 ) -> Response {
     let made = match find_options(&state, &viewer, id).await {
         Ok(options) => {
-            let how = format!("Set them with: dohle configs set broker/{id} OPTION=VALUE");
+            let how = format!("Set options with: dohle configs set broker/{id} OPTION=VALUE");
             let body = match options.is_empty() {
-                true => empty("It has no options.", ""),
+                true => empty("No options found.", ""),
                 false => configs::tables(&options, &how),
             };
             let found = findings::part(
                 &["broker", &id.to_string()],
-                "Is anything wrong with it?",
+                "Check this broker for problems",
                 &[],
             );
             let body = html! { (found) (body) };
@@ -272,7 +272,7 @@ async fn find_options(
         return Err(NoPage::MayNot("DescribeConfigs on the cluster"));
     }
     if !state.node()?.metadata().is_active(NodeId(id)) {
-        return Err(NoPage::None(format!("broker {id} that answers")));
+        return Err(NoPage::None(format!("active broker {id}")));
     }
     let client = state.client()?;
     Ok(configs::of(&client, (configs::BROKER, &id.to_string()), To::Broker(id)).await?)

@@ -1,4 +1,4 @@
-//! Who is connected to the brokers: client, user, address and library, with what each writes and reads.
+//! The Clients page: connected clients with their user, address, library and throughput.
 
 use axum::Extension;
 use axum::extract::State;
@@ -82,10 +82,10 @@ fn template(found: &[ClientActivity], topic: &str) -> Markup {
     html! {
         (findings::shown(&held.collect::<Vec<_>>()))
         form.finder role="search" {
-            input type="search" name="topic" value=(topic) placeholder="Only of this topic" aria-label="Only of this topic" data-shortcut="/";
+            input type="search" name="topic" value=(topic) placeholder="Filter by topic" aria-label="Filter by topic" data-shortcut="/";
             button { "Find" }
         }
-        @if found.is_empty() { (empty("No such client is connected.", "A client is listed for as long as its connection is open.")) } @else { div.wide { table {
+        @if found.is_empty() { (empty("No connected clients found.", "Clients are listed only while they are connected.")) } @else { div.wide { table {
             thead { tr {
                 th { "Client id" } th { "User" } th { "Address" } th { "Library" } th.number { "Connections" }
                 th { "Topic" } th.number { "Writes" } th.number { "Reads" }
@@ -100,7 +100,7 @@ fn template(found: &[ClientActivity], topic: &str) -> Markup {
                 }
             } }
         } } }
-        p.quiet { "Rates are those of the last ten seconds." @if found.len() > PAGE { " These are the busiest " (PAGE) " of " (grouped(found.len())) " clients." } }
+        p.quiet { "Rates are averaged over the last ten seconds." @if found.len() > PAGE { " Showing the busiest " (PAGE) " of " (grouped(found.len())) " clients." } }
     }
 }
 

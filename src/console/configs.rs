@@ -1,4 +1,4 @@
-//! Options of topics and brokers as they apply, by Kafka's DescribeConfigs: a broker answers for itself what only it knows.
+//! The effective options of a topic or broker. They are fetched with DescribeConfigs, because only a broker knows its own configuration.
 
 use maud::{Markup, html};
 use serde::Serialize;
@@ -49,7 +49,7 @@ pub(super) async fn of(
     for result in answer.results {
         let told = result.error_message.as_deref();
         if let Some(refusal) = Refusal::of(result.error_code, told) {
-            return Err(refusal.about(format!("the options of {name}")));
+            return Err(refusal.about(format!("options of {name}")));
         }
         options.extend(result.configs.into_iter().map(|config| {
             let source = SOURCES
@@ -78,14 +78,14 @@ pub(super) fn tables(options: &[Opt], how: &str) -> Markup {
         .unwrap_or(options.len());
     let (set, defaults) = options.split_at_checked(at).unwrap_or((options, &[]));
     html! {
-        @if set.is_empty() { (empty("Every option has its default.", how)) } @else { (table(set)) p.quiet { (how) } }
-        @if !defaults.is_empty() { details { summary { (defaults.len()) " options with their defaults" } (table(defaults)) } }
+        @if set.is_empty() { (empty("All options have their default values.", how)) } @else { (table(set)) p.quiet { (how) } }
+        @if !defaults.is_empty() { details { summary { (defaults.len()) " options with default values" } (table(defaults)) } }
     }
 }
 
 fn table(options: &[Opt]) -> Markup {
     html! { div.wide { table.options {
-        thead { tr { th { "Option" } th { "Value" } th { "Set for" } th { "Meaning" } } }
+        thead { tr { th { "Option" } th { "Value" } th { "Source" } th { "Description" } } }
         tbody { @for option in options { tr {
             td { code { (option.name) } }
             td { code { (option.value.as_deref().unwrap_or("–")) } }

@@ -1,7 +1,8 @@
-//! What `dohle explain` finds, as JSON, as a page of its own, and as a part of other pages.
+//! The findings of `dohle explain`: as JSON, as a separate page, and embedded in other pages.
 //!
-//! A page shows at once what this node's memory says. The rest takes asking other brokers, or watching a group for some seconds: `live.js` fetches it, and a
-//! link leads to it without scripts. Facts that the viewer may not see are taken out before anything is concluded from them.
+//! A page immediately shows the findings that follow from this node's own state. The rest require requests to other brokers, or watching a
+//! group for a few seconds, so `live.js` fetches them; without scripts, a link leads to them. Facts that the viewer is not authorized to see
+//! are removed before the analysis.
 
 use axum::Extension;
 use axum::extract::{Path, State};
@@ -107,7 +108,7 @@ pub(super) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup 
         own.health = Some(node.health());
     }
     let known = cluster::explain(&brokers, &partitions, &Default::default());
-    part(&[], "Look for what is wrong", &known)
+    part(&[], "Check the cluster for problems", &known)
 }
 
 /// A part of a page: what is known already, and the way to the whole answer.
@@ -196,7 +197,7 @@ async fn explain(
         }
         ["partition" | "topic", asked] => of_partitions(state, viewer, asked).await,
         ["group", name] => of_group(state, viewer, name).await,
-        words => Err(NoPage::None(format!("question {}", words.join(" ")))),
+        words => Err(NoPage::None(format!("explain page {}", words.join(" ")))),
     }
 }
 

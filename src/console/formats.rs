@@ -1,4 +1,4 @@
-//! How the bytes of a key or value are shown: as the text, JSON or record that they are, or in hex.
+//! Renders a record's key or value as text, JSON, a schema-decoded value, or hex.
 
 use maud::{Markup, html};
 use serde_json::Value;
@@ -25,10 +25,10 @@ pub(super) enum Format {
 
 impl Format {
     pub(super) const ALL: [(Self, &str, &str); 4] = [
-        (Self::Auto, "auto", "what it looks like"),
-        (Self::Text, "text", "text"),
+        (Self::Auto, "auto", "Auto"),
+        (Self::Text, "text", "Text"),
         (Self::Json, "json", "JSON"),
-        (Self::Hex, "hex", "hex"),
+        (Self::Hex, "hex", "Hex"),
     ];
 
     /// Nothing that is known is `Auto`.
@@ -141,7 +141,7 @@ pub(super) fn show(
             details {
                 summary { code { (visible(&brief)) @if !is_whole { "…" } } " " small { (grouped(len)) @if len == 1 { " byte" } @else { " bytes" } } }
                 pre { (visible(&content.full)) }
-                @if len > MOST { small { "This is the beginning of it." } }
+                @if len > MOST { small { "Truncated: only the beginning is shown." } }
             }
         }
         @if let Some(why) = why { small.bad { (why) } }

@@ -1,4 +1,4 @@
-//! Consumer groups: all of them with what they have left to read, and one with its members, its partitions and how its lag has changed.
+//! The consumer group pages: the list of groups with their lag, and one group's members, partitions and lag history.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -211,9 +211,9 @@ fn all_template(viewer: &Viewer, listed: &GroupList, find: &str) -> Markup {
     let body = html! {
         (finder("Name contains", find))
         @if listed.groups.is_empty() {
-            (empty("There is no such group that you may see.", "A group is there from when its first consumer joins."))
+            (empty("No groups found.", "A group is created when its first consumer joins. Only groups that you are authorized to describe are listed."))
         } @else { div.wide { table {
-            thead { tr { th { "Group" } th { "State" } th.number { "Lag" } th { "Kind" } th.number { "Coordinator" } } }
+            thead { tr { th { "Group" } th { "State" } th.number { "Lag" } th { "Type" } th.number { "Coordinator" } } }
             tbody { @for row in &listed.groups { tr {
                 td { a href=(path(&row.group)) { (row.group) } }
                 td { (badge(tone(&row.state), &row.state)) }
@@ -350,7 +350,8 @@ pub(super) async fn one(
     let made = match describe(&state, &viewer, &group).await {
         Ok(found) => {
             let here = state.node().map_or(0, |node| node.id.0);
-            let findings = super::findings::part(&["group", &group], "Why does it lag?", &[]);
+            let findings =
+                super::findings::part(&["group", &group], "Explain this group's lag", &[]);
             Ok(template(&viewer, &found, here, findings))
         }
         Err(why) => Err(why),
@@ -365,19 +366,19 @@ fn template(viewer: &Viewer, found: &Group, here: i32, findings: Markup) -> Mark
         div data-live=(live) {
             dl.tiles {
                 (tile("state", &found.state, tone(&found.state), "state"))
-                (tile("records to read", &grouped(found.lag), Tone::Plain, "lag"))
+                (tile("lag (records)", &grouped(found.lag), Tone::Plain, "lag"))
                 (tile("members", &grouped(found.members.len()), Tone::Plain, ""))
                 (tile("coordinator", &found.coordinator.to_string(), Tone::Plain, "coordinator"))
             }
             (findings)
             div.plots { (plot("Lag", Unit::Count, "lag_past", &past)) }
             @if found.coordinator != here {
-                p.quiet { "Broker " (found.coordinator) " coordinates this group and has plotted the last hour. Here the plot begins when somebody looks." }
+                p.quiet { "Broker " (found.coordinator) " coordinates this group and has its lag history for the last hour. This broker records the lag only while the group is being viewed." }
             }
             h2 { "Partitions" }
-            @if found.partitions.is_empty() { (empty("It has committed nothing, and reads nothing.", "")) } @else { div.wide { table {
+            @if found.partitions.is_empty() { (empty("This group has no committed offsets and no assigned partitions.", "")) } @else { div.wide { table {
                 thead { tr {
-                    th { "Topic" } th.number { "Partition" } th.number { "Committed" } th.number { "End" } th.number { "Lag" } th { "Read by" }
+                    th { "Topic" } th.number { "Partition" } th.number { "Committed" } th.number { "End" } th.number { "Lag" } th { "Consumer" }
                 } }
                 tbody { @for (at, row) in found.partitions.iter().enumerate() { tr {
                     td { a href={ "/console/topics/" (segment(&row.topic)) } { (row.topic) } }
@@ -385,11 +386,11 @@ fn template(viewer: &Viewer, found: &Group, here: i32, findings: Markup) -> Mark
                     td.number data-field={ "partitions." (at) ".committed" } { (or_dash(row.committed)) }
                     td.number data-field={ "partitions." (at) ".end" } { (or_dash(row.end)) }
                     td.number data-field={ "partitions." (at) ".lag" } { (or_dash(row.lag)) }
-                    td { @match (&row.client, &row.host) { (Some(client), Some(host)) => { (client) " " small { (host) } } _ => { span.quiet { "nobody" } } } }
+                    td { @match (&row.client, &row.host) { (Some(client), Some(host)) => { (client) " " small { (host) } } _ => { span.quiet { "unassigned" } } } }
                 } } }
             } } }
             h2 { "Members" }
-            @if found.members.is_empty() { (empty("Nobody is in it now.", "Its offsets stay for offsets.retention.minutes after the last member has left.")) } @else { div.wide { table {
+            @if found.members.is_empty() { (empty("This group has no active members.", "Its offsets are kept for offsets.retention.minutes after the last member leaves.")) } @else { div.wide { table {
                 thead { tr { th { "Client id" } th { "Host" } th { "Instance" } th.number { "Partitions" } } }
                 tbody { @for member in &found.members { tr {
                     td { (member.client_id) } td { (member.host) }

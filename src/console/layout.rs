@@ -1,4 +1,4 @@
-//! What every page has around it, and the parts that pages are made of. Whatever is put into a template is escaped there.
+//! The page frame and the components that pages share. Templates escape every interpolated value.
 
 use maud::{DOCTYPE, Markup, html};
 
@@ -39,7 +39,7 @@ pub(crate) fn page(viewer: &Viewer, here: Section, title: &str, body: Markup) ->
                 script type="module" src="/console/live.js" {}
             }
             body {
-                a.skip href="#main" { "Skip to the content" }
+                a.skip href="#main" { "Skip to content" }
                 header.top {
                     a.brand href="/console" { img src="/console/icon.svg" alt="" width="24" height="24"; "dohle" }
                     nav aria-label="Sections" {
@@ -132,7 +132,7 @@ pub(crate) fn more(find: &str, next: Option<&String>) -> Markup {
             form.more {
                 input type="hidden" name="find" value=(find);
                 input type="hidden" name="from" value=(next);
-                button { "More, from " (next) " on" }
+                button { "Next page, starting at " (next) }
             }
         }
     }

@@ -1,4 +1,4 @@
-// Makes the console's pages live. They can be read without it: everything here comes from the JSON routes that docs/console.md lists, and is put in as text.
+// Keeps the console's pages up to date; they also work without it. All data comes from the JSON routes in docs/console.md and is inserted as text.
 
 const EVERY_MS = 5000;
 const FINDINGS_EVERY_MS = 10000;
@@ -163,15 +163,15 @@ for (const form of document.querySelectorAll("form[data-search]")) {
       last = now;
       bar.max = Math.max(now.of, 1);
       bar.value = now.searched;
-      text.textContent = `${grouped(now.found)} found in ${grouped(now.searched)} of ${grouped(now.of)}`;
+      text.textContent = `${grouped(now.found)} found; searched ${grouped(now.searched)} of ${grouped(now.of)} records`;
     };
     tell(last);
     try {
       await search(form, own.signal, tell);
-      text.textContent += last.searched < last.of ? ". It stopped there: these are the first ones." : ". Done.";
+      text.textContent += last.searched < last.of ? ". Stopped at the result limit." : ". Done.";
     } catch (error) {
       if (running !== own) return;
-      text.textContent = own.signal.aborted ? `${text.textContent}. Cancelled.` : error.message;
+      text.textContent = own.signal.aborted ? `${text.textContent}. Canceled.` : error.message;
     }
     cancel.hidden = true;
   });

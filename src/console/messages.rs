@@ -1,4 +1,4 @@
-//! The messages of a topic for a page: the newest ones, or those from a moment on, few enough to be looked at.
+//! Reads one page of a topic's records: the newest ones, or those starting at an offset or time. Count, size and duration are limited.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

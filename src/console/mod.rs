@@ -1,11 +1,11 @@
-//! The console: the cluster in a browser, and as JSON for programs, on the HTTP port.
+//! The web console and its JSON API, served on the HTTP port.
 //!
-//! Pages are made here, from this node's own metadata and by a client of the cluster, out of templates that escape whatever is put into them.
-//! They can be read without scripts; `live.js` keeps their figures up to date by the same JSON routes that everybody may use, and nothing comes from elsewhere. Who sees
-//! what is said by the cluster's own users and ACLs (`viewer`): what somebody may not describe does not exist for them.
+//! Pages are rendered on the node, from its own metadata and from requests to the cluster, with templates that escape every value. They work
+//! without scripts and load nothing from other sites; `live.js` refreshes their figures through the public JSON routes. The cluster's users
+//! and ACLs control access (`viewer`): a resource that a user may not describe appears not to exist.
 //!
-//! A file for each part: `overview`, `topics` with `topic_pages`, `messages`, `search` and `produce`, `groups`, `brokers`, `clients`, `access`, `configs`,
-//! `findings`. What they are made of: `layout`, `plots`, `formats`, `spreadsheet`. What they share: `state`, `quota`. Schemas: `registry`, `avro`, `protobuf`.
+//! Pages: `overview`, `topics` (with `topic_pages`, `messages`, `search` and `produce`), `groups`, `brokers`, `clients`, `access`, `configs`,
+//! `findings`. Rendering: `layout`, `plots`, `formats`, `spreadsheet`. Shared: `state`, `quota`. Schemas: `registry`, `avro`, `protobuf`.
 
 mod access;
 mod avro;
@@ -171,21 +171,21 @@ impl NoPage {
         match self {
             Self::TooSoon => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                "this node does not serve clients yet".to_owned(),
+                "this node is not serving clients yet".to_owned(),
             ),
             Self::None(what) => (
                 StatusCode::NOT_FOUND,
-                format!("there is no {what}, or you may not see it"),
+                format!("{what} does not exist, or you are not authorized to see it"),
             ),
             Self::MayNot(operation) => (
                 StatusCode::FORBIDDEN,
-                format!("you may not see or do this: you need {operation}"),
+                format!("permission denied: you need {operation}"),
             ),
             Self::Asked(why) => (StatusCode::BAD_REQUEST, why),
             Self::Cluster(error) => (StatusCode::BAD_GATEWAY, error.to_string()),
             Self::Broken => (
                 StatusCode::INTERNAL_SERVER_ERROR,
-                "this cannot be shown because of a bug: the broker's log has more".to_owned(),
+                "internal error; see the broker's log for details".to_owned(),
             ),
         }
     }
@@ -213,7 +213,7 @@ fn answer(viewer: &Viewer, here: Section, made: Result<Markup, NoPage>) -> Respo
             let body = html! { p.problem { (told) } };
             (
                 status,
-                layout::page(viewer, here, "This cannot be shown", body),
+                layout::page(viewer, here, "Cannot show this page", body),
             )
                 .into_response()
         }

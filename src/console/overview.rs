@@ -1,4 +1,4 @@
-//! The first page: how the cluster is, as far as the viewer may see it, and what goes through this broker.
+//! The Overview page: the state of the cluster, limited to what the viewer may see, and this broker's traffic.
 
 use axum::Extension;
 use axum::extract::State;
@@ -134,7 +134,7 @@ fn template(
         dl.tiles data-live="/overview" {
             (tile("brokers", &grouped(found.brokers), Tone::Plain, "brokers"))
             (trouble_tile("down", found.fenced_brokers, "fenced_brokers"))
-            (tile("id of the leading server", &leader, led, "leader"))
+            (tile("ensemble leader (node id)", &leader, led, "leader"))
             (tile("topics", &grouped(found.topics), Tone::Plain, "topics"))
             (tile("partitions", &grouped(found.partitions), Tone::Plain, "partitions"))
             (trouble_tile("without a leader", found.without_leader, "without_leader"))
@@ -142,14 +142,14 @@ fn template(
         }
         @if there == 0 { p.problem { "No broker is up." } }
         @if let Some(past) = rates {
-            h2 { "Traffic of broker " (here) }
+            h2 { "Traffic on broker " (here) }
             div.plots data-live="/rates" {
                 (plot("Records in", Unit::PerSecond, "records_in", &past.records_in))
                 (plot("Bytes in", Unit::BytesPerSecond, "bytes_in", &past.bytes_in))
                 (plot("Bytes to consumers", Unit::BytesPerSecond, "bytes_out", &past.bytes_out))
                 (plot("Requests", Unit::PerSecond, "requests", &past.requests))
-                (plot("Produce, mean", Unit::Milliseconds, "produce_ms", &past.produce_ms))
-                (plot("Replicated to here", Unit::BytesPerSecond, "replicated", &past.replicated))
+                (plot("Mean produce latency", Unit::Milliseconds, "produce_ms", &past.produce_ms))
+                (plot("Replication bytes in", Unit::BytesPerSecond, "replicated", &past.replicated))
             }
         }
     };

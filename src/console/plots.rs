@@ -1,4 +1,4 @@
-//! Plots of the last hour, drawn by the broker: a line in a picture of fixed size that the page stretches. The live module draws on by the same rule.
+//! Line charts of the last hour, rendered as fixed-size SVG that the page stretches. `live.js` redraws them with the same formula.
 
 use maud::{Markup, html};
 
@@ -69,7 +69,7 @@ pub(super) fn plot(title: &str, unit: Unit, series: &str, points: &[f64]) -> Mar
             svg viewBox=(view) preserveAspectRatio="none" role="img" aria-label={ (title) ", the last hour" } {
                 polyline points=(line(points)) vector-effect="non-scaling-stroke" {}
             }
-            small { "at most " span data-most { (unit.show(most)) } " in the last hour" }
+            small { "peak " span data-most { (unit.show(most)) } " in the last hour" }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Writing a message to a topic, from the page's form or as the JSON that `dohle produce --json` takes.
+//! Writes records to a topic, from the console's form or from JSON in the format of `dohle produce --json`.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ pub(super) fn of_form(form: &BTreeMap<String, String>) -> Result<OwnedRecord, St
         "" => None,
         partition => {
             let number = partition.parse();
-            Some(number.map_err(|_| format!("the partition {partition} is not a number"))?)
+            Some(number.map_err(|_| format!("partition {partition} is not a number"))?)
         }
     };
     let lines = word("headers")
@@ -53,7 +53,7 @@ pub(super) fn of_form(form: &BTreeMap<String, String>) -> Result<OwnedRecord, St
         .filter(|line| !line.trim().is_empty());
     let headers = lines.map(|line| match line.split_once('=') {
         Some((name, value)) => Ok((name.trim().into(), Some(value.into()))),
-        None => Err(format!("the header {line} is not name=value")),
+        None => Err(format!("invalid header {line}: expected name=value")),
     });
     // Browsers send line ends as CR LF.
     let value = word("value").replace("\r\n", "\n");
@@ -123,7 +123,7 @@ mod tests {
         assert!(
             form(&[("headers", "x")])
                 .unwrap_err()
-                .contains("not name=value")
+                .contains("expected name=value")
         );
     }
 }

@@ -1,7 +1,7 @@
-//! Reads Protobuf messages by the text of their `.proto` file, into JSON for people: names of fields and enums, as far as the file has them. What it does
-//! not know is shown by its number.
+//! Decodes Protobuf messages to JSON for display, using the text of their `.proto` file. Fields and enum values that the file does not
+//! define are shown by number.
 //!
-//! Pure. Options, services, extensions and reserved names say nothing about the bytes, and are passed over.
+//! Pure. Options, services, extensions and reserved names do not affect decoding and are skipped.
 
 use std::collections::BTreeMap;
 
@@ -290,7 +290,7 @@ impl<'a> Reader<'a> {
         let (taken, rest) = self
             .rest
             .split_at_checked(len)
-            .ok_or("the message ends too early")?;
+            .ok_or("unexpected end of data")?;
         self.rest = rest;
         Ok(taken)
     }
@@ -309,7 +309,7 @@ impl<'a> Reader<'a> {
                 return Ok(value);
             }
         }
-        Err("a number is too long".to_owned())
+        Err("varint is too long".to_owned())
     }
 
     /// Zigzag numbers: how many, then the place at each depth. A single 0 stands for the first message.
@@ -330,7 +330,7 @@ impl<'a> Reader<'a> {
                 .order
                 .get(&name)
                 .and_then(|order| order.get(place));
-            name = inner.ok_or("the schema has no such message")?.clone();
+            name = inner.ok_or("the schema has no such message type")?.clone();
         }
         Ok(name)
     }
@@ -340,18 +340,18 @@ impl<'a> Reader<'a> {
             0 => Wire::Number(self.varint()?),
             1 => Wire::Eight(self.array()?),
             2 => {
-                let len = usize::try_from(self.varint()?).map_err(|_| "a length is too long")?;
+                let len = usize::try_from(self.varint()?).map_err(|_| "length out of range")?;
                 Wire::Bytes(self.take(len)?)
             }
             5 => Wire::Four(self.array()?),
-            _ => return Err("these bytes are no Protobuf".to_owned()),
+            _ => return Err("invalid Protobuf wire type".to_owned()),
         })
     }
 
     fn count(&mut self, depth: usize) -> Result<(), String> {
         self.values += 1;
         match depth > DEEPEST || self.values > MOST_VALUES {
-            true => Err("the message has more in it than a page can show".to_owned()),
+            true => Err("the value is too large or too deeply nested to display".to_owned()),
             false => Ok(()),
         }
     }
@@ -397,7 +397,7 @@ impl<'a> Reader<'a> {
         depth: usize,
     ) -> Result<(String, Value), String> {
         let Wire::Bytes(bytes) = wire else {
-            return Err("a map is none".to_owned());
+            return Err("a map field has the wrong wire type".to_owned());
         };
         let outer = std::mem::replace(&mut self.rest, bytes);
         let mut found = (String::new(), Value::Null);
@@ -588,10 +588,10 @@ mod tests {
     #[test]
     fn what_does_not_fit_is_an_error() {
         for (bytes, expected) in [
-            (&[][..], "ends too early"),
+            (&[][..], "unexpected end of data"),
             (&[0x02, 0x08], "no such message"),
-            (&[0x00, 0x0a, 0x05, 0x61], "ends too early"),
-            (&[0x00, 0x0f], "no Protobuf"),
+            (&[0x00, 0x0a, 0x05, 0x61], "unexpected end of data"),
+            (&[0x00, 0x0f], "invalid Protobuf"),
         ] {
             let error = decoded(bytes).unwrap_err();
             assert!(error.contains(expected), "{bytes:02x?}: {error}");

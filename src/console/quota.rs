@@ -1,5 +1,5 @@
-//! What a user writes and reads here counts against the same quotas as what he does as a client, under the client id `console`. Brokers
-//! cannot count it: they see a server of the cluster, which has none.
+//! Applies a user's produce and consume quotas to console traffic, under the client id `console`. The brokers cannot do this, because the
+//! console's requests reach them from a cluster node, which has no quota.
 
 use std::sync::Arc;
 use std::time::Duration;

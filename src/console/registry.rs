@@ -1,7 +1,7 @@
-//! Schemas of a schema registry (`schema.registry.url`): whoever writes with one puts its number before each key and value.
+//! Fetches schemas from a schema registry (`schema.registry.url`). Producers that use one prefix each key and value with the schema id.
 //!
-//! A schema never changes, so it is asked for once. One that cannot be had is asked for again after a while. Nothing is asked while a page is made: `learn`
-//! comes before.
+//! Schemas are immutable, so each is fetched once; a failed fetch is retried after a delay. `learn` fetches them before a page is rendered,
+//! so rendering makes no requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -56,7 +56,7 @@ impl Decoded {
                     Schema::Protobuf(schema) => schema.decode(rest),
                     Schema::Json => serde_json::from_slice(rest).map_err(|error| error.to_string()),
                 };
-                decoded.map_err(|why| format!("this does not fit schema {id}: {why}"))
+                decoded.map_err(|why| format!("cannot decode with schema {id}: {why}"))
             }
         })
     }
@@ -102,16 +102,14 @@ impl Server {
             request = request.header("Authorization", authorization);
         }
         let failed = |error: ureq::Error| match error {
-            ureq::Error::StatusCode(404) => {
-                "the schema registry has none of this number".to_owned()
-            }
-            error => format!("the schema registry does not answer as it should: {error}"),
+            ureq::Error::StatusCode(404) => "not found in the schema registry".to_owned(),
+            error => format!("schema registry request failed: {error}"),
         };
         let mut answer = request.call().map_err(failed)?;
         let body = answer.body_mut().with_config().limit(MOST_BYTES);
         let text = body.read_to_string().map_err(failed)?;
         serde_json::from_str(&text)
-            .map_err(|_| "the schema registry answers with no JSON".to_owned())
+            .map_err(|_| "the schema registry returned invalid JSON".to_owned())
     }
 
     fn schema(&self, id: u32) -> Found {
@@ -130,7 +128,7 @@ impl Server {
             "AVRO" => Schema::Avro(avro::Schema::parse(text, &others)?),
             "PROTOBUF" => Schema::Protobuf(protobuf::Schema::parse(text, &others)?),
             "JSON" => Schema::Json,
-            other => return Err(format!("a schema of type {other} cannot be read here")),
+            other => return Err(format!("unsupported schema type {other}")),
         };
         Ok(Arc::new(schema))
     }
@@ -149,7 +147,7 @@ impl Server {
                 continue;
             }
             if seen.len() > MOST_REFERENCES {
-                return Err("it refers to too many others".to_owned());
+                return Err("too many schema references".to_owned());
             }
             let subject = super::layout::segment(subject);
             let found = self.get(&format!("/subjects/{subject}/versions/{version}"))?;
@@ -196,7 +194,7 @@ impl Registry {
             return found.clone();
         }
         if Instant::now() > deadline {
-            return Err("the schema registry takes too long".to_owned());
+            return Err("timed out waiting for the schema registry".to_owned());
         }
         let found = server.schema(id);
         let mut known = self.0.lock();
@@ -284,7 +282,7 @@ mod tests {
             (&[0, 0, 0, 0, 1, 0x02, 0x58], Some(Ok(json!({"city": "X"})))),
             (
                 &[0, 0, 0, 0, 1, 0x02],
-                Some(Err("this does not fit schema 1")),
+                Some(Err("cannot decode with schema 1")),
             ),
             (
                 &[0, 0, 0, 0, 2, 0, 0x0a, 0x01, 0x61],
@@ -293,7 +291,7 @@ mod tests {
             (b"\0\0\0\0\x03{\"b\": 1}", Some(Ok(json!({"b": 1})))),
             (
                 &[0, 0, 0, 0, 9],
-                Some(Err("schema 9: the schema registry has none")),
+                Some(Err("schema 9: not found in the schema registry")),
             ),
             (b"text", None),
             (&[0, 1], None),

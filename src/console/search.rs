@@ -1,6 +1,7 @@
-//! A search through a whole topic, or a part of it: what fits is sent as it is found, and how far the search has come. Who asked ends it by going away.
+//! Searches all or part of a topic, streaming matches and progress to the client. The search stops when the client disconnects.
 //!
-//! The answer is lines of JSON: messages as everywhere, and between them `{"searched":…,"of":…,"found":…}`; the last one has `"done":true`, or an `"error"`.
+//! The response has one JSON object per line: records in the usual format, interleaved with `{"searched":…,"of":…,"found":…}`. The last line
+//! has `"done":true` or an `"error"`.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

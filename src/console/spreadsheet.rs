@@ -1,4 +1,4 @@
-//! Messages as CSV. What users have written stays text: no spreadsheet takes it for a formula.
+//! Exports records as CSV, escaped so that a spreadsheet never evaluates record contents as a formula.
 
 use super::messages::Message;
 use crate::client::moment;

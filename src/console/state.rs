@@ -1,4 +1,4 @@
-//! What the console's pages share: this node, its part in the ensemble, and a client of the whole cluster that keeps its connections.
+//! State shared by the console's pages: this node, its metadata handle, and a cached client that keeps its connections to the cluster open.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};

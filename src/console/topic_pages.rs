@@ -1,4 +1,4 @@
-//! The pages of topics: all of them, and of one its messages, partitions, options, and a form to write to it.
+//! The topic pages: the list of topics, and one topic's records, partitions, options and produce form.
 
 use std::collections::BTreeMap;
 
@@ -23,9 +23,9 @@ pub(super) fn all(viewer: &Viewer, listed: &TopicList, find: &str) -> Markup {
         (finder("Name contains", find))
         @if listed.topics.is_empty() {
             @if find.is_empty() {
-                (empty("There is no topic that you may see.", "Make one with: dohle topics create NAME"))
+                (empty("No topics exist, or you are not authorized to see them.", "Create one with: dohle topics create NAME"))
             } @else {
-                (empty("No topic has this in its name.", "Upper and lower case count."))
+                (empty("No matching topics.", "The search is case-sensitive."))
             }
         } @else { div.wide { table {
             thead { tr {
@@ -57,10 +57,10 @@ pub(super) enum Tab {
 }
 
 const TABS: [(Tab, &str, &str); 4] = [
-    (Tab::Messages, "Messages", ""),
+    (Tab::Messages, "Records", ""),
     (Tab::Partitions, "Partitions", "/partitions"),
     (Tab::Options, "Options", "/options"),
-    (Tab::Produce, "Write a message", "/produce"),
+    (Tab::Produce, "Write a record", "/produce"),
 ];
 
 fn of_topic(viewer: &Viewer, topic: &str, here: Tab, body: Markup) -> Markup {
@@ -98,10 +98,10 @@ pub(super) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
     let live = format!("/topics/{}", segment(&described.topic));
     let topic = described.topic.as_str();
     let body = html! {
-        (findings::part(&["partition", topic], "Is anything wrong with them?", &[]))
+        (findings::part(&["partition", topic], "Check these partitions for problems", &[]))
         dl.tiles {
             (tile("partitions", &grouped(all.len()), Tone::Plain, ""))
-            (tile("messages, at most", &grouped(records(all)), Tone::Plain, ""))
+            (tile("records (upper bound)", &grouped(records(all)), Tone::Plain, ""))
             (tile("under-replicated", &grouped(behind), Tone::of_trouble(behind), ""))
             (tile("without a leader", &grouped(leaderless), Tone::of_trouble(leaderless), ""))
         }
@@ -120,10 +120,10 @@ pub(super) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
             } } }
         } }
         p {
-            a href={ "/console/explain/retention/" (segment(topic)) } { "Why are old records still there?" }
-            @if viewer.may_describe_cluster() { " · " a href={ "/console/clients?topic=" (segment(topic)) } { "Who writes and reads here?" } }
+            a href={ "/console/explain/retention/" (segment(topic)) } { "Explain retention" }
+            @if viewer.may_describe_cluster() { " · " a href={ "/console/clients?topic=" (segment(topic)) } { "Show this topic's clients" } }
         }
-        p.quiet { "Id " code { (described.id) } }
+        p.quiet { "Topic id " code { (described.id) } }
     };
     of_topic(viewer, &described.topic, Tab::Partitions, body)
 }
@@ -131,7 +131,7 @@ pub(super) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
 pub(super) fn options(viewer: &Viewer, topic: &str, options: &[Opt]) -> Markup {
     let body = super::configs::tables(
         options,
-        "Set them with: dohle configs set topic/NAME OPTION=VALUE",
+        "Set options with: dohle configs set topic/NAME OPTION=VALUE",
     );
     of_topic(viewer, topic, Tab::Options, body)
 }
@@ -153,7 +153,7 @@ pub(super) fn messages(
             label { "Partition" (field("partition", "all", "6")) }
             label { "Key contains" (field("key", "", "14")) }
             label { "Value contains" (field("value", "", "18")) }
-            label { "Show as" select name="as" {
+            label { "Format" select name="as" {
                 @for (one, name, told) in Format::ALL {
                     option value=(name) selected[one == format] { (told) }
                 }
@@ -163,18 +163,18 @@ pub(super) fn messages(
             button formaction={ "/topics/" (segment(topic)) "/messages.csv" } { "Download as CSV" }
             div.search-state hidden { progress max="1" value="0" {} span {} button type="button" { "Cancel" } }
         }
-        p { small { "From takes newest, start, an offset, 15m (ago), or a time as in 2026-12-23T06:15Z." } }
+        p { small { "The From field accepts newest, start, an offset, a duration ago (15m), or a timestamp such as 2026-12-23T06:15Z." } }
         @match &read {
             Err(why) => { p.problem { (why) } }
             Ok((read, decoded)) => {
                 @if read.is_cut {
-                    p.problem { "There was too much to look at all of it. Name a partition, or a moment to begin at." }
+                    p.problem { "The results are incomplete because the size or time limit was reached. Specify a partition or a starting position." }
                 }
                 @if !read.leaderless.is_empty() {
-                    p.problem { "Partitions without a leader are left out: " (ids(&read.leaderless)) "." }
+                    p.problem { "Skipped partitions that have no leader: " (ids(&read.leaderless)) "." }
                 }
                 (table(&read.messages, format, decoded))
-                @if read.is_full { p.quiet.full { "Only " (read.messages.len()) " messages are shown. From leads to others." } }
+                @if read.is_full { p.quiet.full { "Only " (read.messages.len()) " records are shown. Change the From field to see others." } }
             }
         }
     };
@@ -200,7 +200,7 @@ fn table(messages: &[Message], format: Format, decoded: &Decoded) -> Markup {
                 }
             } } }
         } }
-        @if messages.is_empty() { (empty("There is no such message.", "An earlier moment, or fewer words to look for, may find some.")) }
+        @if messages.is_empty() { (empty("No records found.", "Try an earlier starting position or a less specific filter.")) }
     }
 }
 
@@ -217,14 +217,14 @@ pub(super) fn produce(
             Some(Err(why)) => { p.problem role="alert" { (why) } }
             Some(Ok((partition, offset))) => {
                 p.note role="status" { "Written to partition " (partition) " at offset " (offset) ". "
-                    a href={ (path(topic, "")) "?partition=" (partition) "&from=" (offset) } { "Show it" } }
+                    a href={ (path(topic, "")) "?partition=" (partition) "&from=" (offset) } { "View the record" } }
             }
         }
         form method="post" action=(path(topic, "/produce")) {
             label { "Key" input name="key" value=(word("key")) placeholder="none" size="30"; }
-            label { "Partition" input name="partition" value=(word("partition")) placeholder="by the key" size="9" inputmode="numeric"; }
+            label { "Partition" input name="partition" value=(word("partition")) placeholder="by key" size="9" inputmode="numeric"; }
             label.whole { "Value" textarea name="value" spellcheck="false" { (word("value")) } }
-            label.whole { "Headers, a line each: name=value" textarea name="headers" spellcheck="false" rows="2" { (word("headers")) } }
+            label.whole { "Headers (one name=value per line)" textarea name="headers" spellcheck="false" rows="2" { (word("headers")) } }
             button.first { "Write" }
         }
     };

@@ -1,4 +1,4 @@
-//! What is shown of topics: out of this node's metadata, and where their partitions begin and end from the leaders.
+//! The data behind the topic pages: this node's metadata, plus start and end offsets from the partition leaders.
 
 use std::collections::BTreeMap;
 

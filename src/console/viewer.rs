@@ -1,4 +1,4 @@
-//! Who looks at the console, and what they may see there: what the cluster's ACLs let them see as a client.
+//! Authenticates console users and authorizes their requests with the same ACLs that apply to them as Kafka clients.
 
 use core::net::IpAddr;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl Viewer {
     pub(super) fn name(&self) -> Option<&str> {
         match &self.visitor {
             Visitor::Anybody => None,
-            Visitor::Owner => Some("the owner of the data"),
+            Visitor::Owner => Some("data directory owner"),
             Visitor::User(principal) => Some(principal.name()),
         }
     }
@@ -95,7 +95,7 @@ pub(super) async fn admit(
     next: Next,
 ) -> Response {
     if !request.method().is_safe() && !is_of_own_page(request.headers()) {
-        let told = "this was sent by a page of another site\n";
+        let told = "cross-site request rejected\n";
         return (StatusCode::FORBIDDEN, told).into_response();
     }
     let shown = request.headers().get(header::AUTHORIZATION);
@@ -114,7 +114,7 @@ pub(super) async fn admit(
                 .admit(&from.ip().to_string(), Instant::now())
             {
                 let (path, reason) = (request.uri().path(), refused.why());
-                tracing::warn!(client = %from, path, reason, unlogged, "the console was refused");
+                tracing::warn!(client = %from, path, reason, unlogged, "console request rejected");
             }
             return state.access.refuse(refused, guesses).await;
         }
@@ -124,8 +124,8 @@ pub(super) async fn admit(
         let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
         let image = state.node.get().map(|node| node.metadata());
         if !is_own_name(host, image.as_deref()) {
-            let told = "who opens the console by a name has to log in, or name it in advertised.listeners; \
-                an address, localhost and names without a dot need neither\n";
+            let told = "to open the console under this host name, require login or add the name to advertised.listeners; \
+             IP addresses, localhost and host names without a dot are always accepted\n";
             return (StatusCode::FORBIDDEN, told).into_response();
         }
     }

@@ -1,4 +1,4 @@
-//! Brokers as the cluster sees them.
+//! Collects the state, replica counts and health of brokers.
 
 use std::collections::BTreeMap;
 

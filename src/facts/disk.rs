@@ -1,4 +1,4 @@
-//! The log directories of all brokers, and how long the topics that fill them are kept.
+//! Collects the disk usage of all log directories, and the retention of the largest topics in those that are full.
 
 use std::collections::{BTreeMap, BTreeSet};
 

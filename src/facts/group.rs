@@ -1,4 +1,4 @@
-//! A consumer group, looked at once or twice.
+//! Collects the state of a consumer group. If one sample does not explain its lag, a second one shows whether it is making progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! Fills the facts of `explain` by a client of a cluster: dohle's own, or any other Kafka, which tells less.
+//! Collects the facts that `explain` analyzes, using a Kafka client. It works with any Kafka cluster; dohle brokers report more.
 //!
-//! Decides nothing. What only dohle's brokers tell (`explain/inside.rs`) is left out where they do not.
+//! This module draws no conclusions. Facts that only dohle brokers report (`explain/inside.rs`) are omitted when unavailable.
 
 mod broker;
 mod damage;
@@ -40,7 +40,8 @@ pub async fn soon<T>(
     asked: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
     let answer = tokio::time::timeout(ANSWER_WITHIN, asked).await;
-    answer.map_err(|_| ClientError::Other("a broker does not answer".to_owned()))?
+    answer
+        .map_err(|_| ClientError::Other("timed out waiting for a broker to respond".to_owned()))?
 }
 
 /// What one broker tells of itself. `None`: it is no dohle, or does not tell this user.

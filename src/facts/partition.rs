@@ -1,4 +1,4 @@
-//! Partitions with their replicas, and who of these is there.
+//! Collects the leader, replicas and ISR of partitions, and which of those brokers are alive.
 
 use std::collections::BTreeSet;
 

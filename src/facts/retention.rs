@@ -1,4 +1,4 @@
-//! A topic's retention, and the first record of each partition that it does not reach.
+//! Collects a topic's retention options and, for each partition, the first record that has not expired.
 
 use jiff::Timestamp;
 

@@ -1,4 +1,4 @@
-//! `kafka-acls`: who may do what.
+//! `kafka-acls`: lists, adds and removes ACLs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! `kafka-broker-api-versions`: which requests each broker takes, in which versions, and which of them this program would use.
+//! `kafka-broker-api-versions`: lists the API versions that each broker supports, and the version this program would use.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

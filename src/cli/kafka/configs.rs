@@ -1,5 +1,4 @@
-//! `kafka-configs`: options of topics, brokers, groups and client metrics. Users, clients and addresses have quotas, and users their SCRAM
-//! passwords: those are in `quotas`.
+//! `kafka-configs`: the options of topics, brokers, groups and client metrics. Quotas and SCRAM credentials are handled in `quotas`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

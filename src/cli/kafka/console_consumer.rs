@@ -1,6 +1,6 @@
-//! `kafka-console-consumer`: records as Kafka's `DefaultMessageFormatter` writes them.
+//! `kafka-console-consumer`: prints records in the format of Kafka's `DefaultMessageFormatter`.
 //!
-//! Without `--group` it joins none, and so it leaves no group of its own behind.
+//! Without `--group` it does not join a group, so it leaves no temporary group behind.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
@@ -315,7 +315,7 @@ impl Type {
             "Long" | "Integer" | "Short" => Ok(Self::Integer),
             "Double" | "Float" => Ok(Self::Real),
             _ => Err(Ended::usage(format!(
-                "{class}: classes of Java cannot be loaded"
+                "{class}: dohle cannot load Java classes"
             ))),
         }
     }
@@ -349,7 +349,7 @@ impl Format {
             Some(class) if class.ends_with(".NoOpMessageFormatter") => true,
             Some(class) => {
                 return Err(Ended::usage(format!(
-                    "{class}: classes of Java cannot be loaded"
+                    "{class}: dohle cannot load Java classes"
                 )));
             }
         };

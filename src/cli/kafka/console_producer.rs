@@ -1,4 +1,4 @@
-//! `kafka-console-producer`: each line of the input is a record, by the rules of Kafka's `LineMessageReader`.
+//! `kafka-console-producer`: writes each line of standard input as a record, parsed like Kafka's `LineMessageReader` does.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
         .is_some_and(|class| !class.ends_with(".LineMessageReader"))
     {
         return Err(Ended::usage(
-            "line-reader: classes of Java cannot be loaded; lines are read as by org.apache.kafka.tools.LineMessageReader",
+            "line-reader: dohle cannot load Java classes; only org.apache.kafka.tools.LineMessageReader is supported",
         ));
     }
     for (old, new) in [

@@ -1,4 +1,4 @@
-//! `kafka-consumer-groups`. As by Kafka's tool a group that is not there is told and ends with status 0.
+//! `kafka-consumer-groups`. Like Kafka's tool, it reports a missing group but exits with status 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 

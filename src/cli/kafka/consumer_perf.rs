@@ -1,4 +1,4 @@
-//! `kafka-consumer-perf-test`: reads records as fast as they come, and says how fast that was. It joins a group only where one is named.
+//! `kafka-consumer-perf-test`: consumes as fast as possible and reports the throughput. It joins a group only if one is specified.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! `kafka-delete-records`: the beginning of partitions is cut off before offsets that a file names.
+//! `kafka-delete-records`: deletes the records before the offsets listed in a JSON file.
 
 use std::collections::BTreeMap;
 

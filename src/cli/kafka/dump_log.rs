@@ -1,4 +1,4 @@
-//! `kafka-dump-log`: what is in the files of a partition, without a broker. It only reads.
+//! `kafka-dump-log`: prints the contents of a partition's files. It needs no broker and modifies nothing.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -58,14 +58,14 @@ impl Wanted {
         for (option, what) in [
             (
                 "cluster-metadata-decoder",
-                "metadata logs of KRaft; dohle status shows dohle's ensemble",
+                "KRaft metadata logs; use `dohle status` to inspect the ensemble",
             ),
-            ("remote-log-metadata-decoder", "tiered storage"),
-            ("share-group-state-decoder", "share groups"),
+            ("remote-log-metadata-decoder", "tiered storage metadata"),
+            ("share-group-state-decoder", "share group state"),
         ] {
             if given.has(option) {
                 return Err(Ended::usage(format!(
-                    "{option}: this program does not read {what}"
+                    "{option}: dohle cannot decode {what}"
                 )));
             }
         }
@@ -315,7 +315,7 @@ fn entries<const SIZE: usize>(bytes: &[u8]) -> impl Iterator<Item = [u8; SIZE]> 
 fn check_sanity(path: &Path, bytes: &[u8], size: usize) -> Done {
     if !bytes.len().is_multiple_of(size) {
         return Err(damaged(format!(
-            "{} has {} bytes, which is no multiple of {size}",
+            "{} has {} bytes, which is not a multiple of {size}",
             path.display(),
             bytes.len()
         )));

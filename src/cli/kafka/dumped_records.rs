@@ -1,4 +1,4 @@
-//! What `kafka-dump-log` shows of a record's key and value: text and numbers, or the records of coordinators as JSON with Kafka's field names.
+//! Decodes record keys and values for `kafka-dump-log`: as text or numbers, or, for coordinator records, as JSON with Kafka's field names.
 
 mod streams;
 

@@ -1,4 +1,4 @@
-//! The options of Kafka's own tools, in the forms that these take: `--name value`, `--name=value`, in any order, some of them many times.
+//! Parses flags the way Kafka's tools do: `--name value` or `--name=value`, in any order, some of them repeatable.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;

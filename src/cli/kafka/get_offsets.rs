@@ -1,4 +1,4 @@
-//! `kafka-get-offsets`.
+//! `kafka-get-offsets`: prints the earliest or latest offsets of partitions, or their offsets at a timestamp.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Errors in the words of Kafka's Java client, by whose class names scripts tell them apart.
+//! Formats errors like Kafka's Java client, because scripts match on the exception class names.
 
 use dohle::client::{ClientError, Refusal};
 use dohle::error::ErrorCode;

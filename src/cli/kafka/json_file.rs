@@ -1,4 +1,4 @@
-//! The JSON files that tell Kafka's tools which partitions they are about.
+//! Reads the JSON files in which Kafka's tools accept lists of partitions.
 
 use std::collections::BTreeSet;
 

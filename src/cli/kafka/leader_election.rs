@@ -1,4 +1,4 @@
-//! `kafka-leader-election`: partitions are led by their preferred replicas again, or by whoever is left.
+//! `kafka-leader-election`: triggers a preferred or unclean leader election.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! `kafka-log-dirs`: what lies in the log directories of brokers, as one JSON object.
+//! `kafka-log-dirs`: prints the contents of the brokers' log directories as one JSON object.
 
 use std::collections::BTreeSet;
 

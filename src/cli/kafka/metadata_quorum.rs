@@ -1,4 +1,4 @@
-//! `kafka-metadata-quorum`: the voters and observers of the ensemble, and how they are changed.
+//! `kafka-metadata-quorum`: describes the ensemble's voters and observers, and adds and removes voters.
 
 use std::fmt::Write as _;
 

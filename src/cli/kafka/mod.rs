@@ -1,6 +1,6 @@
-//! `dohle` under the names of Apache Kafka's tools: the same options, columns, values and exit status, so that scripts go on as they are.
+//! Drop-in replacements for Apache Kafka's tools, with the same flags, output and exit status, so that existing scripts keep working.
 //!
-//! Which tool it is says the name that the program was started by, with `.sh` behind it or without. What is different on purpose is in
+//! The name under which the program is invoked, with or without `.sh`, selects the tool. Intentional differences are listed in
 //! `docs/command-line.md`.
 
 mod acls;
@@ -251,7 +251,10 @@ pub fn install(dir: &Path) -> Result<(), String> {
             match std::fs::symlink_metadata(&link) {
                 Ok(found) if found.is_symlink() => std::fs::remove_file(&link).map_err(failed)?,
                 Ok(_) => {
-                    complain(&format!("{} is there already and stays", link.display()));
+                    complain(&format!(
+                        "{} already exists and is not a symbolic link; skipping it",
+                        link.display()
+                    ));
                     continue;
                 }
                 Err(_) => {}

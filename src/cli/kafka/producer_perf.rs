@@ -1,4 +1,4 @@
-//! `kafka-producer-perf-test`: writes records as fast as asked, or as fast as it goes, and says how long they took.
+//! `kafka-producer-perf-test`: produces at a given rate, or as fast as possible, and reports throughput and latency.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -76,7 +76,7 @@ impl Payload {
                 "one of the arguments --record-size --payload-file --payload-monotonic is required",
             )),
             _ => Err(usage(
-                "--record-size, --payload-file and --payload-monotonic exclude each other",
+                "--record-size, --payload-file and --payload-monotonic are mutually exclusive",
             )),
         }
     }

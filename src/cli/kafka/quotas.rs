@@ -1,4 +1,4 @@
-//! The part of `kafka-configs` that is about users, clients and addresses: their quotas, and the SCRAM passwords of users.
+//! The part of `kafka-configs` that handles quotas for users, clients and IP addresses, and SCRAM credentials.
 
 use std::collections::BTreeMap;
 

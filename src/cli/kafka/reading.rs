@@ -1,4 +1,4 @@
-//! What `kafka-console-consumer` and `kafka-consumer-perf-test` read: all partitions of their topics, or their share as members of a group.
+//! The consumer behind `kafka-console-consumer` and `kafka-consumer-perf-test`. It reads all partitions of the topics, or its assignment in a group.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

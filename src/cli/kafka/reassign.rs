@@ -1,4 +1,4 @@
-//! `kafka-reassign-partitions`: partitions move to other brokers, or to other log directories. Whatever is wrong is told on the standard output.
+//! `kafka-reassign-partitions`: moves partitions to other brokers or log directories. Errors are printed to standard output.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The files of `kafka-reassign-partitions`, and what follows from them: which replicas copy, and so are throttled. Pure.
+//! Parses the JSON files of `kafka-reassign-partitions`, and determines which replicas take part in a move and must be throttled. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

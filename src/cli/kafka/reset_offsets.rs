@@ -1,4 +1,4 @@
-//! `kafka-consumer-groups --reset-offsets`: where groups go on, by options or by the plan of a file.
+//! `kafka-consumer-groups --reset-offsets`: resets group offsets as specified by flags or by a plan file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,7 +75,7 @@ enum Target {
 }
 
 fn target(given: &Given) -> Result<Target, Ended> {
-    let wrong = |option: &str| Ended::usage(format!("The value of {option} is none"));
+    let wrong = |option: &str| Ended::usage(format!("Invalid value for option {option}"));
     if let Some(shift) = given.number("shift-by")? {
         return Ok(Target::ShiftBy(shift));
     }
@@ -247,7 +247,9 @@ fn read_plan(
             Some((group, partition, offset.parse().ok()?))
         });
         let (group, partition, offset) = entry.ok_or_else(|| {
-            Ended::failed(format!("{file}: {line} is not topic,partition,offset"))
+            Ended::failed(format!(
+                "{file}: invalid line {line}; expected topic,partition,offset"
+            ))
         })?;
         plan.entry(group.to_owned())
             .or_default()

@@ -1,4 +1,4 @@
-//! Columns between tabs, each as wide as its widest cell: how the newer ones of Kafka's tools print tables.
+//! Prints tables like the newer Kafka tools: tab-separated columns, each padded to its widest cell.
 
 pub fn tabs(head: &[&str], rows: &[Vec<String>]) -> String {
     let head: Vec<String> = head.iter().map(|name| (*name).to_owned()).collect();

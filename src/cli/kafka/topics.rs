@@ -1,4 +1,4 @@
-//! `kafka-topics`.
+//! `kafka-topics`: lists, describes, creates, alters and deletes topics.
 
 use std::collections::BTreeSet;
 

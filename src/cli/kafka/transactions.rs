@@ -1,4 +1,4 @@
-//! `kafka-transactions`: who writes in transactions, what hangs, and how it is ended.
+//! `kafka-transactions`: lists and describes transactions and producers, and finds and aborts hanging transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 

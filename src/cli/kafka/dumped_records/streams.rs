@@ -1,4 +1,4 @@
-//! The records of streams groups, as Kafka's tool prints them.
+//! Decodes the coordinator records of streams groups in the format of Kafka's tool.
 
 use std::sync::Arc;
 
