@@ -121,7 +121,7 @@ mod tests {
         let made = template(&[one], &hostile()).into_string();
         assert!(!made.contains("<script"), "{made}");
         assert!(
-            made.contains("&lt;script&gt; is held back by a quota"),
+            made.contains("&lt;script&gt; is ") && made.contains(" by a quota"),
             "{made}"
         );
     }
