@@ -1,4 +1,4 @@
-# Each alert of config/alerts.yml, shown to be silent and then to fire: promtool test rules compat-tests/alerts.test.yml
+# Checks that each alert in config/alerts.yml is silent at first and then fires. Run: promtool test rules compat-tests/alerts.test.yml
 rule_files: [../config/alerts.yml]
 evaluation_interval: 1m
 tests:
@@ -12,7 +12,7 @@ tests:
         alertname: ServerDown
         exp_alerts:
           - exp_labels: {severity: page, job: "dohle", instance: "kafka-1:9404"}
-            exp_annotations: {summary: "kafka-1:9404 does not answer"}
+            exp_annotations: {summary: "kafka-1:9404  is not responding"}
   - name: PartitionsWithoutLeader
     interval: 1m
     input_series:
@@ -26,7 +26,7 @@ tests:
         alertname: PartitionsWithoutLeader
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "3 partitions can be neither written nor read"}
+            exp_annotations: {summary: "3 partitions have no leader and cannot be read or written"}
   - name: TooFewReplicasInSync
     interval: 1m
     input_series:
@@ -39,7 +39,7 @@ tests:
         alertname: TooFewReplicasInSync
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "2 partitions refuse producers with acks=all"}
+            exp_annotations: {summary: "2 partitions have too few in-sync replicas and reject acks=all writes"}
   - name: NoClusterLeader
     interval: 1m
     input_series:
@@ -51,7 +51,7 @@ tests:
         alertname: NoClusterLeader
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "0 servers lead the cluster: topics and options cannot be changed"}
+            exp_annotations: {summary: "0 nodes report being the ensemble leader (expected 1): topics and options cannot be changed"}
   - name: LogDirectoryFailed
     interval: 1m
     input_series:
@@ -73,7 +73,7 @@ tests:
         alertname: DiskStalled
         exp_alerts:
           - exp_labels: {severity: page, dir: "/data", instance: "kafka-1:9404"}
-            exp_annotations: {summary: "/data on kafka-1:9404 hangs or is very slow"}
+            exp_annotations: {summary: "/data on kafka-1:9404 is stalled: the disk is hanging or very slow"}
   - name: DiskFull
     interval: 1m
     input_series:
@@ -84,7 +84,7 @@ tests:
         alertname: DiskFull
         exp_alerts:
           - exp_labels: {severity: page, dir: "/data", instance: "kafka-1:9404"}
-            exp_annotations: {summary: "/data on kafka-1:9404 refuses producers"}
+            exp_annotations: {summary: "/data on kafka-1:9404 is out of disk space and rejects produce requests"}
   - name: DiskFullSoon
     interval: 1m
     input_series:
@@ -107,7 +107,7 @@ tests:
         alertname: ServerNotReady
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "kafka-1:9404"}
-            exp_annotations: {summary: "kafka-1:9404 runs, and the cluster does without it: its /health/ready says why"}
+            exp_annotations: {summary: "kafka-1:9404 is running but not ready: see its /health/ready for the reason"}
   - name: UnderReplicated
     interval: 1m
     input_series:
@@ -118,7 +118,7 @@ tests:
         alertname: UnderReplicated
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "4 partitions lack a replica"}
+            exp_annotations: {summary: "4 partitions are under-replicated"}
   - name: RecordsLost
     interval: 1m
     input_series:
@@ -129,7 +129,7 @@ tests:
         alertname: RecordsLost
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "kafka-1:9404"}
-            exp_annotations: {summary: "kafka-1:9404 leads partitions without all of their records, after an unclean election"}
+            exp_annotations: {summary: "kafka-1:9404 became a partition leader in an unclean election: records were lost"}
   - name: CertificateEndsSoon
     interval: 1m
     input_series:
@@ -140,7 +140,7 @@ tests:
         alertname: CertificateEndsSoon
         exp_alerts:
           - exp_labels: {severity: ticket, listener: "SSL", instance: "kafka-1:9404"}
-            exp_annotations: {summary: "The certificate of SSL on kafka-1:9404 ends within two weeks"}
+            exp_annotations: {summary: "The certificate of SSL on kafka-1:9404 expires within two weeks"}
   - name: NotCompacted
     interval: 1m
     input_series:
@@ -151,7 +151,7 @@ tests:
         alertname: NotCompacted
         exp_alerts:
           - exp_labels: {severity: ticket, directory: "/data", instance: "kafka-1:9404"}
-            exp_annotations: {summary: "Compacted topics on kafka-1:9404 grow"}
+            exp_annotations: {summary: "Log compaction is failing on kafka-1:9404: compacted topics keep growing"}
   - name: TransactionHangs
     interval: 1m
     input_series:
@@ -162,7 +162,7 @@ tests:
         alertname: TransactionHangs
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "kafka-1:9404"}
-            exp_annotations: {summary: "Consumers that read only what is committed are held up on 1 partitions"}
+            exp_annotations: {summary: "Hanging transactions block read_committed consumers on 1 partitions"}
   - name: ConnectionsRefused
     interval: 1m
     input_series:
@@ -173,7 +173,7 @@ tests:
         alertname: ConnectionsRefused
         exp_alerts:
           - exp_labels: {severity: ticket, limit: "max.connections", instance: "kafka-1:9404"}
-            exp_annotations: {summary: "kafka-1:9404 refuses connections: max.connections"}
+            exp_annotations: {summary: "kafka-1:9404 is refusing connections because of the limit max.connections"}
   - name: LogDamageNotRepaired
     interval: 1m
     input_series:
@@ -184,7 +184,7 @@ tests:
         alertname: LogDamageNotRepaired
         exp_alerts:
           - exp_labels: {severity: page, status: "no_copy", instance: "kafka-1:9404"}
-            exp_annotations: {summary: "2 damaged replicas on kafka-1:9404 are not repaired (no_copy): run dohle explain"}
+            exp_annotations: {summary: "2 damaged replicas on kafka-1:9404 have not been repaired (no_copy): run dohle explain"}
   - name: LogDamageFound
     interval: 1m
     input_series:
@@ -216,4 +216,4 @@ tests:
         alertname: ScrubOverdue
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "never"}
-            exp_annotations: {summary: "never has not verified all its logs for two weeks"}
+            exp_annotations: {summary: "never has not completed a scrub of its logs in two weeks"}

@@ -1,5 +1,5 @@
-# Alerts for Prometheus: docs/monitoring.md says what to do about each.
-# What a server says that has lost the quorum is not counted: others may have taken over what it led. It has alerts of its own.
+# Prometheus alerting rules. docs/monitoring.md explains how to respond to each alert.
+# Partition alerts ignore nodes that have lost the quorum, because other brokers may have taken over their partitions. Separate alerts cover those nodes.
 groups:
   - name: dohle
     rules:
@@ -7,22 +7,22 @@ groups:
         expr: up{job="dohle"} == 0
         for: 1m
         labels: {severity: page}
-        annotations: {summary: "{{ $labels.instance }} does not answer"}
+        annotations: {summary: "{{ $labels.instance }}  is not responding"}
       - alert: PartitionsWithoutLeader
         expr: max(dohle_leaderless_partitions unless on (instance) dohle_ready == 0) > 0
         for: 1m
         labels: {severity: page}
-        annotations: {summary: "{{ $value }} partitions can be neither written nor read"}
+        annotations: {summary: "{{ $value }} partitions have no leader and cannot be read or written"}
       - alert: TooFewReplicasInSync
         expr: sum(dohle_under_min_isr_partitions unless on (instance) dohle_ready == 0) > 0
         for: 1m
         labels: {severity: page}
-        annotations: {summary: "{{ $value }} partitions refuse producers with acks=all"}
+        annotations: {summary: "{{ $value }} partitions have too few in-sync replicas and reject acks=all writes"}
       - alert: NoClusterLeader
         expr: sum(dohle_zab_role{role="leader"}) != 1
         for: 1m
         labels: {severity: page}
-        annotations: {summary: "{{ $value }} servers lead the cluster: topics and options cannot be changed"}
+        annotations: {summary: "{{ $value }} nodes report being the ensemble leader (expected 1): topics and options cannot be changed"}
       - alert: LogDirectoryFailed
         expr: dohle_log_dir_online == 0
         labels: {severity: page}
@@ -31,16 +31,16 @@ groups:
         expr: dohle_log_dir_stalled == 1
         for: 1m
         labels: {severity: page}
-        annotations: {summary: "{{ $labels.dir }} on {{ $labels.instance }} hangs or is very slow"}
+        annotations: {summary: "{{ $labels.dir }} on {{ $labels.instance }} is stalled: the disk is hanging or very slow"}
       - alert: DiskFull
         expr: dohle_log_dir_full == 1
         labels: {severity: page}
-        annotations: {summary: "{{ $labels.dir }} on {{ $labels.instance }} refuses producers"}
+        annotations: {summary: "{{ $labels.dir }} on {{ $labels.instance }} is out of disk space and rejects produce requests"}
       - alert: LogDamageNotRepaired
         expr: dohle_log_damaged_replicas > 0
         for: 10m
         labels: {severity: page}
-        annotations: {summary: "{{ $value }} damaged replicas on {{ $labels.instance }} are not repaired ({{ $labels.status }}): run dohle explain"}
+        annotations: {summary: "{{ $value }} damaged replicas on {{ $labels.instance }} have not been repaired ({{ $labels.status }}): run dohle explain"}
       - alert: DiskFullSoon
         expr: predict_linear(dohle_log_dir_free_bytes[6h], 2 * 86400) < dohle_log_dir_min_free_bytes
         for: 30m
@@ -49,46 +49,46 @@ groups:
       - alert: MetadataDamaged
         expr: dohle_metadata_damage_total > 0
         labels: {severity: ticket}
-        annotations: {summary: "{{ $labels.instance }} has found damaged metadata ({{ $labels.kind }}) since its start: read its log and check its disk"}
+        annotations: {summary: "{{ $labels.instance }} has found damaged metadata ({{ $labels.kind }}) since startup: read its log and check its disk"}
       - alert: LogDamageFound
-        # Damage that is found at startup precedes the first scrape, so it is no increase.
+        # Damage found at startup is counted before the first scrape, so increase() misses it.
         expr: increase(dohle_log_damage_found_total[1h]) > 0 or (dohle_log_damage_found_total > 0 and time() - process_start_time_seconds < 3600)
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.instance }} has found damaged log files: read its log and check its disk"}
       - alert: ScrubOverdue
         expr: time() - (dohle_log_scrub_last_pass_time_seconds > 0 or (process_start_time_seconds and dohle_log_scrub_last_pass_time_seconds)) > 14 * 86400
         labels: {severity: ticket}
-        annotations: {summary: "{{ $labels.instance }} has not verified all its logs for two weeks"}
+        annotations: {summary: "{{ $labels.instance }} has not completed a scrub of its logs in two weeks"}
       - alert: ServerNotReady
         expr: dohle_ready == 0
         for: 5m
         labels: {severity: ticket}
-        annotations: {summary: "{{ $labels.instance }} runs, and the cluster does without it: its /health/ready says why"}
+        annotations: {summary: "{{ $labels.instance }} is running but not ready: see its /health/ready for the reason"}
       - alert: UnderReplicated
         expr: sum(dohle_under_replicated_partitions unless on (instance) dohle_ready == 0) > 0
         for: 15m
         labels: {severity: ticket}
-        annotations: {summary: "{{ $value }} partitions lack a replica"}
+        annotations: {summary: "{{ $value }} partitions are under-replicated"}
       - alert: RecordsLost
         expr: increase(dohle_unclean_elections_total[10m]) > 0
         labels: {severity: ticket}
-        annotations: {summary: "{{ $labels.instance }} leads partitions without all of their records, after an unclean election"}
+        annotations: {summary: "{{ $labels.instance }} became a partition leader in an unclean election: records were lost"}
       - alert: CertificateEndsSoon
         expr: dohle_certificate_end_time_seconds - time() < 14 * 86400
         labels: {severity: ticket}
-        annotations: {summary: "The certificate of {{ $labels.listener }} on {{ $labels.instance }} ends within two weeks"}
+        annotations: {summary: "The certificate of {{ $labels.listener }} on {{ $labels.instance }} expires within two weeks"}
       - alert: NotCompacted
         expr: dohle_log_cleaner_uncleanable_partitions > 0 or dohle_log_cleaner_dead_threads > 0
         for: 15m
         labels: {severity: ticket}
-        annotations: {summary: "Compacted topics on {{ $labels.instance }} grow"}
+        annotations: {summary: "Log compaction is failing on {{ $labels.instance }}: compacted topics keep growing"}
       - alert: TransactionHangs
         expr: dohle_partitions_with_late_transactions > 0
         for: 5m
         labels: {severity: ticket}
-        annotations: {summary: "Consumers that read only what is committed are held up on {{ $value }} partitions"}
+        annotations: {summary: "Hanging transactions block read_committed consumers on {{ $value }} partitions"}
       - alert: ConnectionsRefused
         expr: increase(dohle_connections_refused_total[5m]) > 0
         for: 10m
         labels: {severity: ticket}
-        annotations: {summary: "{{ $labels.instance }} refuses connections: {{ $labels.limit }}"}
+        annotations: {summary: "{{ $labels.instance }} is refusing connections because of the limit {{ $labels.limit }}"}

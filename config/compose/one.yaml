@@ -1,4 +1,4 @@
-# One broker. Programs on the host connect to localhost:9092, other services of this file to kafka:9092.
+# One broker. Programs on the host connect to localhost:9092, other services in this file to kafka:9092.
 #
 #   docker compose -f config/compose/one.yaml up
 services:

@@ -1,11 +1,11 @@
-# Three brokers. Programs on the host connect to localhost:9092, other services of this file to kafka-1:9092.
+# Three brokers. Programs on the host connect to localhost:9092, other services in this file to kafka-1:9092.
 #
 #   docker compose -f config/compose/three.yaml up
 #
 # The host reaches all brokers as localhost, so each broker has its own port, with the same number inside and outside.
 x-options: &options
   KAFKA_ENSEMBLE_VOTERS: 1@kafka-1:9192,2@kafka-2:9192,3@kafka-3:9192
-  # Only the services in this file can reach their network.
+  # Peer connections need no authentication here: only the services in this file are on this network.
   KAFKA_ENSEMBLE_PLAINTEXT: "true"
   KAFKA_DEFAULT_REPLICATION_FACTOR: 3
   KAFKA_MIN_INSYNC_REPLICAS: 2

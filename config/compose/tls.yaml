@@ -1,4 +1,4 @@
-# One broker with TLS and passwords. Programs on the host connect to localhost:9093, other services of this file to kafka:9093, as
+# One broker with TLS and passwords. Programs on the host connect to localhost:9093, other services in this file to kafka:9093, as
 # the user admin with the password admin-secret.
 #
 # Create the certificate first. Clients have to trust server.pem.
@@ -13,7 +13,7 @@ services:
     image: dohle
     environment:
       KAFKA_LISTENERS: SASL_SSL://:9093
-      # The names in the certificate: for other services, and for programs on the host.
+      # Both names are in the certificate: kafka for other services, localhost for programs on the host.
       KAFKA_ADVERTISED_LISTENERS: SASL_SSL://kafka:9093
       KAFKA_ADVERTISED_PUBLISHED_HOST: localhost
       KAFKA_SSL_KEYSTORE_FILENAME: keystore.pem

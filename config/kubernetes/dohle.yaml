@@ -8,13 +8,13 @@ metadata:
   name: dohle
   labels: {app: dohle}
 spec:
-  # Clients can still read when the brokers have lost their quorum. A starting broker refuses them, and they try another.
+  # Clients can still read when the brokers have lost their quorum. A broker that is starting refuses connections, so clients try another.
   publishNotReadyAddresses: true
   selector: {app: dohle}
   ports:
     - {name: kafka, port: 9092}
 ---
-# Gives each broker a name. The brokers need these names to find each other before they are ready.
+# Gives each broker a DNS name. The brokers need these names to find each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -58,7 +58,7 @@ spec:
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # A stop takes at most shutdown.timeout.ms.
+      # A clean shutdown takes at most shutdown.timeout.ms.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true

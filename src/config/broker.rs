@@ -1,4 +1,4 @@
-//! A broker's options: defaults, the file, the command line, and what is changed while running.
+//! A broker's effective options, layered from the defaults, the file, the command line and dynamic changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -228,7 +228,7 @@ impl BrokerConfig {
         let mut config = self.before_changes();
         for (name, value) in cluster.iter().chain(node) {
             if let Some(Err(error)) = config.options.set(name, value) {
-                tracing::warn!(%error, "a dynamic option is ignored");
+                tracing::warn!(%error, "ignoring an invalid dynamic option");
             }
         }
         config.cluster = Arc::new(cluster.clone());

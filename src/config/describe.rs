@@ -1,4 +1,4 @@
-//! Options as DescribeConfigs shows them: value, source, and every place a value could come from.
+//! Options as DescribeConfigs reports them: the value, its source, and the synonyms that could supply a value.
 
 use super::broker_options::BROKER_OPTIONS;
 use super::options::{OptionSpec, UpdateMode};

@@ -1,5 +1,5 @@
-//! What an operator can hardly have meant: values that are taken as they stand, as Kafka takes them, and say something else than they
-//! look like. What several options say together is judged in `broker/doubts.rs`.
+//! Warnings about single values that are probably mistakes. Like Kafka, dohle takes these values literally, so they do not mean what
+//! they appear to. `broker/doubts.rs` checks combinations of options.
 
 use super::broker_options::BROKER_OPTIONS;
 use super::security::own_option;
@@ -51,7 +51,7 @@ fn doubled_backslashes(config: &BrokerConfig) -> impl Iterator<Item = String> {
         let own = of_listeners.find_map(|(own, value)| (own == name).then_some(value));
         let value = own.or_else(|| Some(config.static_value(name)?.1))?;
         let told =
-            "two backslashes in a variable stay two, although Kafka's images read them as one";
+            "dohle keeps a double backslash in an environment variable, whereas Kafka's images reduce it to one";
         value.contains(r"\\").then(|| format!("{name}: {told}"))
     })
 }
@@ -62,7 +62,7 @@ fn even_voters(config: &BrokerConfig) -> Option<String> {
     let is_even = count.is_multiple_of(2);
     is_even.then(|| {
         format!(
-            "ensemble.voters: of {count} voters {may_fail} may fail, as of {}: an odd number is better",
+            "ensemble.voters: use an odd number of voters: {count} voters tolerate no more failures ({may_fail}) than {} would",
             count - 1
         )
     })
@@ -76,13 +76,13 @@ fn doubt(option: &str, value: &str) -> Option<&'static str> {
     };
     let is_home = |path: &str| path.trim().starts_with("~/");
     if has_around('"') || has_around('\'') {
-        Some("the quotation marks are part of the value, leave them out")
+        Some("the quotation marks are treated as part of the value; remove them")
     } else if value.contains(" #") && !TEXTS.contains(&option) {
-        Some("there are no remarks behind a value, the # is part of it")
+        Some("trailing comments are not supported, so the # is treated as part of the value")
     } else if PATHS.contains(&option) && value.split(',').any(is_home) {
-        Some("no shell reads it, ~ is the name of a folder here")
+        Some("~ is not expanded to the home directory, but treated as a directory name")
     } else if option != "ssl.principal.mapping.rules" && TEMPLATES.into_iter().any(is_template) {
-        Some("it looks like a template that nobody has filled in")
+        Some("the value looks like an unexpanded template")
     } else {
         None
     }
@@ -99,17 +99,22 @@ fn super_users(value: &str) -> impl Iterator<Item = String> {
         .filter(|user| !user.is_empty())
         .filter_map(move |user| {
             if user.split(',').skip(1).any(begins) {
-                let told = "semicolons stand between users, not commas, so that this is one user";
+                let told =
+                    "separate users with semicolons, not commas; this entry is read as one user";
                 return Some(format!("super.users: {told}: {user}"));
             }
             let name = match user.split_once(':') {
-                Some(("User", "" | "*")) => return Some(format!("super.users: {user} is nobody")),
+                Some(("User", "" | "*")) => {
+                    return Some(format!("super.users: {user} matches no user"));
+                }
                 Some(("User", name)) if name == name.trim() => return None,
                 Some(("User", name)) => name.trim(),
                 Some((kind, name)) if kind.chars().all(char::is_alphabetic) => name,
                 _ => user,
             };
-            Some(format!("super.users: {user} is nobody; User:{name}?"))
+            Some(format!(
+                "super.users: {user} matches no user; did you mean User:{name}?"
+            ))
         })
 }
 
@@ -123,32 +128,44 @@ mod tests {
         let jaas = "x.PlainLoginModule required user_a=\"a #1\";";
         let table = [
             ("log.dirs", "\"/data\"", "the quotation marks"),
-            ("log.dirs", "/data # the big disk", "there are no remarks"),
-            ("log.dirs", "/a,~/b", "no shell reads"),
-            ("broker.rack", "${RACK}", "it looks like a template"),
-            ("broker.rack", "{{ rack }}", "it looks like a template"),
+            (
+                "log.dirs",
+                "/data # the big disk",
+                "trailing comments are not",
+            ),
+            ("log.dirs", "/a,~/b", "~ is not expanded"),
+            (
+                "broker.rack",
+                "${RACK}",
+                "the value looks like an unexpanded",
+            ),
+            (
+                "broker.rack",
+                "{{ rack }}",
+                "the value looks like an unexpanded",
+            ),
             ("broker.rack", "a${b", ""),
             (
                 "ensemble.voters",
                 "1@a:1,2@b:1",
-                "of 2 voters 0 may fail, as of 1",
+                "use an odd number of voters: 2 voters tolerate no more failures (0) than 1 would",
             ),
             (
                 "ensemble.voters",
                 "1@a:1,2@b:1,3@c:1,4@d:1",
-                "of 4 voters 1 may fail, as of 3",
+                "use an odd number of voters: 4 voters tolerate no more failures (1) than 3 would",
             ),
             ("ensemble.voters", "1@a:1,2@b:1,3@c:1", ""),
             ("log.dirs", "/a b,/c#d", ""),
             ("ssl.keystore.password", "\"hush\"", "the quotation marks"),
             (own, "'hush'", "the quotation marks"),
-            (own, "${HUSH}", "it looks like a template"),
-            ("http.token", "hush # old", "there are no remarks"),
+            (own, "${HUSH}", "the value looks like an unexpanded"),
+            ("http.token", "hush # old", "trailing comments are not"),
             ("sasl.jaas.config", jaas, ""),
             (
                 "sasl.jaas.config",
                 "x.PlainLoginModule required user_a=\"${HUSH}\";",
-                "it looks like a template",
+                "the value looks like an unexpanded",
             ),
             ("ssl.principal.mapping.rules", "RULE:CN=(?<n>.*)/${n}/", ""),
         ];
@@ -193,7 +210,7 @@ mod tests {
             ("Group:a;CN=a:b", &["User:a?", "User:CN=a:b?"]),
             (
                 "User: a;User:;User:*",
-                &["User:a?", "User: is", "User:* is"],
+                &["User:a?", "User: matches no", "User:* matches no"],
             ),
         ] {
             let lines: Vec<String> = super_users(value).collect();

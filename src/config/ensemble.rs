@@ -1,4 +1,4 @@
-//! The ensemble's own types of values: who votes, where a server is reached, and what must not be shown.
+//! Value types for the ensemble's options: voters, node addresses and secrets.
 
 use std::path::PathBuf;
 
@@ -25,7 +25,7 @@ impl OptionValue for Vec<EnsembleVoter> {
                 return Err(malformed());
             }
             if voters.iter().any(|known| known.node == node) {
-                return Err(Refusal::Text(format!("node {node} is named twice")));
+                return Err(Refusal::Text(format!("node {node} is listed twice")));
             }
             let is_there = |known: &&EnsembleVoter| known.host == host && known.port == port;
             if let Some(known) = voters.iter().find(is_there) {
@@ -72,7 +72,7 @@ pub(super) fn malformed(text: &str, form: &str) -> Refusal {
     let port = text.rsplit_once(':').map_or("", |(_, port)| port);
     let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
     Refusal::Text(match is_number && port.parse::<u16>().is_err() {
-        true => format!("{port} is no port: the highest is {}", u16::MAX),
+        true => format!("{port} is not a valid port: the maximum is {}", u16::MAX),
         false => format!("{text} is not of the form {form}"),
     })
 }

@@ -1,9 +1,9 @@
-//! Options in variables of the environment, as the images of Apache Kafka, Confluent and Bitnami name them.
+//! Reads options from environment variables, named as in the Apache Kafka, Confluent and Bitnami images.
 //!
-//! `KAFKA_LOG_RETENTION_MS` and `KAFKA_CFG_LOG_RETENTION_MS` are `log.retention.ms`; two underscores stand for one, three for a
-//! dash. What the scripts of those images make of other variables is made here: passwords in files, users, and listeners that follow
-//! from the advertised ones. Variables with such a name are also set for clients and for Java, so one that names no option is
-//! listed and never refused. Pure: variables in, settings out; files are read by who calls.
+//! `KAFKA_LOG_RETENTION_MS` and `KAFKA_CFG_LOG_RETENTION_MS` both set `log.retention.ms`. Two underscores stand for an underscore, three
+//! for a dash. This module also does the work of those images' scripts: it handles password files and users, and derives listeners from
+//! the advertised ones. Clients and Java use `KAFKA_` variables too, so a variable that names no option is reported but never rejected.
+//! The module does no I/O: the caller supplies the function that reads files.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Group options: what a group sets for itself, between the bounds that the broker's options put to it, and over their values.
+//! Group options. A group's overrides replace the broker's defaults, within the bounds that the broker's options set.
 
 use std::collections::BTreeSet;
 
@@ -114,21 +114,21 @@ pub(super) fn assignment_intervals(broker: &BrokerConfig) -> Result<(), InvalidC
 pub(super) fn unusable(broker: &BrokerConfig) -> Option<(&'static str, String)> {
     let mut assignors = broker.group_consumer_assignors.iter();
     if let Some(unknown) = assignors.find(|name| !CONSUMER_ASSIGNORS.contains(&name.as_str())) {
-        let told = format!("there is no assignor {unknown}: uniform, range");
+        let told = format!("unknown assignor {unknown}: use uniform or range");
         return Some(("group.consumer.assignors", told));
     }
     let session_ms = broker.group_consumer_session_timeout_ms;
-    let told = format!("not less than group.consumer.session.timeout.ms ({session_ms})");
+    let told = format!("must be less than group.consumer.session.timeout.ms ({session_ms})");
     if broker.group_consumer_heartbeat_interval_ms >= session_ms {
         return Some(("group.consumer.heartbeat.interval.ms", told));
     }
     let session_ms = broker.group_streams_session_timeout_ms;
-    let told = format!("not less than group.streams.session.timeout.ms ({session_ms})");
+    let told = format!("must be less than group.streams.session.timeout.ms ({session_ms})");
     if broker.group_streams_heartbeat_interval_ms >= session_ms {
         return Some(("group.streams.heartbeat.interval.ms", told));
     }
     let session_ms = broker.group_share_session_timeout_ms;
-    let told = format!("not less than group.share.session.timeout.ms ({session_ms})");
+    let told = format!("must be less than group.share.session.timeout.ms ({session_ms})");
     let is_silent = broker.group_share_heartbeat_interval_ms >= session_ms;
     is_silent.then_some(("group.share.heartbeat.interval.ms", told))
 }

@@ -1,7 +1,8 @@
-//! The users that Bitnami's image is told of: `KAFKA_CLIENT_USERS=alice,bob` with `KAFKA_CLIENT_PASSWORDS=…`, and the one by which its
-//! brokers log in at each other, who is a user like any other here. Text in, settings out.
+//! Converts the user variables of Bitnami's image into settings: `KAFKA_CLIENT_USERS=alice,bob` with `KAFKA_CLIENT_PASSWORDS=…`, and the
+//! inter-broker user, which is an ordinary user in dohle.
 //!
-//! They may log in by PLAIN, and are the first users of a new cluster for SCRAM. Unlike that image, this one has no default password.
+//! These users can log in with PLAIN, and they become the initial SCRAM users of a new cluster. Unlike Bitnami's image, dohle has no
+//! default password.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! A JAAS file, which Java's users name in `KAFKA_OPTS`: `-Djava.security.auth.login.config=/etc/kafka/kafka_server_jaas.conf`.
+//! Converts a JAAS file into settings. The file is named in `KAFKA_OPTS`: `-Djava.security.auth.login.config=/etc/kafka/kafka_server_jaas.conf`.
 //!
-//! Its section `KafkaServer` holds for every listener, `sasl_ssl.KafkaServer` for one. Of the modules in it the users of PLAIN are taken:
-//! brokers log in at each other by themselves, and the other sections are for clients. Text in, settings out.
+//! The section `KafkaServer` applies to every listener, and a section such as `sasl_ssl.KafkaServer` to one. Only the PLAIN users are
+//! read: brokers authenticate to each other automatically, and the other sections are for clients.
 
 use super::login_module::LoginModule;
 use super::stream_tokenizer::{StreamTokenizer, Token};
@@ -25,7 +25,7 @@ pub(super) fn settings(text: &str) -> Result<Vec<(String, String)>, &'static str
     let mut found = Vec::new();
     while let Some(name) = tokens.next() {
         let (Token::Text(name), Some(Token::Symbol('{'))) = (name, tokens.next()) else {
-            return Err("a section is written Name { … };");
+            return Err("expected a JAAS section of the form Name { … };");
         };
         let modules = modules(&mut tokens)?;
         let Some(option) = option(&name) else {
@@ -46,12 +46,12 @@ fn modules(tokens: &mut StreamTokenizer<'_>) -> Result<Vec<LoginModule>, &'stati
         match tokens.next() {
             Some(Token::Text(class)) => modules.push(LoginModule::behind(class, tokens)?),
             Some(Token::Symbol('}')) => break,
-            _ => return Err("a section has login modules, and ends with };"),
+            _ => return Err("expected a login module or the closing }; of the JAAS section"),
         }
     }
     match tokens.next() {
         Some(Token::Symbol(';')) => Ok(modules),
-        _ => Err("a section ends with };"),
+        _ => Err("a JAAS section must end with };"),
     }
 }
 

@@ -1,8 +1,8 @@
-//! Options of Apache Kafka that are not among dohle's: how Kafka lets them be changed, and what becomes of them here.
+//! Apache Kafka options that dohle does not implement: their update mode in Kafka, and how dohle treats them.
 //!
-//! `kafka_only_options.txt` has a row for each: its name, Kafka's way to change it (`none`: Kafka 4.4 does not have it
-//! either, older ones did, or a class that it loads), and a word that says why it has no effect. An option that dohle
-//! gets goes from there to `broker_options`, which is all that it takes to obey it.
+//! Each row of `kafka_only_options.txt` has the option's name, its update mode in Kafka, and a keyword for the reason why it has no
+//! effect. The mode `none` means that Kafka 4.4 lacks the option too: it belongs to an older version or to a class that Kafka loads.
+//! To implement an option, move it from that file to `broker_options`; loading needs no other change.
 
 use super::options::UpdateMode;
 use super::topic_options::TOPIC_OPTIONS;
@@ -62,7 +62,7 @@ pub(super) fn without_effect(name: &str) -> Option<WithoutEffect> {
 pub(super) fn of_a_plug_in(name: &str) -> WithoutEffect {
     WithoutEffect {
         name: name.to_owned(),
-        reason: "neither dohle nor Apache Kafka has it; it may be for a Java class",
+        reason: "unknown to both dohle and Apache Kafka; possibly an option of a Java plugin",
         topic: "java",
         meant: None,
     }
@@ -135,43 +135,41 @@ fn row(name: &str) -> Option<(&'static str, &'static str)> {
 /// Why an option of this topic changes nothing. The topics `authorizer`, `policy`, `tls` and `sasl` protect: `guard` judges them.
 fn reason(topic: &str) -> &'static str {
     match topic {
-        "absent" => "listeners has no listener of this name",
+        "absent" => "no listener with this name is configured in listeners",
         "authorizer" => "no authorizer is set",
         "capitals" => {
-            "as with Apache Kafka the names of listener and mechanism are in small letters there: listener.name.sasl_ssl.plain.…"
+            "listener and mechanism names must be lowercase in option names, as in Apache Kafka: listener.name.sasl_ssl.plain.…"
         }
-        "client" => "it is an option of clients",
-        "environment" => "no option of a broker has this name",
-        "groups" => "groups have no such option here",
-        "java" | "policy" => "dohle loads no Java classes",
-        "listener" => "dohle has it for all listeners together",
-        "listeners" => {
-            "Apache Kafka has not read it since 3.0: see listeners and advertised.listeners"
-        }
-        "metadata" => "the metadata is in a log of its own in the first of log.dirs",
-        "metrics" => "metrics are served over HTTP: see http.listen",
-        "providers" => "no value refers to what only Java loads",
-        "quorum" => "the controller is a ZAB ensemble: see ensemble.*",
-        "quotas" => "quotas have no such option here",
-        "replication" => "replication has no such option here",
-        "sasl" => "no listener speaks SASL",
-        "sasl-client" => "this server logs in nowhere by SASL",
-        "start" => "read when an ensemble begins, into ensemble.* and node.id",
-        "threads" => "requests have no threads or queues of their own: see worker.threads",
-        "tiers" => "nothing is tiered",
-        "tls" => "no listener speaks TLS",
+        "client" => "this is a client option, not a broker option",
+        "environment" => "no broker option has this name",
+        "groups" => "dohle's group coordinator does not use this option",
+        "java" | "policy" => "dohle does not load Java classes",
+        "listener" => "this option applies to all listeners and cannot be set per listener",
+        "listeners" => "ignored by Apache Kafka since 3.0; use listeners and advertised.listeners",
+        "metadata" => "dohle stores metadata in its own log, in the first directory of log.dirs",
+        "metrics" => "dohle serves metrics over HTTP; see http.listen",
+        "providers" => "dohle does not load Java config providers, and no value refers to one",
+        "quorum" => "dohle uses a ZAB ensemble instead of a KRaft quorum; see ensemble.*",
+        "quotas" => "dohle's quotas do not use this option",
+        "replication" => "dohle's replication does not use this option",
+        "sasl" => "no listener uses SASL",
+        "sasl-client" => "this node does not use these SASL client options",
+        "start" => "read only at startup, to derive ensemble.* and node.id",
+        "threads" => "dohle has no dedicated request threads or queues; see worker.threads",
+        "tiers" => "tiered storage is not supported",
+        "tls" => "no listener uses TLS",
         "token-key" => {
-            "it is called delegation.token.secret.key, without which there are no delegation tokens"
+            "renamed to delegation.token.secret.key; delegation tokens are disabled unless that option is set"
         }
-        "tokens" => "a delegation token that has expired is none at once",
-        "topics" => "it is an option of topics",
-        "transactions" => "transactions have no such option here",
+        "tokens" => "delegation tokens become invalid as soon as they expire",
+        "topics" => "this is a topic option, not a broker option",
+        "transactions" => "dohle's transaction coordinator does not use this option",
         "underscores" => {
-            "no option has this name; write __ for an underscore in a listener's name, and ___ for a dash"
+            "no option has this name; in a listener name, write __ for an underscore and ___ for a dash"
         }
-        "versions" => "Apache Kafka has not had it since 4.0: there is one version of it",
-        "zookeeper" => "there is no ZooKeeper, as in Apache Kafka since 4.0",
-        _ => "nothing here needs it",
+        "versions" => "removed in Apache Kafka 4.0; this version is no longer configurable",
+        "zookeeper" => "dohle does not use ZooKeeper, and neither does Apache Kafka since 4.0",
+        _ => "dohle does not need this option",
     }
 }
 
@@ -218,12 +216,12 @@ pub(super) fn guard(option: &WithoutEffect, config: &BrokerConfig) -> Option<Str
     };
     let needed = match option.topic {
         "authorizer" => authorizes().then_some("the authorizer"),
-        "policy" => Some("this cluster"),
-        "tls" => speaks(SecurityProtocol::has_tls).then_some("a listener that speaks TLS"),
-        "sasl" => speaks(SecurityProtocol::has_sasl).then_some("a listener that speaks SASL"),
+        "policy" => Some("the cluster"),
+        "tls" => speaks(SecurityProtocol::has_tls).then_some("a TLS listener"),
+        "sasl" => speaks(SecurityProtocol::has_sasl).then_some("a SASL listener"),
         _ => None,
     };
-    needed.map(|who| format!("dohle does not have it, and {who} would be less strict without it"))
+    needed.map(|who| format!("not supported, and ignoring it would make {who} less strict"))
 }
 
 /// A line for each reason: the options, and why they change nothing.
@@ -231,7 +229,7 @@ pub fn explain(options: &[WithoutEffect]) -> Vec<String> {
     let mut lines: Vec<(&str, Vec<String>)> = Vec::new();
     for option in options {
         let name = match option.meant {
-            Some(meant) => format!("{} (is {meant} meant?)", option.name),
+            Some(meant) => format!("{} (did you mean {meant}?)", option.name),
             None => option.name.clone(),
         };
         match lines.iter_mut().find(|(known, _)| *known == option.reason) {
@@ -302,7 +300,7 @@ mod tests {
         assert_eq!(
             explain(&options),
             [
-                "retention.ms (is log.retention.ms meant?), cleanup.policy (is log.cleanup.policy meant?): it is an option of topics"
+                "retention.ms (did you mean log.retention.ms?), cleanup.policy (did you mean log.cleanup.policy?): this is a topic option, not a broker option"
             ]
         );
         assert_eq!(of_topics("retention"), None);
@@ -321,6 +319,6 @@ mod tests {
             .collect();
         let lines = explain(&options);
         assert_eq!(lines.len(), 2);
-        assert!(lines[0].starts_with("zookeeper.connect, zookeeper.set.acl: there is no Z"));
+        assert!(lines[0].starts_with("zookeeper.connect, zookeeper.set.acl: dohle does not use Z"));
     }
 }

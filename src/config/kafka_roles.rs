@@ -1,9 +1,9 @@
-//! What Kafka's options say of roles, of the quorum and of the controllers' listeners, in dohle's own options.
+//! Translates Kafka's options for roles, the controller quorum and controller listeners into dohle's options.
 //!
-//! Kafka keeps its metadata in a quorum of controllers that talk over listeners like any other; here that is the
-//! ensemble. So a controller's listener leaves `listeners` and becomes `ensemble.listener`, the quorum's voters become
-//! `ensemble.voters`. A broker that is told only where controllers are asks them who votes (`ensemble.bootstrap.servers`). What is set of dohle's own
-//! options counts. Settings in, settings out; only the kind of a store is read from it.
+//! Kafka keeps its metadata in a quorum of controllers that communicate over ordinary listeners; dohle's equivalent is the ensemble.
+//! So the controller listener moves from `listeners` to `ensemble.listener`, and the quorum's voters become `ensemble.voters`. A broker
+//! that knows only the controllers' addresses asks them for the voters (`ensemble.bootstrap.servers`). dohle's own options take
+//! precedence if they are set. The only I/O is reading a key store or trust store to detect its format.
 
 use std::path::Path;
 
@@ -38,7 +38,7 @@ pub(super) fn translate(settings: &mut Settings) -> Result<(), Refused> {
         match settings.get(name) {
             Some(set) if other == "broker.id" && set.value.trim() != value.trim() => {
                 let told = format!(
-                    "it is {}, and node.id is {}",
+                    "must equal node.id, but broker.id is {} and node.id is {}",
                     value.trim(),
                     set.value.trim()
                 );
@@ -112,7 +112,7 @@ fn controller_listeners(settings: &mut Settings, roles: Roles) -> Result<Vec<Lis
             settings.set(option, &clients.show().unwrap_or_default(), origin);
         }
         if option == "listeners" && !roles.broker && !clients.is_empty() {
-            let told = "process.roles is controller alone, which serves no clients: leave listeners out, or name them in controller.listener.names";
+            let told = "a node with process.roles=controller serves no clients: remove the client listeners, or add them to controller.listener.names";
             return Err((option, told.to_owned()));
         }
         controllers = theirs;
@@ -143,12 +143,15 @@ fn voters(settings: &mut Settings, roles: Roles, own: &[Listener]) -> Result<(),
         let votes = parsed.iter().any(|voter| voter.node == node);
         match roles.controller {
             Some(true) if !votes => {
-                let told =
-                    format!("node {node} is a controller (process.roles) and not among them");
+                let told = format!(
+                    "node {node} is a controller (process.roles) but is not listed as a voter"
+                );
                 return Err((VOTERS, told));
             }
             Some(false) if votes => {
-                let told = format!("node {node} is among them, and no controller (process.roles)");
+                let told = format!(
+                    "node {node} is listed as a voter but is not a controller (process.roles)"
+                );
                 return Err((VOTERS, told));
             }
             _ => settings.set("ensemble.voters", &voters.value, voters.origin),
@@ -189,7 +192,7 @@ fn voters(settings: &mut Settings, roles: Roles, own: &[Listener]) -> Result<(),
                 .map(|server| format!("ID@{server}"))
                 .collect();
             let told = format!(
-                "an ensemble begins with voters that are known by their ids: write {VOTERS}={} with the node.id of each",
+                "bootstrapping a cluster requires the ids of its voters: set {VOTERS}={} and replace each ID with that voter's node.id",
                 voters.join(",")
             );
             Err((BOOTSTRAP, told))
@@ -269,7 +272,8 @@ fn ensemble_listener(settings: &mut Settings, own: &[Listener]) -> Result<(), Re
         }
         other => {
             let told = format!(
-                "{} speaks {}; between servers that is ensemble.tls.* or ensemble.secret here: set one of them (stores in PEM and the password of sasl.jaas.config are taken over by themselves, unless they are locked)",
+                "controller listener {} uses {}, but its credentials cannot be reused for peer connections: set ensemble.tls.* or \
+                 ensemble.secret (only unencrypted PEM stores and the password in sasl.jaas.config are reused automatically)",
                 listener.name,
                 other.name()
             );
@@ -399,7 +403,12 @@ fn protocol(settings: &Settings, name: &str) -> Result<SecurityProtocol, Refused
             // Refused when it is read.
             return Ok(SecurityProtocol::Plaintext);
         };
-        let missing = || (PROTOCOLS, format!("{name} of {NAMES} is not named in it"));
+        let missing = || {
+            (
+                PROTOCOLS,
+                format!("no entry for listener {name}, which is listed in {NAMES}"),
+            )
+        };
         return map.get(name).ok_or_else(missing);
     }
     let map = super::BrokerConfig::default();
@@ -414,7 +423,9 @@ fn protocol(settings: &Settings, name: &str) -> Result<SecurityProtocol, Refused
         }
         None => Err((
             PROTOCOLS,
-            format!("it does not say what {name} of {NAMES} speaks"),
+            format!(
+                "must be set to give the protocol of listener {name}, which is listed in {NAMES}"
+            ),
         )),
     }
 }

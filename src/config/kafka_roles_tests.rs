@@ -1,4 +1,4 @@
-//! Kafka's own files and examples, and what becomes of what they say.
+//! Tests how Kafka's own configuration files and examples are translated.
 
 use super::*;
 use crate::config::Origin;
@@ -84,9 +84,9 @@ fn three_servers_on_machines_of_their_own() {
 #[test]
 fn an_ensemble_that_is_not_known_is_not_guessed() {
     let joins = "controller.quorum.bootstrap.servers=localhost:9093";
-    refuses(joins, "write controller.quorum.voters=ID@localhost:9093");
+    refuses(joins, "set controller.quorum.voters=ID@localhost:9093");
     let three = STOCK.replace("=localhost:9093", "=a:9093,b:9093");
-    refuses(&three, "write controller.quorum.voters=ID@a:9093,ID@b:9093");
+    refuses(&three, "set controller.quorum.voters=ID@a:9093,ID@b:9093");
     refuses(
         &STOCK.replace("servers=localhost", "servers=elsewhere.example"),
         "ID@elsewhere",
@@ -135,11 +135,11 @@ fn what_contradicts_itself_is_refused() {
     let voters = "controller.quorum.voters=1@a:1,2@b:1";
     refuses(
         &format!("process.roles=broker node.id=2 {voters}"),
-        "and no controller",
+        "but is not a controller",
     );
     refuses(
         &format!("process.roles=controller node.id=3 {voters}"),
-        "and not among them",
+        "but is not listed as a voter",
     );
     refuses("process.roles=zookeeper", "neither broker nor controller");
     refuses("controller.quorum.voters=a:1", "id@host:port");
@@ -155,17 +155,17 @@ fn what_a_controllers_listener_speaks_is_kept_or_refused() {
     };
     says(&speaks(""), "ensemble.plaintext=true ensemble.listener=:2");
     let tls = speaks("listener.security.protocol.map=A:PLAINTEXT,C:SSL");
-    refuses(&tls, "C speaks SSL");
+    refuses(&tls, "C uses SSL");
     says(
         &format!("{tls} ensemble.tls.ca.file=/ca"),
         "ensemble.plaintext=-",
     );
     refuses(
         &speaks("listener.security.protocol.map=A:PLAINTEXT"),
-        "is not named in it",
+        "no entry for listener",
     );
     let beside_tls = speaks("").replace("A://", "SSL://");
-    refuses(&beside_tls, "does not say what C");
+    refuses(&beside_tls, "give the protocol of listener C");
 }
 
 #[test]
@@ -249,6 +249,6 @@ fn what_secures_controllers_secures_the_ensemble() {
         }
         let (option, why) = translate(&mut settings).unwrap_err();
         assert_eq!(option, "controller.listener.names");
-        assert!(why.contains("C speaks SASL_SSL"), "{why}");
+        assert!(why.contains("C uses SASL_SSL"), "{why}");
     }
 }

@@ -1,4 +1,4 @@
-//! Where clients connect: `listeners`, and the protocol that each of their names stands for.
+//! Value types for client listeners: `listeners`, and the map from listener names to security protocols.
 
 use super::ensemble::{HostPort, malformed};
 use super::value::{ConfigType, OptionValue, Refusal, distinct, items, trim};
@@ -38,7 +38,9 @@ impl OptionValue for Vec<Listener> {
         for item in distinct(text)? {
             let malformed = || malformed(item, "NAME://host:port");
             let nameless = || match HostPort::parse(item) {
-                Ok(_) => Refusal::Text(format!("a listener has a name: PLAINTEXT://{item}")),
+                Ok(_) => Refusal::Text(format!(
+                    "the listener name is missing; for example, write PLAINTEXT://{item}"
+                )),
                 Err(_) => malformed(),
             };
             let (name, address) = item.split_once("://").ok_or_else(nameless)?;
@@ -52,7 +54,7 @@ impl OptionValue for Vec<Listener> {
             if listeners.iter().any(|known| known.name == listener.name) {
                 let name = listener.name;
                 return Err(Refusal::Text(format!(
-                    "the listener name {name} comes twice"
+                    "the listener name {name} is used twice"
                 )));
             }
             listeners.push(listener);
@@ -125,7 +127,9 @@ impl OptionValue for ProtocolMap {
             let (name, protocol) = pair.rsplit_once(':').ok_or_else(malformed)?;
             let protocol = SecurityProtocol::named(trim(protocol)).ok_or_else(|| {
                 let known = SecurityProtocol::ALL.map(|(_, name)| name).join(", ");
-                Refusal::Text(format!("{protocol} is none of {known}"))
+                Refusal::Text(format!(
+                    "unknown security protocol {protocol}: use one of {known}"
+                ))
             })?;
             Ok((trim(name).to_ascii_uppercase(), protocol))
         });
@@ -150,17 +154,17 @@ mod tests {
         let listeners = Vec::<Listener>::parse(text).unwrap();
         assert_eq!(listeners.show().unwrap(), text);
         assert_eq!(listeners[1].host, "::1");
-        let port = "70000 is no port: the highest is 65535";
+        let port = "70000 is not a valid port: the maximum is 65535";
         for (bad, why) in [
             (
                 "localhost:9092",
-                "a listener has a name: PLAINTEXT://localhost:9092",
+                "the listener name is missing; for example, write PLAINTEXT://localhost:9092",
             ),
             ("localhost:70000", port),
             ("A://b:70000", port),
             ("A://b", "A://b is not of the form NAME://host:port"),
             ("A://b:x", "A://b:x is not of the form NAME://host:port"),
-            ("A://b:1,a://c:2", "the listener name A comes twice"),
+            ("A://b:1,a://c:2", "the listener name A is used twice"),
         ] {
             let told = Refusal::Text(why.to_owned());
             assert_eq!(Vec::<Listener>::parse(bad), Err(told), "{bad}");

@@ -1,8 +1,8 @@
-//! What listeners have to be beside each other, and how they may change while a broker runs.
+//! Consistency rules for listeners, and the rules for changing them at runtime.
 //!
-//! As with Kafka a listener can come and go, and one that stays keeps its protocol and its options but for keys,
-//! certificates and limits. Unlike there one goes that nothing else names, and one that stays may get another address:
-//! clients are told of both.
+//! As in Kafka, listeners can be added and removed, and an existing listener keeps its protocol and all options except keys,
+//! certificates and limits. Unlike Kafka, dohle can remove any listener that no other option refers to, and can change the address of
+//! an existing listener. Both changes are advertised to clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,16 +27,22 @@ pub(super) fn faults(config: &BrokerConfig) -> Vec<Fault> {
     let roles = &config.process_roles;
     let is_broker = roles.is_empty() || roles.iter().any(|role| role == "broker");
     if is_broker && config.listeners.is_empty() {
-        faults.push(("listeners", "a broker has one at least".to_owned()));
+        faults.push((
+            "listeners",
+            "a broker needs at least one listener".to_owned(),
+        ));
     }
     let beside = config.listeners.iter().enumerate();
     faults.extend(beside.filter_map(|(at, listener)| fault_of(config, at, listener)));
     for advertised in &config.advertised_listeners {
         if config.listeners.iter().all(|l| l.name != advertised.name) {
-            let told = format!("{} is not among listeners", advertised.name);
+            let told = format!("{} is not defined in listeners", advertised.name);
             faults.push(("advertised.listeners", told));
         } else if !advertised.host.is_empty() && !advertised.names_a_host() {
-            let told = format!("{} is no address that a client reaches", advertised.host);
+            let told = format!(
+                "{} is not an address that clients can connect to",
+                advertised.host
+            );
             faults.push(("advertised.listeners", told));
         }
     }
@@ -55,7 +61,7 @@ pub(super) fn faults(config: &BrokerConfig) -> Vec<Fault> {
     if let Some(name) = &config.inter_broker_listener_name
         && !is_there(name)
     {
-        let told = format!("{name} is not among listeners");
+        let told = format!("{name} is not defined in listeners");
         faults.push(("inter.broker.listener.name", told));
     }
     faults
@@ -65,19 +71,22 @@ pub(super) fn faults(config: &BrokerConfig) -> Vec<Fault> {
 fn fault_of(config: &BrokerConfig, at: usize, listener: &Listener) -> Option<Fault> {
     let name = &listener.name;
     if config.listener_security_protocol_map.get(name).is_none() {
-        let told = format!("{name} is not named in listener.security.protocol.map");
+        let told = format!("{name} has no entry in listener.security.protocol.map");
         return Some(("listeners", told));
     }
     let is_twin = |other: &Listener| other.host == listener.host && other.port == listener.port;
     if listener.port != 0 && config.listeners.iter().take(at).any(is_twin) {
-        let told = format!("{}:{} is named twice", listener.host, listener.port);
+        let told = format!(
+            "{}:{} is used by two listeners",
+            listener.host, listener.port
+        );
         return Some(("listeners", told));
     }
     let peers = config.ensemble_listener.as_ref()?;
     let is_taken = peers.port != 0
         && peers.port == listener.port
         && (peers.host == listener.host || peers.host.is_empty() || listener.host.is_empty());
-    let told = format!("{listener} is where the servers of the ensemble connect to");
+    let told = format!("{listener} uses the same address as the listener for peer connections");
     is_taken.then_some(("listeners", told))
 }
 
@@ -345,18 +354,18 @@ mod tests {
             "Security protocol cannot be updated for existing listener ListenerName(SSL)"
         );
         for (listeners, why) in [
-            ("", "listeners: a broker has one at least"),
+            ("", "listeners: a broker needs at least one listener"),
             (
                 "PLAINTEXT://h:1",
-                "advertised.listeners: OUT is not among listeners",
+                "advertised.listeners: OUT is not defined in listeners",
             ),
             (
                 "OUT://h:3",
-                "inter.broker.listener.name: PLAINTEXT is not among listeners",
+                "inter.broker.listener.name: PLAINTEXT is not defined in listeners",
             ),
             (
                 "PLAINTEXT://h:1,OUT://h:3,NEW://h:5",
-                "listeners: NEW is not named in listener.security.protocol.map",
+                "listeners: NEW has no entry in listener.security.protocol.map",
             ),
         ] {
             assert_eq!(told(&[("listeners", listeners)]), why);

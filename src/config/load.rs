@@ -1,5 +1,5 @@
-//! Reads the options: a file of TOML or of Java properties, variables of the environment, then `key=value` words. Every error is one line that names
-//! the key.
+//! Loads the options from a TOML or Java properties file, then environment variables, then `key=value` arguments. Every error is one
+//! line that names the option.
 
 use std::path::{Path, PathBuf};
 
@@ -239,7 +239,7 @@ fn apply(config: &mut BrokerConfig, setting: &Setting, format: Format) -> Result
     }
     let is_kafkas = format == Format::Properties && *origin == Origin::File;
     if !is_kafkas && listener_rules::has_capitals(name) {
-        let small = "names of listeners and mechanisms are in small letters there";
+        let small = "listener and mechanism names must be lowercase in option names";
         return Err(refused(small.to_owned()));
     }
     config
@@ -252,7 +252,7 @@ fn apply(config: &mut BrokerConfig, setting: &Setting, format: Format) -> Result
                 let units = units.map_or(String::new(), |units| format!(" (write {units})"));
                 let advice = match value.trim_start() {
                     text if text.contains(" #") => " (a comment needs its own line)",
-                    text if text.starts_with(['"', '\'']) => " (leave the quotation marks out)",
+                    text if text.starts_with(['"', '\'']) => " (remove the quotation marks)",
                     _ => units.as_str(),
                 };
                 refused(format!("invalid value {value:?}: {reason}{advice}"))
@@ -277,7 +277,7 @@ fn without_effect(key: &str, is_kafkas: bool) -> Result<WithoutEffect, String> {
         Some((distance, name)) if distance <= key.len().div_ceil(2) => {
             Err(format!("unknown option (did you mean {name}?)"))
         }
-        _ => Err("unknown option (dohle config lists them)".to_owned()),
+        _ => Err("unknown option (run dohle config to list all options)".to_owned()),
     }
 }
 
@@ -328,7 +328,7 @@ fn together(config: &BrokerConfig) -> Vec<ConfigError> {
         .collect();
     if config.group_min_session_timeout_ms > config.group_max_session_timeout_ms {
         let max = config.group_max_session_timeout_ms;
-        let told = format!("more than group.max.session.timeout.ms ({max})");
+        let told = format!("must not exceed group.max.session.timeout.ms ({max})");
         faults.push(fault("group.min.session.timeout.ms", told));
     }
     faults.extend(super::group::unusable(config).map(|(key, told)| fault(key, told)));
@@ -402,7 +402,7 @@ mod tests {
             ),
             (
                 "something.else.and.long = \"x\"",
-                "something.else.and.long: unknown option (dohle config lists them)",
+                "something.else.and.long: unknown option (run dohle config to list all options)",
             ),
             (
                 "num.network.thread = 3",
@@ -410,11 +410,11 @@ mod tests {
             ),
             (
                 "ssl.engine.factory.class = \"x\"\nlisteners = \"SSL://:1\"",
-                "ssl.engine.factory.class: dohle does not have it, and a listener that speaks TLS would be less strict without it",
+                "ssl.engine.factory.class: not supported, and ignoring it would make a TLS listener less strict",
             ),
             (
                 "create.topic.policy.class.name = \"acme.Policy\"",
-                "create.topic.policy.class.name: dohle does not have it, and this cluster would be less strict without it",
+                "create.topic.policy.class.name: not supported, and ignoring it would make the cluster less strict",
             ),
             (
                 "num.partitions = 0",
@@ -434,23 +434,23 @@ mod tests {
             ),
             (
                 "http.listen = \"localhost:99999\"",
-                "http.listen: 99999 is no port: the highest is 65535",
+                "http.listen: 99999 is not a valid port: the maximum is 65535",
             ),
             (
                 "listeners = \"INSIDE://a:1\"",
-                "listeners: INSIDE is not named in listener.security.protocol.map",
+                "listeners: INSIDE has no entry in listener.security.protocol.map",
             ),
             (
                 "listeners = \"A://h:1,B://h:1\"\nlistener.security.protocol.map = \"A:PLAINTEXT,B:PLAINTEXT\"",
-                "listeners: h:1 is named twice",
+                "listeners: h:1 is used by two listeners",
             ),
             (
                 "advertised.listeners = \"PLAINTEXT://0.0.0.0:1\"",
-                "advertised.listeners: 0.0.0.0 is no address that a client reaches",
+                "advertised.listeners: 0.0.0.0 is not an address that clients can connect to",
             ),
             (
                 "group.min.session.timeout.ms = \"2h\"",
-                "group.min.session.timeout.ms: more than group.max.session.timeout.ms (1800000)",
+                "group.min.session.timeout.ms: must not exceed group.max.session.timeout.ms (1800000)",
             ),
             (
                 "log.level = \"loud\"",
@@ -464,14 +464,17 @@ mod tests {
                 "log.roll.hours = \"90m\"",
                 "log.roll.hours: invalid value \"90m\": Not a whole number of hours",
             ),
-            ("listeners = \"\"", "listeners: a broker has one at least"),
+            (
+                "listeners = \"\"",
+                "listeners: a broker needs at least one listener",
+            ),
             (
                 "advertised.listeners = \"B://a:1\"",
-                "advertised.listeners: B is not among listeners",
+                "advertised.listeners: B is not defined in listeners",
             ),
             (
                 "num.partitions = 1979-05-27",
-                "num.partitions: a datetime is no value of an option",
+                "num.partitions: a TOML datetime is not a valid option value",
             ),
         ];
         for (text, expected) in table {
@@ -479,7 +482,7 @@ mod tests {
         }
         let both = "num.partitions = 1\nmax.connections = 5\nmax.connections.per.ip = 3";
         let error = load_text(both, &[]).unwrap_err();
-        let told = "line 3: cannot extend value of type integer with a dotted key (other options begin with max.connections: write \"max.connections\", in quotes)";
+        let told = "line 3: cannot extend value of type integer with a dotted key (max.connections is a prefix of other options, so quote it: write \"max.connections\")";
         assert!(error.ends_with(told), "{error}");
         let turned = "max.connections.per.ip = 3\nmax.connections = 5";
         let error = load_text(turned, &[]).unwrap_err();
@@ -619,7 +622,7 @@ mod tests {
         assert_eq!(load(kafkas).unwrap().without_effect(), []);
         let refused = load("acme.Builder").unwrap_err();
         assert!(
-            refused.contains("the authorizer would be less strict"),
+            refused.contains("would make the authorizer less strict"),
             "{refused}"
         );
         let dir = tempfile::tempdir().unwrap();
@@ -668,7 +671,7 @@ mod tests {
                 "log.retention.hours=168 # a week",
                 "a comment needs its own line",
             ),
-            ("num.partitions=\"3\"", "leave the quotation marks out"),
+            ("num.partitions=\"3\"", "remove the quotation marks"),
         ] {
             let refused = load_properties(line.as_bytes()).unwrap_err();
             assert!(refused.contains(told), "{refused}");
@@ -688,7 +691,7 @@ mod tests {
         assert!(told.ends_with("comes from a KAFKA_* variable)"), "{told}");
         let told = kafka_only::explain(config.without_effect()).concat();
         assert!(
-            told.contains("(is advertised.listeners meant?)") && told.contains("write __"),
+            told.contains("(did you mean advertised.listeners?)") && told.contains("write __"),
             "{told}"
         );
     }

@@ -1,7 +1,7 @@
-//! `sasl.jaas.config`: one login module and its options, read as Apache Kafka reads them.
+//! Parses `sasl.jaas.config`, which holds one login module and its options, the same way as Apache Kafka.
 //!
-//! `org.apache.kafka.common.security.plain.PlainLoginModule required username="admin" password="…" user_alice="…";` An error
-//! never has a password in it.
+//! Example: `org.apache.kafka.common.security.plain.PlainLoginModule required username="admin" password="…" user_alice="…";`
+//! Error messages never contain a password.
 
 use std::collections::BTreeMap;
 
@@ -28,12 +28,12 @@ impl LoginModule {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let mut tokens = StreamTokenizer::new(text);
         let Some(Token::Text(class)) = tokens.next() else {
-            return Err("it must begin with the class of a login module");
+            return Err("the value must begin with the class name of a login module");
         };
         let module = Self::behind(class, &mut tokens)?;
         match tokens.next() {
             None => Ok(module),
-            Some(_) => Err("one module is all that is taken"),
+            Some(_) => Err("only one login module is allowed"),
         }
     }
 
@@ -44,12 +44,14 @@ impl LoginModule {
     ) -> Result<Self, &'static str> {
         let is_flag = |word: &String| FLAGS.iter().any(|flag| word.eq_ignore_ascii_case(flag));
         if !matches!(tokens.next(), Some(Token::Text(flag)) if is_flag(&flag)) {
-            return Err("the module must be followed by required");
+            return Err(
+                "the login module's class name must be followed by a control flag such as required",
+            );
         }
         let mut options = BTreeMap::new();
         loop {
             let name = match tokens.next() {
-                None => return Err("it must end with a semicolon"),
+                None => return Err("the login module must end with a semicolon"),
                 Some(Token::Symbol(';')) => break,
                 Some(name) => name,
             };
@@ -57,7 +59,7 @@ impl LoginModule {
                 (tokens.next(), tokens.next())
             else {
                 return Err(
-                    "an option is written key=\"value\"; quotes are needed but for plain words",
+                    "login module options must have the form key=\"value\"; only plain words may omit the quotes",
                 );
             };
             // Java keeps what is called by a number or a symbol, too, where nobody finds it.

@@ -1,7 +1,7 @@
-//! Every option there is: three tables (broker, topic, group), and what follows from them.
+//! Configuration: three option tables (broker, topic and group), and everything derived from them.
 //!
-//! Adding an option is one row in `broker_options`, `topic_options` or `group_options`. Loading, checking, `dohle config`, the
-//! reference file and DescribeConfigs follow from it.
+//! To add an option, add one row to `broker_options`, `topic_options` or `group_options`. Loading, validation, `dohle config`, the
+//! reference file and DescribeConfigs all use those tables.
 
 pub mod broker;
 mod broker_options;

@@ -1,4 +1,4 @@
-//! The shape of a row of the options tables, and the macro that makes a struct of a table.
+//! The row type of the option tables, and the macro that generates a struct from a table.
 
 use super::value::{ConfigType, Unit};
 

@@ -1,4 +1,4 @@
-//! What was set of one thing: a topic, a broker, a group, a client metrics subscription.
+//! The options set explicitly on one resource: a topic, a broker, a group or a client metrics subscription.
 
 use std::fmt;
 use std::ops::Deref;

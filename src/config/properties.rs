@@ -1,11 +1,11 @@
-//! Java's properties format, as `java.util.Properties.load` reads it.
+//! Parses the Java properties format the same way as `java.util.Properties.load`.
 //!
-//! A line is a key and a value, with `=`, `:` or white space between them; `#` or `!` begins a comment; a backslash at
-//! the end of a line goes on with the next one, elsewhere it escapes. White space at the end of a value belongs to it.
+//! Each line has a key and a value, separated by `=`, `:` or whitespace. `#` or `!` starts a comment. A backslash at the end of a line
+//! continues the line; elsewhere it starts an escape. Trailing whitespace is part of the value.
 
 /// What no line can be read as.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: \\u needs four hexadecimal digits (a backslash is written \\\\)")]
+#[error("line {line}: \\u needs four hexadecimal digits (write \\\\ for a literal backslash)")]
 pub struct BadEscape {
     pub line: usize,
 }

@@ -1,9 +1,9 @@
-//! Values that are kept elsewhere: `${provider:path:key}` in a file or on the command line, as Kafka's own three providers
-//! fetch them (KIP-297, KIP-421).
+//! Resolves `${provider:path:key}` references in a file or on the command line, like Kafka's three built-in config providers
+//! (KIP-297, KIP-421).
 //!
-//! `config.providers` names the providers, `config.providers.<name>.class` says what each is. What they fetch is read once,
-//! at the start, and not looked through for more. What looks like a reference and names no provider is a value like any
-//! other. Where Kafka would go on with a reference to nothing as the value, a password for instance, the start fails.
+//! `config.providers` lists the providers, and `config.providers.<name>.class` gives the type of each. References are resolved once, at
+//! startup, and not recursively. Text that looks like a reference but names no provider is an ordinary value. If a reference cannot be
+//! resolved, startup fails; Kafka would instead use the reference itself as the value, even for a password.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -49,20 +49,20 @@ impl Provider {
                 let found = pairs.find(|(name, _)| name == key);
                 found
                     .map(|(_, value)| value)
-                    .ok_or_else(|| format!("{path} has no {key}"))
+                    .ok_or_else(|| format!("{path} does not contain the key {key}"))
             }
             Self::Directory => read(&Path::new(path).join(key)),
             Self::Environment if !path.is_empty() => {
-                Err("a variable of the environment has no path".to_owned())
+                Err("a reference to an environment variable must not have a path".to_owned())
             }
             Self::Environment => {
-                std::env::var(key).map_err(|_| format!("the environment has no {key}"))
+                std::env::var(key).map_err(|_| format!("environment variable {key} is not set"))
             }
-            Self::Foreign(class) if class.is_empty() => {
-                Err("its provider has no class (config.providers.<name>.class)".to_owned())
-            }
+            Self::Foreign(class) if class.is_empty() => Err(
+                "the config provider has no class; set config.providers.<name>.class".to_owned(),
+            ),
             Self::Foreign(class) => Err(format!(
-                "{class} is a Java class, which dohle does not load: write the value itself, or let one of Kafka's own providers fetch it"
+                "{class} is a Java class, which dohle cannot load: set the value directly, or use one of Kafka's built-in config providers"
             )),
         }
     }
@@ -198,7 +198,10 @@ mod tests {
         std::fs::write(&file, "a=1").unwrap();
         let file = file.display();
         for (written, expected) in [
-            (format!("${{file:{file}:b}}"), "a.properties has no b"),
+            (
+                format!("${{file:{file}:b}}"),
+                "a.properties does not contain the key b",
+            ),
             (
                 "${file:/nowhere/x:b}".to_owned(),
                 "/nowhere/x: No such file",
@@ -206,9 +209,9 @@ mod tests {
             ("${dir:/nowhere:b}".to_owned(), "/nowhere/b: No such file"),
             (
                 "${env:NOBODY_SETS_THIS}".to_owned(),
-                "the environment has no NOBODY_SETS_THIS",
+                "environment variable NOBODY_SETS_THIS is not set",
             ),
-            ("${env:a:b}".to_owned(), "has no path"),
+            ("${env:a:b}".to_owned(), "must not have a path"),
             (
                 "${vault:a:b}".to_owned(),
                 "com.example.Vault is a Java class",

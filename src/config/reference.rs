@@ -1,4 +1,4 @@
-//! The reference file under `config/`, and what `dohle config` prints: both follow from the tables.
+//! Generates the reference file under `config/` and the output of `dohle config` from the option tables.
 
 use std::fmt::Write as _;
 
@@ -11,8 +11,8 @@ use super::{BrokerConfig, Origin, kafka_only};
 /// Every option with its default, as comments in a file that can be used as it is.
 pub fn reference() -> String {
     let mut text = String::from(
-        "# Every option of dohle with its default. Generated from the options table.\n\
-         # Sizes take B, KiB, MiB, GiB, durations ms, s, m, h, d; a plain number is in the unit named.\n",
+        "# All dohle options and their defaults. Generated from the options table.\n\
+         # Sizes accept the suffixes B, KiB, MiB and GiB; durations accept ms, s, m, h and d. A plain number uses the unit shown.\n",
     );
     for spec in BROKER_OPTIONS {
         let mut facts = vec![spec.config_type.name().to_ascii_lowercase()];
@@ -35,16 +35,16 @@ pub fn reference() -> String {
     }
     let others = [
         (
-            "a topic, set when it is created or with kafka-configs",
+            "Topic options, set at topic creation or with kafka-configs",
             TOPIC_OPTIONS,
         ),
         (
-            "a group, set with dohle configs set group/NAME or with kafka-configs",
+            "Group options, set with dohle configs set group/NAME or with kafka-configs",
             GROUP_OPTIONS,
         ),
     ];
-    for (whose, specs) in others {
-        let _ = writeln!(text, "\n# Options of {whose}:");
+    for (heading, specs) in others {
+        let _ = writeln!(text, "\n# {heading}:");
         for spec in specs {
             let default = match spec.synonyms {
                 [] => format!("default {:?}", spec.default),
@@ -119,7 +119,7 @@ mod tests {
         let stored = std::fs::read_to_string(path).unwrap_or_default();
         assert!(
             stored == reference(),
-            "config/dohle.reference.toml is behind the options table: DOHLE_BLESS=1 cargo test writes it anew"
+            "config/dohle.reference.toml is out of date: run DOHLE_BLESS=1 cargo test to regenerate it"
         );
     }
 

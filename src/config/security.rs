@@ -1,5 +1,5 @@
-//! The types of options that say who gets in, and the options that a listener has of its own:
-//! `listener.name.<listener>.<option>`, and for one mechanism `listener.name.<listener>.<mechanism>.<option>`.
+//! Value types for authentication and authorization options, and per-listener options: `listener.name.<listener>.<option>`, or
+//! `listener.name.<listener>.<mechanism>.<option>` for one SASL mechanism.
 
 use super::BrokerConfig;
 use super::broker_options::BrokerOptions;
@@ -65,7 +65,7 @@ impl OptionValue for AuthorizerClass {
             STANDARD_AUTHORIZER => Ok(Self::Standard),
             "" => Ok(Self::None),
             _ => Err(Refusal::Text(format!(
-                "Only {STANDARD_AUTHORIZER} is there"
+                "Only {STANDARD_AUTHORIZER} is supported"
             ))),
         }
     }
@@ -100,7 +100,7 @@ impl OptionValue for TokenJudge {
             UNSECURED => Ok(Self::Unsecured),
             text if text.is_empty() || SIGNED.contains(&text) => Ok(Self::Signed),
             _ => Err(Refusal::Text(format!(
-                "No Java class is loaded: only {} and {UNSECURED} are there",
+                "Custom Java classes cannot be loaded: only {} and {UNSECURED} are supported",
                 SIGNED.join(", ")
             ))),
         }

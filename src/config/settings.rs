@@ -1,4 +1,4 @@
-//! What files and the command line set, as text, before any of it is an option's value.
+//! Raw settings from files and the command line, before they are parsed into option values.
 
 use super::Origin;
 

@@ -1,7 +1,7 @@
-//! JAAS texts in words: as Java's `StreamTokenizer` finds them, set up as Kafka sets it up.
+//! Splits JAAS text into tokens the same way as Java's `StreamTokenizer` with Kafka's settings.
 //!
-//! A word is of letters, digits, `.`, `-`, `_` and `$` and does not begin with one of the first three; quotes, `"` or `'`, hold
-//! anything in one line together, with the escapes of C in it. What is behind a `/` is a comment, as is what is between `/*` and `*/`.
+//! A word consists of letters, digits, `.`, `-`, `_` and `$`, and does not begin with a digit, `.` or `-`. Quotes (`"` or `'`) enclose any
+//! text on one line, with C escapes. A `/` starts a comment to the end of the line, and `/*` starts one that ends at `*/`.
 
 use std::iter::Peekable;
 use std::str::Chars;

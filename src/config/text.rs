@@ -1,5 +1,4 @@
-//! The text of an options file, whatever it was saved as: UTF-8 or UTF-16, with a byte-order mark or without; ISO-8859-1
-//! where the format allows it.
+//! Decodes a configuration file as UTF-8 or UTF-16, with or without a byte-order mark, or as ISO-8859-1 if the format allows it.
 
 /// Why a file is no text. It follows the file's name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -8,9 +7,9 @@ pub enum NotText {
         "line {line} is not UTF-8 (it looks like ISO-8859-1 or Windows-1252): save the file as UTF-8"
     )]
     Encoding { line: usize },
-    #[error("it ends in the middle of a character of UTF-16")]
+    #[error("the file contains an incomplete UTF-16 character")]
     CutShort,
-    #[error("it is no text: there are zero bytes in it")]
+    #[error("not a text file: it contains NUL bytes")]
     Binary,
 }
 

@@ -1,4 +1,4 @@
-//! Options as TOML, whose dotted keys are tables: back to one name each.
+//! Reads options from TOML. TOML turns dotted keys into nested tables, so this module flattens them back into option names.
 
 use super::broker_options::BROKER_OPTIONS;
 use super::load::ConfigError;
@@ -37,7 +37,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
     let hint = names
         .find(|name| is_both(name) && (*name == key || begins(name, key)))
         .map_or(String::new(), |name| {
-            format!(" (other options begin with {name}: write \"{name}\", in quotes)")
+            format!(" ({name} is a prefix of other options, so quote it: write \"{name}\")")
         });
     format!("line {}: {}{hint}", index + 1, error.message())
 }
@@ -77,7 +77,7 @@ fn scalar(key: &str, value: &toml::Value) -> Result<String, ConfigError> {
         toml::Value::Boolean(yes) => Ok(yes.to_string()),
         other => Err(ConfigError::Option {
             key: key.to_owned(),
-            reason: format!("a {} is no value of an option", other.type_str()),
+            reason: format!("a TOML {} is not a valid option value", other.type_str()),
         }),
     }
 }

@@ -1,4 +1,4 @@
-//! Topic options: what a topic sets for itself, over what its brokers have for all.
+//! Topic options: a topic's overrides, layered over the broker's defaults.
 
 use super::BrokerConfig;
 use super::options::{InvalidConfig, OptionSpec};

@@ -1,4 +1,4 @@
-//! The types that options have, how they are read from text (with units), and how they are written back.
+//! The value types of options, with parsing (including units) and formatting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -540,7 +540,7 @@ choice! {
         Leader = "",
         RackAware = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
     }
-    "org.apache.kafka.common.replica.RackAwareReplicaSelector, or nothing"
+    "org.apache.kafka.common.replica.RackAwareReplicaSelector, or empty"
 }
 
 /// Topics whose whole names match a regular expression.

@@ -1,6 +1,6 @@
-//! Metrics: one table, handles that are looked up once, and collectors for what comes and goes.
+//! Prometheus metrics: one table of definitions, handles that callers look up once, and collectors for short-lived series.
 //!
-//! Counting on the hot path is an atomic addition. Nothing is global: who counts holds the `Metrics`.
+//! Updating a metric on the hot path is one atomic addition. There is no global registry: each component holds the `Metrics` it updates.
 
 mod process;
 mod samples;

@@ -1,4 +1,4 @@
-//! What the system knows of this process, read when it is asked for.
+//! Process metrics from the operating system, read at scrape time.
 
 use std::fs;
 

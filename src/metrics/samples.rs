@@ -1,5 +1,5 @@
-//! Values that are looked up when they are asked for: of partitions, topics, groups and the process. They are
-//! written straight into the exposition text, so that what is gone is gone from there too.
+//! Metrics computed at scrape time for partitions, topics, groups and the process. They are written straight into the
+//! exposition text, so a series disappears together with its object.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,6 +1,7 @@
-//! Where the time of requests goes, by Kafka's names of the stages: sums, so that a rate of one over a rate of requests is the mean.
+//! Request time by stage, using Kafka's stage names. The metrics are sums: divide their rate by the request rate to get the mean.
 //!
-//! Fetches of consumers and of followers are told apart, as with Kafka: a follower that waits for records says nothing about a consumer that does.
+//! As in Kafka, consumer and follower fetches are measured separately, because a follower's wait for records says nothing about
+//! consumer latency.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
