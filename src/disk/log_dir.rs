@@ -105,8 +105,8 @@ impl LogDir {
         tracing::error!(
             dir = %self.path.display(),
             %error,
-            "a log directory has failed ({what}) and is offline: its partitions answer KAFKA_STORAGE_ERROR, the other \
-             directories go on. {advice}, then restart this server"
+            "log directory failed ({what}) and is offline: its partitions return KAFKA_STORAGE_ERROR; other log directories are not \
+             affected. {advice}, then restart this node"
         );
         self.failures.push(Arc::clone(self));
     }

@@ -29,7 +29,7 @@ pub fn is_disk_full(error: &io::Error) -> bool {
 pub fn in_words(error: &io::Error) -> String {
     let helps = match error.kind() {
         _ if is_disk_full(error) => {
-            "The disk has no room for what a server writes when it starts: free a few MiB of it, or enlarge it"
+            "The disk is too full for the node to start: free a few MiB, or enlarge the disk"
         }
         kind => match wrong_path(kind) {
             Some(helps) => helps,
@@ -43,13 +43,13 @@ pub fn in_words(error: &io::Error) -> String {
 pub(super) fn wrong_path(error: ErrorKind) -> Option<&'static str> {
     Some(match error {
         ErrorKind::PermissionDenied => {
-            "The user that runs dohle has to be allowed to write there (chown), or name another directory in log.dirs"
+            "Give the user that runs dohle write access to the directory (chown), or set log.dirs to another directory"
         }
         ErrorKind::NotADirectory | ErrorKind::AlreadyExists => {
-            "A file has that name, or one above it: name a directory in log.dirs"
+            "The path or one of its parents is a file: set log.dirs to a directory"
         }
         ErrorKind::ReadOnlyFilesystem => {
-            "The file system is mounted read-only: mount it to be written, or name another directory in log.dirs"
+            "The file system is mounted read-only: remount it read-write, or set log.dirs to another directory"
         }
         _ => return None,
     })
@@ -192,56 +192,53 @@ impl Storage for LogDirStorage {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let inner = self.watch(path, "a file could not be opened", is_broken_disk, |s| {
+        let inner = self.watch(path, "cannot open a file", is_broken_disk, |s| {
             self.with_room(|| s.open(path, mode))
         })?;
         Ok(self.watched(path, inner))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
-        self.watch(dir, "it could not be listed", is_broken_disk, |s| {
+        self.watch(dir, "cannot list a directory", is_broken_disk, |s| {
             self.with_room(|| s.list(dir))
         })
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.watch(dir, "a directory could not be made", is_broken_disk, |s| {
+        self.watch(dir, "cannot create a directory", is_broken_disk, |s| {
             s.create_dir_all(dir)
         })
     }
 
     fn create_private_dir(&self, dir: &Path) -> io::Result<()> {
-        self.watch(dir, "a directory could not be made", is_broken_disk, |s| {
+        self.watch(dir, "cannot create a directory", is_broken_disk, |s| {
             s.create_private_dir(dir)
         })
     }
 
     fn create_private(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let made = self.watch(path, "a file could not be opened", is_broken_disk, |s| {
+        let made = self.watch(path, "cannot open a file", is_broken_disk, |s| {
             self.with_room(|| s.create_private(path))
         });
         Ok(self.watched(path, made?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.watch(from, "a file could not be renamed", is_broken_disk, |s| {
+        self.watch(from, "cannot rename a file", is_broken_disk, |s| {
             s.rename(from, to)
         })
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.watch(path, "a file could not be removed", is_broken_disk, |s| {
+        self.watch(path, "cannot delete a file", is_broken_disk, |s| {
             s.remove_file(path)
         })
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.watch(
-            dir,
-            "a directory could not be removed",
-            is_broken_disk,
-            |s| s.remove_dir_all(dir),
-        )
+        self.watch(dir, "cannot delete a directory", is_broken_disk, |s| {
+            s.remove_dir_all(dir)
+        })
     }
 
     fn exists(&self, path: &Path) -> bool {
@@ -251,7 +248,7 @@ impl Storage for LogDirStorage {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         // A name that is not there was deleted: nothing of it is left to sync.
         let failed = |error: &io::Error| error.kind() != ErrorKind::NotFound;
-        self.watch(dir, "a sync of names failed", failed, |s| {
+        self.watch(dir, "directory fsync failed", failed, |s| {
             let whole = self.file_system_of(dir).and_then(OnceLock::get);
             match (self.with_room(|| s.sync_dir(dir)), whole) {
                 // The directory could not be opened: no sync has failed.
@@ -267,7 +264,7 @@ impl Storage for LogDirStorage {
 
     /// Whoever holds it asks the logs' own files what an error of it means for them.
     fn file_system(&self, dir: &Path) -> io::Result<Arc<dyn FileSystem>> {
-        let found = self.watch(dir, "it could not be opened", is_broken_disk, |s| {
+        let found = self.watch(dir, "cannot open the directory", is_broken_disk, |s| {
             s.file_system(dir)
         })?;
         // One of its own: an error is told once to each.
@@ -280,13 +277,13 @@ impl Storage for LogDirStorage {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<Lock>> {
-        self.watch(path, "it could not be locked", is_broken_disk, |s| {
+        self.watch(path, "cannot lock the directory", is_broken_disk, |s| {
             s.lock(path)
         })
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
-        self.watch(dir, "its space could not be asked", is_broken_disk, |s| {
+        self.watch(dir, "cannot query free space", is_broken_disk, |s| {
             s.space(dir)
         })
     }
@@ -318,62 +315,62 @@ impl LogDirFile {
 
 impl File for LogDirFile {
     fn len(&self) -> io::Result<u64> {
-        self.watch("a file could not be read", is_broken_disk, |f| f.len())
+        self.watch("cannot read a file", is_broken_disk, |f| f.len())
     }
 
     fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
-        self.watch("a file could not be read", is_failed_read, |f| {
+        self.watch("cannot read a file", is_failed_read, |f| {
             f.read_at(buf, position)
         })
     }
 
     fn read_cached_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
-        self.watch("a file could not be read", is_failed_read, |f| {
+        self.watch("cannot read a file", is_failed_read, |f| {
             f.read_cached_at(buf, position)
         })
     }
 
     fn read_in(&self, position: u64, len: u64) -> io::Result<()> {
-        self.watch("a file could not be read", is_failed_read, |f| {
+        self.watch("cannot read a file", is_failed_read, |f| {
             f.read_in(position, len)
         })
     }
 
     fn write_at(&self, slices: &mut [IoSlice<'_>], position: u64) -> io::Result<()> {
-        self.watch("a file could not be written", is_broken_disk, |f| {
+        self.watch("cannot write a file", is_broken_disk, |f| {
             f.write_at(slices, position)
         })
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
-        self.watch("a file could not be cut", is_broken_disk, |f| {
+        self.watch("cannot truncate a file", is_broken_disk, |f| {
             f.truncate(len)
         })
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.watch("a sync failed", is_failed_sync, |f| f.sync_data())
+        self.watch("fsync failed", is_failed_sync, |f| f.sync_data())
     }
 
     fn reserve(&self, len: u64) -> io::Result<()> {
-        self.watch("a file could not be given room", is_broken_disk, |f| {
+        self.watch("cannot preallocate a file", is_broken_disk, |f| {
             f.reserve(len)
         })
     }
 
     fn modified(&self) -> io::Result<Option<TimestampMs>> {
-        self.watch("a file could not be read", is_broken_disk, |f| f.modified())
+        self.watch("cannot read a file", is_broken_disk, |f| f.modified())
     }
 
     fn set_modified(&self, at: TimestampMs) -> io::Result<()> {
-        self.watch("a file could not be written", is_broken_disk, |f| {
+        self.watch("cannot write a file", is_broken_disk, |f| {
             f.set_modified(at)
         })
     }
 
     fn read_failed(&self, error: &io::Error) {
         if is_failed_read(error) {
-            self.dir.fail("a file could not be sent", error);
+            self.dir.fail("cannot send from a file", error);
         }
     }
 

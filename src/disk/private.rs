@@ -43,10 +43,11 @@ fn close(path: &Path) -> io::Result<()> {
     }
     match fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS)) {
         Ok(()) => {
-            tracing::info!(path = %path.display(), "a file with secrets could be read by other users of this machine: it is closed to them now")
+            tracing::info!(path = %path.display(), "restricted the permissions of a file with secrets that other users could read")
         }
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "a file with secrets may be readable by other users of this machine, and cannot be closed to them");
+            tracing::warn!(path = %path.display(), %error, "cannot restrict the permissions of a file with secrets; other users may be \
+             able to read it");
         }
     }
     Ok(())

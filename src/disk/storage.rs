@@ -267,7 +267,7 @@ impl Storage for RealStorage {
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         fs::create_dir_all(dir).map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => io::Error::new(error.kind(), "it is not a directory"),
+            io::ErrorKind::AlreadyExists => io::Error::new(error.kind(), "not a directory"),
             _ => error,
         })
     }

@@ -45,11 +45,11 @@ pub fn without_quorum(health: &Health) -> Option<Finding> {
     let missing = health.cut_off.clone()?;
     Some(Finding {
         cause: format!(
-            "broker {} has lost the quorum: leaders, topics and options cannot change, and producers with acks=all wait",
+            "broker {} has lost the quorum: leaders, topics and options cannot be changed, and producers with acks=all are blocked",
             health.broker
         ),
         evidence: missing,
-        next: "start the servers that are missing, or mend the network between them".to_owned(),
+        next: "start the missing nodes, or repair the network between the nodes".to_owned(),
     })
 }
 
@@ -62,16 +62,16 @@ pub fn explain(facts: &BrokerFacts) -> Vec<Finding> {
             id, holds, lacking, ..
         } = facts;
         findings.push(Finding {
-            cause: format!("broker {id} is behind with {lacking} of its {holds} replicas"),
-            evidence: vec![format!("they are not in sync; it leads {} partitions", facts.leads)],
-            next: "it copies them, and is in sync when it has everything; where it does not get there, its disk or network is too slow".to_owned(),
+            cause: format!("broker {id} is lagging on {lacking} of its {holds} replicas"),
+            evidence: vec![format!("these replicas are out of the ISR; partitions led by the broker: {}", facts.leads)],
+            next: "wait for the replicas to catch up and rejoin the ISR; if they never do, the broker's disk or network is too slow".to_owned(),
         });
     }
     let health = facts.health.as_ref();
     findings.extend(health.filter(|health| health.offline > 0).map(|health| Finding {
         cause: format!("broker {} cannot use the logs of {} of its partitions", facts.id, health.offline),
         evidence: Vec::new(),
-        next: "its log names them, and says why: a disk has failed, or another folder is in the way".to_owned(),
+        next: "check the broker's log for the partitions and the cause: a failed disk, or a conflicting directory".to_owned(),
     }));
     findings.extend(health.and_then(|health| slow(facts.id, &health.produce)));
     findings
@@ -85,28 +85,28 @@ fn absent(facts: &BrokerFacts) -> Option<Finding> {
         leaderless,
         ..
     } = facts;
-    let mut evidence = vec![format!("it holds replicas of {holds} partitions")];
+    let mut evidence = vec![format!("replicas on this broker: {holds}")];
     let next = format!(
-        "its log says why it ended or lost its connections; start it again, or move everything off it with dohle drain {id}"
+        "check the broker's log for why it stopped or lost its connections; restart it, or move its replicas away with `dohle drain {id}`"
     );
     match facts.state {
         State::Alive => return None,
         State::Silent => {
-            evidence.push("the cluster still lists it, so clients go on asking it".to_owned());
+            evidence.push("the broker is still listed in the cluster metadata, so clients keep sending requests to it".to_owned());
             return Some(Finding {
-                cause: format!("broker {id} does not answer"),
+                cause: format!("broker {id} is not responding"),
                 evidence,
                 next,
             });
         }
         State::Fenced => {
-            evidence.push("the controller has not heard from it, and has fenced it".to_owned())
+            evidence.push("the controller lost contact with the broker and fenced it".to_owned())
         }
         State::Gone => {}
     }
     let lack = match lacking {
-        1 => "1 partition lacks".to_owned(),
-        count => format!("{count} partitions lack"),
+        1 => "1 partition is".to_owned(),
+        count => format!("{count} partitions are"),
     };
     let lost = match leaderless {
         0 => String::new(),
@@ -114,7 +114,7 @@ fn absent(facts: &BrokerFacts) -> Option<Finding> {
         count => format!(", and {count} partitions have no leader"),
     };
     Some(Finding {
-        cause: format!("broker {id} is down: {lack} its replica{lost}"),
+        cause: format!("broker {id} is down: {lack} missing a replica{lost}"),
         evidence,
         next,
     })
@@ -134,36 +134,37 @@ fn slow(id: i32, stages: &Stages) -> Option<Finding> {
     let all = [
         (
             each(stages.local_ms),
-            "checking records and writing them to the log",
-            "the broker is short of processors (see process_cpu_seconds_total), or its file system holds up writes",
+            "validating records and appending them to the log",
+            "check whether the broker is short of CPU (process_cpu_seconds_total) or its file system is delaying writes",
         ),
         (
             disk,
-            "the disk: a flush takes long",
-            "a faster disk for log.dirs; several of them share the load",
+            "waiting for disk flushes",
+            "use a faster disk for log.dirs, or list several disks there to spread the load",
         ),
         (
             remote - disk,
-            "replicas that are slow to have the records",
-            "dohle explain shows which brokers are behind",
+            "waiting for slow replicas",
+            "run `dohle explain` to see which brokers are lagging",
         ),
         (
             each(stages.queue_ms),
-            "answers to earlier requests of the same connections",
-            "give producers that do not wait for all replicas connections of their own",
+            "waiting behind earlier responses on the same connection",
+            "use separate connections for producers that do not need acks=all",
         ),
         (
             each(stages.throttle_ms),
-            "quotas of the producers",
-            "dohle quotas list shows them",
+            "throttled by producer quotas",
+            "run `dohle quotas list` to see the quotas",
         ),
     ];
     let total: f64 = all.iter().map(|(ms, ..)| ms).sum();
     let (ms, what, next) = all.iter().max_by(|a, b| a.0.total_cmp(&b.0))?;
     (total >= SLOW_MS && total * count >= ENOUGH_MS).then(|| Finding {
-        cause: format!("a produce takes {total:.0} ms at broker {id}, {ms:.0} of them for {what}"),
+        cause: format!("produce requests take {total:.0} ms on broker {id}, including {ms:.0} ms {what}"),
         evidence: vec![format!(
-            "{:.1} ms in the log, {remote:.1} waiting for disks and replicas, {:.1} behind other answers, {:.1} for quotas; a flush takes {flush:.1}",
+            "{:.1} ms appending, {remote:.1} ms waiting for disks and replicas, {:.1} ms behind earlier responses, {:.1} ms throttled; a \
+             flush takes {flush:.1} ms",
             each(stages.local_ms),
             each(stages.queue_ms),
             each(stages.throttle_ms)
@@ -216,30 +217,27 @@ mod tests {
             (BrokerFacts::default(), ""),
             (
                 absent(State::Gone, 0),
-                "broker 2 is down: 9 partitions lack its replica",
+                "broker 2 is down: 9 partitions are missing a replica",
             ),
             (
                 absent(State::Fenced, 2),
-                "broker 2 is down: 9 partitions lack its replica, and 2",
+                "broker 2 is down: 9 partitions are missing a replica, and 2",
             ),
-            (absent(State::Silent, 0), "broker 2 does not answer"),
+            (absent(State::Silent, 0), "broker 2 is not responding"),
             (cut_off, "broker 1 has lost the quorum"),
             (offline, "broker 1 cannot use the logs of 2"),
-            (
-                absent(State::Alive, 0),
-                "broker 2 is behind with 9 of its 9",
-            ),
+            (absent(State::Alive, 0), "broker 2 is lagging on 9 of its 9"),
             (
                 stages(0.1, 190.0, 0.0, 80.0),
-                "a produce takes 190 ms at broker 1, 160 of them for the disk",
+                "produce requests take 190 ms on broker 1, including 160 ms waiting for disk flushes",
             ),
             (
                 stages(0.1, 190.0, 0.0, 2.0),
-                "a produce takes 190 ms at broker 1, 186 of them for replicas",
+                "produce requests take 190 ms on broker 1, including 186 ms waiting for slow replicas",
             ),
             (
                 stages(0.1, 3.0, 700.0, 2.0),
-                "a produce takes 703 ms at broker 1, 700 of them for quotas",
+                "produce requests take 703 ms on broker 1, including 700 ms throttled by producer quotas",
             ),
         ];
         for (facts, expected) in table {

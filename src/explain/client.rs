@@ -5,28 +5,28 @@ use super::inside::ClientActivity;
 
 /// What there is to say where nothing is found.
 pub fn well(client: &str) -> String {
-    format!("no quota holds {client} back")
+    format!("{client} is not throttled by any quota")
 }
 
 /// Connections of one client id.
 pub fn explain(client: &str, found: &[ClientActivity]) -> Vec<Finding> {
     if found.is_empty() {
         return vec![Finding {
-            cause: format!("nobody is connected as {client}"),
+            cause: format!("no client is connected with client id {client}"),
             evidence: Vec::new(),
-            next: "dohle explain clients lists who is; client.id is what the client calls itself"
+            next: "run `dohle explain clients` to list the connected clients by their client.id"
                 .to_owned(),
         }];
     }
     let throttled = found.iter().filter(|one| one.throttled_percent > 0);
     let throttled = throttled.map(|one| Finding {
         cause: format!(
-            "{client} is held back by a quota: it is throttled {} % of the time",
+            "{client} is throttled by a quota {}% of the time",
             one.throttled_percent
         ),
         evidence: vec![format!("{} at {}", one.user, one.address)],
         next:
-            "dohle quotas list shows the quotas of users and clients; dohle quotas set raises one"
+            "run `dohle quotas list` to see user and client quotas, and `dohle quotas set` to raise one"
                 .to_owned(),
     });
     throttled.collect()
@@ -47,12 +47,12 @@ mod tests {
         assert!(
             explain("c", &[one(40)])[0]
                 .cause
-                .starts_with("c is held back by a quota")
+                .starts_with("c is throttled by a quota")
         );
         assert!(
             explain("c", &[])[0]
                 .cause
-                .starts_with("nobody is connected as c")
+                .starts_with("no client is connected with client id c")
         );
     }
 }

@@ -8,7 +8,7 @@ use super::{Finding, disk};
 pub const PARTITIONS: usize = 10;
 
 /// What there is to say where nothing is found.
-pub const WELL: &str = "nothing is wrong with brokers, disks or partitions";
+pub const WELL: &str = "no problems found with brokers, disks or partitions";
 
 pub fn explain(
     brokers: &[BrokerFacts],
@@ -85,7 +85,10 @@ mod tests {
         assert!(
             causes[0].starts_with("broker 2 is down") && causes[1].starts_with("t-0 has no leader")
         );
-        assert!(causes[2].contains("acks=all is refused"), "{causes:?}");
+        assert!(
+            causes[2].contains("acks=all writes are rejected"),
+            "{causes:?}"
+        );
         assert_eq!(
             explain(&[BrokerFacts::default()], &[], &Default::default()),
             []

@@ -68,7 +68,7 @@ pub fn well(dirs: &[DirFacts]) -> String {
     let lines = dirs.iter().map(|dir| {
         let mut line = format!("\n  {} on broker {}", dir.path, dir.broker);
         if let Some(used) = dir.used_percent() {
-            line += &format!(": {used} % full");
+            line += &format!(": {used}% full");
         }
         for (topic, size) in dir.largest() {
             line += &format!(", {topic} {}", bytes(size));
@@ -106,10 +106,10 @@ fn full_disks(dirs: &[DirFacts]) -> Vec<(DirFacts, Vec<String>)> {
 fn lost(dir: &DirFacts) -> Finding {
     let (broker, path) = (dir.broker, &dir.path);
     Finding {
-        cause: format!("broker {broker} cannot use {path}: the disk has failed, or is not mounted"),
+        cause: format!("broker {broker} cannot use {path}: the disk has failed or is not mounted"),
         evidence: vec!["the log directory is offline".to_owned()],
         next: format!(
-            "replace or mount the disk and restart broker {broker}; dohle explain partition shows what has no leader meanwhile"
+            "replace or mount the disk and restart broker {broker}; until then, `dohle explain partition` shows which partitions have no leader"
         ),
     }
 }
@@ -127,7 +127,7 @@ fn filled(dir: &DirFacts, also: &[String], topics: &BTreeMap<String, TopicFacts>
         .map(|(topic, size)| format!("{topic}: {}", bytes(*size)))
         .collect();
     evidence.push(format!(
-        "files that are no logs of partitions: {}",
+        "files other than partition logs: {}",
         bytes(others)
     ));
     evidence.push(format!("free: {} of {}", bytes(free), bytes(total)));
@@ -136,16 +136,21 @@ fn filled(dir: &DirFacts, also: &[String], topics: &BTreeMap<String, TopicFacts>
     }
     let (what, next) = match largest.first() {
         Some((topic, size)) if *size >= others => (
-            format!("{topic} takes the most, {}", bytes(*size)),
+            format!("the largest topic is {topic} ({})", bytes(*size)),
             frees(topic, *size, topics.get(*topic)),
         ),
         _ => (
-            format!("{} of it is no log of Kafka's", bytes(others)),
-            format!("see on broker {broker} what else is on the disk of {path}"),
+            format!(
+                "{} is used by files other than partition logs",
+                bytes(others)
+            ),
+            format!(
+                "on broker {broker}, check which other files are on the disk that holds {path}"
+            ),
         ),
     };
     Finding {
-        cause: format!("the disk of {path} on broker {broker} is {percent} % full: {what}"),
+        cause: format!("the disk of {path} on broker {broker} is {percent}% full: {what}"),
         evidence,
         next,
     }
@@ -154,17 +159,19 @@ fn filled(dir: &DirFacts, also: &[String], topics: &BTreeMap<String, TopicFacts>
 fn frees(topic: &str, size: u64, facts: Option<&TopicFacts>) -> String {
     match facts {
         Some(facts) if facts.is_compacted => format!(
-            "{topic} is compacted and keeps each key: have its clients delete keys, or move it: dohle reassign move {topic}"
+            "{topic} is compacted, so every key is retained: have its producers delete keys, or move the topic with `dohle reassign move {topic}`"
         ),
         Some(facts) if facts.older_percent > 0 => {
             let (half, freed) = (facts.half_ms, bytes(size / 100 * facts.older_percent));
             format!(
-                "dohle configs set topic/{topic} retention.ms={half} keeps {} and frees about {freed}",
+                "run `dohle configs set topic/{topic} retention.ms={half}` to retain {} of records and free about {freed}",
                 span(half)
             )
         }
         _ => {
-            format!("keep less of {topic} (retention.ms), or move it: dohle reassign move {topic}")
+            format!(
+                "lower retention.ms for {topic}, or move the topic with `dohle reassign move {topic}`"
+            )
         }
     }
 }
@@ -194,7 +201,7 @@ mod tests {
     fn what_a_disk_holds_is_told_before_it_is_full() {
         let told = well(&[dir(60, &[("a", 2), ("logs", 30)])]);
         assert!(
-            told.ends_with("/d on broker 1: 40 % full, logs 30 GiB, a 2.0 GiB"),
+            told.ends_with("/d on broker 1: 40% full, logs 30 GiB, a 2.0 GiB"),
             "{told}"
         );
     }
@@ -206,7 +213,11 @@ mod tests {
         other.broker = 2;
         let findings = explain(&[one.clone(), other.clone()], &BTreeMap::new());
         assert_eq!(findings.len(), 1);
-        assert!(findings[0].cause.ends_with("logs takes the most, 60 GiB"));
+        assert!(
+            findings[0]
+                .cause
+                .ends_with("the largest topic is logs (60 GiB)")
+        );
         let also = "also on this disk: /d of broker 2".to_owned();
         assert!(findings[0].evidence.contains(&also));
         other.host = "b".to_owned();
@@ -229,13 +240,13 @@ mod tests {
             (dir(20, &[("logs", 70)]), "", ""),
             (
                 dir(5, &[("logs", 70), ("a", 2)]),
-                "the disk of /d on broker 1 is 95 % full: logs takes the most, 70 GiB",
-                "retention.ms=86400000 keeps 24 h and frees about 28 GiB",
+                "the disk of /d on broker 1 is 95% full: the largest topic is logs (70 GiB)",
+                "retention.ms=86400000` to retain 24 h of records and free about 28 GiB",
             ),
             (
                 dir(5, &[("logs", 7)]),
-                "the disk of /d on broker 1 is 95 % full: 88 GiB of it is no log",
-                "what else is on the disk",
+                "the disk of /d on broker 1 is 95% full: 88 GiB is used by files other than partition logs",
+                "which other files are on the disk",
             ),
             (gone, "broker 1 cannot use /d", "replace or mount"),
         ];

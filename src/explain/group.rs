@@ -204,20 +204,21 @@ pub fn explain_shared(facts: &GroupFacts) -> Vec<Finding> {
     let (cause, next) = match read {
         ..=0 => (
             format!(
-                "{group} makes no progress: it has finished no record in {}",
+                "{group} is making no progress: it has completed no records in {}",
                 span(facts.elapsed_ms)
             ),
-            "a record that a member holds, that rests, or that waits for the dead letter queue lets only share.partition.max.record.locks others pass: see the logs of members and brokers",
+            "check the member and broker logs for a record that is locked by a member, delayed, or waiting for the dead letter queue; the \
+             group cannot get more than share.partition.max.record.locks records ahead of such a record",
         ),
         _ => (
-            format!("{group} finishes records more slowly than they are written"),
-            "add members: there may be more of them than partitions",
+            format!("{group} processes records more slowly than they are produced"),
+            "add members; a share group can have more members than partitions",
         ),
     };
     findings.push(Finding {
         cause,
         evidence: vec![format!(
-            "it finishes {} records a second, {} are written, {} are left",
+            "processed: {} records/s, produced: {} records/s, lag: {}",
             facts.per_second(read.max(0)),
             facts.per_second(sum(|one| one.written)),
             sum(|one| one.lag)
@@ -231,12 +232,12 @@ fn not_ready(facts: &GroupFacts) -> Finding {
     let missing = facts.rebalance.as_ref().map(|lacks| &lacks.waits_for);
     let (why, next) = match missing.filter(|missing| !missing.is_empty()) {
         Some(missing) => (
-            format!("it reads {}, which the cluster lacks", listed(missing)),
-            "dohle topics create TOPIC makes one",
+            format!("source topics are missing: {}", listed(missing)),
+            "create each missing topic with `dohle topics create TOPIC`",
         ),
         None => (
-            "a topic of its topology is missing, or has the wrong number of partitions".to_owned(),
-            "the log of the application names the topic",
+            "a topic in its topology is missing or has the wrong number of partitions".to_owned(),
+            "check the application's log for the name of the topic",
         ),
     };
     Finding {
@@ -250,14 +251,14 @@ fn not_ready(facts: &GroupFacts) -> Finding {
 pub fn well(facts: &GroupFacts) -> String {
     let (group, mut all) = (&facts.group, facts.partitions.iter());
     if all.all(|state| state.committed[1].is_none()) {
-        return format!("{group} has committed no offsets, so its lag is not known");
+        return format!("{group} has committed no offsets, so its lag is unknown");
     }
     match facts.unexplained().next() {
         Some(_) => format!(
-            "{group} has a lag of {}, and reads as fast as records come",
+            "{group} has a lag of {} but is consuming as fast as records are produced",
             facts.lag()
         ),
-        None => format!("{group} keeps up"),
+        None => format!("{group} is keeping up"),
     }
 }
 
@@ -270,12 +271,12 @@ fn without_leader(facts: &GroupFacts) -> Option<Finding> {
     let first = lost.first()?.clone();
     Some(Finding {
         cause: format!(
-            "{} cannot read {}: no broker leads it now",
+            "{} cannot read {}: no leader is available",
             facts.group,
             listed(&lost)
         ),
         evidence: Vec::new(),
-        next: format!("dohle explain {first} says why"),
+        next: format!("run `dohle explain {first}` to find the cause"),
     })
 }
 
@@ -284,9 +285,9 @@ fn not_reading(facts: &GroupFacts) -> Option<Finding> {
     let group = &facts.group;
     if facts.members.is_empty() {
         return Some(Finding {
-            cause: format!("{group} has a lag of {lag} since nobody reads: it has no members"),
+            cause: format!("{group} has a lag of {lag} because it has no members"),
             evidence: vec![format!("state {}", facts.state)],
-            next: "start its consumers, or see in their logs why they left".to_owned(),
+            next: "start the group's consumers, or check their logs for why they left".to_owned(),
         });
     }
     (facts.state != "Stable").then(|| rebalancing(facts))
@@ -296,17 +297,18 @@ fn not_reading(facts: &GroupFacts) -> Option<Finding> {
 fn rebalancing(facts: &GroupFacts) -> Finding {
     let (group, lag, members) = (&facts.group, facts.lag(), facts.members.len());
     let known = facts.rebalance.clone().unwrap_or_default();
-    let mut cause = format!("{group} has a lag of {lag} since it is rebalancing");
+    let mut cause = format!("{group} has a lag of {lag} because it is rebalancing");
     if !known.cause.is_empty() {
         cause += &format!(": {}, {} ago", known.cause, span(known.since_ms));
     }
-    let mut evidence = vec![format!("state {}, {members} members", facts.state)];
+    let mut evidence = vec![format!("state {}, members: {members}", facts.state)];
     if !known.waits_for.is_empty() {
-        evidence.push(format!("it waits for {}", listed(&known.waits_for)));
+        evidence.push(format!("waiting for {}", listed(&known.waits_for)));
     }
     let next = match known.waits_for.is_empty() {
-        true => "where this comes again and again, a member is slower than max.poll.interval.ms or loses its connection: its log says which".to_owned(),
-        false => "whoever is waited for is still busy with the records of its last poll: smaller max.poll.records let it come back earlier".to_owned(),
+        true => "if the group rebalances repeatedly, a member is exceeding max.poll.interval.ms or losing its connection; check the \
+         consumer logs".to_owned(),
+        false => "these members are still processing the records from their last poll; lower max.poll.records so that they rejoin sooner".to_owned(),
     };
     Finding {
         cause,
@@ -328,7 +330,7 @@ fn held_back(facts: &GroupFacts) -> Option<Finding> {
     let lines = held().map(|state| {
         let [_, end] = state.end;
         format!(
-            "{}: readable up to {}, written up to {}",
+            "{}: last stable offset {}, end offset {}",
             state.partition,
             state.last_stable.unwrap_or(0),
             end.unwrap_or(0)
@@ -337,11 +339,12 @@ fn held_back(facts: &GroupFacts) -> Option<Finding> {
     let evidence: Vec<String> = lines.collect();
     (!evidence.is_empty()).then(|| Finding {
         cause: format!(
-            "{} has read all that it may: {whose} holds back what is behind it",
+            "{} is blocked by {whose}: later records cannot be read yet",
             facts.group
         ),
         evidence,
-        next: "dohle transactions list shows which one is Ongoing; it ends by itself after its transaction.timeout.ms".to_owned(),
+        next: "run `dohle transactions list` to find the Ongoing transaction; it is aborted automatically after its \
+         transaction.timeout.ms".to_owned(),
     })
 }
 
@@ -354,12 +357,12 @@ fn throttled(facts: &GroupFacts) -> Vec<Finding> {
     let held = behind.into_iter().filter(|at| facts.rests(*at) > 0);
     let finding = |at| Finding {
         cause: format!(
-            "{} is held back by a quota: it is throttled {} % of the time",
+            "{} is throttled by a quota {}% of the time",
             facts.member(at),
             facts.rests(at)
         ),
         evidence: Vec::new(),
-        next: "dohle quotas list shows the quotas of users and clients".to_owned(),
+        next: "run `dohle quotas list` to see user and client quotas".to_owned(),
     };
     held.map(finding).collect()
 }
@@ -372,22 +375,23 @@ fn slow_member(facts: &GroupFacts, (member, sum): &(usize, Progress)) -> Finding
         .and_then(|member| member.reads_bytes);
     let cause = match (sum.read, fetches) {
         (0, Some(0)) => format!(
-            "{name} reads nothing: it is paused, or still busy with the records of its last poll"
+            "{name} is not fetching: it is paused, or still processing the records from its last poll"
         ),
         (0, _) => format!(
-            "{name} makes no progress: it has committed nothing in {}",
+            "{name} is making no progress: it has committed no offsets in {}",
             span(facts.elapsed_ms)
         ),
-        _ => format!("{name} reads more slowly than records are written"),
+        _ => format!("{name} consumes records more slowly than they are produced"),
     };
     let (read, written) = (facts.per_second(sum.read), facts.per_second(sum.written));
     Finding {
         cause,
         evidence: vec![format!(
-            "it reads {read} records a second, {written} are written, {} are left",
+            "consumed: {read} records/s, produced: {written} records/s, lag: {}",
             sum.lag
         )],
-        next: "see what it does with a record, or add members as long as there are partitions for them".to_owned(),
+        next: "speed up the consumer's record processing, or add members (up to one per partition)"
+            .to_owned(),
     }
 }
 
@@ -400,16 +404,16 @@ fn skewed(facts: &GroupFacts) -> Option<Finding> {
     // More comes into this one than into all others, and its reader is at work.
     (is_alone && most.written() > others && most.read() > 0).then(|| Finding {
         cause: format!(
-            "most records go to {}, and one member has to read them all: the keys are uneven",
+            "most records go to {}, which a single member must consume: the keys are skewed",
             most.partition
         ),
         evidence: vec![format!(
-            "{} of {all} records that are left; {} a second are written there, {} to the others",
+            "lag of this partition: {} of {all} in total; produced: {} records/s to this partition, {} records/s to all others",
             most.lag(),
             facts.per_second(most.written()),
             facts.per_second(others)
         )],
-        next: "give records keys that differ more; further members would not help".to_owned(),
+        next: "use record keys that are more evenly distributed; adding members will not help".to_owned(),
     })
 }
 
@@ -421,17 +425,17 @@ fn idle_members(facts: &GroupFacts) -> Option<Finding> {
         .collect();
     let idle = facts.members.len().saturating_sub(busy.len());
     let who = match idle {
-        1 => "one member has".to_owned(),
-        idle => format!("{idle} members have"),
+        1 => "one member is".to_owned(),
+        idle => format!("{idle} members are"),
     };
     (idle > 0 && !busy.is_empty()).then(|| Finding {
-        cause: format!("{who} nothing to do: there are fewer partitions than members"),
+        cause: format!("{who} idle: there are fewer partitions than members"),
         evidence: vec![format!(
-            "{} partitions, {} members",
+            "partitions: {}, members: {}",
             facts.partitions.len(),
             facts.members.len()
         )],
-        next: "dohle topics alter TOPIC --partitions COUNT gives them some".to_owned(),
+        next: "add partitions with `dohle topics alter TOPIC --partitions COUNT`".to_owned(),
     })
 }
 
@@ -484,7 +488,7 @@ mod tests {
         // It lags and catches up.
         let catching = group(1, vec![partition(0, [100, 900], [5000, 5100], 0)]);
         assert_eq!(causes(&catching), [""; 0]);
-        assert!(well(&catching).starts_with("g has a lag of 4200, and reads"));
+        assert!(well(&catching).starts_with("g has a lag of 4200 but is consuming"));
     }
 
     #[test]
@@ -495,21 +499,21 @@ mod tests {
             findings.map(|finding| finding.cause).collect::<Vec<_>>()
         };
         assert_eq!(shared([100, 900]), [""; 0]);
-        let slow = "g finishes records more slowly than they are written";
+        let slow = "g processes records more slowly than they are produced";
         assert_eq!(shared([100, 150]), [slow]);
-        assert!(shared([100, 100])[0].starts_with("g makes no progress"));
+        assert!(shared([100, 100])[0].starts_with("g is making no progress"));
     }
 
     #[test]
     fn a_streams_group_without_its_topics_says_which() {
         let mut facts = group(1, Vec::new());
         facts.state = NOT_READY.to_owned();
-        assert!(causes(&facts)[0].starts_with("g has no tasks: a topic of its topology"));
+        assert!(causes(&facts)[0].starts_with("g has no tasks: a topic in its topology"));
         facts.rebalance = Some(Rebalance {
             waits_for: vec!["in".to_owned()],
             ..Rebalance::default()
         });
-        let lacks = "g has no tasks: it reads in, which the cluster lacks";
+        let lacks = "g has no tasks: source topics are missing: in";
         assert_eq!(causes(&facts), [lacks]);
     }
 
@@ -562,29 +566,26 @@ mod tests {
         let mut little = group(0, vec![partition(0, [1, 1], [2, 2], 0)]);
         little.state = "Empty".to_owned();
         let table = [
-            (gone, "g has a lag of 4950 since nobody reads"),
-            (little, "g has a lag of 1 since nobody reads"),
-            (rebalancing, "g has a lag of 4950 since it is rebalancing"),
+            (gone, "g has a lag of 4950 because it has no members"),
+            (little, "g has a lag of 1 because it has no members"),
+            (rebalancing, "g has a lag of 4950 because it is rebalancing"),
             (
                 told,
-                "g has a lag of 4950 since it is rebalancing: c joined, 3 min ago",
+                "g has a lag of 4950 because it is rebalancing: c joined, 3 min ago",
             ),
             (
                 group(1, vec![held]),
-                "g has read all that it may: an open transaction holds back",
+                "g is blocked by an open transaction: later records",
             ),
             (
                 group(1, vec![whose]),
-                "g has read all that it may: the open transaction of pay-1 holds",
+                "g is blocked by the open transaction of pay-1: later records",
             ),
-            (paused, "c on 10.0.0.1 (m0) reads nothing: it is paused"),
-            (
-                throttled,
-                "c on 10.0.0.1 (m0) is held back by a quota: it is throttled 40 %",
-            ),
+            (paused, "c on 10.0.0.1 (m0) is not fetching: it is paused"),
+            (throttled, "c on 10.0.0.1 (m0) is throttled by a quota 40%"),
             (
                 group(2, vec![slow(), well(1, 1)]),
-                "c on 10.0.0.1 (m0) reads more slowly",
+                "c on 10.0.0.1 (m0) consumes records more slowly",
             ),
             (
                 group(
@@ -594,7 +595,7 @@ mod tests {
                         partition(1, [5, 15], [90, 100], 1),
                     ],
                 ),
-                "c on 10.0.0.1 (m0) makes no progress",
+                "c on 10.0.0.1 (m0) is making no progress",
             ),
             (group(1, vec![lost]), "g cannot read t-1"),
         ];
@@ -613,9 +614,6 @@ mod tests {
             causes[0].starts_with("most records go to t-0"),
             "{causes:?}"
         );
-        assert!(
-            causes[1].starts_with("one member has nothing to do"),
-            "{causes:?}"
-        );
+        assert!(causes[1].starts_with("one member is idle"), "{causes:?}");
     }
 }

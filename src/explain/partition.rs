@@ -65,7 +65,7 @@ fn without_leader(facts: &PartitionFacts) -> Finding {
             cause: format!("{name} has no leader: no replica is known to have all of its records"),
             evidence: missing(facts, &facts.replicas),
             next: format!(
-                "the log of the server that leads the cluster says what happened; {unclean} goes on with what is left, and records may be lost"
+                "check the active controller's log for the cause; `{unclean}` elects one of the remaining replicas, but records may be lost"
             ),
         };
     }
@@ -76,7 +76,9 @@ fn without_leader(facts: &PartitionFacts) -> Finding {
     let (why, mut next) = match whole.iter().all(|id| facts.alive.contains(id)) {
         true => (
             "the log directory is offline",
-            format!("give {waits_for} the log directory back and restart: nothing is lost then"),
+            format!(
+                "restore the log directory on {waits_for} and restart; no records will be lost"
+            ),
         ),
         false => (
             if whole.len() == 1 {
@@ -84,12 +86,14 @@ fn without_leader(facts: &PartitionFacts) -> Finding {
             } else {
                 "they are down"
             },
-            format!("bring {waits_for} back: nothing is lost then"),
+            format!("bring {waits_for} back online; no records will be lost"),
         ),
     };
     if !others.is_empty() {
         evidence.push(format!("records are missing on {}", brokers(&others)));
-        next += &format!("; if that is impossible, {unclean} goes on without them");
+        next += &format!(
+            ". If that is impossible, `{unclean}` elects an out-of-sync replica, and the records missing there are lost"
+        );
     }
     Finding {
         cause: format!(
@@ -110,7 +114,7 @@ pub fn explain(facts: &PartitionFacts) -> Vec<Finding> {
         return vec![Finding {
             cause: format!("{name} is not served by its leader, broker {leader}"),
             evidence: vec![refusal.clone()],
-            next: format!("the log of broker {leader} says why"),
+            next: format!("check the log of broker {leader} for the cause"),
         }];
     }
     let behind = facts
@@ -126,27 +130,28 @@ pub fn explain(facts: &PartitionFacts) -> Vec<Finding> {
     let mut findings = Vec::new();
     let refuses = facts.in_sync.len() < facts.min_in_sync;
     let consequence = match refuses {
-        true => "; acks=all is refused until more are in sync (min.insync.replicas)",
+        true => "; acks=all writes are rejected until the ISR reaches min.insync.replicas",
         false => "",
     };
     if !gone.is_empty() {
         findings.push(Finding {
             cause: format!(
-                "{name} lacks the replica of {}{consequence}",
+                "{name} is under-replicated: no replica is available on {}{consequence}",
                 brokers(&gone)
             ),
             evidence: missing(facts, &gone),
             next: format!(
-                "bring {} back, or move the replicas: dohle reassign move",
+                "bring {} back online, or move the replicas with `dohle reassign move`",
                 brokers(&gone)
             ),
         });
     }
     if !copying.is_empty() {
         findings.push(Finding {
-            cause: format!("{name} is behind on {}{consequence}", brokers(&copying)),
+            cause: format!("{name} is lagging on {}{consequence}", brokers(&copying)),
             evidence: vec![format!("in sync: {}", brokers(&facts.in_sync))],
-            next: "it copies, and is in sync when it has everything; where it does not get there, its disk or network is too slow for what is written".to_owned(),
+            next: "wait for the follower to catch up and rejoin the ISR; if it never does, its disk or network is too slow for the \
+             produce rate".to_owned(),
         });
     }
     findings
@@ -187,7 +192,7 @@ mod tests {
             (
                 only_disk,
                 "t-3 has no leader: only broker 1 has all of its records, and the log directory",
-                "give broker 1 the log directory back",
+                "restore the log directory on broker 1",
             ),
             (
                 facts(None, &[], &[1, 2, 3]),
@@ -206,20 +211,24 @@ mod tests {
             ),
             (
                 facts(Some(1), &[1, 2], &[1, 2]),
-                "t-3 lacks the replica of broker 3",
+                "t-3 is under-replicated: no replica is available on broker 3",
                 "bring broker 3 back",
             ),
             (
                 facts(Some(1), &[1], &[1]),
-                "t-3 lacks the replica of brokers 2 and 3; acks=all is refused",
+                "t-3 is under-replicated: no replica is available on brokers 2 and 3; acks=all writes are rejected",
                 "bring",
             ),
             (
                 facts(Some(1), &[1, 2], &[1, 2, 3]),
-                "t-3 is behind on broker 3",
-                "copies",
+                "t-3 is lagging on broker 3",
+                "catch up",
             ),
-            (disk, "t-3 lacks the replica of broker 3", "bring"),
+            (
+                disk,
+                "t-3 is under-replicated: no replica is available on broker 3",
+                "bring",
+            ),
         ];
         for (facts, cause, next) in table {
             let findings = explain(&facts);

@@ -35,7 +35,7 @@ const CLOCKS_MS: i64 = 60_000;
 
 /// What there is to say where nothing is found.
 pub fn well(topic: &str) -> String {
-    format!("{topic} has no record that is older than its retention")
+    format!("{topic} has no records older than its retention period")
 }
 
 pub fn explain(facts: &RetentionFacts) -> Vec<Finding> {
@@ -43,19 +43,21 @@ pub fn explain(facts: &RetentionFacts) -> Vec<Finding> {
     if !facts.policy.contains("delete") {
         return vec![Finding {
             cause: format!(
-                "{topic} is compacted: the last record of each key stays for ever, however old it is"
+                "{topic} is compacted: the latest record for each key is retained regardless of its age"
             ),
             evidence: vec![format!("cleanup.policy={}", facts.policy)],
             next: format!(
-                "dohle configs set topic/{topic} cleanup.policy=compact,delete deletes old records, too"
+                "run `dohle configs set topic/{topic} cleanup.policy=compact,delete` to also delete old records"
             ),
         }];
     }
     if facts.retention_ms < 0 && facts.retention_bytes < 0 {
         return vec![Finding {
-            cause: format!("{topic} keeps everything for ever: it has no retention"),
+            cause: format!("{topic} has unlimited retention: records are never deleted"),
             evidence: vec!["retention.ms=-1, retention.bytes=-1".to_owned()],
-            next: format!("dohle configs set topic/{topic} retention.ms=604800000 keeps a week"),
+            next: format!(
+                "run `dohle configs set topic/{topic} retention.ms=604800000` to retain one week of records"
+            ),
         }];
     }
     if facts.retention_ms < 0 {
@@ -75,17 +77,17 @@ fn due(facts: &RetentionFacts) -> Option<Finding> {
     let (names, evidence): (Vec<String>, Vec<String>) = due
         .map(|state| {
             let (name, old) = (state.partition.to_string(), state.end - state.start);
-            let line = format!("{name}: too old: {old}");
+            let line = format!("{name}: expired records: {old}");
             (name, line)
         })
         .unzip();
     (!names.is_empty()).then(|| Finding {
         cause: format!(
-            "all records of {} are too old, and wait for the broker's next check",
+            "all records in {} have expired and will be deleted at the next retention check",
             listed(&names)
         ),
         evidence,
-        next: "wait: brokers look every log.retention.check.interval.ms, five minutes unless it is set".to_owned(),
+        next: "wait for the next check, which runs every log.retention.check.interval.ms (5 minutes by default)".to_owned(),
     })
 }
 
@@ -101,7 +103,7 @@ fn from_the_future(facts: &RetentionFacts) -> Option<Finding> {
         let ahead = span(time - facts.now_ms);
         let behind = state.end - state.start;
         format!(
-            "{}: offset {offset} is dated {ahead} ahead; records kept with it: {behind}",
+            "{}: offset {offset} has a timestamp {ahead} in the future; records retained: {behind}",
             state.partition
         )
     });
@@ -109,12 +111,12 @@ fn from_the_future(facts: &RetentionFacts) -> Option<Finding> {
     let due = span(time + facts.retention_ms - facts.now_ms);
     Some(Finding {
         cause: format!(
-            "the record at offset {offset} of {partition} keeps retention from deleting: it is dated in the future"
+            "the record at offset {offset} of {partition} blocks retention: its timestamp is in the future"
         ),
         evidence: evidence.collect(),
         next: format!(
-            "dohle log trim {} --partition {} --before {before} deletes it and what is older; by itself it would go in {due}. \
-             message.timestamp.after.max.ms refuses such records",
+            "run `dohle log trim {} --partition {} --before {before}` to delete this record and all earlier ones; otherwise it expires in \
+             {due}. Set message.timestamp.after.max.ms to reject such records",
             partition.topic, partition.partition
         ),
     })
@@ -137,20 +139,20 @@ fn young_segments(facts: &RetentionFacts) -> Option<Finding> {
         let due = span((time + facts.retention_ms - facts.now_ms).max(0));
         let old = offset - state.start;
         format!(
-            "{}: too old: {old}; their segment goes in {due} at the earliest",
+            "{}: expired records: {old}; their segment will be deleted in {due} at the earliest",
             state.partition
         )
     });
     let age = span((facts.now_ms - time).max(0));
     Some(Finding {
         cause: format!(
-            "old records of {} stay until their whole segment is old: the one at offset {offset} of {} is from {age} ago",
+            "expired records in {} are retained until their whole segment expires: the record at offset {offset} of {} is only {age} old",
             listed(&names),
             first.partition
         ),
         evidence: evidence.collect(),
         next: format!(
-            "a smaller segment.ms (now {}) or segment.bytes of the topic makes segments end earlier",
+            "lower the topic's segment.ms (currently {}) or segment.bytes so that segments roll sooner",
             span(facts.segment_ms)
         ),
     })
@@ -190,7 +192,7 @@ mod tests {
         assert!(
             findings[0]
                 .cause
-                .starts_with("the record at offset 120 of t-0 keeps retention")
+                .starts_with("the record at offset 120 of t-0 blocks retention")
         );
     }
 
@@ -198,16 +200,19 @@ mod tests {
     fn the_record_that_keeps_the_others_is_named() {
         let table = [
             (facts("delete", DAY, Some((100, NOW - 5))), ""),
-            (facts("delete", DAY, None), "all records of t-0 are too old"),
+            (
+                facts("delete", DAY, None),
+                "all records in t-0 have expired",
+            ),
             (facts("compact", DAY, None), "t is compacted"),
-            (facts("delete", -1, None), "t keeps everything for ever"),
+            (facts("delete", -1, None), "t has unlimited retention"),
             (
                 facts("delete", DAY, Some((170, NOW + 400 * DAY))),
-                "the record at offset 170 of t-0 keeps retention from deleting",
+                "the record at offset 170 of t-0 blocks retention",
             ),
             (
                 facts("compact,delete", DAY, Some((170, NOW - DAY / 2))),
-                "old records of t-0 stay until their whole segment is old: the one at offset 170 of t-0 is from 12 h ago",
+                "expired records in t-0 are retained until their whole segment expires: the record at offset 170 of t-0 is only 12 h old",
             ),
         ];
         for (facts, expected) in table {

@@ -124,8 +124,9 @@ impl Balancer {
                 tracing::warn!(
                     topic = %topic.name,
                     ?partitions,
-                    "these partitions have no leader: the server that was last known to have all of their records has lost its disk. Start every server \
-                     that has a copy, then run kafka-leader-election.sh --election-type unclean. The copy that leads from then on may lack the last records"
+                    "partitions have no leader: the last broker known to have all of their records has lost its disk. Start every broker \
+                     that has a replica, then run kafka-leader-election.sh --election-type unclean. The new leader may be missing the \
+                     latest records"
                 );
             }
         }
@@ -190,11 +191,7 @@ impl Balancer {
         if let Some(steps) = steps {
             let (moving, to_come) = (steps.moving, steps.plan.moves.len());
             if self.told.replace((moving, to_come)) != Some((moving, to_come)) && to_come > 0 {
-                tracing::info!(
-                    moving,
-                    to_come,
-                    "replicas are moved so that brokers have equally many"
-                );
+                tracing::info!(moving, to_come, "rebalancing replicas across brokers");
             }
             self.plans(steps.plan.moves.iter().map(|one| one.copies).sum());
             let spared = spare_copies(&image, &steps.plan.stuck);
@@ -249,13 +246,13 @@ async fn submit(node: &Node, command: Command) {
     match node.submit(command).await {
         Ok(Reply::AlterReassignments(results)) => {
             for error in results.into_iter().filter_map(Result::err) {
-                tracing::warn!(%error, "a replica cannot be moved and stays where it is");
+                tracing::warn!(%error, "cannot reassign a replica; leaving it in place");
             }
         }
         Ok(Reply::Done(Err(error))) => {
-            tracing::warn!(%error, "replicas cannot be moved between brokers now")
+            tracing::warn!(%error, "cannot reassign replicas at the moment")
         }
         Ok(_) => {}
-        Err(error) => tracing::debug!(%error, "the controller could not be asked"),
+        Err(error) => tracing::debug!(%error, "request to the controller failed"),
     }
 }

@@ -85,8 +85,8 @@ pub fn client_of_cluster(
     let Caller { me, config, keys } = caller;
     let own = image.broker(me);
     let endpoint = own.and_then(|broker| endpoint_for_brokers(broker, config));
-    let endpoint =
-        endpoint.ok_or_else(|| message("this node has no listener that servers can use"))?;
+    let endpoint = endpoint
+        .ok_or_else(|| message("this node has no listener for inter-broker connections"))?;
     let tls = tls_of(endpoint, keys.of(&endpoint.name))?;
     let bootstrap = vec![(endpoint.host.clone(), endpoint.port)];
     let keys = keys.clone();
@@ -108,7 +108,7 @@ struct Server {
 
 impl fmt::Debug for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "server {}", self.me)
+        write!(f, "node {}", self.me)
     }
 }
 
@@ -124,7 +124,9 @@ impl Enter for Server {
             let mut brokers = self.image.brokers();
             let found = brokers.find(|broker| broker.endpoints.iter().any(is_there));
             let found = found.ok_or_else(|| {
-                LoginError::Refused("no server of the cluster is known there".to_owned())
+                LoginError::Refused(
+                    "no broker of this cluster is registered at this address".to_owned(),
+                )
             })?;
             let mut entry = Entry(connection);
             let entered = entry.enter((self.me, &self.keys), found, &self.image);
@@ -142,7 +144,7 @@ impl BrokerConnection {
         image: &MetadataImage,
     ) -> Result<Self, ConnectionError> {
         let Caller { me, config, keys } = caller;
-        let no_listener = || message("it has no listener that other brokers can use");
+        let no_listener = || message("the broker has no listener for inter-broker connections");
         let broker = image.broker(broker).ok_or_else(no_listener)?;
         let endpoint = endpoint_for_brokers(broker, config).ok_or_else(no_listener)?;
         let largest = usize::try_from(config.socket_request_max_bytes).unwrap_or(usize::MAX);

@@ -49,7 +49,7 @@ impl Partitions {
         let written = store.checkpoint(kind, |draft| self.gather(store, draft));
         if let Err(error) = &written {
             let dir = store.dir().path().display();
-            tracing::error!(%dir, ?kind, %error, "a checkpoint could not be written");
+            tracing::error!(%dir, ?kind, %error, "failed to write checkpoint file");
         }
         written.is_ok()
     }
@@ -79,10 +79,11 @@ impl Partitions {
             match &position {
                 Ok(_) if !had_records => {}
                 Ok(_) => {
-                    tracing::warn!(%partition, offset = offset.0, "a replica has only records that its leader has deleted, or not yet written: it is copied from the leader anew");
+                    tracing::warn!(%partition, offset = offset.0, "replica is entirely outside the leader's offset range; discarding it \
+                     and replicating from the leader");
                 }
                 Err(error) => {
-                    tracing::warn!(%partition, %error, "a replica could not be copied anew");
+                    tracing::warn!(%partition, %error, "failed to reset replica to the leader's log start offset");
                 }
             }
             let key = (partition.topic_id, partition.index);
@@ -112,9 +113,7 @@ impl Partitions {
                     .iter()
                     .for_each(|partition| partition.cut_settled()),
                 // What was cut could come back behind what is appended from here on.
-                Err(error) => store
-                    .dir()
-                    .fail("what was cut of its logs could not be written down", &error),
+                Err(error) => store.dir().fail("cannot persist a log truncation", &error),
             }
         }
     }

@@ -46,7 +46,7 @@ fn close_dir(store: &ReplicaStore, logs: Vec<Arc<Partition>>) -> bool {
     }
     let are_closed = close_each(logs, PartitionLog::close_unsynced);
     let synced = file_system.sync().inspect_err(|error| {
-        tracing::error!(dir = %store.dir().path().display(), %error, "the closed logs could not be synced");
+        tracing::error!(dir = %store.dir().path().display(), %error, "failed to flush closed logs");
     });
     are_closed && synced.is_ok()
 }
@@ -73,7 +73,7 @@ fn close_each(
         if let Err(error) = partition.close_by(close)
             && partition.dir().is_online()
         {
-            tracing::error!(%partition, %error, "a log could not be closed");
+            tracing::error!(%partition, %error, "failed to close log");
             are_closed.store(false, Ordering::Relaxed);
         }
     });

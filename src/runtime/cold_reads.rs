@@ -127,7 +127,7 @@ impl ColdReads {
             queue.threads -= 1;
             if queue.threads == 0 {
                 // Nobody is left to do it: those who wait go on.
-                tracing::warn!(%error, "no thread for cold reads: connections wait for the disk themselves");
+                tracing::warn!(%error, "failed to start a disk read thread; network threads will block on disk reads");
                 queue.wanted.clear();
                 queue.ahead.clear();
             }

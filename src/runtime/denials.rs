@@ -24,7 +24,7 @@ impl Denials {
         };
         tracing::info!(
             %principal, %client, operation = operation.name(), resource = kind.name(), name, unlogged,
-            "a request was denied"
+            "request denied by the authorizer"
         );
     }
 }

@@ -157,7 +157,7 @@ async fn submit(
         Ok(Reply::AssignReplicasToDirs(Err(error)) | Reply::ChangeBroker(Err(error))) => {
             Err(NotAssigned(error.to_string()))
         }
-        Ok(_) => Err(NotAssigned("an answer of another kind".into())),
+        Ok(_) => Err(NotAssigned("unexpected response type".into())),
         Err(error) => Err(NotAssigned(error.to_string())),
     }
 }
@@ -168,7 +168,7 @@ pub async fn run(node: std::sync::Arc<Node>, mut shutdown: watch::Receiver<bool>
         let assignments = node.partitions.assignments();
         loop {
             if let Err(error) = tell_news(&node).await {
-                tracing::warn!(%error, "the controller could not be told that log directories have failed: it is tried again");
+                tracing::warn!(%error, "cannot report failed log directories to the controller; retrying");
                 tokio::time::sleep(BACKOFF).await;
                 continue;
             }
@@ -176,7 +176,7 @@ pub async fn run(node: std::sync::Arc<Node>, mut shutdown: watch::Receiver<bool>
             if batch.is_empty() {
                 assignments.added.notified().await;
             } else if let Err(error) = assign(&node, batch.clone()).await {
-                tracing::warn!(%error, "the controller could not be told which log directories hold which replicas: it is tried again");
+                tracing::warn!(%error, "cannot report the log directories of replicas to the controller; retrying");
                 assignments.put_back(batch);
                 tokio::time::sleep(BACKOFF).await;
             }

@@ -16,7 +16,7 @@ pub(super) fn tell_of_limit(error: &io::Error) -> bool {
     static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
     let is_limit = is_process_limit(error);
     if is_limit && let Some(unlogged) = LINES.admit(Instant::now()) {
-        tracing::warn!(%error, files = process_limit(), unlogged, "partitions wait for a limit of this process: see ulimit -n");
+        tracing::warn!(%error, files = process_limit(), unlogged, "partitions are blocked by a process resource limit; check ulimit -n");
     }
     is_limit
 }

@@ -240,7 +240,7 @@ pub(super) fn flush_files(
                 return;
             }
             // Not of these files, perhaps: each knows of its own.
-            Err(error) => tracing::debug!(%error, "the file system could not be synced"),
+            Err(error) => tracing::debug!(%error, "failed to sync the file system"),
         }
     }
     parallel::for_each(files, SYNC_THREADS, |(partition, work)| {
@@ -324,9 +324,9 @@ impl Journaling {
             match handle.join() {
                 Ok(Ok(())) => *file = JournalFile::Ready,
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "a journal cannot be made: logs are flushed one by one");
+                    tracing::warn!(%error, "failed to create the journal; flushing each log separately");
                 }
-                Err(_) => tracing::error!("making a journal ended by a panic"),
+                Err(_) => tracing::error!("journal creation panicked"),
             }
         }
         matches!(file, JournalFile::Ready)
@@ -374,7 +374,7 @@ impl Journaling {
                 Files::new()
             }
             Err(JournalError::Write(error)) => {
-                tracing::warn!(%error, "the journal cannot be written: logs are flushed one by one");
+                tracing::warn!(%error, "failed to write the journal; flushing each log separately");
                 files_instead(group)
             }
             Err(JournalError::Sync(error)) => {

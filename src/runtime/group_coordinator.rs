@@ -124,9 +124,9 @@ impl ShardMachine for GroupCoordinator {
                 Some(value) => tracing::info!(
                     group = &**group,
                     epoch = value.epoch,
-                    "a group has changed: its partitions are assigned anew"
+                    "group changed; reassigning its partitions"
                 ),
-                None => tracing::info!(group = &**group, "a group is deleted"),
+                None => tracing::info!(group = &**group, "group deleted"),
             }
         }
         if let Record::Share {
@@ -135,8 +135,10 @@ impl ShardMachine for GroupCoordinator {
         } = record
         {
             match value {
-                Some(value) => tracing::info!(group = &**group, epoch = value.epoch, "new epoch"),
-                None => tracing::info!(group = &**group, "group gone"),
+                Some(value) => {
+                    tracing::info!(group = &**group, epoch = value.epoch, "new group epoch")
+                }
+                None => tracing::info!(group = &**group, "group deleted"),
             }
         }
         if let Record::Streams {
@@ -148,9 +150,9 @@ impl ShardMachine for GroupCoordinator {
                 Some(value) => tracing::info!(
                     group = &**group,
                     epoch = value.epoch,
-                    "a group has changed: its tasks are assigned anew"
+                    "group changed; reassigning its tasks"
                 ),
-                None => tracing::info!(group = &**group, "a group is deleted"),
+                None => tracing::info!(group = &**group, "group deleted"),
             }
         }
         if let Record::GroupMetadata { group, value } = record {
@@ -160,9 +162,9 @@ impl ShardMachine for GroupCoordinator {
                     generation = value.generation,
                     protocol = value.protocol.as_deref(),
                     members = value.members.len(),
-                    "a group has rebalanced"
+                    "group rebalanced"
                 ),
-                None => tracing::info!(group = &**group, "a group is deleted"),
+                None => tracing::info!(group = &**group, "group deleted"),
             }
         }
     }

@@ -130,17 +130,17 @@ impl Node {
         // Made, or somebody else was faster: the image tells.
         match self.submit_soon(command).await {
             Ok(Reply::CreateTopics(made)) if made.iter().all(Result::is_ok) => {
-                tracing::info!("topics created by this broker itself: {name}");
+                tracing::info!("created internal topic {name}");
                 Ok(())
             }
             Ok(_) if self.metadata().topic(name).is_some() => Ok(()),
             Ok(reply) => {
                 let error = why_not_made(reply);
-                tracing::warn!(%error, "{name} could not be made");
+                tracing::warn!(%error, "failed to create internal topic {name}");
                 Err(error)
             }
             Err(error) => {
-                tracing::warn!(%error, "{name} could not be made");
+                tracing::warn!(%error, "failed to create internal topic {name}");
                 Err(unavailable(Some(error.to_string())))
             }
         }

@@ -264,12 +264,12 @@ async fn change(node: &Node, batch: &[Arc<Partition>]) -> bool {
     let results = match node.submit(command).await {
         Ok(Reply::AlterPartition(Ok(results))) => results,
         Ok(Reply::AlterPartition(Err(error))) => {
-            tracing::warn!(%error, "the controller does not let this broker change who is in sync with its partitions");
+            tracing::warn!(%error, "the controller rejected this broker's ISR changes");
             Vec::new()
         }
         Ok(_) => Vec::new(),
         Err(error) => {
-            tracing::warn!(%error, "the controller could not be told who is in sync with this broker's partitions: it is told again");
+            tracing::warn!(%error, "failed to send ISR changes to the controller; retrying");
             for partition in asking {
                 partition.isr_unanswered();
                 node.partitions.isr_changes().add(partition);
@@ -285,7 +285,7 @@ async fn change(node: &Node, batch: &[Arc<Partition>]) -> bool {
             Some(Ok(_)) => continue,
             // Metadata that says why has come here.
             Some(Err(error)) if error.error == ErrorCode::FencedLeaderEpoch => {}
-            Some(Err(error)) => tracing::debug!(%partition, %error, "the ISR stays as it is"),
+            Some(Err(error)) => tracing::debug!(%partition, %error, "ISR change rejected"),
             None => {}
         }
         all_changed = false;

@@ -153,7 +153,7 @@ impl LogCleaner {
         });
         spawned
             .inspect_err(|error| {
-                tracing::error!(%error, "a thread that compacts logs could not be started");
+                tracing::error!(%error, "failed to start a log cleaner thread");
                 let mut state = self.state.lock();
                 state.running.remove(&id);
                 state.dead.insert(id);
@@ -363,14 +363,14 @@ impl Run<'_> {
         let partition = self.partition;
         match error {
             CleanError::Aborted => {
-                tracing::debug!(%partition, "compaction was stopped");
+                tracing::debug!(%partition, "compaction aborted");
             }
             CleanError::Disk(error) if is_disk_full(error) || is_process_limit(error) => {
-                tracing::warn!(%partition, %error, "a log could not be compacted: it is tried again");
+                tracing::warn!(%partition, %error, "log compaction failed; retrying");
             }
             CleanError::Broken(error) => {
                 let dir = partition.dir();
-                dir.fail("compacted segments could not be swapped in", error);
+                dir.fail("cannot swap in compacted segments", error);
             }
             error => set_aside(partition, error),
         }
@@ -389,7 +389,7 @@ fn set_aside(partition: &Partition, error: &CleanError) {
     tracing::error!(
         %partition,
         %error,
-        "a log cannot be compacted and is left as it is until this server is started again; it grows"
+        "log compaction failed; the partition will grow uncompacted until this broker restarts"
     );
 }
 
@@ -405,17 +405,17 @@ fn tell(partition: &Partition, plan: &CleaningPlan, stats: &CleanerStats, elapse
         segments_before = stats.segments_before,
         segments_after = stats.segments_after,
         elapsed_ms = elapsed.as_millis() as u64,
-        "a log was compacted"
+        "compacted log"
     );
     if stats.oversized_batches > 0 {
         tracing::warn!(
             %partition,
             batches = stats.oversized_batches,
-            "batches that become too large when they are decompressed were left as they are, and so are tombstones behind them"
+            "compaction skipped batches that are too large to decompress; later tombstones are retained as well"
         );
     }
     if stats.keyless_records > 0 {
-        tracing::warn!(%partition, records = stats.keyless_records, "records without a key were removed from a compacted topic");
+        tracing::warn!(%partition, records = stats.keyless_records, "removed records without a key from a compacted topic");
     }
 }
 

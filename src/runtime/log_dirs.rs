@@ -129,7 +129,7 @@ impl LogDirs {
 
     fn on_failure(&self, dir: &LogDir, partitions: usize) {
         let dir_path = dir.path().display();
-        tracing::error!(dir = %dir_path, count = partitions, "the partitions of a failed log directory are offline");
+        tracing::error!(dir = %dir_path, count = partitions, "partitions are offline because their log directory failed");
         let why = dir.failure().unwrap_or_default();
         let first = self.places.first();
         let fatal = if first.is_some_and(|place| !place.dir.is_online()) {
@@ -137,7 +137,7 @@ impl LogDirs {
                 "the log directory {dir_path}, which holds the cluster's metadata, has failed ({why})"
             )
         } else if self.offline() == self.places.len() {
-            format!("all log directories have failed, the last one {dir_path} ({why})")
+            format!("all log directories have failed; the last to fail was {dir_path} ({why})")
         } else {
             return;
         };

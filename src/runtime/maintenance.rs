@@ -156,15 +156,15 @@ pub(super) fn delete_old_segments_of(
 ) {
     match partition.delete_old_segments(now) {
         Ok(Some(files)) => {
-            tracing::info!(%partition, files = files.paths.len(), "old segments are deleted");
+            tracing::info!(%partition, files = files.paths.len(), "deleting old segments");
             partitions.logs().doom(files);
         }
         Ok(None) => {}
         Err(error) if !partition.is_online() => {
-            tracing::debug!(%partition, %error, "old segments stay");
+            tracing::debug!(%partition, %error, "cannot delete old segments of an offline partition");
         }
         Err(error) => {
-            tracing::error!(%partition, %error, "old segments could not be deleted");
+            tracing::error!(%partition, %error, "failed to delete old segments");
         }
     }
 }

@@ -495,7 +495,7 @@ impl Partition {
         }
         if let Err(error) = state.log.ensure_made() {
             // Its first append tries again, and says so to whoever sent it.
-            tracing::error!(partition = %self, %error, "the directory of a new log cannot be made");
+            tracing::error!(partition = %self, %error, "failed to create the partition directory");
         }
     }
 
@@ -655,7 +655,7 @@ impl State {
     fn on_failed_write(&mut self, partition: &Partition, error: &io::Error) {
         if is_disk_full(error) {
             self.place.flusher.monitor().on_no_space();
-            tracing::warn!(%partition, %error, "a write failed: the producer tries again");
+            tracing::warn!(%partition, %error, "disk is full; the producer gets a retriable error");
         } else if error.kind() == io::ErrorKind::NotFound
             && self.closed.is_none()
             && self.log.restore_folder().unwrap_or(false)
@@ -663,7 +663,7 @@ impl State {
             partition.note_damage(self);
         } else if !tell_of_limit(error) {
             if self.place.dir.is_online() {
-                tracing::error!(%partition, %error, "the log cannot be written: the partition goes offline");
+                tracing::error!(%partition, %error, "failed to write to the log; taking the partition offline");
             }
             self.close(ErrorCode::KafkaStorageError);
         }

@@ -232,7 +232,7 @@ impl Partitions {
                 .future_dir()
                 .is_some_and(|to| Arc::ptr_eq(&to, dir))
             {
-                tracing::warn!(%partition, "a replica stays in its directory: the one that it was moved to has failed");
+                tracing::warn!(%partition, "canceled replica move: the destination log directory has failed");
                 partition.cancel_move();
                 self.note_where_it_is(&partition);
             }
@@ -348,7 +348,11 @@ impl Partitions {
             .flatten();
         let futures = std::mem::take(&mut *self.futures.lock()).into_values();
         for stray in strays.chain(futures) {
-            self.put_aside(stray.log, "metadata knows no such partition here", now);
+            self.put_aside(
+                stray.log,
+                "the cluster metadata does not assign this partition to this broker",
+                now,
+            );
         }
     }
 
@@ -397,7 +401,7 @@ impl Partitions {
                             topic: Arc::clone(&topic.name),
                             partition: index,
                         };
-                        tracing::error!(%partition, %error, "the partition is offline");
+                        tracing::error!(%partition, %error, "partition is offline");
                     }
                     // One that was to begin anew cannot, either.
                     if is_replica && (is_new || state.leader == self.me) {
@@ -459,7 +463,8 @@ impl Partitions {
             }
         };
         let place = self.dirs.place_of(log.directory()).cloned();
-        let place = place.ok_or_else(|| io::Error::other("the log lies in no log directory"))?;
+        let place = place
+            .ok_or_else(|| io::Error::other("the log is outside all configured log directories"))?;
         let counters = Arc::clone(&self.table.write().topic(topic).counters);
         let partition = Arc::new(Partition::new(log, config, counters, place, high_watermark));
         partition.doubt(doubt);
@@ -487,7 +492,7 @@ impl Partitions {
     fn put_aside(&self, log: PartitionLog, why: &str, now: TimestampMs) {
         let partition = log.topic_partition().clone();
         if let Err(error) = self.logs.put_stray_aside(log, why, now) {
-            tracing::error!(%partition, %error, "a log could not be put aside");
+            tracing::error!(%partition, %error, "failed to rename a stray log");
         }
     }
 
@@ -502,13 +507,13 @@ impl Partitions {
         if partition.dir().is_online()
             && let Err(error) = partition.with_log(|log| self.logs.delete(log, now))
         {
-            tracing::error!(%partition, %error, "the files of a replica that is no more could not be renamed");
+            tracing::error!(%partition, %error, "failed to rename a removed replica's directory for deletion");
         }
     }
 
     fn delete_log(&self, mut log: PartitionLog, now: TimestampMs) {
         if let Err(error) = self.logs.delete(&mut log, now) {
-            tracing::error!(partition = %log.topic_partition(), %error, "a log could not be removed");
+            tracing::error!(partition = %log.topic_partition(), %error, "failed to delete log");
         }
     }
 

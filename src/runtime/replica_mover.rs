@@ -135,7 +135,7 @@ impl ReplicaMover {
             }
             Err(MoveError::Io(error)) => {
                 // A directory that has failed in it says so itself.
-                tracing::error!(partition = %next.partition, %error, "a log cannot be moved");
+                tracing::error!(partition = %next.partition, %error, "failed to move replica to another log directory");
                 next.partition.cancel_move();
                 context.partitions.note_where_it_is(&next.partition);
                 return;
@@ -169,7 +169,7 @@ impl ReplicaMover {
                 directory: DirectoryId(directory.0),
             };
             if let Err(error) = (context.assign)(assignment) {
-                tracing::warn!(%partition, %error, "where a log moves to could not be told to the controller");
+                tracing::warn!(%partition, %error, "failed to report a replica's new log directory to the controller");
                 return Ok(Next::Again(BACKOFF));
             }
             next.assigned = true;
@@ -180,7 +180,7 @@ impl ReplicaMover {
                 for kind in CheckpointKind::ALL {
                     context.partitions.checkpoint_dir(kind, dir.path());
                 }
-                tracing::info!(%partition, dir = %dir.path().display(), "a log has been moved");
+                tracing::info!(%partition, dir = %dir.path().display(), "moved replica to another log directory");
                 Ok(Next::Over)
             }
             Swap::InUse => Ok(Next::Again(IN_USE_WAIT)),

@@ -117,7 +117,7 @@ impl Drop for Settling {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("settling a journal ended by a panic");
+            tracing::error!("the thread that flushes journaled logs panicked");
         }
     }
 }

@@ -188,7 +188,7 @@ impl ShareCoordinators {
                 view.log.delete_records_before(offset)
             });
             if let Ok(Err(error)) = pruned {
-                tracing::warn!(%partition, %error, "old states of share groups cannot be deleted");
+                tracing::warn!(%partition, %error, "failed to delete old share group state");
             }
         }
     }

@@ -139,7 +139,7 @@ impl Node {
             }),
         };
         replies.unwrap_or_else(|error| {
-            tracing::debug!(%to, %error, "a share coordinator does not answer");
+            tracing::debug!(%to, %error, "request to the share coordinator failed");
             Vec::new()
         })
     }

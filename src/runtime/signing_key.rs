@@ -23,10 +23,7 @@ pub(crate) fn signing_key(
 ) -> Result<Arc<dyn SigningKey>, String> {
     const RSA_PSS: &str = "1.2.840.113549.1.1.10";
     if certificate.public_key().algorithm.algorithm.to_id_string() == RSA_PSS {
-        return Err(
-            "its key is of the type RSA-PSS, which is not supported: make one of the type RSA"
-                .to_owned(),
-        );
+        return Err("RSA-PSS keys are not supported; generate a plain RSA key".to_owned());
     }
     let completed = match &key {
         PrivateKeyDer::Pkcs8(pkcs8) => with_public_half(pkcs8.secret_pkcs8_der(), certificate),
@@ -42,7 +39,7 @@ pub(crate) fn signing_key(
     let key = key.map_err(|why| why.to_string())?;
     let public = key.public_key();
     if public.is_some_and(|public| *public != *certificate.public_key().raw) {
-        return Err("its certificate is of another key".to_owned());
+        return Err("the certificate does not match the private key".to_owned());
     }
     Ok(key)
 }
@@ -87,7 +84,7 @@ struct OtherKey {
 
 impl std::fmt::Debug for OtherKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "a key of {:?}", self.algorithm())
+        write!(f, "{:?} key", self.algorithm())
     }
 }
 
@@ -164,7 +161,7 @@ impl std::fmt::Debug for OtherSigner {
 
 impl Signer for OtherSigner {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let failed = || Error::General("a handshake could not be signed".to_owned());
+        let failed = || Error::General("failed to sign the TLS handshake".to_owned());
         let key = match &self.secret {
             Secret::Rsa(key) => key,
             Secret::P521(key) => {

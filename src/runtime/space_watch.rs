@@ -75,21 +75,21 @@ fn tell(dir: &LogDir, before: Refused, now: Refused) {
     );
     match (before, now) {
         (_, Refused::Nobody) => {
-            tracing::info!(dir = %path, free, floor, "a log directory has room again: producers are served");
+            tracing::info!(dir = %path, free, floor, "log directory has enough free space again; accepting produce requests");
         }
         (Refused::Nobody, Refused::Producers) => tracing::error!(
             dir = %path, free, floor,
-            "a log directory is too full: producers are refused (KAFKA_STORAGE_ERROR) until an eighth more than the \
-             floor is free; reads and deletions go on. Delete topics or records, shorten retention, or enlarge the \
-             disk; log.dirs.min.free.bytes and log.dirs.min.free.percent set the floor"
+            "log directory is too full: produce requests fail with KAFKA_STORAGE_ERROR until free space is 12.5% above the minimum \
+             (log.dirs.min.free.bytes, log.dirs.min.free.percent). Reads and deletions still work. Delete topics or records, shorten \
+             retention, or enlarge the disk"
         ),
         (_, Refused::Producers) => {
-            tracing::warn!(dir = %path, free, floor, "a log directory is too full for producers only");
+            tracing::warn!(dir = %path, free, floor, "log directory accepts offset commits again but is still too full for produce requests");
         }
         (_, Refused::CoordinatorsToo) => tracing::error!(
             dir = %path, free, floor,
-            "a log directory is below half of its floor: groups cannot commit offsets there, either, and no topics \
-             are created. Delete topics or records, or enlarge the disk"
+            "log directory has less than half of the minimum free space: offset commits and topic creation now fail as well. Delete \
+             topics or records, or enlarge the disk"
         ),
     }
 }
@@ -105,7 +105,7 @@ pub fn relieve(partitions: &Partitions, now: TimestampMs) {
             && full(&partition.dir())
             && let Err(error) = partition.with_log(|log| log.roll_if_all_deleted())
         {
-            tracing::debug!(%partition, %error, "a segment of deleted records stays");
+            tracing::debug!(%partition, %error, "failed to roll a segment that contains only deleted records");
         }
     }
     maintenance::delete_old_segments(partitions, now, full);

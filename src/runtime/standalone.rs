@@ -24,9 +24,9 @@ pub enum StandaloneError {
     Logs(#[from] OpenError),
     #[error(transparent)]
     Log(#[from] ZabLogError),
-    #[error("log.dirs names no directory")]
+    #[error("log.dirs is empty")]
     NoDirectory,
-    #[error("all epochs of the ensemble are used up")]
+    #[error("the ensemble has reached the maximum epoch number")]
     Epochs,
 }
 
@@ -89,12 +89,12 @@ impl Survivor {
                 match others.is_empty() {
                     true => writeln!(
                         text,
-                        "The disk of node {node} is new. It founds a cluster of its own."
+                        "Node {node} has an empty disk. It will bootstrap a new cluster."
                     ),
                     false => writeln!(
                         text,
-                        "The disk of node {node} is new. It founds a cluster without asking the other voters ({}). If one of them has a \
-                         cluster already, there are two from then on, and the records of one of them have to be given up.",
+                        "Node {node} has an empty disk. It will bootstrap a new cluster without asking the other voters ({}). If one of \
+                         them already belongs to a cluster, there will be two clusters, and you will have to discard the records of one.",
                         others.join(", ")
                     ),
                 }
@@ -113,20 +113,20 @@ impl Survivor {
         let voters: Vec<String> = voters.nodes().map(|voter| voter.to_string()).collect();
         writeln!(
             text,
-            "Node {node} has the metadata of {cluster} up to change {}.{}. The voters are {}; from now on it is node {node} alone.",
+            "Node {node} has the metadata of {cluster} up to change {}.{}. The voters are {}; from now on, node {node} will be the only voter.",
             last.epoch(),
             last.counter(),
             voters.join(", ")
         )?;
         text.push_str(
             "\
-This may lose:
-  * changes of topics, options, users and the like that the other voters agreed upon and that are not on this disk
-  * records that are only on the other servers. A partition whose copy here was not in sync has no leader until somebody asks for an
+You may lose:
+  * changes to topics, options, users and other metadata that the other voters committed but that are not on this disk
+  * records that exist only on the other nodes. A partition whose replica on this node was out of sync has no leader until you run an
     unclean election (kafka-leader-election.sh --election-type unclean)
-The other voters must not start with the disks that they have now: without this server they would go on by themselves. Empty those disks
-first. Then the servers join again, copy everything, and vote once they have it.
-Until as many replicas are in sync as min.insync.replicas asks for, the newest records stay hidden, groups wait, and acks=all is refused.
+Do not start the other voters with their current disks: they would continue as a separate cluster without this node. Erase those disks
+first. The nodes then rejoin, replicate all data, and become voters once they have caught up.
+Until min.insync.replicas replicas are in sync, the newest records cannot be read, groups are blocked, and acks=all writes are rejected.
 ",
         );
         Ok(())

@@ -25,7 +25,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         let unclean = node.partitions.isr_changes().take_unclean();
         if !unclean.is_empty() {
             tracing::warn!(
-                "this server leads {unclean} after an unclean election: records that only the leader before had are lost"
+                "this broker leads {unclean} after an unclean election; records that only the previous leader had are lost"
             );
         }
         let after = node.metadata();

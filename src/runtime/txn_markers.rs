@@ -122,7 +122,7 @@ async fn send_to(node: &Node, leader: NodeId, markers: &[Marker]) -> Vec<Written
     let answer = match node.ask_broker(leader, &request).await {
         Ok(answer) => answer,
         Err(error) => {
-            tracing::debug!(leader = leader.0, %error, "markers could not be sent, and will be again");
+            tracing::debug!(leader = leader.0, %error, "failed to send transaction markers; retrying");
             let failed = markers.iter();
             return failed
                 .map(|marker| all(marker, ErrorCode::NetworkException))

@@ -130,7 +130,7 @@ impl Node {
         let request = AddPartitionsToTxnRequest::default().with_transactions(vec![transaction]);
         let answer = self.ask_broker(coordinator, &request).await;
         let answer = answer.map_err(|error| {
-            tracing::debug!(%coordinator, %error, "a transaction's coordinator does not answer");
+            tracing::debug!(%coordinator, %error, "request to the transaction coordinator failed");
             ErrorCode::NetworkException
         })?;
         if answer.error_code != 0 {

@@ -182,7 +182,7 @@ impl fmt::Debug for OwnKeys {
 fn nonce() -> Result<Nonce, ConnectionError> {
     let mut nonce = [0; NONCE_BYTES];
     let filled = SystemRandom::new().fill(&mut nonce);
-    filled.map_err(|_| message("there is no randomness"))?;
+    filled.map_err(|_| message("the system's random number generator failed"))?;
     Ok(nonce)
 }
 
@@ -209,7 +209,9 @@ impl Entry<'_> {
                 let heard = self.log_in_by(own, me, theirs).await?;
                 if !heard {
                     keys.note_unheard();
-                    return Err(message("it has not heard of this process yet"));
+                    return Err(message(
+                        "the remote broker has not seen this node's registration yet",
+                    ));
                 }
                 Ok(())
             }
@@ -244,7 +246,9 @@ impl Entry<'_> {
             pause *= 2;
         };
         let proof = end.prove(me, &nonce, &answer, theirs);
-        let proof = proof.ok_or_else(|| message("it is not the server that is looked for"))?;
+        let proof = proof.ok_or_else(|| {
+            message("the remote broker failed to prove that it is the expected node")
+        })?;
         self.token(proof).await?;
         Ok(true)
     }
@@ -269,7 +273,9 @@ impl Entry<'_> {
             SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(mechanism));
         match self.ask(&handshake).await?.error_code {
             0 => Ok(()),
-            _ => Err(message("it does not know servers of its cluster")),
+            _ => Err(message(
+                "the remote broker does not support inter-broker authentication",
+            )),
         }
     }
 
@@ -280,7 +286,9 @@ impl Entry<'_> {
         let nonce = nonce()?;
         let answer = self.token(peer_login::hello(me, &nonce)).await?;
         let proof = peer_login::prove(&key, me, &nonce, &answer);
-        let proof = proof.ok_or_else(|| message("it is no server of this cluster"))?;
+        let proof = proof.ok_or_else(|| {
+            message("the remote broker failed to prove that it belongs to this cluster")
+        })?;
         self.token(proof).await?;
         Ok(())
     }
@@ -290,7 +298,9 @@ impl Entry<'_> {
         let answer = self.ask(&request).await?;
         match answer.error_code {
             0 => Ok(answer.auth_bytes.to_vec()),
-            _ => Err(message("it does not take this for a server of its cluster")),
+            _ => Err(message(
+                "the remote broker does not accept this node as a member of its cluster",
+            )),
         }
     }
 }

@@ -22,14 +22,14 @@ const ABORT_MARKER: i16 = 0;
 pub enum LoadError {
     #[error("{0}")]
     Batch(#[from] BatchError),
-    #[error("the record at offset {offset}: {error}")]
+    #[error("invalid record at offset {offset}: {error}")]
     Record {
         offset: Offset,
         error: RecordUnreadable,
     },
-    #[error("the log cannot be read: {0}")]
+    #[error("cannot read the log: {0}")]
     Io(#[from] std::io::Error),
-    #[error("the log cannot be read: {0}")]
+    #[error("cannot read the log: {0}")]
     Read(String),
 }
 

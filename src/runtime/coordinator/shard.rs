@@ -354,7 +354,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     ) -> Result<LogAppend, ErrorCode> {
         let appended = self.log.append(batch, origin, now.wall);
         appended.inspect_err(|error| {
-            tracing::warn!(log = ?self.log, %error, "a coordinator's records could not be appended");
+            tracing::warn!(log = ?self.log, %error, "failed to append coordinator records");
         })
     }
 

@@ -306,7 +306,7 @@ impl<M: ShardMachine> LedShards<M> {
                 topic = M::TOPIC,
                 partition = %index.0,
                 %error,
-                "a coordinator cannot load its partition: clients whose groups or transactions belong to it are refused"
+                "failed to load coordinator partition; requests for its groups or transactions are rejected"
             );
             slot.state = State::Failed;
         }
@@ -434,14 +434,14 @@ pub(crate) fn read_state<M: ShardMachine>(partition: &Partition) -> Result<M::Ha
         }
     }
     for (version, count) in &loader.skipped {
-        tracing::info!(partition = %partition, version, count, "a coordinator leaves records alone that a newer release has written");
+        tracing::info!(partition = %partition, version, count, "skipped coordinator records written by a newer release");
     }
     tracing::debug!(
         partition = %partition,
         records = loader.records,
         bytes = loader.bytes,
         elapsed_ms = started.elapsed().as_millis() as u64,
-        "a coordinator's state is loaded"
+        "loaded coordinator state"
     );
     Ok(loader.state)
 }

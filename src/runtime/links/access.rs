@@ -73,7 +73,7 @@ pub(super) async fn follow(
     let follows = !image.links().has_promoted(&link.name);
     if follows && let Some(bring) = access::changes(&image, &link.name, &found.grants) {
         let refused = submit(node, LinkCommand::Bring(bring)).await.err();
-        notes.extend(refused.map(|why| Note::Fails(format!("ACLs and quotas: {why}"))));
+        notes.extend(refused.map(|why| Note::Fails(format!("cannot copy ACLs and quotas: {why}"))));
     }
     let brought = image.links().brought(&link.name);
     let revoked = brought.filter(|grant| !found.grants.contains(grant));
@@ -81,13 +81,16 @@ pub(super) async fn follow(
     if !follows && revoked.into_iter().any(|grant| here.contains(grant)) {
         let name = &link.name;
         notes.push(Note::Lacks(format!(
-            "ACLs or quotas that the other cluster has removed since the promotion still hold here: dohle link access {name} lists them"
+            "ACLs or quotas removed from the source cluster since the promotion still apply on this cluster; run `dohle link access \
+             {name}` to list them"
         )));
     }
     // Names of users are not for everybody who may see how far a link is.
     if !found.by_hand.is_empty() {
         let name = &link.name;
-        let text = format!("not everything can be copied: dohle link access {name} lists it");
+        let text = format!(
+            "some settings cannot be copied automatically; run `dohle link access {name}` to list them"
+        );
         notes.push(Note::Lacks(text));
     }
     Ok(notes)
@@ -97,7 +100,7 @@ pub(super) async fn follow(
 pub async fn of(node: &Arc<Node>, name: &str, applies: bool) -> Result<Access, String> {
     let image = node.metadata();
     let link = image.links().link(name);
-    let link = link.ok_or_else(|| format!("There is no link {name}"))?;
+    let link = link.ok_or_else(|| format!("Cluster link {name} does not exist"))?;
     let client = node.links.client(&image, link)?;
     let found = look(node, &client, link).await;
     let found = found.map_err(|error| error.to_string())?;
@@ -110,7 +113,8 @@ pub async fn of(node: &Arc<Node>, name: &str, applies: bool) -> Result<Access, S
     if !found.is_partial {
         // It may have been taken back there since the first promotion.
         let more = here.difference(&found.grants);
-        let more = more.map(|grant| format!("only here, not at the other cluster: {grant}"));
+        let more = more
+            .map(|grant| format!("exists on this cluster but not on the source cluster: {grant}"));
         shown.by_hand.extend(more);
     }
     if applies && !new.is_empty() {
@@ -127,7 +131,7 @@ async fn look(node: &Node, client: &Client, link: &Link) -> Result<Found, Client
         ("quotas", quotas(client, &mut found).await),
         ("SCRAM users", users(node, client, &mut found).await),
         ("share groups", share_groups(client, &mut found).await),
-        ("options of groups", options(node, client, &mut found).await),
+        ("group configs", options(node, client, &mut found).await),
     ];
     let image = node.metadata();
     for (what, step) in steps {
@@ -135,7 +139,9 @@ async fn look(node: &Node, client: &Client, link: &Link) -> Result<Found, Client
             Ok(()) => continue,
             Err(error) if error.is_retriable() => return Err(error),
             Err(ClientError::Refused { refusal, .. }) => refusal.to_string(),
-            Err(ClientError::Unsupported { .. }) => "this Kafka cannot tell them".to_owned(),
+            Err(ClientError::Unsupported { .. }) => {
+                "the source cluster's Kafka version cannot list them".to_owned()
+            }
             Err(error) => return Err(error),
         };
         found.by_hand.push(format!("{what}: {why}"));
@@ -152,7 +158,7 @@ async fn look(node: &Node, client: &Client, link: &Link) -> Result<Found, Client
         grants, by_hand, ..
     } = &mut found;
     if matches!(grants.first(), Some(Grant::Acl(_))) && !node.authorizer.is_on() {
-        let told = "ACLs have no effect here: set authorizer.class.name on every server";
+        let told = "ACLs are not enforced on this cluster: set authorizer.class.name on every node";
         by_hand.push(told.to_owned());
     }
     grants.retain(|grant| {
@@ -181,7 +187,7 @@ async fn acls(client: &Client, found: &mut Found) -> Result<(), ClientError> {
             // The same permission shows all groups.
             if refusal.code == ErrorCode::ClusterAuthorizationFailed {
                 let told =
-                    "groups: those that this user may not describe are not seen, and not copied";
+                    "groups: only groups that the link's user is authorized to describe are copied";
                 found.by_hand.push(told.to_owned());
             }
             return Err(refusal.about("ACLs"));
@@ -201,7 +207,7 @@ async fn acls(client: &Client, found: &mut Found) -> Result<(), ClientError> {
             match codes.known() {
                 Some(acl) => found.grants.extend([Grant::Acl(acl)]),
                 None => found.by_hand.push(format!(
-                    "an ACL of {} of a kind that is not known",
+                    "an ACL for {} has an unknown type",
                     codes.principal
                 )),
             }
@@ -250,7 +256,7 @@ async fn users(node: &Node, client: &Client, found: &mut Found) -> Result<(), Cl
         for mechanism in told.filter_map(|info| ScramMechanism::from_code(info.mechanism)) {
             if !here.contains(&(user, mechanism.code())) {
                 found.by_hand.push(format!(
-                    "{user}: Kafka does not tell passwords: dohle users set {user} --mechanism {}",
+                    "{user}: passwords cannot be read from Kafka; run dohle users set {user} --mechanism {}",
                     mechanism.name()
                 ));
             }
@@ -271,7 +277,7 @@ async fn share_groups(client: &Client, found: &mut Found) -> Result<(), ClientEr
         found.by_hand.extend(groups.iter().map(|group| {
             let name = &group.group;
             format!(
-                "share group {name}: set where it begins with kafka-share-groups.sh --reset-offsets"
+                "share group {name}: set its start offsets with kafka-share-groups.sh --reset-offsets"
             )
         }));
     }
@@ -288,7 +294,7 @@ async fn options(node: &Node, client: &Client, found: &mut Found) -> Result<(), 
     };
     match Refusal::of(answer.error_code, None) {
         Some(refusal) if refusal.code != ErrorCode::UnsupportedVersion => {
-            return Err(refusal.about("options of groups"));
+            return Err(refusal.about("group configs"));
         }
         _ => {}
     }
@@ -302,7 +308,7 @@ async fn options(node: &Node, client: &Client, found: &mut Found) -> Result<(), 
         let name = resource.resource_name.as_str();
         if image.configs(kind, name).is_empty() {
             found.by_hand.push(format!(
-                "{word}/{name} has options of its own there: dohle configs set {word}/{name}"
+                "{word}/{name} has config overrides on the source cluster; apply them with dohle configs set {word}/{name}"
             ));
         }
     }

@@ -208,7 +208,10 @@ impl Copying {
                 if is_ours && self.source.leader(&linked.name, index).is_none() {
                     let gone = is_at_source(linked, &self.source).err();
                     all.push(gone.unwrap_or_else(|| {
-                        format!("{}-{index} has no leader at the other cluster", linked.name)
+                        format!(
+                            "{}-{index} has no leader on the source cluster",
+                            linked.name
+                        )
                     }));
                 }
             }
@@ -452,7 +455,7 @@ impl Copying {
     fn fail(&mut self, key: FollowedPartition, why: &dyn std::fmt::Display) {
         if let Some(followed) = self.followed.get_mut(&key) {
             let topic = &followed.partition.topic;
-            followed.fails = Some(format!("{topic} is not copied: {why}"));
+            followed.fails = Some(format!("cannot mirror {topic}: {why}"));
         }
     }
 
@@ -546,7 +549,7 @@ impl Copying {
                 return;
             }
             MirrorError::Append(AppendError::Batch(error)) => {
-                tracing::warn!(topic = %key.0, partition = %key.1, %error, "a batch of the source cannot be taken");
+                tracing::warn!(topic = %key.0, partition = %key.1, %error, "rejected a batch from the source cluster");
                 let end = self
                     .followed
                     .get(&key)
@@ -630,7 +633,7 @@ impl Copying {
                 partition.append_from_source(from(&data, (here, offset)), wall_clock())
             });
             if let Some(Err(error)) = taken {
-                tracing::warn!(%partition, %error, "a log could not be begun within a batch");
+                tracing::warn!(%partition, %error, "failed to start the mirror log in the middle of a batch");
             }
             partition.mirrored_position()
         });

@@ -78,7 +78,7 @@ fn is_promoted(image: &MetadataImage, partition: &TopicPartition) -> bool {
 
 /// What goes away by itself is not worth a word.
 fn not_taken(group: &str, error: &ClientError) -> Option<Note> {
-    let why = format!("the offsets of group {group} are not taken over: {error}");
+    let why = format!("cannot copy the offsets of group {group}: {error}");
     (!error.is_retriable()).then_some(Note::Fails(why))
 }
 
@@ -267,7 +267,7 @@ impl Groups {
             validate_only: false,
         });
         let failed = self.node.submit(create).await.err().into_iter();
-        let note = |error| Note::Fails(format!("{CONSUMER_OFFSETS} cannot be made: {error}"));
+        let note = |error| Note::Fails(format!("cannot create {CONSUMER_OFFSETS}: {error}"));
         failed.map(note).collect()
     }
 
@@ -522,7 +522,7 @@ impl Groups {
             Some(ErrorCode::UnknownMemberId) => self.read.extend([Arc::clone(group)]),
             Some(error) if error.is_retriable() => {}
             Some(error) => {
-                let why = format!("the offsets of group {group} are not taken over: {error}");
+                let why = format!("cannot copy the offsets of group {group}: {error}");
                 return Some(Note::Fails(why));
             }
         }

@@ -27,7 +27,9 @@ pub(super) async fn run(node: Arc<Node>) {
         }
         match look(&node, &image).await {
             Ok(()) => seen = Some(image.applied()),
-            Err(error) => tracing::debug!(%error, "imported topics get no replicas now"),
+            Err(error) => {
+                tracing::debug!(%error, "cannot add replicas to imported topics at the moment")
+            }
         }
     }
 }

@@ -151,7 +151,7 @@ pub(super) async fn check_coordinators(client: &Client) -> Result<(), ClientErro
         code: ErrorCode::CoordinatorNotAvailable,
         told: None,
     };
-    Err(refusal.about("some groups of the other cluster"))
+    Err(refusal.about("some groups on the source cluster"))
 }
 
 /// Who coordinates a group here, if anybody does.

@@ -166,12 +166,12 @@ impl Links {
     fn say(&self, link: &Link, part: Part, mut notes: Vec<Note>) {
         if notes.len() > MOST_NOTES {
             let more = notes.split_off(MOST_NOTES).len();
-            notes.push(Note::Lacks(format!("and {more} more of this kind")));
+            notes.push(Note::Lacks(format!("and {more} more")));
         }
         let before = self.notes_of(&link.name);
         for note in notes.iter().filter(|note| !before.contains(note)) {
             if let Note::Fails(error) = note {
-                tracing::warn!(link = link.name, %error, "a link does not get on: it is tried again");
+                tracing::warn!(link = link.name, %error, "cluster link failed; retrying");
             }
         }
         let mut all = self.notes.lock();
@@ -215,7 +215,7 @@ fn is_first(image: &MetadataImage, me: NodeId) -> bool {
 /// The tasks of one link. Dropped, they end.
 struct Running {
     link: Arc<Link>,
-    #[expect(dead_code, reason = "it is kept to be dropped")]
+    #[expect(dead_code, reason = "held only for its Drop")]
     tasks: JoinSet<()>,
 }
 
@@ -304,7 +304,7 @@ async fn tell(node: Arc<Node>, link: String) {
                 notes,
             };
             if let Err(error) = submit(&node, LinkCommand::Tell(notes)).await {
-                tracing::debug!(link, %error, "what there is to say of a link is not stored");
+                tracing::debug!(link, %error, "failed to store cluster link status");
             }
         }
     }

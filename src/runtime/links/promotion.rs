@@ -37,7 +37,9 @@ pub async fn check(node: &Node, promote: &Promote) -> Result<(), String> {
         return Ok(());
     };
     let silent = |error: ClientError| match error.is_retriable() {
-        true => format!("{error}\nIf the other cluster is gone for good, use --as-it-is"),
+        true => {
+            format!("{error}\nIf the source cluster is permanently unavailable, use --as-it-is")
+        }
         false => error.to_string(),
     };
     let client = node.links.client(&image, link)?;
@@ -49,7 +51,9 @@ pub async fn check(node: &Node, promote: &Promote) -> Result<(), String> {
         return Err(name_is_taken(topic));
     }
     if let Some(topic) = absent.coming.iter().find(is_meant) {
-        return Err(format!("{topic} is not here yet: see dohle link status"));
+        return Err(format!(
+            "mirror topic {topic} has not been created yet; see `dohle link status`"
+        ));
     }
     for linked in image.links().topics_of(&link.name) {
         if is_meant(&&linked.name) && linked.state != MirrorState::Own {
@@ -61,7 +65,7 @@ pub async fn check(node: &Node, promote: &Promote) -> Result<(), String> {
         let mut read = group.committed.keys().map(|partition| &partition.topic);
         if let Some(topic) = read.find(|topic| !is_of_link(&image, &link.name, topic)) {
             return Err(format!(
-                "group {name} also reads {topic}, which link {} does not copy. With --as-it-is it is promoted without that",
+                "group {name} also consumes {topic}, which cluster link {} does not mirror. Use --as-it-is to promote the group without that topic",
                 link.name
             ));
         }
@@ -74,7 +78,8 @@ pub(super) fn is_at_source(linked: &LinkedTopic, source: &Source) -> Result<(), 
     match source.id(&linked.name) {
         Some(id) if !linked.was_made_again(id) => Ok(()),
         _ => Err(format!(
-            "{} was deleted at the other cluster, or may not be seen there. Delete it here, or promote it with --as-it-is",
+            "{} was deleted on the source cluster, or the link's user is not authorized to see it. Delete the mirror topic, or promote it \
+             with --as-it-is",
             linked.name
         )),
     }
@@ -207,7 +212,7 @@ impl Promotion<'_> {
                 let progress = cutover::look(seen, &there, &here, now);
                 match cutover::is_held_back(&there, &here) {
                     true => Err(format!(
-                        "{name} has records that are not committed at the other cluster: a replica may be behind there"
+                        "{name} has uncommitted records on the source cluster; a replica there may be lagging"
                     )),
                     false => Ok(progress),
                 }
@@ -226,10 +231,10 @@ impl Promotion<'_> {
                 // The lag says it.
                 Ok(Progress::Copying(_) | Progress::Written) => continue,
                 Ok(Progress::Open(_)) => {
-                    format!("{name} has an open transaction at the other cluster")
+                    format!("{name} has an open transaction on the source cluster")
                 }
                 Ok(Progress::Ahead) => {
-                    format!("{name} has records that the other cluster has lost")
+                    format!("mirror topic {name} has records that the source cluster has lost")
                 }
                 Err(why) => why,
             });
@@ -324,7 +329,7 @@ impl Promotion<'_> {
         let listed = compared.listed.iter().find(|of| of.group == group);
         if listed.is_some_and(|listed| !listed.state.eq_ignore_ascii_case("Empty")) {
             return Err(format!(
-                "group {group} still has members at the other cluster"
+                "group {group} still has members on the source cluster"
             ));
         }
         let owner = owner(image, &self.link.name, group);
@@ -350,9 +355,10 @@ impl Promotion<'_> {
 
 fn not_here_yet(group: &str, owner: Owner) -> String {
     match owner {
-        Owner::Source => format!("the offsets of group {group} are still to come"),
+        Owner::Source => format!("the offsets of group {group} have not been copied yet"),
         Owner::Both | Owner::Here => format!(
-            "group {group} has read further at the other cluster than here: stop its members here, or promote it with --group {group} --as-it-is"
+            "group {group} is further ahead on the source cluster than on this cluster; stop its members on this cluster, or promote it \
+             with --group {group} --as-it-is"
         ),
     }
 }

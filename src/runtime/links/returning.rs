@@ -212,10 +212,11 @@ impl<'a> Writing<'a> {
 
     fn say(&self) {
         let stopped = self.stopped.iter();
-        let stopped =
-            stopped.map(|(partition, why)| format!("{partition} is not written back: {why}"));
+        let stopped = stopped.map(|(partition, why)| {
+            format!("cannot copy {partition} back to the source cluster: {why}")
+        });
         let lost = self.lost.iter().map(|(partition, before)| {
-            format!("{partition}: records before offset {before} were deleted here before they were written back")
+            format!("{partition}: records before offset {before} were deleted before they could be copied back to the source cluster")
         });
         let notes = stopped.map(Note::Fails).chain(lost.map(Note::Lacks));
         let notes = notes.collect();
@@ -238,7 +239,10 @@ impl<'a> Writing<'a> {
                     resumed.ok_or_else(|| foreign(known, end.offset))
                 }
                 (Some(Err(refusal)), _) => Err(refusal.to_string()),
-                _ => Err("the other cluster has no such partition: add it there".to_owned()),
+                _ => Err(
+                    "the partition does not exist on the source cluster; create it there"
+                        .to_owned(),
+                ),
             };
             match resumed {
                 Ok(written) => self.written.extend([(partition.clone(), written)]),
@@ -303,7 +307,7 @@ impl<'a> Writing<'a> {
         let topic = partition.topic.to_string();
         let report = LinkCommand::Report(Report { topic, trouble });
         if let Err(why) = submit(self.node, report).await {
-            tracing::warn!(%partition, why, "that cannot be noted for dohle link status");
+            tracing::warn!(%partition, why, "failed to record the problem for dohle link status");
         }
     }
 
@@ -481,9 +485,11 @@ fn end_of(placed: &[Placed], partition: i32, there: i64) -> Option<i64> {
 fn foreign(known: Written, end: i64) -> String {
     let at = known.there;
     match end < at {
-        true => format!("the other cluster has lost its records from offset {end} on"),
+        true => format!("the source cluster has lost the records from offset {end} onward"),
         false => {
-            format!("the other cluster has records from offset {at} on that are not from here")
+            format!(
+                "the source cluster has records from offset {at} onward that did not come from this cluster"
+            )
         }
     }
 }

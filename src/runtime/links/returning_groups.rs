@@ -87,7 +87,7 @@ impl Telling<'_> {
         let (mut here, mut written) = (Vec::new(), Vec::new());
         for partition in &partitions {
             let Some((ends, noted)) = ends.get(partition).zip(noted.get(partition)) else {
-                let why = format!("{partition} is not written back yet");
+                let why = format!("{partition} has not been copied back to the source cluster yet");
                 return Ok(vec![Note::Waits(why)]);
             };
             here.push(ends);
@@ -95,8 +95,7 @@ impl Telling<'_> {
         }
         let progress = cutover::look(&mut self.seen, &here, &written, monotonic_clock());
         if cutover::is_held_back(&here, &written) {
-            let why =
-                "records here are not committed yet: a transaction is open, or a replica is behind";
+            let why = "this cluster has uncommitted records: a transaction is open, or a replica is lagging";
             return Ok(vec![Note::Waits(why.to_owned())]);
         }
         if !matches!(progress, Progress::Complete { .. }) {
@@ -131,19 +130,20 @@ impl Telling<'_> {
             let is_open = positions.values().any(Option::is_none);
             let is_active = !listed.state.eq_ignore_ascii_case("Empty");
             if is_last && !positions.is_empty() && (is_open || is_active) {
-                notes.push(Note::Waits(format!("group {group} still reads here")));
+                notes.push(Note::Waits(format!(
+                    "group {group} is still consuming from this cluster"
+                )));
                 continue;
             }
             let offsets = self.translate(&here, (group, positions), &noted).await?;
             match self.tell(&image, &listed, offsets, is_last).await {
                 Ok(()) => {}
                 Err(error) if error.is_unsupported() => {
-                    let why = format!("the other cluster cannot have group {group}: {error}");
+                    let why = format!("the source cluster does not support group {group}: {error}");
                     notes.push(Note::Lacks(why));
                 }
                 Err(error @ ClientError::Refused { .. }) => {
-                    let why =
-                        format!("the other cluster does not take the offsets of a group: {error}");
+                    let why = format!("the source cluster rejected a group's offsets: {error}");
                     notes.push(Note::Fails(why));
                 }
                 Err(error) => return Err(error),

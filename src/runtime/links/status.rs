@@ -104,7 +104,12 @@ pub async fn of(node: &Arc<Node>) -> Vec<LinkStatus> {
 
 async fn of_link(node: &Node, link: &Link) -> LinkStatus {
     let asked = tokio::time::timeout(ANSWER_WITHIN, ask(node, link)).await;
-    let silent = || Err(format!("{} does not answer", link.bootstrap));
+    let silent = || {
+        Err(format!(
+            "source cluster {} is not responding",
+            link.bootstrap
+        ))
+    };
     let asked = asked.unwrap_or_else(|_| silent());
     let image = node.metadata();
     let mut shown = LinkStatus {
@@ -232,7 +237,7 @@ fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&Asked>) -
         let ends = asked.there.get(key).zip(written(key));
         if let Some((there, from)) = ends.filter(|(there, from)| there.end > from.there) {
             shown.troubles.push(format!(
-                "{key}: the other cluster has records from offset {} on that are not here, {} in all",
+                "{key}: the source cluster has records from offset {} onward that are missing on this cluster ({} in total)",
                 from.there,
                 there.end - from.there
             ));

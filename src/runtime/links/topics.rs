@@ -157,7 +157,7 @@ async fn bring(node: &Node, client: &Client, link: &Link) -> Result<Vec<Note>, C
                 continue;
             };
             topic.configs = options.entries();
-            about = format!("{} cannot be made here: ", topic.name);
+            about = format!("cannot create mirror topic {}: ", topic.name);
         }
         asked.push(async move {
             let refused = submit(node, command).await.err()?;
@@ -182,7 +182,9 @@ pub(super) async fn follow_options(
     for (name, options) in described {
         if !options.left_out.is_empty() {
             let left_out = options.left_out.join(", ");
-            notes.push(Note::Lacks(format!("{name} cannot have {left_out} here")));
+            notes.push(Note::Lacks(format!(
+                "{name}: unsupported topic configs were not copied: {left_out}"
+            )));
         }
         let ops = options.changes(image.configs(ConfigResourceType::Topic, &name));
         let linked = image.links().topic(&name);
@@ -208,7 +210,7 @@ pub(super) async fn follow_options(
         Ok(_) => None,
         Err(error) => Some(error.to_string()),
     };
-    notes.extend(refused.map(|why| Note::Fails(format!("options are not taken over: {why}"))));
+    notes.extend(refused.map(|why| Note::Fails(format!("cannot copy topic configs: {why}"))));
     Ok(notes)
 }
 
@@ -236,7 +238,7 @@ async fn describe(
                 // It is deleted, or not known everywhere yet.
                 Some(refusal) if refusal.code.is_retriable() => {}
                 Some(refusal) => {
-                    let error = refusal.about(format!("the options of topic {name}"));
+                    let error = refusal.about(format!("the configs of topic {name}"));
                     notes.push(Note::Fails(error.to_string()));
                 }
             }

@@ -99,7 +99,7 @@ impl Partition {
             Err(error) if is_disk_full(&error) || is_process_limit(&error) => {
                 if !tell_of_limit(&error) {
                     state.place.flusher.monitor().on_no_space();
-                    tracing::warn!(partition = %self, %error, "a flush cannot begin and is tried again");
+                    tracing::warn!(partition = %self, %error, "failed to start a flush; retrying");
                 }
                 if let Some(due) = Instant::now().checked_add(FLUSH_RETRY) {
                     state.queued_to_flush = true;

@@ -38,11 +38,11 @@ pub enum FollowError {
     Stale,
     /// The leader's log begins within a batch, from this offset on: DeleteRecords has cut it there. A log that begins again there
     /// takes it.
-    #[error("the leader's log begins within a batch")]
+    #[error("the leader's log starts in the middle of a batch")]
     BeginsWithin(Offset),
     #[error(transparent)]
     Append(#[from] AppendError),
-    #[error("the disk: {0}")]
+    #[error("disk error: {0}")]
     Disk(#[from] std::io::Error),
 }
 
@@ -243,7 +243,7 @@ impl Partition {
         }
         tracing::warn!(
             partition = %self, offset = end.0, high_watermark = high_watermark.0,
-            "the leader lacks records that were committed, since it was elected uncleanly or its disk has lost them: the other replicas lose them, too"
+            "truncating committed records that the leader does not have; the leader was elected uncleanly or its disk lost them"
         );
         let is_expected = state.mirrors
             || !state.config.durable_acks
@@ -253,10 +253,10 @@ impl Partition {
                 Ok(None) => {}
                 Ok(Some(folder)) => {
                     state.place.dir.strays_added(1);
-                    tracing::warn!(partition = %self, folder = %folder.display(), "kept a copy of the committed records that are truncated");
+                    tracing::warn!(partition = %self, folder = %folder.display(), "saved a copy of the committed records before truncating them");
                 }
                 Err(error) => {
-                    tracing::warn!(partition = %self, %error, "cannot keep a copy of the committed records that are truncated")
+                    tracing::warn!(partition = %self, %error, "failed to save a copy of the committed records before truncating them")
                 }
             }
         }

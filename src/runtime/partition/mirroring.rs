@@ -27,13 +27,13 @@ pub struct FromSource<'a> {
 #[derive(Debug, thiserror::Error)]
 pub enum MirrorError {
     /// It is led elsewhere by now, or promoted.
-    #[error("the partition is not mirrored here any more")]
+    #[error("this broker no longer mirrors the partition")]
     Stale,
     /// Batches keep their epochs, and replicas take none that is ahead of the partition's own.
-    #[error("the source has a leader epoch that is not known here yet: {0}")]
+    #[error("the source cluster's leader epoch {0} is not yet known to this cluster")]
     NewEpoch(LeaderEpoch),
     /// The source's log begins within a batch, from this offset on. A log that begins again there takes it.
-    #[error("the source's log begins within a batch")]
+    #[error("the source cluster's log starts in the middle of a batch")]
     BeginsWithin(Offset),
     #[error("the log directory is too full")]
     DiskFull,
@@ -141,7 +141,7 @@ impl Partition {
                 transaction_version: 0,
             };
             self.append(&marker, origin, false, now).ok()?;
-            tracing::warn!(partition = %self, "a transaction that the other cluster had left open is aborted");
+            tracing::warn!(partition = %self, "aborted a transaction that the source cluster left open");
         }
         Some(own_from)
     }

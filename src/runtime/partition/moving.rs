@@ -50,7 +50,7 @@ impl FutureLog {
 #[derive(Debug, thiserror::Error)]
 pub enum MoveError {
     /// Cancelled, deleted, or the log's own directory has failed.
-    #[error("the move is over")]
+    #[error("the replica move is no longer in progress")]
     Over,
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -226,7 +226,7 @@ impl Partition {
         // Served from the new place already; what was appended since is not durable before this is.
         let from = logs.store_of(old.directory());
         if let Err(error) = from.and_then(|from| to.finish_promotion((&mut old, from), now)) {
-            tracing::warn!(partition = %self, %error, "the old directory of a moved log is still there");
+            tracing::warn!(partition = %self, %error, "failed to remove the old directory of a moved replica");
         }
         Ok(Swap::Done)
     }

@@ -10,12 +10,12 @@ pub enum ProduceError {
     Unavailable(ErrorCode),
     /// Its log directory keeps what room is left: retriable.
     #[error(
-        "The log directory of this partition is too full: {free} bytes are free, and {floor} are kept free."
+        "The log directory of this partition is too full: {free} bytes are free, and the required minimum is {floor}."
     )]
     DiskFull { free: u64, floor: u64 },
     /// Retriable: who has moved here already waits for the promotion.
     #[error(
-        "This topic is copied from another cluster, and takes records when it is promoted (dohle link promote)."
+        "This topic is a mirror of a topic on another cluster and is read-only until it is promoted (dohle link promote)."
     )]
     Mirrored,
     #[error(transparent)]

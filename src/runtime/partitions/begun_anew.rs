@@ -75,7 +75,8 @@ impl Partitions {
             .is_some_and(|(ended, last)| ended < last)
         {
             tracing::warn!(
-                "the log directories are an old copy: this server has run since. Its replicas lead when they have caught up"
+                "the log directories are a stale copy from before this broker's last run; its replicas cannot become leaders until they \
+                 have caught up"
             );
             self.begun_anew.is_old_copy.store(true, Ordering::Relaxed);
         }
@@ -99,7 +100,7 @@ impl Partitions {
         match owed {
             Some(owed) => {
                 let end = found.map_or(0, |found| found.log.log_end_offset().0);
-                tracing::warn!(partition = %name, end, committed = owed.0, "a log has lost records that were committed");
+                tracing::warn!(partition = %name, end, committed = owed.0, "log is missing committed records");
                 Doubt::Short(owed)
             }
             None if self.begun_anew.is_old_copy.load(Ordering::Relaxed) => {
@@ -132,7 +133,7 @@ impl Partitions {
             tracing::warn!(
                 topic = %topic.name,
                 ?partitions,
-                "these partitions begin anew with an empty log: the disk that had them is gone, and no other replica has all of their records"
+                "partitions restart with an empty log: their disk is gone, and no other replica has all of their records"
             );
         }
     }

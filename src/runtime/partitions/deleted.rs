@@ -66,6 +66,6 @@ fn rename(logs: &LogManager, partition: &Partition, at: TimestampMs) {
     if partition.dir().is_online()
         && let Err(error) = partition.with_log(|log| logs.delete(log, at))
     {
-        tracing::error!(%partition, %error, "a deleted partition's files could not be renamed");
+        tracing::error!(%partition, %error, "failed to rename a deleted partition's directory");
     }
 }

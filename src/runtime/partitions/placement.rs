@@ -35,7 +35,11 @@ impl Partitions {
             .into_iter()
             .partition(|found| found.log.topic_id() == id);
         for stale in stale {
-            self.put_aside(stale.log, "the topic of its name has another id", now);
+            self.put_aside(
+                stale.log,
+                "the current topic with this name has a different topic id",
+                now,
+            );
         }
         if found.len() < 2 {
             return Ok(found.pop());
@@ -58,18 +62,22 @@ impl Partitions {
                 .map(|found| found.log.directory().display().to_string())
                 .collect();
             return Err(io::Error::other(format!(
-                "there are several logs of it, and nothing says which is the right one: {}. Move all but one of them \
-                 elsewhere, and restart this server",
+                "found several logs for the partition and cannot determine which is current: {}. Move all but one out of the log \
+                 directories, then restart this broker",
                 dirs.join(", ")
             )));
         };
         let right = found.swap_remove(at);
         for other in found {
             if other.log.log_end_offset() > right.log.log_end_offset() {
-                self.put_aside(other.log, "it has more than the one that is assigned", now);
+                self.put_aside(
+                    other.log,
+                    "this duplicate log is longer than the log in the assigned directory",
+                    now,
+                );
                 continue;
             }
-            tracing::warn!(dir = %other.log.directory().display(), "the old copy of a replica that was moved to another directory is removed");
+            tracing::warn!(dir = %other.log.directory().display(), "deleting the old copy of a replica that was moved to another log directory");
             self.delete_log(other.log, now);
         }
         Ok(Some(right))
@@ -96,7 +104,11 @@ impl Partitions {
             }
             // A copy of a log that is there.
             _ if future.log.topic_id() == partition.topic_id => self.delete_log(future.log, now),
-            _ => self.put_aside(future.log, "the topic of its name has another id", now),
+            _ => self.put_aside(
+                future.log,
+                "the current topic with this name has a different topic id",
+                now,
+            ),
         }
     }
 
@@ -113,7 +125,7 @@ impl Partitions {
         });
         if beside {
             return Err(io::Error::other(
-                "only an unfinished copy of its log is left: the directory it was copied from is offline or gone",
+                "only an incomplete copy of the log remains from a replica move; the original log directory is offline or missing",
             ));
         }
         Ok(())
@@ -182,7 +194,7 @@ impl Partitions {
         partition
             .begin_move(&self.logs, place.clone())
             .map_err(|error| {
-                tracing::error!(%partition, %error, "a copy of a log cannot be made");
+                tracing::error!(%partition, %error, "failed to create the destination log for a replica move");
                 ErrorCode::KafkaStorageError
             })?;
         self.mover.add(partition);
@@ -197,7 +209,7 @@ impl Partitions {
         if future.place.dir.is_online()
             && let Err(error) = future.with_log(|log| self.logs.delete(log, now))
         {
-            tracing::error!(%partition, %error, "a copy of a log could not be removed");
+            tracing::error!(%partition, %error, "failed to delete the destination log of a replica move");
         }
     }
 
@@ -234,8 +246,8 @@ impl Partitions {
         if let Some(assigned) = assigned.filter(|_| !self.is_to_be_copied_again(name, state)) {
             let id = TopicId(assigned.0);
             return Err(io::Error::other(format!(
-                "its log lies in the directory with the id {id}, which is offline or not one of log.dirs. If that is lost for good, and no \
-                 other replica leads, an unclean election that names the partition begins it anew"
+                "the log is in the directory with id {id}, which is offline or not listed in log.dirs. If the directory is permanently \
+                 lost and no other replica is the leader, run an unclean election for this partition to restart it with an empty log"
             )));
         }
         // Said to be nowhere: it is new, or this node has ended before it could say where its log is.
@@ -243,7 +255,7 @@ impl Partitions {
             && !matches!(self.slot(id, name.partition), Slot::Offline);
         if !is_new && !self.dirs.all_online() {
             return Err(io::Error::other(
-                "its log may lie in a directory that is offline",
+                "the log may be in an offline log directory",
             ));
         }
         let mut last = io::Error::other(LogDirOffline);

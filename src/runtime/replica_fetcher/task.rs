@@ -225,7 +225,7 @@ impl Task {
 
     fn lose_connection(&mut self, error: &ConnectionError) {
         if !std::mem::replace(&mut self.unreachable, true) {
-            tracing::warn!(leader = self.id.0.0, %error, "nothing can be fetched from a leader: it is tried again until another one leads");
+            tracing::warn!(leader = self.id.0.0, %error, "cannot fetch from the leader; retrying until it responds or leadership changes");
         }
         self.connection = None;
         self.fetcher.begin_again();
@@ -270,7 +270,7 @@ impl Task {
         let answer = answered.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
         self.connection = Some(connection);
         if std::mem::take(&mut self.unreachable) {
-            tracing::info!(leader = self.id.0.0, "a leader can be fetched from again");
+            tracing::info!(leader = self.id.0.0, "resumed fetching from the leader");
         }
         Ok(Some(answer))
     }
@@ -386,7 +386,7 @@ impl Task {
                 return;
             }
             code => {
-                tracing::debug!(%partition, leader = self.id.0.0, ?code, "a leader gives nothing");
+                tracing::debug!(%partition, leader = self.id.0.0, ?code, "leader returned a fetch error");
                 self.fetcher.refused(key, monotonic_clock());
                 return;
             }
@@ -420,7 +420,7 @@ impl Task {
             // What it follows now is on its way here.
             Err(FollowError::Stale) => self.fetcher.refused(key, monotonic_clock()),
             Err(error) => {
-                tracing::warn!(%partition, leader = self.id.0.0, %error, "records from a leader cannot be appended: they are fetched again");
+                tracing::warn!(%partition, leader = self.id.0.0, %error, "failed to append records from the leader; fetching them again");
                 self.fetcher.refused(key, monotonic_clock());
             }
         }
@@ -441,7 +441,7 @@ impl Task {
                 let sent = from_leader(&begins.data, begins.leader_epoch);
                 let taken = partition.append_from_leader(sent, wall_clock());
                 let taken = taken.inspect_err(|error| {
-                    tracing::warn!(%partition, %error, "a log could not begin in the middle of a batch, as its leader's does");
+                    tracing::warn!(%partition, %error, "failed to start the log at the leader's log start offset, which is in the middle of a batch");
                 });
                 ((partition.topic_id, partition.index), taken.ok())
             };
@@ -474,7 +474,7 @@ impl Task {
                         // One that led and wrote nothing is told so, too.
                         if let Some(end) = end.filter(|end| *end > position.offset) {
                             let (first, last) = (position.offset.0, end.0 - 1);
-                            tracing::warn!(%partition, first, last, "a replica has cut the records {first} to {last}: its leader does not have them");
+                            tracing::warn!(%partition, first, last, "truncated offsets {first} to {last}, which the leader does not have");
                         }
                         Some(position)
                     }
@@ -483,7 +483,7 @@ impl Task {
                         partition.position().filter(|now| Some(*now) != before)
                     }
                     Err(error) => {
-                        tracing::warn!(%partition, %error, "a log could not be cut");
+                        tracing::warn!(%partition, %error, "failed to truncate log");
                         None
                     }
                 };

@@ -31,27 +31,27 @@ pub(super) type Dead = (i64, i64, i16);
 
 #[derive(Debug, thiserror::Error)]
 enum NotBuried {
-    #[error("the dead letter queue {0} begins with __")]
+    #[error("invalid dead letter queue {0}: the name must not start with __")]
     Internal(String),
     #[error(
-        "the name of the dead letter queue {0} does not begin with {1} (errors.deadletterqueue.topic.name.prefix)"
+        "invalid dead letter queue {0}: the name must start with {1} (errors.deadletterqueue.topic.name.prefix)"
     )]
     Prefix(String, String),
     #[error(
-        "there is no dead letter queue {0}, and none is made (errors.deadletterqueue.auto.create.topics.enable)"
+        "dead letter queue {0} does not exist, and automatic creation is disabled (errors.deadletterqueue.auto.create.topics.enable)"
     )]
     Missing(String),
-    #[error("the topic {0} is no dead letter queue: {IS_QUEUE} is not set")]
+    #[error("topic {0} is not a dead letter queue: {IS_QUEUE} is not set")]
     NoQueue(String),
-    #[error("the dead letter queue {0} cannot be made: {1}")]
+    #[error("cannot create dead letter queue {0}: {1}")]
     NotMade(String, ApiError),
-    #[error("this server has no way to the others: {0}")]
+    #[error("cannot connect to the other brokers: {0}")]
     NoWay(String),
     #[error(transparent)]
     Client(#[from] ClientError),
-    #[error("their log cannot be read: {0}")]
+    #[error("cannot read the original records: {0}")]
     Unread(ErrorCode),
-    #[error("it takes too long")]
+    #[error("timed out")]
     TooLong,
 }
 
@@ -180,7 +180,8 @@ impl LedShare {
             Ok(()) => {}
             Err(error) if error.is_passing() => {
                 if let Some(unlogged) = node.shares.unburied.admit(std::time::Instant::now()) {
-                    tracing::warn!(group, partition = %self.partition, %error, unlogged, "records that a share group has given up wait for its dead letter queue");
+                    tracing::warn!(group, partition = %self.partition, %error, unlogged, "cannot write undeliverable records to the share \
+                     group's dead letter queue; retrying");
                 }
                 node.shares.carrier.lock().take();
                 tokio::time::sleep(RETRY_AFTER).await;
@@ -188,7 +189,8 @@ impl LedShare {
                 self.end_if_outdated(node).await;
             }
             Err(error) => {
-                tracing::warn!(group, partition = %self.partition, %error, "records that a share group has given up are archived without a dead letter");
+                tracing::warn!(group, partition = %self.partition, %error, "archiving undeliverable records without writing them to the \
+                 share group's dead letter queue");
                 for (first, last, _) in dead {
                     self.buried(node, (first, last), Buried::Lost);
                 }
@@ -298,7 +300,8 @@ impl LedShare {
         }
         if lost > 0 {
             let group = &*self.key.group;
-            tracing::warn!(group, partition = %self.partition, lost, "the dead letter queue refuses letters, and their records are archived without one: see its cleanup.policy and max.message.bytes");
+            tracing::warn!(group, partition = %self.partition, lost, "the dead letter queue rejected records, which are archived anyway; \
+             check its cleanup.policy and max.message.bytes");
         }
         Ok(())
     }

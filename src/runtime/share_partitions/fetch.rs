@@ -333,7 +333,7 @@ pub(super) async fn bytes_of(slice: &FetchedSlice) -> Result<Bytes, ErrorCode> {
     match read.await {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(error)) => {
-            tracing::error!(%error, "the log cannot be read");
+            tracing::error!(%error, "failed to read the log for a share fetch");
             Err(ErrorCode::KafkaStorageError)
         }
         Err(_) => Err(ErrorCode::UnknownServerError),

@@ -216,7 +216,7 @@ impl LedShare {
                 let group = &*self.key.group;
                 // A member of a group that was deleted asks again at once, until its next heartbeat.
                 if let Some(unlogged) = shares.unloaded.admit(std::time::Instant::now()) {
-                    tracing::warn!(group, partition = %self.partition, error = %refused.error, unlogged, "a share partition cannot be loaded");
+                    tracing::warn!(group, partition = %self.partition, error = %refused.error, unlogged, "failed to load share partition");
                 }
                 self.fence(code_for_members(refused.error));
             }
@@ -349,7 +349,7 @@ impl LedShare {
                 | ErrorCode::UnknownTopicOrPartition),
             ) => self.fence(code_for_members(error)),
             Err(error) => {
-                tracing::debug!(partition = %self.partition, %error, "the state of a share group could not be stored");
+                tracing::debug!(partition = %self.partition, %error, "failed to store share group state");
                 tokio::time::sleep(RETRY_AFTER).await;
             }
         }
@@ -366,7 +366,7 @@ impl LedShare {
             start => SharePartition::load(start, &state.batches),
         };
         let mut machine = loaded.map_err(|error| {
-            tracing::error!(partition = %self.partition, %error, "the stored state of a share group contradicts itself");
+            tracing::error!(partition = %self.partition, %error, "stored share group state is inconsistent");
             ErrorCode::UnknownServerError
         })?;
         let state_epoch = state.state_epoch;
@@ -437,7 +437,8 @@ impl LedShare {
         let begun = node.share_state(&self.key, asked).await;
         begun.map_err(|refused| refused.error)?;
         let group = &*self.key.group;
-        tracing::warn!(group, partition = %self.partition, offset = end.0, "the log is shorter than what a share group has read: what comes from there on is new to it");
+        tracing::warn!(group, partition = %self.partition, offset = end.0, "the log ends before the share group's position; records \
+         written from this offset onward will be delivered as new");
         Ok(())
     }
 }
@@ -461,7 +462,7 @@ fn first_since(
             Ok(Some((None, next))) => from = next,
             Ok(found) => return Ok(found.and_then(|(found, _)| found).map(|found| found.offset)),
             Err(error) => {
-                tracing::error!(%partition, %error, "the log cannot be searched by time");
+                tracing::error!(%partition, %error, "failed to look up an offset by timestamp");
                 return Err(ErrorCode::KafkaStorageError);
             }
         }

@@ -63,7 +63,7 @@ pub(super) async fn bind(
     if options.lets_anybody_join(&addresses) {
         tracing::warn!(
             %listener,
-            "whoever reaches this address can join the ensemble: set ensemble.secret or ensemble.tls.* on every server"
+            "anyone who can reach this address can join the ensemble; set ensemble.secret or ensemble.tls.* on every node"
         );
     }
     listen(&addresses, BACKLOG, |_| Ok(())).map_err(failed)
@@ -112,7 +112,7 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
                 }
                 Err(error) => {
                     if let Some(unlogged) = not_accepted.admit(Instant::now()) {
-                        tracing::warn!(%error, unlogged, "servers of the ensemble cannot be let in");
+                        tracing::warn!(%error, unlogged, "failed to accept peer connections");
                     }
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
@@ -133,9 +133,9 @@ fn report<E: From<LinkEvent> + Send + 'static>(
 ) {
     let (from, reason) = (address.ip(), failure.to_string());
     if failure.is_passing() {
-        tracing::debug!(%address, %reason, "a connection of a server was not taken");
+        tracing::debug!(%address, %reason, "incoming peer connection not established");
     } else if told.lock().is_new(from, reason, Instant::now()) {
-        tracing::warn!(%address, reason = %failure, "a server was not let into the ensemble");
+        tracing::warn!(%address, reason = %failure, "rejected a peer connection");
     }
     shared.refused(node, address.to_string(), failure);
 }
@@ -237,7 +237,7 @@ async fn handshake<E: From<LinkEvent> + Send + 'static>(
             Ok(Some((claim, theirs)))
         }
         (false, Some(link)) => Ok(Some((shared.links.obey(link, &theirs)?, theirs))),
-        _ => Err(Refusal::Malformed("the wrong side has numbered the link").into()),
+        _ => Err(Refusal::Malformed("the wrong side assigned the connection number").into()),
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) fn stream(socket: impl Socket + 'static) -> Stream {
 
 /// A place among what has come and is not worked off; given back when this is dropped.
 #[derive(Debug)]
-pub struct Room(#[expect(dead_code, reason = "dropping it is its use")] OwnedSemaphorePermit);
+pub struct Room(#[expect(dead_code, reason = "held only for its Drop")] OwnedSemaphorePermit);
 
 /// A dead machine, or a cable that was pulled, is noticed after about `silence`, whether there is something to send
 /// or not.

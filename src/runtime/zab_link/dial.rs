@@ -28,7 +28,7 @@ const GOOD_LINK: Duration = Duration::from_secs(1);
 /// Why there was no link this time.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    #[error("it cannot be reached: {0}")]
+    #[error("cannot connect: {0}")]
     Unreachable(io::Error),
     #[error("TLS: {0}")]
     Tls(io::Error),
@@ -36,9 +36,9 @@ pub(super) enum Failure {
     Refused(#[from] Refusal),
     #[error("{0}")]
     Closed(#[from] Closed),
-    #[error("it did not answer in time")]
+    #[error("the peer did not respond in time")]
     TimedOut,
-    #[error("{0} others are not known yet")]
+    #[error("too many peer handshakes in progress ({0})")]
     TooMany(usize),
 }
 
@@ -193,7 +193,7 @@ fn report<E: From<LinkEvent> + Send + 'static>(
 ) {
     let reason = failure.to_string();
     if !failure.is_duplicate() && *told != reason {
-        tracing::warn!(node = node.0, %address, reason, "no link to a server of the ensemble");
+        tracing::warn!(node = node.0, %address, reason, "cannot connect to peer");
         told.clone_from(&reason);
     }
     shared.refused(Some(node), address.to_string(), failure);

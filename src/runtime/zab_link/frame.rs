@@ -14,11 +14,11 @@ pub const HANDSHAKE_LIMIT: usize = 4 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("a frame of {len} bytes, and {limit} are allowed")]
+    #[error("frame of {len} bytes exceeds the limit of {limit} bytes")]
     TooLong { len: usize, limit: usize },
-    #[error("an empty frame")]
+    #[error("empty frame")]
     Empty,
-    #[error("what came is TLS, and ensemble.tls.* is not set here")]
+    #[error("the peer uses TLS, but ensemble.tls.* is not set on this node")]
     Tls,
 }
 

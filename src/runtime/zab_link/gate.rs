@@ -138,9 +138,9 @@ impl Gate {
         match server_certificate::check(&shown, right, &self.hosts, &servers) {
             Ok(()) | Err(NoServer::Unknown | NoServer::NotSeenThere) => None,
             Err(why) if right == Right::Refused => Some(format!(
-                "it {why}, and so needs a user who may do ClusterAction"
+                "the certificate {why}, so its principal needs the ClusterAction permission"
             )),
-            Err(why) => Some(format!("it {why}")),
+            Err(why) => Some(format!("the certificate {why}")),
         }
     }
 

@@ -83,30 +83,30 @@ pub struct Opening {
 pub enum Refusal {
     #[error(transparent)]
     NotAdmitted(#[from] admission::Refusal),
-    #[error("it is node {found}, and node {wanted} was looked for")]
+    #[error("expected node {wanted} at this address, but found node {found}")]
     WrongNode { wanted: NodeId, found: NodeId },
-    #[error("ensemble.secret is set {}", if *.ours { "here and not there" } else { "there and not here" })]
+    #[error("ensemble.secret is set {}", if *.ours { "on this node but not on the peer" } else { "on the peer but not on this node" })]
     SecretOnOneSide { ours: bool },
-    #[error("it does not know the secret (ensemble.secret)")]
+    #[error("the peer has a different secret (ensemble.secret)")]
     Secret,
     #[error(
-        "it runs under another account of this machine (uid {0}): set the same ensemble.secret on every server"
+        "the peer runs as a different user on this machine (uid {0}); set the same ensemble.secret on every node"
     )]
     OtherAccount(u32),
     #[error("{0}")]
     Certificate(String),
-    #[error("it has yet to hear whether node {0} is a server of its cluster")]
+    #[error("it is not yet known whether node {0} belongs to the cluster")]
     TooSoon(NodeId),
-    #[error("there is a link already")]
+    #[error("a peer connection already exists")]
     Duplicate,
     #[error(
-        "another process has come as node {0} since, and both run: two servers have this node.id, perhaps with copies of one disk. Stop one of them"
+        "two running processes use node.id {0}, possibly with copies of the same disk; stop one of them"
     )]
     Twice(NodeId),
-    #[error("what it says is not understood: {0}")]
+    #[error("invalid handshake: {0}")]
     Malformed(&'static str),
     /// The other side's reason.
-    #[error("it refused: {reason}")]
+    #[error("rejected by the peer: {reason}")]
     ByOther { code: u8, reason: String },
 }
 
@@ -306,7 +306,7 @@ pub fn welcome_frame(link: LinkId) -> Vec<u8> {
 pub fn read_welcome(frame: &[u8]) -> Result<LinkId, Refusal> {
     let mut rest = expect(WELCOME, frame)?;
     match rest.try_get_u64().map_err(short)? {
-        0 => Err(Refusal::Malformed("a link without a number")),
+        0 => Err(Refusal::Malformed("the connection number is missing")),
         link => Ok(LinkId(link)),
     }
 }
@@ -319,7 +319,7 @@ pub fn voters_frame(voters: &Voters) -> Vec<u8> {
 
 pub fn read_voters(frame: &[u8]) -> Result<Voters, Refusal> {
     let voters = expect(VOTERS, frame)?;
-    Voters::decode(voters).map_err(|_| Refusal::Malformed("voters that cannot be read"))
+    Voters::decode(voters).map_err(|_| Refusal::Malformed("the voter list cannot be decoded"))
 }
 
 fn flags(hello: &Hello, has_secret: bool) -> u8 {
@@ -371,7 +371,7 @@ fn read_opening<'a>(
 ) -> Result<(Opening, &'a [u8], &'a [u8]), Refusal> {
     let mut rest = expect(tag, frame)?;
     if take(&mut rest, MAGIC.len())? != MAGIC {
-        return Err(Refusal::Malformed("it is no server of an ensemble"));
+        return Err(Refusal::Malformed("the peer is not a dohle node"));
     }
     let version = rest.try_get_u16().map_err(short)?;
     let node = NodeId(rest.try_get_i32().map_err(short)?);
@@ -389,7 +389,7 @@ fn read_opening<'a>(
     let cluster_id_len = rest.try_get_u16().map_err(short)?;
     let cluster_id = take(&mut rest, usize::from(cluster_id_len))?;
     let cluster_id = std::str::from_utf8(cluster_id)
-        .map_err(|_| Refusal::Malformed("a cluster id that is no text"))?;
+        .map_err(|_| Refusal::Malformed("the cluster id is not valid UTF-8"))?;
     let theirs = Opening {
         hello: Hello {
             version,
@@ -447,22 +447,23 @@ fn expect(tag: u8, frame: &[u8]) -> Result<&[u8], Refusal> {
         }
         // No tag is zero, and every request of Kafka's protocol begins with a zero.
         Some((0, _)) => Err(Refusal::Malformed(
-            "it looks like a Kafka client, and with a secret or TLS this port is only for servers. Give the client a broker's address, also for --bootstrap-controller",
+            "the peer looks like a Kafka client, but with ensemble.secret or TLS this port accepts only dohle nodes. Give the client a \
+             broker's address, even for --bootstrap-controller",
         )),
-        _ => Err(Refusal::Malformed("another frame was expected")),
+        _ => Err(Refusal::Malformed("unexpected frame type")),
     }
 }
 
 fn take<'a>(from: &mut &'a [u8], len: usize) -> Result<&'a [u8], Refusal> {
     let (taken, rest) = from
         .split_at_checked(len)
-        .ok_or(Refusal::Malformed("a frame that is cut short"))?;
+        .ok_or(Refusal::Malformed("truncated frame"))?;
     *from = rest;
     Ok(taken)
 }
 
 fn short(_: bytes::TryGetError) -> Refusal {
-    Refusal::Malformed("a frame that is cut short")
+    Refusal::Malformed("truncated frame")
 }
 
 fn prove(secret: &Option<Secret>, side: &str, transcript: &[u8]) -> [u8; PROOF_LEN] {

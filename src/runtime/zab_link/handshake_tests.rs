@@ -175,7 +175,10 @@ fn who_does_not_belong_together_hears_why() {
     // The dialer reads it.
     let (dialer, _) = Dialer::new(terms(1, 2));
     let told = dialer.on_answer(&refusal.frame(NodeId(2))).unwrap_err();
-    assert_eq!(told.to_string(), format!("it refused: node 2: {refusal}"));
+    assert_eq!(
+        told.to_string(),
+        format!("rejected by the peer: node 2: {refusal}")
+    );
     assert!(!told.is_duplicate());
     let crossed = read_welcome(&Refusal::Duplicate.frame(NodeId(2))).unwrap_err();
     assert!(crossed.is_duplicate());

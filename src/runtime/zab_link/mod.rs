@@ -326,7 +326,7 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
         if self.tell(connected).await.is_err() {
             return;
         }
-        tracing::info!(node = node.0, "the link to a server of the ensemble is up");
+        tracing::info!(node = node.0, "peer connection established");
         let connection = Connection {
             outbound,
             events: self.events.clone(),
@@ -340,7 +340,7 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
         };
         claim.take_down();
         self.metrics.zab_link_closed(closed.label());
-        tracing::info!(node = node.0, reason = %closed, "the link to a server of the ensemble has ended");
+        tracing::info!(node = node.0, reason = %closed, "peer connection closed");
         // When all stops nobody may be there to hear it.
         let by_other = closed.is_by_other();
         let _ = self.tell(LinkEvent::Disconnected { node, by_other }).await;

@@ -15,23 +15,24 @@ use crate::config::{BrokerConfig, EnsembleVoter};
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     #[error(
-        "ensemble.listener: {address} cannot be listened on: {error}. Unless it is set, it is this node.id's entry in ensemble.voters: check both"
+        "ensemble.listener: cannot listen on {address}: {error}. The default is the entry for this node.id in ensemble.voters; check both options"
     )]
     Listen {
         address: String,
         error: std::io::Error,
     },
     #[error(
-        "ensemble.listener: {0} is reached from other machines, and neither ensemble.secret nor ensemble.tls.* is set: anybody could join the ensemble. Set one of them, or listen on localhost (ensemble.plaintext allows it where nobody else is on the network)"
+        "ensemble.listener: {0} is reachable from other machines, but neither ensemble.secret nor ensemble.tls.* is set, so anybody could \
+         join the ensemble. Set one of them, or listen on localhost. On a trusted network, set ensemble.plaintext instead"
     )]
     Open(String),
     #[error("ensemble.secret.file: {}: {why}", path.display())]
     SecretFile { path: PathBuf, why: String },
-    #[error("ensemble.secret: it is set, and ensemble.secret.file, too")]
+    #[error("ensemble.secret: cannot be combined with ensemble.secret.file; set only one of them")]
     TwoSecrets,
     #[error("ensemble.tls: {0}")]
     Tls(#[from] TlsError),
-    #[error("ensemble.tls: ca.file, certificate.file and key.file are set together or not at all")]
+    #[error("ensemble.tls: ca.file, certificate.file and key.file must be set together")]
     TlsInPart,
     #[error("{option}: {why}")]
     Rules { option: &'static str, why: String },
@@ -172,7 +173,7 @@ fn read_secret(path: &Path) -> Result<Secret, LinkError> {
     let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
     // Editors end a file with a line break.
     match text.trim() {
-        "" => Err(failed("it is empty".to_owned())),
+        "" => Err(failed("the file is empty".to_owned())),
         secret => Ok(Secret::new(secret.as_bytes())),
     }
 }
@@ -258,7 +259,7 @@ mod tests {
         let file = path.to_str().unwrap();
         std::fs::write(&path, "\n").unwrap();
         let refused = options(&[("ensemble.secret.file", file)]).unwrap_err();
-        assert!(refused.ends_with("it is empty"), "{refused}");
+        assert!(refused.ends_with("the file is empty"), "{refused}");
         std::fs::write(&path, "swordfish\n").unwrap();
         assert!(
             options(&[("ensemble.secret.file", file)])

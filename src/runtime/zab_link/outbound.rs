@@ -17,23 +17,25 @@ use crate::zab::Message;
 /// Why a link that was up is not any more.
 #[derive(Debug, thiserror::Error)]
 pub enum Closed {
-    #[error("the other side has closed it")]
+    #[error("the peer closed the connection")]
     ByOther,
     #[error("{0}")]
     Io(std::io::Error),
-    #[error("what came is not understood: {0}")]
+    #[error("received an invalid message: {0}")]
     Malformed(String),
-    #[error("more than ensemble.link.queue.bytes ({0}) wait for the other side to read")]
+    #[error(
+        "the send queue exceeds ensemble.link.queue.bytes ({0}): the peer is reading too slowly"
+    )]
     QueueFull(usize),
-    #[error("the other side has not read for {0} ms")]
+    #[error("the peer has not read any data for {0} ms")]
     Stalled(u128),
-    #[error("a message cannot be sent: {0}")]
+    #[error("cannot send a message: {0}")]
     Unsendable(FrameError),
-    #[error("another connection took its place")]
+    #[error("replaced by a newer connection")]
     Replaced,
     #[error("{0}")]
     ByUs(String),
-    #[error("this server stops")]
+    #[error("this node is shutting down")]
     Stopping,
 }
 

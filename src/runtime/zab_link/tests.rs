@@ -363,7 +363,7 @@ async fn who_does_not_belong_is_refused_on_both_sides_with_the_reason() {
         ..hello(1, 1)
     };
     let cases = [
-        (hello(1, 1), secret(Some("marlin")), "the secret"),
+        (hello(1, 1), secret(Some("marlin")), "a different secret"),
         (hello(1, 1), secret(None), "ensemble.secret is set"),
         (stranger, options(), "belongs to the cluster"),
         (newer, options(), "version"),
@@ -393,7 +393,7 @@ async fn who_comes_with_the_disk_of_a_voter_is_refused_while_that_one_has_it() {
     let recorded = Voters::new([(NodeId(9), voter(1))]);
     let mut two = Server::knowing(hello(2, 1), options(), recorded).await;
     one.dial(&[&two]);
-    one.refused_for("it refused: node 2: node 1 comes with the directory.id")
+    one.refused_for("rejected by the peer: node 2: node 1 comes with the directory.id")
         .await;
     two.refused_for("is a copy").await;
     one.link.dial(BTreeMap::new());
@@ -422,7 +422,7 @@ async fn of_two_with_one_id_the_first_hears_why_it_is_out_and_is_back_when_the_s
     second.connected(1).await;
     first.disconnected(1).await;
     first
-        .refused_for("it refused: node 1: another process has come as node 2")
+        .refused_for("rejected by the peer: node 1: two running processes use node.id 2")
         .await;
     second.link.close().await;
     first.connected(1).await;
@@ -445,11 +445,11 @@ async fn thrown_out(server: &Server, bytes: &[u8]) -> Vec<u8> {
 async fn garbage_is_thrown_out() {
     let mut server = Server::start(1).await;
     let cases: [(&[u8], &str); 5] = [
-        (b"GET / HTTP/1.1\r\n\r\n", "a frame of"),
-        (&[0, 0, 0, 0], "an empty frame"),
-        (&[0xff; 64], "a frame of 4294967295 bytes"),
-        (&[0x16, 0x03, 0x01, 0x02, 0, 1], "what came is TLS"),
-        (&[0, 0, 0, 4, 1, 2, 3, 4], "not understood"),
+        (b"GET / HTTP/1.1\r\n\r\n", "frame of"),
+        (&[0, 0, 0, 0], "empty frame"),
+        (&[0xff; 64], "frame of 4294967295 bytes"),
+        (&[0x16, 0x03, 0x01, 0x02, 0, 1], "the peer uses TLS"),
+        (&[0, 0, 0, 4, 1, 2, 3, 4], "invalid handshake"),
     ];
     for (bytes, what) in cases {
         thrown_out(&server, bytes).await;
@@ -755,7 +755,7 @@ async fn a_user_with_a_certificate_of_the_authority_is_no_server_and_both_sides_
         voters: Voters::default(),
         is_current: false,
     });
-    one.refused_for("yet to hear whether node 2").await;
+    one.refused_for("not yet known whether node 2").await;
     let refused = "dohle_zab_links_refused_total{reason=\"certificate\"}";
     let text = one.metrics.render();
     assert!(text.contains(refused), "{text}");

@@ -21,10 +21,9 @@ use super::trust::Trust;
 use crate::runtime::signing_key::signing_key;
 use crate::security::{certificate, names};
 
-const NO_CERTIFICATE: &str = "it holds no certificate in PEM, the only form that is read here";
-const NO_KEY: &str =
-    "it holds no key in PEM that is not locked: openssl pkey or openssl pkcs12 -nodes writes one";
-const UNREADABLE: &str = "a certificate in it cannot be read";
+const NO_CERTIFICATE: &str = "the file contains no PEM certificate; only PEM is supported";
+const NO_KEY: &str = "the file contains no unencrypted PEM key; convert the key with openssl pkey or openssl pkcs12 -nodes";
+const UNREADABLE: &str = "the file contains an invalid certificate";
 
 /// `ensemble.tls.*`: files in PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +40,7 @@ pub struct TlsFiles {
 pub enum TlsError {
     #[error("{}: {why}", path.display())]
     File { path: PathBuf, why: String },
-    #[error("the certificate and the key do not make TLS: {0}")]
+    #[error("cannot set up TLS with this certificate and key: {0}")]
     Config(String),
 }
 
@@ -118,7 +117,7 @@ impl Tls {
         let accepted = sides.acceptor.accept(tcp).await?;
         let shown = accepted.get_ref().1.peer_certificates();
         let shown = shown.and_then(|chain| chain.first()).cloned();
-        let shown = shown.ok_or_else(|| io::Error::other("it shows no certificate"))?;
+        let shown = shown.ok_or_else(|| io::Error::other("the peer presented no certificate"))?;
         Ok((stream(accepted), shown))
     }
 
@@ -139,7 +138,7 @@ impl Tls {
         session.shutdown().await?;
         // Who closes before the other side has done so resets the connection, which would be a failure in its log.
         let _ = session.read(&mut [0]).await;
-        shown.ok_or_else(|| io::Error::other("it shows no certificate"))
+        shown.ok_or_else(|| io::Error::other("the peer presented no certificate"))
     }
 
     async fn shake_hands(&self, host: &str, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
@@ -159,17 +158,17 @@ impl Made {
             let next = next.and_then(|next| match &next.doubt {
                 Some(why) if now.1.doubt.is_none() => Err(why.clone()),
                 None if is_of_server(&now.1.own) && !is_of_server(&next.own) => {
-                    Err("it is not for servers, or names no host".to_owned())
+                    Err("the certificate is not valid for server authentication, or contains no host name".to_owned())
                 }
                 _ => Ok(next),
             });
             match next {
                 Ok(next) => {
-                    tracing::info!("the new certificates of the ensemble are taken");
+                    tracing::info!("reloaded the ensemble TLS certificates");
                     now.1 = next;
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the new certificates of the ensemble are not taken, the ones before stay");
+                    tracing::error!(%error, "failed to reload the ensemble TLS certificates; keeping the previous ones");
                 }
             }
         }

@@ -29,7 +29,9 @@ impl Trust {
         }
         let host = host?;
         match self.0.check_server(own, above, now) {
-            Ok(()) => (!is_of(own, host)).then(|| format!("it is not valid for {host}")),
+            Ok(()) => {
+                (!is_of(own, host)).then(|| format!("the certificate is not valid for {host}"))
+            }
             Err(why) => Some(words(why)),
         }
     }
@@ -46,9 +48,9 @@ fn is_of(shown: &CertificateDer<'_>, host: &str) -> bool {
 /// The options of listeners have no say here.
 fn words(why: Unbelieved) -> String {
     match why {
-        Unbelieved::Unknown => "no authority of ensemble.tls.ca.file has signed it".to_owned(),
+        Unbelieved::Unknown => "the certificate is not signed by a CA in ensemble.tls.ca.file".to_owned(),
         Unbelieved::Weak => {
-            "it, or one above it, has an RSA key below 2048 bits or is signed by SHA-1".to_owned()
+            "the certificate or one of its issuers has an RSA key shorter than 2048 bits or a SHA-1 signature".to_owned()
         }
         why => why.to_string(),
     }

@@ -12,7 +12,7 @@ use crate::zab::{Status, Voters};
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[expect(
     clippy::large_enum_variant,
-    reason = "nearly all that is asked is a command"
+    reason = "almost every request is a command"
 )]
 pub(super) enum Asked {
     #[n(0)]

@@ -62,7 +62,7 @@ impl Driver {
         let (from, seq) = (request.from, request.seq);
         let Some((incarnation, asked)) = decode_request(&request.payload) else {
             tracing::warn!(
-                "a request of node {from} cannot be read: that server runs another release"
+                "cannot decode a request from node {from}: that node runs a different release"
             );
             return Ok(());
         };
@@ -205,7 +205,7 @@ impl Driver {
         let Some(mark) = founding_mark::decide(&self.speculative, directories) else {
             return Ok(false);
         };
-        tracing::info!("all nodes are upgraded; adding the cluster's founding mark");
+        tracing::info!("all nodes are upgraded; adding the cluster mark");
         self.propose_records(vec![mark])?;
         Ok(true)
     }

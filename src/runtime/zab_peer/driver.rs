@@ -374,9 +374,9 @@ impl Driver {
         for answer in ready.answers {
             match minicbor::decode(&answer.payload) {
                 Ok(reply) => self.requests.on_answer(answer.seq, answer.after, reply),
-                Err(error) => tracing::warn!(
-                    "an answer of the leader of the ensemble cannot be read: {error}"
-                ),
+                Err(error) => {
+                    tracing::warn!("cannot decode a response from the ensemble leader: {error}")
+                }
             }
         }
         if ready.wants_snapshot {
@@ -396,7 +396,7 @@ impl Driver {
                 self.sessions.on_led_by_another();
             }
             Event::Leading { epoch } => {
-                tracing::info!(epoch, "this server leads the cluster now");
+                tracing::info!(epoch, "this node is now the ensemble leader");
                 self.leader = Some(self.options.node);
                 self.on_elected();
                 // All of the epoch's initial history was applied before.
@@ -412,7 +412,7 @@ impl Driver {
                 tracing::info!(
                     leader = leader.0,
                     epoch,
-                    "this server follows the leader of the cluster"
+                    "this node is now following the ensemble leader"
                 );
                 self.leader = Some(leader);
                 self.on_elected();
@@ -429,7 +429,7 @@ impl Driver {
             Event::LearnerSilent(node) => {
                 tracing::warn!(
                     node = node.0,
-                    "nothing was heard of a server for broker.session.timeout.ms: it is taken for gone"
+                    "node session expired: no contact for broker.session.timeout.ms"
                 );
                 let left_ms = self.patience_ms() - self.session_timeout_ms();
                 self.sessions.on_closed(node, now.plus_ms(left_ms));
@@ -443,7 +443,11 @@ impl Driver {
             Event::Violation { by, what } => {
                 if let Some(unlogged) = self.violations.admit(Instant::now()) {
                     let node = by.0;
-                    tracing::error!(node, unlogged, "another server broke the protocol: {what}");
+                    tracing::error!(
+                        node,
+                        unlogged,
+                        "a peer violated the ensemble protocol: {what}"
+                    );
                 }
             }
         }
@@ -532,7 +536,7 @@ impl Driver {
     fn restore(&mut self, zxid: Zxid, body: &[u8]) -> Result<(), ZabPeerError> {
         if self.diverged_from.take().is_some() && self.has_ever_joined {
             // Partitions and coordinators have acted on the other history, and their epochs cannot go back.
-            let why = "its history differed from the leader's and was replaced. Restart this node";
+            let why = "this node's metadata history differed from the leader's and was replaced. Restart this node";
             let (path, source) = (self.options.dir.clone(), std::io::Error::other(why));
             return Err(ZabLogError::Io { path, source }.into());
         }

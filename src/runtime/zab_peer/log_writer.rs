@@ -93,7 +93,7 @@ impl Drop for LogWriter {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the thread of the metadata log ended by a panic");
+            tracing::error!("the metadata log thread panicked");
         }
     }
 }

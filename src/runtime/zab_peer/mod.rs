@@ -145,28 +145,28 @@ pub enum ZabPeerError {
     /// The log is whole but cannot be what it should be.
     #[error("the metadata at zxid {0:#x} cannot be applied: {1}")]
     Records(Zxid, RecordsError),
-    #[error("the thread of the metadata cannot be started: {0}")]
+    #[error("cannot start the metadata thread: {0}")]
     Thread(std::io::Error),
 }
 
 /// Why a command has no reply. What became of it is not known.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SubmitError {
-    #[error("the server is shutting down")]
+    #[error("the node is shutting down")]
     Closed,
-    #[error("no leader of the ensemble has answered in time")]
+    #[error("timed out waiting for the ensemble leader")]
     TimedOut,
-    #[error("the leader of the ensemble is of another version")]
+    #[error("the ensemble leader runs an incompatible release")]
     Misunderstood,
     /// Nothing of it was done.
     #[error("Unable to perform excessively large batch operation.")]
     TooLarge,
     /// Nothing of it was done.
     #[error(
-        "Server {0} runs an older release that cannot do this, or did when it was last here: upgrade it, or unregister it."
+        "Node {0} was last seen running an older release that does not support this operation. Upgrade or unregister the node."
     )]
     TooOld(NodeId),
-    #[error("the metadata cannot be changed any more: {0}")]
+    #[error("the metadata can no longer be changed: {0}")]
     Failed(Arc<str>),
 }
 
@@ -454,9 +454,9 @@ fn compare_voters(peer: &Peer, options: &ZabPeerOptions) -> Result<(), Conflict>
         .all(|(_, named)| !named.host.is_empty());
     if names_places && founding::are_strangers(&options.voters, voters) {
         tracing::warn!(
-            "ensemble.voters names {}, and this server's disk belongs to a cluster{} with the voters {voters}: it goes on in that one, unless they say that they have another. If the disk \
-             is not this server's, stop the server and give it its own (with cluster.id set it refuses any other). If the voters have changed, correct \
-             ensemble.voters",
+            "ensemble.voters lists {}, but this node's disk belongs to a cluster{} with the voters {voters}. The node stays in that \
+             cluster unless the listed voters report a different one. If this is the wrong disk, stop the node and attach the right one \
+             (set cluster.id to reject disks from other clusters). If the voters have changed, update ensemble.voters",
             options.voters,
             peer.cluster_id()
                 .map(|id| format!(" ({id})"))
@@ -622,7 +622,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
             let ended = match ended {
                 Ok(()) => State::Closed,
                 Err(error) => {
-                    tracing::error!("the metadata stops: {error}");
+                    tracing::error!("metadata thread failed: {error}");
                     State::Failed(error.to_string().into())
                 }
             };

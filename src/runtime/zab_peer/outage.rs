@@ -71,15 +71,15 @@ fn tell(change: Change, waiting: Option<&Waiting>, leader: Option<NodeId>) {
     match (change, waiting) {
         (Change::Begins, Some(waiting)) => tracing::warn!(
             seconds = waiting.seconds,
-            "this server has lost the quorum: {waiting}. Until it is back, topics, options, ACLs and leaders cannot change, and producers with acks=all wait \
-             where a replica is away. What this server has can be read"
+            "this node has lost the quorum: {waiting}. Until the quorum is restored, topics, options, ACLs and leaders cannot be changed, \
+             and acks=all writes block on partitions with an unreachable replica. Records on this node can still be read"
         ),
         (Change::EndsAfter { ms }, _) => {
             let leader = leader.map(|leader| leader.0);
             tracing::info!(
                 seconds = ms / 1000,
                 leader,
-                "this server has a quorum again"
+                "this node has regained the quorum"
             );
         }
         (Change::Begins, None) => {}

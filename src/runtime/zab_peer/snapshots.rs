@@ -78,7 +78,7 @@ impl Snapshots {
             // The log has everything; another is tried when it has grown by as much again.
             Err(error) => {
                 self.taking = false;
-                tracing::warn!("a metadata snapshot could not be written: {error}");
+                tracing::warn!("failed to write a metadata snapshot: {error}");
                 self.after_bytes = self.after_bytes.max(self.log_bytes) + self.at_least;
                 false
             }
@@ -109,14 +109,14 @@ const NICE: i32 = 10;
 /// Of this thread, for Linux counts them one by one.
 fn give_way() {
     if let Err(error) = rustix::process::setpriority_process(None, NICE) {
-        tracing::debug!("a metadata snapshot is taken at full priority: {error}");
+        tracing::debug!("cannot lower the priority of the metadata snapshot thread: {error}");
     }
 }
 
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> bool {
     let spawned = std::thread::Builder::new().name(name.into()).spawn(work);
     if let Err(error) = &spawned {
-        tracing::warn!("no thread for a metadata snapshot: {error}");
+        tracing::warn!("failed to start the metadata snapshot thread: {error}");
     }
     spawned.is_ok()
 }

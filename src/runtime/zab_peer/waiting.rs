@@ -49,25 +49,31 @@ impl Waiting {
         let cluster_id = peer.cluster_id().map(str::to_owned);
         let why = match (peer.decision(), peer.is_new(), &cluster_id) {
             (Decision::Wait(_), true, _) => {
-                "its disk is new, and it founds no cluster before every voter that ensemble.voters names has said the same of its own"
+                "this node has an empty disk and will not bootstrap a cluster until every voter in ensemble.voters reports an empty disk too"
             }
             (Decision::Wait(_), false, _) if peer.rival().is_some() => {
-                "since dohle standalone another server has led this cluster with other changes: this one goes on when that one comes back with an empty disk, or when dohle standalone is run here"
+                "after dohle standalone, another node led this cluster with a different metadata history. Restart that node with an empty \
+                 disk, or run dohle standalone on this node"
             }
             (Decision::Wait(_), false, _) => {
-                "it has a cluster, and asks the servers that ensemble.voters names beside it whether they have another"
+                "this node belongs to a cluster and is checking whether the other nodes in ensemble.voters belong to a different one"
             }
             _ if peer.is_damaged() => {
-                "its metadata files were damaged, so it waits for a voter that has the lost changes. If no such voter is left, run dohle standalone on the node with the most recent change"
+                "this node's metadata files were damaged, so it waits for a voter that has the lost changes. If no such voter is left, \
+                 run dohle standalone on the node with the most recent change"
             }
             _ if peer.doubt().is_some() => {
-                "its last metadata write is incomplete and may have been committed, so it waits for a voter that has this write, or for all voters. If a voter is lost for good, run dohle standalone on the node with the most recent change"
+                "this node's last metadata write is incomplete and may have been committed, so it waits for a voter that has this write, \
+                 or for all voters. If a voter is permanently lost, run dohle standalone on the node with the most recent change"
             }
             (_, true, Some(_)) => {
-                "its disk is new, and the cluster that it joins has no leader: a quorum of the voters has to be there with the disks that they had; if those are lost for good, dohle standalone on a server that has its own disk is the way forward"
+                "this node has an empty disk, and the ensemble it is joining has no leader. Start a majority of the voters with their \
+                 original disks; if those disks are permanently lost, run dohle standalone on a node that still has its data"
             }
-            (_, true, None) => "it has not found a leader",
-            (_, false, _) => "its cluster has no leader, which takes a quorum of the voters",
+            (_, true, None) => "no ensemble leader found yet",
+            (_, false, _) => {
+                "the ensemble has no leader; electing one requires a majority of the voters"
+            }
         };
         let missing = peer.missing().into_iter().map(|(node, missing)| {
             let said = refusals.get(&node).filter(|_| missing == Missing::Away);
