@@ -1,6 +1,6 @@
-//! The house rules that a machine can check: layers, sizes, heads, dead files, what pure code must not call.
+//! Checks the project's source rules: layers, file length, head comments, dead files and calls that pure code must not make.
 //!
-//! Reads the sources as text. A rule that must be broken somewhere is broken here, by name and with a reason.
+//! The checks read the sources as text. Every exception to a rule is listed here, by name and with a reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use crate::config::{BROKER_OPTIONS, TOPIC_OPTIONS};
 
-/// A file's lines, tests apart.
+/// The maximum length of a file, not counting its inline test modules.
 const MAX_FILE_LINES: usize = 700;
 
-/// Modules by layer: imports go to the same layer or one above (a lower number).
+/// Modules by layer. A module may import from its own layer or from one with a lower number.
 const LAYERS: &[(usize, &[&str])] = &[
     (
         0,
@@ -44,10 +44,10 @@ const LAYERS: &[(usize, &[&str])] = &[
     ),
 ];
 
-/// Of this layer none names another: what both logs stand on is `disk`.
+/// The modules of this layer must not import each other. Code that both logs need belongs in `disk`.
 const APART: usize = 2;
 
-/// What no pure machine may name: it takes these as inputs.
+/// A pure state machine must not use these: it receives time, randomness and I/O results as inputs.
 const FORBIDDEN_IN_MACHINES: &[&str] = &[
     "tokio::",
     "std::fs",
@@ -62,9 +62,11 @@ const FORBIDDEN_IN_MACHINES: &[&str] = &[
 ];
 
 struct Source {
-    /// Below `src/`.
+    /// Relative to `src/`.
     path: PathBuf,
     text: String,
+    /// The numbered lines outside inline test modules.
+    lines: Vec<(usize, String)>,
 }
 
 impl Source {
@@ -81,25 +83,49 @@ impl Source {
         self.path.starts_with("protocol/messages/generated")
     }
 
-    /// The first part of its path: what a layer is made of.
+    /// The top-level module, which determines the file's layer.
     fn module(&self) -> String {
         let first = self.path.iter().next().unwrap().to_string_lossy();
         first.trim_end_matches(".rs").to_owned()
     }
 
-    /// The text before the tests inside the file.
-    fn code(&self) -> &str {
-        self.text.split("#[cfg(test)]\nmod ").next().unwrap()
-    }
-
     /// Lines that are neither comments nor tests.
     fn code_lines(&self) -> impl Iterator<Item = (usize, &str)> {
-        self.code()
-            .lines()
-            .enumerate()
+        self.lines
+            .iter()
+            .map(|(number, line)| (*number, line.as_str()))
             .filter(|(_, line)| !line.trim_start().starts_with("//"))
-            .map(|(at, line)| (at + 1, line))
     }
+
+    /// The text without comment lines and inline test modules.
+    fn code(&self) -> String {
+        let lines: Vec<&str> = self.code_lines().map(|(_, line)| line).collect();
+        lines.join("\n")
+    }
+}
+
+/// The lines outside inline test modules, each with its line number in the file.
+///
+/// Relies on rustfmt: a top-level module ends at the first unindented `}`. A declaration such as `#[cfg(test)] mod tests;` has no
+/// body, so it is kept, as is the code after it.
+fn lines_outside_tests(text: &str) -> Vec<(usize, String)> {
+    let mut kept = Vec::new();
+    let mut lines = (1..).zip(text.lines());
+    while let Some((number, line)) = lines.next() {
+        let mut following = lines.clone().map(|(_, line)| line);
+        let is_test_module = line == "#[cfg(test)]"
+            && following
+                .find(|line| !line.starts_with("#["))
+                .is_some_and(|item| {
+                    without_visibility(item).starts_with("mod ") && item.ends_with('{')
+                });
+        if is_test_module {
+            lines.find(|(_, line)| *line == "}");
+        } else {
+            kept.push((number, line.to_owned()));
+        }
+    }
+    kept
 }
 
 fn sources() -> Vec<Source> {
@@ -113,8 +139,10 @@ fn sources() -> Vec<Source> {
             if path.is_dir() {
                 walk(&path, root, found);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
+                let text = fs::read_to_string(&path).unwrap();
                 found.push(Source {
-                    text: fs::read_to_string(&path).unwrap(),
+                    lines: lines_outside_tests(&text),
+                    text,
                     path: path.strip_prefix(root).unwrap().to_owned(),
                 });
             }
@@ -137,7 +165,7 @@ fn layer_of(module: &str) -> Option<usize> {
 /// The modules that a line names after `crate::`.
 fn imports(line: &str) -> Vec<String> {
     line.match_indices("crate::")
-        // `$crate::` in a macro is what the caller may see, too.
+        // This also matches `$crate::` in a macro, to which the same rule applies.
         .map(|(at, found)| {
             line[at + found.len()..]
                 .chars()
@@ -158,7 +186,9 @@ fn imports_point_upward_only() {
     for source in sources().iter().filter(|source| !source.is_test()) {
         let module = source.module();
         let Some(layer) = layer_of(&module) else {
-            broken.push(format!("src/{module} has no layer: name it in tidy.rs"));
+            broken.push(format!(
+                "src/{module} has no layer: add it to LAYERS in tidy.rs"
+            ));
             continue;
         };
         for (line, text) in source.code_lines() {
@@ -168,25 +198,31 @@ fn imports_point_upward_only() {
                 if named > layer || is_beside {
                     let path = source.path.display();
                     broken.push(format!(
-                        "src/{path}:{line} (L{layer}) names crate::{import}"
+                        "src/{path}:{line} (L{layer}) imports crate::{import}"
                     ));
                 }
             }
         }
     }
-    report("a layer imports from layers above it only", broken);
+    report(
+        "a module must not import from a layer with a higher number",
+        broken,
+    );
 }
 
 #[test]
 fn files_are_short() {
     let mut broken = Vec::new();
     for source in sources() {
-        let lines = source.code().lines().count();
+        let lines = source.lines.len();
         if lines > MAX_FILE_LINES && !source.is_test() && !source.is_generated() {
             broken.push(format!("src/{}: {lines} lines", source.path.display()));
         }
     }
-    report("a file has at most 700 lines without its tests", broken);
+    report(
+        "a file may have at most 700 lines, not counting tests",
+        broken,
+    );
 }
 
 #[test]
@@ -197,7 +233,7 @@ fn every_file_says_what_it_is_for() {
         .filter(|source| !source.text.starts_with("//! "))
         .map(|source| format!("src/{}", source.path.display()))
         .collect();
-    report("a file begins with what it is for", silent);
+    report("a file must start with a `//!` comment", silent);
 }
 
 #[test]
@@ -218,12 +254,12 @@ fn machines_are_pure() {
         }
     }
     report(
-        "a pure machine takes time, chance and files as inputs",
+        "a pure state machine must take time, randomness and I/O as inputs",
         broken,
     );
 }
 
-/// Every file is reached by a `mod` of the file above it.
+/// Every file must be declared by a `mod` item in its parent module.
 #[test]
 fn no_file_is_dead() {
     let sources = sources();
@@ -236,7 +272,7 @@ fn no_file_is_dead() {
             .to_string_lossy()
             .into_owned();
         let dir = source.path.parent().unwrap();
-        // Where its modules lie: beside `mod.rs`, `lib.rs` and `main.rs`, else in a folder of its name.
+        // Submodules of `mod.rs`, `lib.rs` and `main.rs` are in the same directory. Other files have a directory of the same name.
         let home = match stem.as_str() {
             "mod" | "lib" | "main" => dir.to_owned(),
             _ => dir.join(&stem),
@@ -258,7 +294,7 @@ fn no_file_is_dead() {
             }
         }
         if source.path == Path::new("api/mod.rs") {
-            // The table declares its files.
+            // The API table declares one module per row.
             let rows = source.text.lines().filter_map(|line| {
                 let (row, _) = line.trim().split_once(": ")?;
                 row.contains("..=")
@@ -286,25 +322,28 @@ fn no_file_is_dead() {
         })
         .map(|source| format!("src/{}", source.path.display()))
         .collect();
-    report("a file that nothing declares is dead", dead);
+    report("no `mod` item declares these files", dead);
+}
+
+fn without_visibility(line: &str) -> &str {
+    line.strip_prefix("pub(crate) ")
+        .or(line.strip_prefix("pub(super) "))
+        .or(line.strip_prefix("pub "))
+        .unwrap_or(line)
 }
 
 fn module_name(line: &str) -> Option<String> {
-    let line = line
-        .strip_prefix("pub(crate) ")
-        .or(line.strip_prefix("pub(super) "))
-        .or(line.strip_prefix("pub "))
-        .unwrap_or(line);
+    let line = without_visibility(line);
     let name = line.strip_prefix("mod ")?.strip_suffix(';')?;
     Some(name.trim_start_matches("r#").to_owned())
 }
 
-/// What the code outside the tables reads of a struct made of one.
+/// Whether any code outside the option tables reads this field of an options struct.
 fn is_read(sources: &[Source], field: &str) -> bool {
     let read = format!(".{field}");
     sources
         .iter()
-        // The checks of what is set are no use of it, but where only they can be.
+        // Validation does not count as a use, except in `load.rs`: some options take effect only there.
         .filter(|source| !source.path.starts_with("config") || source.path.ends_with("load.rs"))
         .filter(|source| !source.is_test())
         .flat_map(Source::code_lines)
@@ -324,7 +363,7 @@ fn an_option_that_nothing_reads_says_so() {
         .iter()
         .map(|spec| (spec, is_read(&sources, &field(spec.name))))
         .collect();
-    // A broker option may do no more than give topics their default.
+    // Some broker options only supply the default of a topic option.
     let brokers = BROKER_OPTIONS.iter().map(|spec| {
         let gives = topics
             .iter()
@@ -339,10 +378,10 @@ fn an_option_that_nothing_reads_says_so() {
     report("an option without effect says so, and no other", broken);
 }
 
-/// Fields of the log that are texts without being formatted.
+/// Log fields whose values are strings even without `%` or `?`.
 const TEXTS: &[&str] = &["listener", "path", "reason", "topic", "user"];
 
-/// The fields of each line that the code writes to the log, and whether they are formatted as text.
+/// The fields of every logging call in the code, and whether each is formatted as a string.
 fn log_fields(code: &str) -> Vec<(String, bool)> {
     let mut fields = Vec::new();
     for level in ["debug", "info", "warn", "error"] {
@@ -351,7 +390,7 @@ fn log_fields(code: &str) -> Vec<(String, bool)> {
             let (mut depth, mut arguments) = (0, vec![String::new()]);
             for c in code[at + call.len()..].chars() {
                 match c {
-                    // The message: nothing behind it is a field.
+                    // The message follows the last field.
                     '"' if arguments.last().unwrap().trim().is_empty() => break,
                     ')' if depth == 0 => break,
                     ',' if depth == 0 => arguments.push(String::new()),
@@ -373,12 +412,12 @@ fn log_fields(code: &str) -> Vec<(String, bool)> {
     fields
 }
 
-/// Who reads the log by a program keeps a column for each field (`log.format=json`).
+/// Log processors keep one typed column per field (`log.format=json`).
 #[test]
 fn a_field_of_the_log_has_one_type() {
     let mut types: BTreeMap<String, BTreeSet<bool>> = BTreeMap::new();
     for source in sources().iter().filter(|source| !source.is_test()) {
-        for (field, is_text) in log_fields(source.code()) {
+        for (field, is_text) in log_fields(&source.code()) {
             types.entry(field).or_default().insert(is_text);
         }
     }
@@ -386,7 +425,10 @@ fn a_field_of_the_log_has_one_type() {
     let broken = types.into_iter();
     let broken = broken.filter(|(name, types)| types.len() > 1 && !TEXTS.contains(&name.as_str()));
     let broken = broken.map(|(name, _)| name).collect();
-    report("a field is a text (%, ?) everywhere, or nowhere", broken);
+    report(
+        "a log field must be a string (%, ?) everywhere or nowhere",
+        broken,
+    );
 }
 
 #[test]
@@ -406,4 +448,27 @@ fn the_rules_see_what_they_look_for() {
     assert_eq!(layer_of("protocol"), Some(1));
     assert_eq!(module_name("pub(crate) mod http;").as_deref(), Some("http"));
     assert_eq!(module_name("mod tests {"), None);
+}
+
+#[test]
+fn only_inline_test_modules_are_skipped() {
+    let text = [
+        "#[cfg(test)]",
+        "mod declared;",
+        "fn before() {}",
+        "#[cfg(test)]",
+        "#[allow(clippy::panic)]",
+        "pub(crate) mod tests {",
+        "    fn test() {",
+        "    }",
+        "}",
+        "#[cfg(test)]",
+        "fn helper() {",
+        "}",
+        "mod inline {",
+        "}",
+    ];
+    let kept = lines_outside_tests(&text.join("\n"));
+    let expected = [1, 2, 3, 10, 11, 12, 13, 14];
+    assert_eq!(kept, expected.map(|at| (at, text[at - 1].to_owned())));
 }
