@@ -1,7 +1,7 @@
-//! Appends to a file by whole blocks, as a file that is opened past the page cache wants it.
+//! Appends to a file in whole blocks, as direct I/O requires.
 //!
-//! The block that the last write ended in is kept, and written again with what comes behind it; what is left of a block is
-//! zeroes. Memory, positions and lengths are multiples of a block. Owned by who owns the file: nobody else writes to it.
+//! The last, partial block is kept in memory and rewritten with the next append; the rest of a block is padded with zeros. Buffers,
+//! positions and lengths are block-aligned. The file must have no other writer.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;

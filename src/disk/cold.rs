@@ -1,5 +1,5 @@
-//! Files in memory that pretend to be cold: what was forgotten comes from a disk that can be held up, and that
-//! notes which threads have waited for it.
+//! In-memory files that simulate page cache misses. Evicted data is read from a simulated disk that tests can pause, and that records which
+//! threads waited for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};

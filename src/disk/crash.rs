@@ -1,9 +1,8 @@
-//! A disk that remembers how it came to be: it can be asked what a crash at any moment would have left.
+//! A test disk that records its history and can produce the state that a crash at any point would have left.
 //!
-//! For tests. Every change is a step. What a crash leaves of the steps so far: all that was synced, and of the
-//! rest what luck has it. Unsynced bytes survive sector by sector, a file may be longer than what is in
-//! it; unsynced changes of names survive in their order or not at all. What lies below each directory of the root is a
-//! disk of its own: a sync of names on one says nothing of the others.
+//! Every change is one step. A crash keeps everything that was synced and a random part of the rest. Unsynced data survives sector by
+//! sector, and a file may be longer than its contents. Unsynced directory changes survive in order or not at all. Each top-level directory
+//! is a separate disk: a directory sync on one does not affect the others.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};

@@ -1,5 +1,5 @@
-//! A disk that fails where a test wants it to: some operations below some path with some errno, and a disk that is
-//! full after so many bytes, in the middle of a write.
+//! A fault-injecting disk for tests: fails selected operations under a path with a given errno, or fills up in the middle of a write after
+//! a given number of bytes.
 
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;

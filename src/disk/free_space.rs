@@ -1,8 +1,8 @@
-//! How much of its disk a log directory keeps free, and what is refused below that.
+//! The minimum free space (the floor) of a log directory, and which writes are rejected below it.
 //!
-//! Pure but for the atomics that a produce looks at. Below the floor producers are refused; below half of it the
-//! coordinators, too; the rest is for metadata, indexes and checkpoints. What was refused is taken
-//! again an eighth above the floor, so that a disk at its floor does not flicker.
+//! Pure, except for the atomics that produce requests read. Below the floor, producers are rejected; below half of it, coordinators are
+//! too. The remainder is reserved for metadata, indexes and checkpoints. Writes resume one eighth above the floor, so that a disk near the
+//! floor does not flap.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;

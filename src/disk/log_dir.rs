@@ -1,8 +1,7 @@
-//! One log directory: where it is, which it is, how many logs lie in it, and whether it can still be used.
+//! One log directory: its path, its id, its number of logs, and whether it is online.
 //!
-//! Shared by everything that touches its files. It fails once and for good: a disk whose writes or syncs have
-//! failed is not believed again before a restart (KIP-112). Whoever notices tells it by `fail`; the
-//! channel carries the news to the one who takes the partitions offline.
+//! Shared by all code that accesses its files. Failure is permanent: after a failed write or sync, the disk is not trusted again until a
+//! restart (KIP-112). The code that detects a failure calls `fail`, and a channel notifies the thread that takes the partitions offline.
 
 use std::collections::VecDeque;
 use std::io;

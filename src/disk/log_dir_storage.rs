@@ -1,11 +1,10 @@
-//! The files under the log directories, watched: the first error that says a disk is broken takes its
-//! directory offline, and nothing is tried on it again.
+//! Monitors file access under the log directories. The first error that indicates a broken disk takes its directory offline, and no further
+//! I/O is attempted there.
 //!
-//! The one place that judges errors of the disk. A sync that failed is always the disk's failure, whatever it says:
-//! what it was to write may be gone from the page cache, and a second sync would succeed without it
-//! (`ENOSPC` included: a delayed allocation, or NFS). Elsewhere a full disk, a name that is not there and a limit
-//! of this process are nobody's failure, and the caller's to handle. Where the process has no descriptor left, segment files
-//! are closed for it; names are synced even without one.
+//! This is the only place that classifies disk errors. A failed sync always counts as a disk failure, whatever the error: the dirty pages
+//! may have been dropped from the page cache, and a second sync would succeed without them. That includes `ENOSPC`, from delayed allocation
+//! or NFS. For other operations, a full disk, a missing path or a process limit is not a disk failure and is left to the caller. If the
+//! process runs out of file descriptors, segment files are closed to free some; directories can be synced even without a free descriptor.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::fd::BorrowedFd;

@@ -1,4 +1,4 @@
-//! A tree of files in memory: the log's own code without a disk.
+//! An in-memory file tree, for running the log code without a disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};

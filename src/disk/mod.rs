@@ -1,7 +1,6 @@
-//! What every log stands on: the small traits of files and directories, what the operating system gives behind
-//! them, and what tests put there instead.
+//! The storage layer under every log: small traits for files and directories, their operating system implementation, and test doubles.
 //!
-//! Nothing here knows what is in a file.
+//! This layer knows nothing about file contents.
 
 pub mod block_writer;
 #[cfg(test)]

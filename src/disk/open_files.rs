@@ -1,8 +1,7 @@
-//! How many segment files are open at once: a node may hold far more logs than it may have open files.
+//! Limits the number of open segment files, because a node may have far more logs than file descriptors.
 //!
-//! One for all log directories, in `LogDirStorage`. A file is opened when it is asked for; beyond the limit the one that
-//! was not asked for for longest, roughly (a clock with one hand), is closed. Who still reads it holds it
-//! himself. Opening it again is the segment's part.
+//! `LogDirStorage` has one instance for all log directories. Files are opened on demand. Above the limit, the approximately least recently
+//! used file is closed (the clock algorithm). An active reader keeps its own handle, and the segment reopens the file when needed.
 
 use std::collections::VecDeque;
 use std::io;

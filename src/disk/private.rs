@@ -1,5 +1,5 @@
-//! Files that hold secrets: they belong to their owner alone from the moment they exist, and those that an earlier release made
-//! for everybody are corrected when they are next met.
+//! Files that contain secrets. They are created with owner-only permissions, and files that an earlier release left readable by others are
+//! fixed when they are next accessed.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write as _};

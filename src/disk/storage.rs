@@ -1,8 +1,8 @@
-//! The files under every log, behind two small traits, so that the same log code runs on a disk,
-//! in memory, and on a layer that crashes.
+//! Two small traits that abstract the files under every log, so that the same log code runs on a disk, in memory, and on a crash-simulating
+//! layer.
 //!
-//! A write is visible to reads at once and durable only after `sync_data` of its file; a created,
-//! renamed or removed name is durable only after `sync_dir` of its directory. Nothing is buffered here.
+//! A write is visible to reads immediately, but is durable only after `sync_data` on its file. Creating, renaming or deleting a file is
+//! durable only after `sync_dir` on its directory. This layer does no buffering.
 
 use std::fmt::Debug;
 use std::fs;

@@ -1,4 +1,4 @@
-//! What is wrong with a broker, and where the time of its producers goes.
+//! Diagnoses a broker: its state, its lagging replicas, and where its produce requests spend their time.
 
 use super::Finding;
 use super::inside::{Health, Stages};

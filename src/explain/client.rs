@@ -1,4 +1,4 @@
-//! What keeps a client from getting on, as far as brokers see it.
+//! Diagnoses a client from what brokers can observe: whether it is connected, and whether a quota throttles it.
 
 use super::Finding;
 use super::inside::ClientActivity;

@@ -1,4 +1,4 @@
-//! All that is wrong in a cluster now, the worst first.
+//! Collects the current findings for a whole cluster, most severe first.
 
 use super::broker::{self, BrokerFacts};
 use super::partition::{self, PartitionFacts};

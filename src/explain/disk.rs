@@ -1,4 +1,4 @@
-//! What fills the disks, and what would free them.
+//! Diagnoses full and failed disks: which topics use the space, and how to free it.
 
 use std::collections::BTreeMap;
 

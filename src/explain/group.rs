@@ -1,4 +1,4 @@
-//! Why a group lags.
+//! Diagnoses consumer group and share group lag.
 
 use std::collections::{BTreeMap, BTreeSet};
 

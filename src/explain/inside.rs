@@ -1,5 +1,5 @@
-//! What a broker knows of its clients and groups, and Kafka's protocol has no word for. It is asked for, and told as JSON, in a tagged field of
-//! DescribeCluster, which whoever does not know it passes over. So it comes from every broker by the listeners that clients use.
+//! Broker-side data about clients, groups and health that the Kafka protocol has no API for. It is requested and returned as JSON in a
+//! tagged field of DescribeCluster, which other implementations ignore, so every broker can serve it on its client listeners.
 
 use serde::{Deserialize, Serialize};
 

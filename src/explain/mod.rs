@@ -1,6 +1,7 @@
-//! Why something is as it is: facts in, findings out. Whoever asks fills the facts, by a client of any cluster or out of the broker's own memory.
+//! The diagnoses behind `dohle explain`: each module turns facts into findings. The caller collects the facts, either through a client
+//! connected to any cluster or from the broker's own state.
 //!
-//! Pure: a finding follows from its facts alone. What is well has none.
+//! The code is pure: findings depend only on the facts, and a healthy object has none.
 
 pub mod broker;
 pub mod client;

@@ -1,4 +1,4 @@
-//! Why a partition has no leader, or fewer replicas in sync than it has.
+//! Diagnoses a partition that has no leader or is under-replicated.
 
 use super::{Finding, listed};
 use crate::types::TopicPartition;

@@ -1,6 +1,7 @@
-//! Why records are still there that should be deleted by now.
+//! Diagnoses why expired records have not been deleted.
 //!
-//! Retention deletes whole segments, the oldest first, each when its newest record is too old. So one record that keeps its segment keeps all behind it, too.
+//! Retention deletes whole segments, oldest first, once a segment's newest record has expired. A single unexpired record therefore retains
+//! its own segment and all later ones.
 
 use super::{Finding, listed, span};
 use crate::types::TopicPartition;

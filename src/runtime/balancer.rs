@@ -1,9 +1,9 @@
-//! What the controller does of its own accord for an even cluster: preferred leaders come back, partitions without a leader get
-//! one where an unclean one is allowed, and replicas are spread when brokers come, go for good or are to be emptied.
+//! Automatic balancing by the controller: preferred leader elections, unclean elections where they are allowed, and replica rebalancing
+//! when brokers join, leave permanently or are drained.
 //!
-//! A task of every node that does something only while its node leads the ensemble. What is to be done is decided by
-//! `controller::balance` from the image, and asked for as anybody would ask; nothing is kept here but since when brokers
-//! are away, which a new leader counts anew.
+//! The task runs on every node but acts only on the ensemble leader. `controller::balance` plans from the metadata image, and the task
+//! submits the plan as ordinary commands. The only state kept here is how long each broker has been absent; a new leader starts counting
+//! from zero.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

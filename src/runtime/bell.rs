@@ -1,7 +1,7 @@
-//! What a thread outside the runtime has to say to tasks, said to them by a task of it.
+//! Wakes tasks from a thread outside the runtime by relaying the wakeup through a task inside it.
 //!
-//! Tokio answers every task that is woken from outside with two workers: the one that takes it, and one that looks for
-//! more and finds nothing. A bell is a pipe: a worker that waits for its sockets is woken by it as by any of them, alone.
+//! When a task is woken from outside, Tokio wakes two workers: one runs the task, and the other searches for more work in vain. A bell is a
+//! pipe, so it wakes only the worker that is polling the sockets.
 
 use std::io::{self, PipeWriter, Write};
 use std::os::fd::OwnedFd;

@@ -1,4 +1,4 @@
-//! A connection to another broker of the cluster: which of its listeners is taken, and the login of `broker_connection/login.rs`.
+//! A connection to another broker in the cluster: selects the listener, then authenticates with `broker_connection/login.rs`.
 
 mod login;
 

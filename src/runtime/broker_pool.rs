@@ -1,7 +1,7 @@
-//! Connections to other brokers that are asked something now and then: they are kept while nobody needs them.
+//! A pool of idle connections to other brokers, for occasional requests.
 //!
-//! One request at a time goes over each, so that no one waits for another's answer. What may be asked twice may be
-//! asked here: where a connection has ended meanwhile, a new one is.
+//! Each connection carries one request at a time, so no caller waits behind another's response. Requests must be safe to repeat: if a
+//! pooled connection has closed, the request is sent again on a new one.
 
 use std::collections::HashMap;
 use std::future::Future;

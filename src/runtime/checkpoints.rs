@@ -1,7 +1,7 @@
-//! What the log directories are told of the partitions of a running node: their offset checkpoints, and what was cut.
+//! Persists offset checkpoints and log truncations in the log directories of a running node.
 //!
-//! Owned by `Partitions`; called by the maintenance thread, the cleaner, whoever cuts logs, and a stop. The files are the
-//! `ReplicaStore`'s of each directory.
+//! Owned by `Partitions`. Called by the maintenance thread, the log cleaner, code that truncates logs, and shutdown. The files belong to
+//! each directory's `ReplicaStore`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
-//! Who is connected, and what they have written and read of late.
+//! Tracks connected clients and their recent produce and fetch traffic.
 //!
-//! Each connection keeps its own part, and adds to it under a lock that nobody else wants; `ClientActivities` only knows where they are. Replicas are no
-//! clients.
+//! Each connection updates its own counters under an uncontended lock; `ClientActivities` is only a registry of them. Followers do not
+//! count as clients.
 
 use std::collections::HashMap;
 use std::net::{Shutdown, SocketAddr, TcpStream};

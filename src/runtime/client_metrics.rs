@@ -1,7 +1,7 @@
-//! What clients push of their own metrics (KIP-714), kept for `/metrics` until they push again or fall silent.
+//! Stores the metrics that clients push (KIP-714) and exposes them on `/metrics` until the next push, or until the client stops pushing.
 //!
-//! Subscriptions are metadata; who has pushed what is known to this node alone. Time is an input. Everything has a limit: of clients the one that would be
-//! forgotten next makes room, and of values those that come last are left out and counted.
+//! Subscriptions are cluster metadata; pushed values are local to this node. The caller supplies the time. Storage is bounded: with too
+//! many clients, the one closest to expiry is evicted; with too many values, the excess is dropped and counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

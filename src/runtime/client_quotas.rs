@@ -1,6 +1,6 @@
-//! What clients have used of their quotas on this node, and how long who went beyond one has to rest.
+//! Tracks client quota usage on this node and computes throttle times.
 //!
-//! `security/quota.rs` says which quota counts. Without any nothing is looked up and nothing is kept.
+//! `security/quota.rs` selects the applicable quota. If no quotas are defined, nothing is looked up or stored.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! The clocks of a node: the wall's, for what is written down, one that never goes back, for deadlines and lags, and one that goes on while the
-//! machine sleeps, for what others count on.
+//! A node's three clocks: the wall clock for stored timestamps, a monotonic clock for deadlines and lag, and a clock that keeps running
+//! during system suspend for time limits that other nodes rely on.
 
 use std::sync::LazyLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};

@@ -1,7 +1,7 @@
-//! Closing all logs for a clean stop, in the time that a stop has.
+//! Closes all logs within the time allowed for a clean shutdown.
 //!
-//! A few are synced by their own files, many at a time: one commit of the file system is that of all who wait for it. That costs four syncs each. So where many
-//! logs of a directory were written to, their files are only written, and the file system is synced.
+//! A small number of logs are flushed file by file, many in parallel so that they share file system commits. That costs four syncs per log,
+//! so if a directory has many modified logs, their files are only written and the whole file system is synced instead.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Very many logs are closed, recovered and deleted, on a disk that loses power.
+//! Closes, recovers and deletes a large number of logs on a disk that loses power.
 
 use std::path::Path;
 

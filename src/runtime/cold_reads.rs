@@ -1,10 +1,8 @@
-//! The threads that wait for the disk where a reader wants what is not in memory, so that no thread that serves
-//! connections does.
+//! A thread pool for reads that miss the page cache, so that network threads never block on the disk.
 //!
-//! Owned by the node. At most `num.io.threads` threads, each with one piece at a time: that bounds what is read at
-//! once. They are started when there is work and end when there is none for a while. What somebody waits for goes
-//! first, in the order in which it came, and each connection waits for one piece at a time: so readers of many
-//! old segments take turns. Pieces read ahead come after, as far as there is room for them in a short queue.
+//! Owned by the node. At most `num.io.threads` threads each read one chunk at a time, which bounds concurrent reads. Threads start on
+//! demand and exit when idle. Reads that a connection is waiting for run first, in arrival order. Each connection waits for one chunk at a
+//! time, so consumers of old segments take turns. Read-ahead has lower priority and is limited to a short queue.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a scrape finds by walking this node's tables: topics, partitions, groups and their lag.
+//! Metrics computed at scrape time from this node's state: topics, partitions, groups and group lag.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! What the log is told of requests that were not allowed: a line for who wants what, and one a minute while that goes on.
+//! Logs authorization failures: one line per principal, operation and resource, repeated once a minute while the failures continue.
 
 use std::net::SocketAddr;
 use std::time::Instant;

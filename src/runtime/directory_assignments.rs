@@ -1,9 +1,8 @@
-//! Tells the controller in which of its log directories this node keeps each replica, and which of them have failed
-//! or are cordoned (KIP-858's AssignReplicasToDirs and the `OfflineLogDirs` of a broker's heartbeat, KIP-1066).
+//! Reports to the controller which log directory holds each replica, and which directories have failed or are cordoned
+//! (AssignReplicasToDirs and the heartbeat's `OfflineLogDirs` from KIP-858, and KIP-1066).
 //!
-//! What is to be told is gathered here and sent in batches by one task, behind the creation of a log and before
-//! the swap of one that moved; a failure goes before everything else. Nothing is told by a node with one directory:
-//! there is nothing to tell.
+//! One task sends the updates in batches: after a log is created, and before a moved log is swapped in. Failures are reported first. A node
+//! with a single log directory has nothing to report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,12 +1,12 @@
-//! Carries a fetch out: reads what is there, and waits for more when that is too little.
+//! Executes a fetch: reads the available records, and waits for more if there are too few.
 //!
-//! A fetch is answered at once when it asked for no wait, when it found `min_bytes`, or when a
-//! partition has something to say that must not wait (an error, a diverging epoch). What metadata does not know, or the
-//! client may not read, is none of these beside something readable: it is refused with the rest. Otherwise a fetch
-//! stands in the lists of its partitions until enough bytes are readable or its time is over, and
-//! then reads again: once, or with `read_committed` for as long as it finds too little. A look-up that would have to
-//! wait for the disk waits on a thread for that, without the partition's lock, and is made again. A follower that is not in sync gets
-//! nothing of a throttled partition while the quota is exceeded, and is not woken for what comes there.
+//! A fetch completes immediately if it asked not to wait, if it found `min_bytes`, or if a partition has an urgent result (an error or a
+//! diverging epoch). An unknown or unauthorized partition is not urgent when the fetch includes a readable one; its error is returned with
+//! the rest of the response. Otherwise the fetch joins its partitions' wait lists until enough bytes are readable or it times out, and then
+//! reads again: once, or with `read_committed` for as long as it finds too little.
+//!
+//! A lookup that would block on the disk waits on a separate thread, without the partition's lock, and is then retried. While the
+//! replication quota is exceeded, an out-of-sync follower gets no records from a throttled partition and is not woken by appends to it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! How long a fetch waits when some of what it names cannot be read, or may not be yet.
+//! Tests how long a fetch waits when some of its partitions are unreadable, or not readable yet.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! A fetch that waits for bytes: what purgatory is here.
+//! A fetch that is waiting for data; the equivalent of Kafka's fetch purgatory.
 //!
-//! A waiter stands in the list of every partition it reads. Each partition tells it how many bytes
-//! have become readable; it wakes when that is enough, or when anything else has happened that it
-//! must look at. A follower is told of what is appended, readable or not. One that reads only what is committed is told when more is decided, and looks how much it is.
+//! The waiter is registered with every partition that it reads. Each partition reports how many bytes have become readable, and the waiter
+//! wakes when there are enough or when another event needs its attention. A follower is notified of all appends, readable or not. A
+//! `read_committed` consumer is notified when the last stable offset advances, and then checks how much it can read.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 

@@ -1,7 +1,8 @@
-//! What the process may open (`ulimit -n`), shared out: one that has no file left can write no partition.
+//! Divides the process's file descriptor limit (`ulimit -n`) among its users, because a process without a free descriptor cannot write to
+//! any partition.
 //!
-//! Segment files take turns, so that any number of them will do; a connection that is open stays so. Clients may therefore have three
-//! quarters, and segments have less when clients have much. An eighth is for everything else.
+//! Segment files can be closed and reopened, so they work with any share, whereas a connection stays open. Clients may therefore use up to
+//! three quarters of the limit, and the share for segments shrinks as clients use more. One eighth is reserved for everything else.
 
 use std::io;
 use std::sync::LazyLock;

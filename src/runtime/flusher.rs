@@ -1,11 +1,12 @@
-//! Group commit for record logs: one thread for each log directory, one round of flushes in flight.
+//! Group commit for partition logs: one thread per log directory, with one round of flushes in flight.
 //!
-//! Partitions with records that are not on disk queue here; whatever is appended while a round runs joins the next one.
-//! In a round, small pieces of many partitions go through the directory's journal with one sync; large ones,
-//! and logs that must, are flushed by their own files. A sync that failed is never tried again as if it could
-//! succeed: its partitions are told, and stop serving. A full journal file is given free by settling: the logs
-//! with batches in it are flushed by their own files on a thread beside, while the other file is written. That is
-//! no faster than it must be, for the disk has more urgent things to do: see `settling`. The first flushes of many logs are done beside, too: see `newcomers`.
+//! Partitions with unflushed records queue here; records appended during a round join the next one. In each round, small writes from many
+//! partitions go through the directory's journal and share one sync. Large writes, and logs that cannot use the journal, are flushed
+//! through their own files. A failed sync is never retried: the affected partitions are notified and stop serving.
+//!
+//! When a journal file is full, a background thread flushes the logs that have batches in it, while the other journal file takes new
+//! writes. This work is paced so that it does not delay more urgent I/O; see `settling`. The first flushes of many logs also run in the
+//! background; see `newcomers`.
 
 #[cfg(test)]
 pub(crate) mod by_hand;

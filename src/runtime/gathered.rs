@@ -1,7 +1,7 @@
-//! Small questions to other brokers that go as one request: all that come while it waits for its turn.
+//! Batches small requests to another broker: everything submitted while a batch waits for its turn is sent as one request.
 //!
-//! A broker has a few requests on their way at a time, so that their connections are kept. Nobody owns a request: whoever waits for it sends it, and
-//! where he gives up, the next one does. So what is asked here may be asked twice.
+//! Only a few requests per broker are in flight at a time, so that their connections can be reused. A batch has no owner: one of its
+//! waiters sends it, and if that waiter is canceled, the next one does. Requests must therefore be safe to repeat.
 
 use std::collections::HashMap;
 use std::hash::Hash;

@@ -1,7 +1,7 @@
-//! The group coordinators of this node: a shard for each partition of `__consumer_offsets` it leads.
+//! This node's group coordinators: one shard for each `__consumer_offsets` partition that it leads.
 //!
-//! What shards are and how they come and go is in [`coordinator`](super::coordinator); here is what groups ask of
-//! them, and what deleted topics mean to them.
+//! [`coordinator`](super::coordinator) implements shards and their lifecycle. This module handles group requests and the effects of topic
+//! deletion.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The coordinators of a node over real partitions, in memory: elections, loads, deleted topics.
+//! Tests a node's coordinators over real in-memory partitions: elections, loading and topic deletion.
 
 use std::path::PathBuf;
 

@@ -1,6 +1,7 @@
-//! How far behind the groups are whose coordinators are here, now and in the last hour.
+//! Current lag and one hour of lag history for the groups that this node coordinates.
 //!
-//! Where a partition ends that this node does not hold is asked of its leader, once for all groups. What a look costs decides how soon the next one comes.
+//! End offsets of remote partitions are fetched from their leaders, once for all groups. The sampling interval adapts to the cost of a
+//! sample.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

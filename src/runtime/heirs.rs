@@ -1,8 +1,9 @@
-//! Where the ensemble does not answer, a leader asks the replicas that could lead in its place whether they know of a later leader.
+//! A leadership check for when the ensemble is unreachable: the leader asks the replicas that could replace it whether they know of a newer
+//! leader.
 //!
-//! Without a lease another one may lead by now, since this node was paused or is cut off. Or a quorum of the ensemble is away and nobody can take over: then
-//! consumers have to find the ends of their logs all the same. What the others say was so after the question, so what is looked up from then on is no older
-//! than the question.
+//! Without a lease, this node may have been replaced while it was paused or partitioned. It is also possible that the ensemble has lost its
+//! quorum and no replica can take over, in which case consumers must still be able to look up end offsets. Each response reflects the
+//! replica's state after the check began, so a lookup made after the check is at least that recent.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The topics of coordinators as they are made when somebody first looks for one: their sizes, copies and options.
+//! Creates the coordinators' internal topics on first use, with their partition counts, replication factors and configs.
 //!
-//! Kafka refuses to make them with fewer brokers than their replication factor asks for; here they take as many as there
-//! are, so that one node works as it is.
+//! Kafka refuses to create these topics if there are fewer brokers than the replication factor. dohle uses the available brokers instead,
+//! so a single node works without configuration.
 
 use super::node::Node;
 use crate::config::BrokerConfig;

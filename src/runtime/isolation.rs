@@ -1,7 +1,9 @@
-//! Finds the partitions that this node leads according to its own metadata, but that may have another leader: the ensemble does not hear this node and
-//! the followers do not fetch, or a slow disk keeps the node from applying a committed election. Their clients are sent to look for the real leader.
+//! Finds partitions that this node leads according to its own metadata but that may have another leader. This happens when the ensemble
+//! cannot hear this node and the followers have stopped fetching, or when a slow disk keeps the node from applying a committed election.
+//! Clients of these partitions are told to look for the current leader.
 //!
-//! One task, idle while the lease holds and the disks are fast. `replication::admission` decides. Requests read the result without a partition's lock.
+//! One task, idle while the lease is valid and the disks are fast. `replication::admission` decides. Requests read the result without
+//! taking a partition's lock.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -1,8 +1,7 @@
-//! Asks the controller for other ISRs where this node leads (KIP-497's AlterPartition).
+//! Sends ISR changes to the controller for the partitions that this node leads (AlterPartition, KIP-497).
 //!
-//! A partition adds itself when a follower has caught up; who has fallen behind is looked for every half
-//! `replica.lag.time.max.ms`. All that is wanted at one time goes in one command, and comes back as committed metadata before
-//! its reply.
+//! A partition queues itself when a follower catches up. Lagging followers are checked for at half the `replica.lag.time.max.ms` interval.
+//! All pending changes are sent in one command, and they arrive as committed metadata before the response does.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! The node's lease as everybody sees it who answers from what this node leads: until when nobody else can lead it.
+//! The node's lease as request handlers see it: the time until which no other node can lead this node's partitions.
 //!
-//! Who answers looks *after* it has looked up what it says, while it holds the lock under which a change of leadership would come: the lease is made
-//! longer only when the node has acted on all that was committed. `controller::lease` says how long it is.
+//! A handler must check the lease *after* reading the data for its response, while still holding the lock under which a leadership change
+//! would be applied. The lease is extended only after the node has applied all committed metadata. `controller::lease` determines its
+//! length.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

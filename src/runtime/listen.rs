@@ -1,4 +1,4 @@
-//! Sockets that listen, and the addresses that a host stands for.
+//! Listening sockets and host name resolution.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

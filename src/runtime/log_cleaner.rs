@@ -1,9 +1,9 @@
-//! The threads that compact: which log each takes next, when it waits, how fast it may go, and what became of it.
+//! The log cleaner threads: log selection, backoff, throttling and reporting.
 //!
-//! `log.cleaner.threads` workers under one supervisor, each with its share of the buffers. A partition's lock is held to
-//! ask whether it is worth cleaning, to take it, and to swap; never while anything is copied. One that cannot be
-//! cleaned is marked, told of and counted, and the others go on. Options that change while running count from the
-//! next log on, the throttle at once. What is decided, and every byte, is `log::cleaner`'s.
+//! One supervisor runs `log.cleaner.threads` workers, each with a share of the buffers. A partition's lock is held only to check whether it
+//! needs compaction, to claim it, and to swap segments; never while copying. A log that cannot be compacted is marked, logged and counted,
+//! and work continues on the others. Option changes apply from the next log, except for the throttle, which applies immediately.
+//! `log::cleaner` implements the compaction itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The cleaner over the partitions of a node: what is taken, what is left, what is told, who starts and stops.
+//! Tests the log cleaner on a node's partitions: log selection, reporting, and starting and stopping threads.
 
 use std::path::{Path, PathBuf};
 

@@ -1,8 +1,8 @@
-//! The log directories of a running node: each with its flusher, and what follows when one fails.
+//! The log directories of a running node, their flushers, and the handling of directory failures.
 //!
-//! A partition that meets a failed directory answers so at once, by the directory's own flag. The one thread
-//! here then takes every other partition of it offline, wakes who waits, and has the controller told; when the metadata's directory or
-//! the last one is gone, the node is told to stop. Owns no file.
+//! A partition in a failed directory returns an error immediately, based on the directory's flag. This module's thread then takes the
+//! directory's other partitions offline, wakes their waiters, and notifies the controller. If the metadata directory or the last online
+//! directory fails, the node is told to stop. This module owns no files.
 
 use std::collections::HashMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! A node with several directories, of which some fail.
+//! Tests a node with several log directories, some of which fail.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,7 +1,6 @@
-//! How many lines of one kind the log gets: what anybody can cause by sending nonsense must not fill a disk, and what goes on for hours is
-//! not said again and again.
+//! Rate-limits log messages of one kind, so that invalid requests cannot fill the disk and long-lasting problems do not flood the log.
 //!
-//! Owned by whoever writes the lines. Time is an input.
+//! Owned by the code that logs the message. The caller supplies the time.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

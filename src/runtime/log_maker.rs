@@ -1,7 +1,7 @@
-//! Makes the directories of new logs, off the thread that answers for the topics' creation.
+//! Creates the directories of new logs in the background, off the thread that handles topic creation.
 //!
-//! A new log needs no file before its first append, which makes them itself when it comes earlier. So there is no hurry: whoever
-//! syncs a file meanwhile may have to wait for all names that were made on the file system since the last sync. Owned by `Partitions`.
+//! A new log needs no files until its first append, which creates them if necessary. This thread therefore works slowly on purpose: an
+//! fsync may have to wait for every directory entry created on the file system since the last one. Owned by `Partitions`.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};

@@ -1,8 +1,8 @@
-//! Work that grows with the cluster, kept off the threads that serve connections.
+//! Keeps work that grows with the cluster size from blocking connections.
 //!
-//! One long step on such a thread can hold up every client, even while the others are idle: the thread that was woken is the one that watched the sockets.
-//! So a thread hands its connections to another one before it takes such a step. The limits are the process's, as the processors are. In a runtime of one
-//! thread everything is done where it is asked for.
+//! One long step on a network thread can stall every client even if the other threads are idle, because the woken thread is the one that
+//! was polling the sockets. A thread therefore hands its connections to another thread before such a step. The limits are process-wide,
+//! like the CPUs. On a single-threaded runtime, the work runs inline.
 
 use std::future::{Future, poll_fn};
 use std::num::NonZero;

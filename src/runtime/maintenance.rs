@@ -1,5 +1,5 @@
-//! What logs need from time to time: retention, checkpoints, forgetting silent producers, removing files whose
-//! time has come. One thread; nothing here is in the way of a request for longer than a partition's lock.
+//! Periodic log maintenance on one thread: retention, checkpoints, expiring idle producers, and delayed file deletion. It blocks a request
+//! for no longer than it holds a partition's lock.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,7 +1,6 @@
-//! What runs on tokio: the tasks, threads and locks that own the pure machines and the logs.
+//! The tokio runtime layer: the tasks, threads and locks that own the pure state machines and the logs.
 //!
-//! `Node` is the one handle that every request gets. Nothing here decides what a test would need a
-//! socket or a clock for; that is in the machines below.
+//! Every request gets the same `Node` handle. Decisions belong in the state machines, where they can be tested without sockets or clocks.
 
 pub mod balancer;
 mod bell;

@@ -1,8 +1,8 @@
-//! The networks that this machine, or its container, is part of: who comes from outside, as the kernel's routes tell.
+//! Uses the kernel's routing table to find the networks of this machine or container, and to recognize clients from outside them.
 //!
-//! What comes by a published port of a container arrives from the gateway of its network, since whoever forwards it sits there:
-//! Docker's proxy, or the kernel in the name of the host. What the host sends to its own address, and what other machines send, keeps
-//! its source. A neighbour has an address of the network and is no gateway.
+//! A connection through a container's published port appears to come from the network's gateway, because Docker's proxy or the host's
+//! kernel forwards it from there. Connections from the host to its own address, and from other machines, keep their source address. A
+//! neighbor has an address within the network and is not a gateway.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

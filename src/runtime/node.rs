@@ -1,4 +1,4 @@
-//! The handles that every API needs, and the few questions that take more than one of them.
+//! The handles that every API needs, and the few queries that span several of them.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;

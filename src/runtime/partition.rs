@@ -1,9 +1,7 @@
-//! One partition on this node: its log behind a short lock, who may write, how far it may be read,
-//! and who waits for that.
+//! One partition on this node: its log behind a briefly held lock, who may write to it, how far it may be read, and its waiters.
 //!
-//! Invariants: the lock is never held across an await or a flush; log_start ≤ last_stable ≤ high_watermark ≤
-//! log_end; the high watermark never goes back; a waiter for an offset is answered exactly once.
-//! Decides nothing about leadership: that comes with the committed metadata.
+//! Invariants: the lock is never held across an await or a flush; log_start ≤ last_stable ≤ high_watermark ≤ log_end; the high watermark
+//! never decreases; a waiter for an offset is completed exactly once. Leadership is not decided here; it comes from committed metadata.
 
 mod admission;
 pub(crate) mod damage;

@@ -1,4 +1,4 @@
-//! What a fetch asks of a partition, and what it is told.
+//! The parameters and result of reading one partition for a fetch.
 
 use crate::error::ErrorCode;
 use crate::log::{AbortedTxn, FetchedSlice, NotCached};

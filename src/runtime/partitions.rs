@@ -1,8 +1,8 @@
-//! The partitions that this node holds, by name and by id, kept in step with committed metadata.
+//! This node's partitions, indexed by name and id and kept in sync with committed metadata.
 //!
-//! Written by the one thread that applies commits, before the commit is answered; read by every
-//! request under a short read lock. A partition whose log may lie in a directory that is offline is offline: an
-//! empty log is never made in another one instead.
+//! Only the thread that applies commits writes the table, and it does so before the commit is acknowledged. Requests read it under a
+//! briefly held read lock. A partition whose log may be in an offline directory is offline; an empty log is never created elsewhere to
+//! replace it.
 
 mod begun_anew;
 mod deleted;

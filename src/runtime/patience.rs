@@ -1,5 +1,5 @@
-//! How long a client waits for metadata that only a quorum can tell or change. An election is waited for; a quorum that is
-//! not there is not, for whatever else comes over the client's connection waits behind.
+//! How long a client request waits for metadata operations that need a quorum. It waits for an election, but not for a lost quorum, because
+//! it would block all later requests on the connection.
 
 use std::future::Future;
 use std::pin::pin;

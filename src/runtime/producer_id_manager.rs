@@ -1,5 +1,5 @@
-//! Producer ids for the clients of this broker, out of blocks that the controller hands out
-//! (KIP-730). One flush of the metadata pays for a thousand ids.
+//! Allocates producer ids to this broker's clients from blocks issued by the controller (KIP-730). One metadata flush covers a thousand
+//! ids.
 
 use tokio::sync::Mutex;
 

@@ -1,4 +1,4 @@
-//! What has gone through this node in the last hour, for plots that need no other program. Kept in memory, forgotten at the end of the process.
+//! This node's throughput over the last hour, for charts that need no external monitoring system. Kept in memory only.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

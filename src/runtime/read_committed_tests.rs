@@ -1,4 +1,4 @@
-//! Readers of what is committed against a partition: what they see, and when they are woken.
+//! Tests what `read_committed` consumers of a partition see, and when they are woken.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! Whether the node serves, and if not, what it is at: for `/health/ready`, `/metrics` and whoever starts it.
+//! Reports whether the node is ready and, if not, why. Used by `/health/ready`, `/metrics` and the code that starts the node.
 //!
-//! A node is ready while it can do everything that a client may ask of it. One that has lost the quorum, or that the others take for gone, is not: it still
-//! lets its records be read (`/health/reads`), and a restart would not help it (`/health/live`). Nor is a node whose disk hangs or is far slower than its peers'.
+//! A node is ready while it can serve every kind of client request. A node that has lost the quorum or is fenced is not ready, but it still
+//! serves reads (`/health/reads`), and a restart would not help (`/health/live`). A node whose disk hangs or is far slower than its peers'
+//! is not ready either.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock, Weak};

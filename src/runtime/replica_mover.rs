@@ -1,9 +1,8 @@
-//! Moves logs between the directories of this broker: what Kafka's `ReplicaAlterLogDirsManager` and its threads do.
+//! Moves logs between this broker's log directories, like Kafka's `ReplicaAlterLogDirsManager` and its threads.
 //!
-//! One queue, `num.replica.alter.log.dirs.threads` threads; each takes the next partition, makes one step of its move
-//! and puts it back behind the others. The copying of all together is slowed down to
-//! `replica.alter.log.dirs.io.max.bytes.per.second`. A move that has caught up is told to the controller before it is
-//! done (KIP-858): from then on the new directory is where the log is missed if it is not there.
+//! `num.replica.alter.log.dirs.threads` threads share one queue. Each takes the next partition, performs one step of its move, and requeues
+//! it. Their combined rate is limited to `replica.alter.log.dirs.io.max.bytes.per.second`. A move that has caught up is reported to the
+//! controller before the swap (KIP-858); from then on, the log is expected in the new directory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

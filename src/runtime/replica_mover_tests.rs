@@ -1,5 +1,4 @@
-//! Moves driven step by step on a node with three directories: what is served meanwhile, what ends a move, and what
-//! a crash at any moment of it leaves.
+//! Drives replica moves step by step on a node with three log directories: serving during a move, cancellation, and a crash at any point.
 
 use std::path::{Path, PathBuf};
 

@@ -1,6 +1,7 @@
-//! This node's replication quotas: what `replication::quota` decides, for the tasks that send and fetch.
+//! Applies the decisions of `replication::quota` to the tasks on this node that send and fetch replica data.
 //!
-//! Of all fetches of followers here, and of all fetchers, together. What is throttled and counted is shown by `/metrics`.
+//! One quota covers all follower fetches that this node serves, and one covers all of its fetchers. `/metrics` exposes the throttled
+//! traffic.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

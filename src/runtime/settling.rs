@@ -1,8 +1,8 @@
-//! Giving a journal's file free: every log with batches in it is brought to disk by its own files.
+//! Frees a journal file by flushing the segment files of every log that has batches in it.
 //!
-//! Nobody waits for that until the other file is full, while producers wait for each sync of the journal, on the same
-//! disk. So it goes one log at a time with a pause behind each, and only as fast as the other file fills; when
-//! it falls behind, and at the end, the rest is synced together. Owned by the flusher of the directory.
+//! Nothing waits for this until the other journal file is full, whereas producers wait for every journal sync on the same disk. Logs are
+//! therefore flushed one at a time with pauses, only as fast as the other file fills. If the work falls behind, and at the end, the
+//! remaining logs are flushed together. Owned by the directory's flusher.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,6 +1,7 @@
-//! The share coordinators of this node: a shard for each partition of `__share_group_state` it leads, and how any broker asks the right one.
+//! This node's share coordinators: one shard for each `__share_group_state` partition that it leads, and the routing of requests to the
+//! right shard.
 //!
-//! What shards are and how they come and go is in [`coordinator`](super::coordinator).
+//! [`coordinator`](super::coordinator) implements shards and their lifecycle.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! What a group's coordinator and the share coordinator have to do together for a share group.
+//! Share group operations that involve both the group coordinator and the share coordinator.
 //!
-//! The group's coordinator notes down what is to be made or deleted before it is asked for, and learns what came of it. Where this node ends in between, the next
-//! heartbeat or the next attempt asks for the rest.
+//! The group coordinator records which state is to be created or deleted before requesting it, then records the outcome. If this node stops
+//! in between, the next heartbeat or retry completes the operation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

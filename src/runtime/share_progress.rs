@@ -1,4 +1,4 @@
-//! How far a share group is, and how much is left: its share coordinators know the one, the leaders of the partitions the other.
+//! A share group's progress and lag, combined from the share coordinators' offsets and the partition leaders' end offsets.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

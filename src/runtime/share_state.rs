@@ -1,7 +1,8 @@
-//! Asks the share coordinator of a share partition, here or on another broker, by Kafka's own requests (KIP-932).
+//! Sends Kafka's share state requests (KIP-932) to a share partition's coordinator, local or remote.
 //!
-//! One that moves, loads or is not there yet is asked again for a while: whoever leads a partition has nowhere else to go with what it is told.
-//! What a group asks of one broker at about the same time goes as one request, each partition as a topic of its own: answers come in that order.
+//! If the coordinator is moving, loading or not available yet, the request is retried for a while, because the partition leader has nowhere
+//! else to store acknowledgments. A group's concurrent requests to one broker are combined into one, with each partition as a separate
+//! topic entry; the results come back in the same order.
 
 use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;

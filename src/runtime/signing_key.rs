@@ -1,5 +1,5 @@
-//! Keys that a server signs handshakes with, of every kind that Kafka takes: ring signs with P-256, P-384, Ed25519 and RSA of 2048 to
-//! 4096 bits, the rest is here. It is slower, and as careful: its steps do not depend on the key.
+//! TLS signing keys of every type that Kafka accepts. ring handles P-256, P-384, Ed25519 and RSA with 2048 to 4096 bits. This module
+//! handles the rest; it is slower, but also runs in time independent of the key.
 
 use std::sync::Arc;
 

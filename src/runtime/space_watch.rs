@@ -1,7 +1,8 @@
-//! Looks how full the log directories are, and acts on it: one thread.
+//! A thread that monitors the free space in the log directories.
 //!
-//! A produce only loads what was written here. Below the floor of a directory it refuses, what retention lets go
-//! there is deleted at once, and so are files that wait for their delay: readers hold theirs open.
+//! A produce request only reads the state that this thread publishes. When a directory falls below its minimum free space, produce requests
+//! are rejected, and segments past retention are deleted immediately. So are files awaiting delayed deletion, which is safe because readers
+//! keep them open.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

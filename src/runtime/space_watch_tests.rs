@@ -1,4 +1,4 @@
-//! A node whose disk fills, seen from its partitions.
+//! Tests how partitions behave as a node's disk fills up.
 
 use std::path::{Path, PathBuf};
 

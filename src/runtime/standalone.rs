@@ -1,5 +1,5 @@
-//! `dohle standalone`: opens the disk of a server that does not run, says what there is and what may be lost, and makes it the
-//! only voter when that is confirmed.
+//! `dohle standalone`: opens a stopped node's disk, describes its contents and what may be lost, and after confirmation makes the node the
+//! only voter.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
-//! Tells the log what becomes of the cluster: what `controller::story` makes of two looks at the metadata, a second apart.
+//! Logs cluster events, which `controller::story` derives by comparing metadata images taken one second apart.
 //!
-//! Every server has the same metadata, so only the one that leads the ensemble tells of it. What a server knows of itself alone (that it has lost the quorum, that
-//! it cuts a log) it tells itself, elsewhere.
+//! All nodes have the same metadata, so only the ensemble leader logs these events. Each node logs its local events, such as losing the
+//! quorum or truncating a log, elsewhere.
 
 use std::sync::Arc;
 use std::time::Duration;

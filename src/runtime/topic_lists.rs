@@ -1,7 +1,8 @@
-//! All topics as Metadata shows them, encoded: many clients ask for them, again and again.
+//! Caches the encoded list of all topics for Metadata responses, which many clients request repeatedly.
 //!
-//! A list is made once for each change of topics or brokers, version and listener. One is made at a time, on a thread that may be
-//! busy, and whoever has asked meanwhile gets it, too: however many ask, it takes no more than one core. Knows nothing of the protocol.
+//! A list is built once per change to the topics or brokers, protocol version and listener. Only one is built at a time, on a thread that
+//! may block, and all concurrent requests share the result, so the work never takes more than one core. This module knows nothing about the
+//! protocol.
 
 use std::sync::Arc;
 

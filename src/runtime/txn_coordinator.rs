@@ -1,7 +1,7 @@
-//! The transaction coordinators of this node: a shard for each partition of `__transaction_state` it leads.
+//! This node's transaction coordinators: one shard for each `__transaction_state` partition that it leads.
 //!
-//! What shards are and how they come and go is in [`coordinator`](super::coordinator). The markers that a shard
-//! has written are taken from it by [`txn_markers`](super::txn_markers).
+//! [`coordinator`](super::coordinator) implements shards and their lifecycle. [`txn_markers`](super::txn_markers) delivers the transaction
+//! markers that a shard issues.
 
 use std::sync::Arc;
 

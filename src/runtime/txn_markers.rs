@@ -1,8 +1,7 @@
-//! Takes the markers that end transactions from their coordinators to the leaders of the partitions.
+//! Delivers transaction markers from the coordinators to the partition leaders.
 //!
-//! One task for each shard of the coordinator waits for markers, and sends those for one broker together. What
-//! could not be written is told to the shard, which hands it out again. A partition that committed metadata does
-//! not know any more needs no marker.
+//! One task per coordinator shard waits for markers and batches them by broker. Failed writes are reported to the shard, which issues the
+//! markers again. A partition that is no longer in the committed metadata needs no marker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,8 +1,7 @@
-//! Has partitions be part of a client's transaction before they are written in it (KIP-890).
+//! Ensures that a partition is part of a client's transaction before the client writes to it (KIP-890).
 //!
-//! The transaction's coordinator may be another broker: it is asked as its clients ask it. A client that lets its
-//! partitions join by writing to them has them added here; for an older one, which adds them itself, it is only
-//! made sure that it did.
+//! The transaction coordinator may be another broker, which is reached through the regular Kafka protocol. If the client adds partitions
+//! implicitly by producing, they are added here. For an older client that adds them explicitly, this module only verifies that it did.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What the options say to the ensemble's machine: its times and limits, and who votes in the beginning.
+//! Derives the ZAB state machine's timeouts, limits and initial voters from the configuration.
 
 use std::sync::Arc;
 

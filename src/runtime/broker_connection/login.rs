@@ -1,8 +1,8 @@
-//! How a server gets in at another of its cluster, whatever the listener asks of clients: TLS where it speaks that, then the
-//! proof of `security/peer_login.rs`, by the key of this process where both have registered one.
+//! Inter-broker authentication, independent of what the listener requires from clients: TLS if the listener uses it, followed by the proof
+//! from `security/peer_login.rs`. The proof uses per-process keys if both nodes have registered one.
 //!
-//! The other's certificate is not what it is known by: the proof of both sides holds for this very TLS session, and for nobody
-//! who stands between.
+//! The remote broker is not identified by its certificate. Both proofs are bound to the TLS session, so a man in the middle cannot reuse
+//! them.
 
 use std::fmt;
 use std::io;

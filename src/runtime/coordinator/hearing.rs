@@ -1,7 +1,8 @@
-//! Since when a coordinator hears everybody who has a deadline: nobody's time runs out while he cannot be heard.
+//! Tracks how long a coordinator has been continuously reachable, so that a deadline never expires while the client could not reach it.
 //!
-//! It hears them where nobody else can coordinate by now. Without a lease that is so as long as the replicas in sync, which would be the next to
-//! lead, confirm it again and again. Who comes to a deadline late was paused, and has not read yet what came meanwhile.
+//! A coordinator counts as reachable while no other broker can have taken over. Without a lease, this holds as long as the in-sync
+//! replicas, which are the candidates for leadership, keep confirming it. If the coordinator handles a deadline late, it was paused and has
+//! not yet read the requests that arrived in the meantime.
 //!
 //! Pure.
 

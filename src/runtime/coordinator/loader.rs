@@ -1,8 +1,7 @@
-//! Rebuilds a coordinator's hard state from the bytes of its partition.
+//! Rebuilds a coordinator's persistent state from its partition.
 //!
-//! Reads whole batches in order: records are replayed, control batches end transactions, and keys of a
-//! kind that is not kept here are skipped. A record that cannot be read fails the load: guessing would
-//! lose what somebody was promised.
+//! Reads whole batches in order: records are replayed, control batches complete transactions, and unknown key types are skipped. An
+//! unreadable record fails the load, because guessing could lose acknowledged state.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! Runs coordinators: pure machines whose state lives in the partitions of an internal topic.
+//! Runs coordinators: pure state machines whose state is stored in the partitions of an internal topic.
 //!
-//! [`shards`] follows committed metadata and has a shard for each partition that this node leads, [`loader`]
-//! rebuilds its state from the log, [`shard`] carries out what its machine decides, `hearing` says whose deadlines count. What they need to know of a
-//! machine besides its rules is said by [`ShardMachine`].
+//! [`shards`] follows committed metadata and keeps one shard for each partition that this node leads. [`loader`] rebuilds a shard's state
+//! from the log, [`shard`] executes its state machine's decisions, and `hearing` determines when deadlines may expire. [`ShardMachine`]
+//! defines what they need from a state machine beyond its rules.
 
 mod hearing;
 pub mod loader;

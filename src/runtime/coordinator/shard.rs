@@ -1,16 +1,15 @@
-//! Drives one shard of a coordinator: requests in, one batch a decision, replies out when they may.
+//! Drives one coordinator shard: handles requests, appends one batch per decision, and releases each response once it is safe to send.
 //!
-//! State is behind a short lock, never held across an await. A decision's records are appended and replayed
-//! under it, so that the next decision sees them. What waits for a commit stands in one queue in log order;
-//! the shard's one task waits for the queue's head and for the next deadline, and for nothing when
-//! there is neither.
+//! The state is behind a lock that is held briefly and never across an await. A decision's records are appended and replayed under the
+//! lock, so the next decision sees them. Responses that await a commit are queued in log order. The shard's single task waits for the head
+//! of the queue and the next deadline, and is idle if there is neither.
 //!
-//! Where another broker may coordinate by now, a record that says nothing is appended, and the answer waits for its commit: the replicas in
-//! sync would be the next to lead, and whoever takes the record knows of no other leader.
+//! If another broker may have become the coordinator, the shard appends a no-op record and responds once it is committed. The in-sync
+//! replicas are the candidates for leadership, and a replica that accepts the record knows of no newer leader.
 //!
-//! Invariants: every request is answered exactly once; nothing that stands for a record leaves before the
-//! record is below the high watermark; what is answered from the state alone was so while nobody else could
-//! coordinate; after `unload` nothing is appended.
+//! Invariants: every request gets exactly one response; a response that depends on a record is not sent until the record is below the high
+//! watermark; a response served from memory reflects a time when no other broker could be the coordinator; nothing is appended after
+//! `unload`.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

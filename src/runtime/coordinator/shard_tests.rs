@@ -1,4 +1,4 @@
-//! A shard over a log whose commits the test tells, on a paused clock.
+//! Tests a shard with a paused clock and a log whose commits the test controls.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 

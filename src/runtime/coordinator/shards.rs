@@ -1,11 +1,11 @@
-//! The shards of one kind of coordinator on this node: one for each partition of its topic that is led here.
+//! The shards of one coordinator type on this node: one for each partition of the internal topic that this node leads.
 //!
-//! Who coordinates a key is who leads its partition, for as long as its reign lasts: `lead` starts and stops
-//! shards as committed metadata says. A new leader first rebuilds its state from the partition, off the
-//! network threads, and answers COORDINATOR_LOAD_IN_PROGRESS meanwhile.
+//! A key's coordinator is the leader of the key's partition, for the duration of its leadership term. `lead` starts and stops shards
+//! according to committed metadata. A new leader first rebuilds its state from the partition, off the network threads, and returns
+//! COORDINATOR_LOAD_IN_PROGRESS until it is done.
 //!
-//! Invariants: at most one shard a partition; a shard never outlives its reign; what a load of an
-//! earlier reign brings is thrown away.
+//! Invariants: a partition has at most one shard; a shard never outlives its leadership term; the result of a load from an earlier term is
+//! discarded.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

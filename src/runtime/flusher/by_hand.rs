@@ -1,4 +1,4 @@
-//! A flusher without its threads: a simulation runs its rounds one by one, and what is done beside them at once.
+//! A flusher without threads, for simulations: the caller runs each round, and background work runs synchronously.
 
 use std::io;
 use std::sync::{Arc, LazyLock};

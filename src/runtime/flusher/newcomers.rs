@@ -1,7 +1,7 @@
-//! The first flushes of many logs, beside the rounds of everybody else.
+//! Runs the first flushes of many logs in the background, outside the regular flush rounds.
 //!
-//! A log's first flush since a start or a roll writes and renames small files, which no journal can do for it. Thousands of them take seconds, and no other
-//! partition is to wait for that. Invariant: while a partition is here, the flusher's own rounds leave it alone.
+//! A log's first flush after startup or a segment roll writes and renames small files, which the journal cannot do. Thousands of these
+//! flushes take seconds and must not delay other partitions. Invariant: the regular rounds skip a partition while it is queued here.
 
 use std::collections::HashSet;
 use std::sync::Arc;

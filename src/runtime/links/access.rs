@@ -1,6 +1,6 @@
-//! Who may do what at the source of a link, and how much: ACLs and quotas follow it, and what it does not tell is listed.
+//! Copies ACLs and quotas from a link's source cluster, and lists the settings that the source does not expose.
 //!
-//! They follow until the first topic is promoted. After that, whoever locks clients out of the old cluster would lock them out of this one.
+//! Copying stops when the first topic is promoted. Otherwise, locking clients out of the old cluster would also lock them out of this one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! Copies the partitions of a link that this node leads: a fetch session with each leader at the source, and one request at a time in each.
+//! Mirrors the link's partitions that this node leads, with one fetch session per source leader and one request in flight per session.
 //!
-//! `replication::mirroring` says what an answer means; the partitions take the records. What is asked for begins where
-//! the log here ends, so that a restart of either side changes nothing.
+//! `replication::mirroring` interprets the responses, and the partitions append the records. Fetches start at the local log end offset, so
+//! either side can restart safely.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::Pin;

@@ -1,7 +1,8 @@
-//! Takes over where groups of the source are, for those that this node coordinates: their offsets are set as an administrator would set them, also those of share groups.
-//! What is seen to be deleted at the source goes here, too.
+//! Copies the offsets of source cluster groups that this node coordinates, including share groups, in the same way that an administrator
+//! would set them. Deletions observed on the source cluster are applied here too.
 //!
-//! A group that somebody else moves here, or that has members here, is noted in metadata: from then on it is never set back. `replication::mirrored_offsets` decides the rest.
+//! A group that has local members, or whose local offsets another client changes, is marked in the metadata and is never rewound after
+//! that. `replication::mirrored_offsets` decides the rest.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::slice;

@@ -1,6 +1,8 @@
-//! Gives imported topics their replicas back. An import fills one server; as others join, each topic gets as many copies as it had in Kafka.
+//! Restores the replication factor of imported topics. An import fills a single broker; as more brokers join, each topic gets as many
+//! replicas as it had in Kafka.
 //!
-//! One node does it, a few partitions at a time, as the topics of coordinators get theirs. A topic that has them is left alone from then on.
+//! One node adds the replicas, a few partitions at a time, as for internal topics. A topic that has reached its replication factor is not
+//! changed again.
 
 use std::sync::Arc;
 use std::time::Duration;

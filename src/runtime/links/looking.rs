@@ -1,4 +1,4 @@
-//! How far topics and groups of a link are, at their source and here: for those who wait for a promotion, and for people.
+//! Queries the offsets of a link's topics and groups on both clusters, for promotion and for status output.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

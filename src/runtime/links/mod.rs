@@ -1,8 +1,8 @@
-//! What this node does for links to other clusters (`controller/links.rs`): a task for each part of each link, as long as metadata knows it.
+//! Runs this node's share of the cluster links (`controller/links.rs`): one task for each part of each link in the metadata.
 //!
-//! Who leads a mirrored partition copies it, and who coordinates a group takes over its offsets, so that the work is spread as leaders are. What is to be done once
-//! for the cluster, the first broker that is there does (`is_first`). Two of them at once do no harm: the controller decides. How far a partition is says its log.
-//! A part that fails begins again, and the others go on meanwhile.
+//! A mirrored partition is copied by its leader, and a group's offsets by its coordinator, so the work is distributed like leadership.
+//! Cluster-wide work runs on the first live broker (`is_first`). Two brokers can safely do it at once, because the controller decides. A
+//! partition's progress is read from its log. A part that fails is restarted while the others continue.
 
 pub mod access;
 mod copying;

@@ -1,7 +1,8 @@
-//! Makes topics and groups this cluster's own when everything has come (`dohle link promote`): one node looks at those that are being promoted.
+//! Promotes topics and groups once they have been copied completely (`dohle link promote`). One node monitors the pending promotions.
 //!
-//! A topic waits for its records (`replication::cutover`), then for the offsets of the groups that read it (`replication::mirrored_offsets`). A group waits until it has no member at the
-//! source. What is written there afterwards is not copied any more. It is looked for as long as the link is there, and named.
+//! A topic waits for its records (`replication::cutover`), then for the offsets of the groups that consume it
+//! (`replication::mirrored_offsets`). A group waits until it has no members on the source cluster. Records written to the source after the
+//! promotion are not copied, but they are detected and reported for as long as the link exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

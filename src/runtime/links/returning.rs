@@ -1,8 +1,9 @@
-//! Writes what promoted topics have got here back to the cluster that they came from, so that one can return (`dohle link reverse`).
+//! The reverse link (`dohle link reverse`): copies new records of promoted topics back to the source cluster, to allow failback.
 //!
-//! Who leads a partition writes it back, as a producer writes. How far it is stands with the other cluster, as the offsets of a group: `replication::returning` says how it goes on from that.
-//! Two leaders may write at once for a moment: that cluster takes each record from one of them.
-//! A partition to which somebody else has written there stops by name, and the others go on.
+//! Each partition's leader writes them as a producer. Progress is stored on the source cluster as group offsets, and
+//! `replication::returning` determines how to resume from them. Two leaders may briefly write at the same time; the source cluster accepts
+//! each record from only one. If another producer has written to a source partition, that partition is stopped and reported while the
+//! others continue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

@@ -1,6 +1,7 @@
-//! Tells the other cluster where the groups that read here go on there, and ends the way back when everything is there (`dohle link reverse --finish`). One node does it.
+//! Copies the offsets of local groups back to the source cluster, and ends the reverse link once everything has been copied (`dohle link
+//! reverse --finish`). Runs on one node.
 //!
-//! `replication::returning` says how an offset is translated. A group that still reads there is the link's to follow, and is left alone.
+//! `replication::returning` translates the offsets. A group that still consumes from the source cluster is left to the forward link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,6 +1,7 @@
-//! What the leader of a partition does once it is promoted: it aborts the transactions that the source has left open, and tells where this cluster's own records begin.
+//! A partition leader's final steps after a promotion: aborts the transactions that the source cluster left open, and reports the offset at
+//! which this cluster's own records start.
 //!
-//! Both are left to do after a promotion that did not wait (`--as-it-is`). The source is not needed for it.
+//! Both steps remain to be done after a promotion that did not wait (`--as-it-is`). Neither needs the source cluster.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The topics of a link's source: who leads each partition there, and under which epoch.
+//! Topic metadata of a link's source cluster: the leader and leader epoch of each partition.
 
 use std::collections::BTreeMap;
 

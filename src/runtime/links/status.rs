@@ -1,4 +1,4 @@
-//! What `dohle link status` and `/links` show, from any node: how far each topic is, and what stands in its way.
+//! The data for `dohle link status` and `/links`, available on any node: each topic's progress and anything that blocks it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

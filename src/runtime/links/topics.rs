@@ -1,6 +1,7 @@
-//! Brings the topics of a link here, and keeps their partitions and options as they are at the source. One node does it.
+//! Creates a link's mirror topics and keeps their partition counts and configs in sync with the source cluster. Runs on one node.
 //!
-//! `controller::links::source` says what a look at the source asks for. A topic that cannot come is named, and keeps no other one waiting.
+//! `controller::links::source` derives the commands from the source's metadata. A topic that cannot be mirrored is reported and does not
+//! block the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

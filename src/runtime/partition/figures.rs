@@ -1,4 +1,4 @@
-//! What metrics and the describing APIs show of a partition and its topic.
+//! Partition and topic statistics for metrics and the Describe APIs.
 
 use std::sync::atomic::AtomicU64;
 

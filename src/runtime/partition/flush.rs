@@ -1,6 +1,6 @@
-//! A partition's way to disk: what its flusher takes up, and what comes of it.
+//! The partition's side of flushing: hands unflushed data to the flusher and applies the result.
 //!
-//! Owned by the partition; called by its directory's flusher without the partition's lock.
+//! Owned by the partition. The log directory's flusher calls it without holding the partition's lock.
 
 use std::io;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
-//! How many of a partition's bytes are on disk, for fetches that wait for a number of them. Pure.
+//! Counts a partition's flushed bytes, for fetches that wait for a minimum size. Pure.
 //!
-//! Flushes of one log may overlap, and end in any order. A byte that is counted early wakes nobody when it does become readable.
+//! Flushes of one log may overlap and complete in any order. A byte must not be counted early, or it would wake no fetch when it becomes
+//! readable.
 
 use std::collections::VecDeque;
 

@@ -1,8 +1,8 @@
-//! A partition's part as a follower: what its leader sends is appended as it is, cut where the leader's log went
-//! another way, and told to be there when it is where the topic wants it.
+//! A partition in the follower role: appends the leader's batches unchanged, truncates where the logs diverge, and acknowledges records
+//! once they are as durable as the topic requires.
 //!
-//! Owned by the partition, under its lock. Everything here names the leader epoch it was fetched under: what comes late, from another reign,
-//! changes nothing.
+//! Owned by the partition and protected by its lock. Every operation carries the leader epoch of its fetch, so a late response from an
+//! earlier leadership term has no effect.
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
-//! Who leads a partition, and how far that lets it be read and acknowledged: acts on committed metadata, appends, flushes and
-//! what followers say.
+//! Tracks a partition's leadership and how far its log can be read and acknowledged, based on committed metadata, appends, flushes and
+//! follower progress.
 //!
-//! Owned by the partition, under its lock. What a reign began with ends with it: waiting producers and readers are sent to look
-//! again. A new epoch of the same reign is nothing but another number: producers go on waiting for the replicas as they are now, and
-//! who reads under the epoch before is told.
+//! Owned by the partition and protected by its lock. When a leadership term ends, waiting producers and consumers are told to find the new
+//! leader. A new epoch within the same term only changes the number: producers keep waiting for the current replicas, and fetches that use
+//! the previous epoch are notified.
 
 use std::sync::Arc;
 

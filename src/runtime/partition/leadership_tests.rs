@@ -1,4 +1,4 @@
-//! What becomes of those who wait for a partition's leader when metadata changes.
+//! Tests what happens to requests waiting on a partition leader when the metadata changes.
 
 use std::time::Duration;
 

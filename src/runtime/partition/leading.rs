@@ -1,8 +1,7 @@
-//! A partition's part as the leader of several replicas: what followers have, who is in sync, and how far that
-//! lets the high watermark go.
+//! A partition as the leader of several replicas: follower progress, the ISR, and the resulting high watermark.
 //!
-//! Owned by the partition, under its lock. `replication::replicas` decides; a change of the ISR goes through
-//! `IsrChanges` to the controller, and counts when it comes back as committed metadata.
+//! Owned by the partition and protected by its lock. `replication::replicas` decides. An ISR change is sent to the controller through
+//! `IsrChanges` and takes effect when it comes back as committed metadata.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! A partition that another cluster writes (`controller/links.rs`), where it is led here: what the source sends is appended as it is, as a follower would, and
-//! then committed as whatever a leader has appended.
+//! The leader of a mirror topic's partition (`controller/links.rs`): appends the source cluster's batches unchanged, like a follower, then
+//! commits them like any other append on a leader.
 //!
-//! Owned by the partition, under its lock. Everything here names the leader epoch, of this cluster, under which the source was asked.
+//! Owned by the partition and protected by its lock. Every operation carries the local leader epoch under which the fetch was sent.
 
 use std::sync::Arc;
 

@@ -1,9 +1,8 @@
-//! A partition's log moves to another directory while it is served: the copy beside the log, and the moment in which
-//! they change places.
+//! Moves a partition's log to another log directory while it is being served: builds a copy, then swaps it in.
 //!
-//! The copy is behind a lock of its own, taken before the partition's where both are: no request waits for its disk. In the swap flushes are held: what is durable does not move, all of it is in the copy and on its
-//! disk, and the rest is copied under the partition's lock. Nothing becomes durable again before the new name
-//! of the copy is, and the old log is out of the way.
+//! The copy has its own lock, acquired before the partition's, so no request waits for the destination disk. Flushes are paused during the
+//! swap. The durable offset therefore stays fixed, all durable records are flushed to the copy, and the remainder is copied under the
+//! partition's lock. Flushes resume only after the copy's new name is durable and the old log is out of the way.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Why an append was refused, and by which code of Kafka's a producer learns of it.
+//! The reasons for rejecting an append, and the Kafka error code for each.
 
 use crate::error::ErrorCode;
 use crate::log::AppendError;

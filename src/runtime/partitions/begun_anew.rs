@@ -1,8 +1,8 @@
-//! Partitions that begin anew, since the disk that had them was replaced. Where another replica has everything they are copied, and
-//! nothing is lost. One that leads with what it has here has lost the rest, and its clients go on as if nothing had
-//! happened. So the log names it.
+//! Reports partitions that restart with an empty log because their disk was replaced. If another replica has all the records, they are
+//! replicated and nothing is lost. If the local replica becomes the leader instead, the records are lost without clients noticing, so a
+//! warning is logged.
 //!
-//! On the same disk a log may have less than it had. What a start knows of that is for `replication::trust`.
+//! A log can also lose records without a disk replacement. Evidence of that found at startup is passed to `replication::trust`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,7 +1,7 @@
-//! The folders of deleted partitions get their other names: at once, or on a thread beside where they are many.
+//! Renames the directories of deleted partitions: immediately, or on a background thread if there are many.
 //!
-//! The thread that applies commits also keeps the ensemble alive, and 100,000 renames take seconds. Invariant: a folder has its other name before a log is made
-//! in its place, and before a clean stop is marked.
+//! The thread that applies commits also keeps the ensemble alive, and 100,000 renames take seconds. Invariant: a directory is renamed
+//! before a new log is created in its place, and before a clean shutdown is recorded.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

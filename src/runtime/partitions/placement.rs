@@ -1,8 +1,8 @@
-//! Where a partition's log lies: found, made, or moved.
+//! Chooses the log directory when a partition's log is found, created or moved.
 //!
-//! A log is taken where it is found, and made where metadata says that it is; where metadata says nothing, in the
-//! directory that was asked for or holds the fewest. Of two logs that a crash in the swap of a move has left, the one in
-//! the assigned directory counts: it was complete when it got its name. A copy alone is never a log.
+//! An existing log is used where it is found. A new log is created in the directory that the metadata assigns or, without an assignment, in
+//! the requested directory or the one with the fewest logs. If a crash during a move's swap leaves two logs, the one in the assigned
+//! directory wins, because it was complete when it was renamed. An unfinished copy is never used as the log.
 
 use std::io;
 use std::path::Path;

@@ -1,7 +1,7 @@
-//! Keeps this node's follower replicas up to date: which leader each is fetched from, and the tasks that do it.
+//! Keeps this node's follower replicas up to date by assigning each to a fetcher task for its leader.
 //!
-//! Owned by the thread that applies commits, which tells the tasks what has changed; a task is made when the first
-//! partition needs it (`num.replica.fetchers` for each leader). Decides nothing but the spread over tasks.
+//! Owned by the thread that applies commits, which notifies the tasks of changes. Tasks are started on demand, up to `num.replica.fetchers`
+//! per leader. This module only distributes partitions among the tasks.
 
 mod task;
 

@@ -1,8 +1,8 @@
-//! One fetcher: a connection to a leader, a fetch session on it, and the partitions that follow there.
+//! One fetcher task: a connection to a leader, its fetch session, and the partitions replicated over it.
 //!
-//! A task by itself. It asks for more when everything that came is where the topics want it (on disk, with
-//! `durable.acks`): the offset that it asks for is what it answers for. `replication::fetcher` says what to ask; the partitions take
-//! what comes. A partition that is new ends a fetch that waits: its producers wait for it.
+//! The fetch offset acts as an acknowledgment, so the task fetches again only when the previous records are as durable as their topics
+//! require (flushed, with `durable.acks`). `replication::fetcher` builds the requests, and the partitions append the records. Adding a
+//! partition interrupts a waiting fetch, because that partition's producers are waiting for this replica.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

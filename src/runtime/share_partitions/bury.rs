@@ -1,7 +1,7 @@
-//! Puts the records that a share group gives up on into its dead letter queue (KIP-1191), each with where it was, and why.
+//! Writes a share group's undeliverable records to its dead letter queue (KIP-1191), each with its origin and the reason.
 //!
-//! They are archived afterwards. A queue that is out of reach is waited for; one that is not there, or refuses a letter, does not hold up the group. What is
-//! interrupted is done again, so that a dead letter may be there twice.
+//! The records are archived afterward. An unreachable queue is retried; a queue that does not exist or rejects a record does not block the
+//! group. Interrupted writes are repeated, so the queue may contain duplicates.
 
 use std::sync::Arc;
 use std::time::Duration;

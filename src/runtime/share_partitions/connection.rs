@@ -1,4 +1,4 @@
-//! A client's connection as share sessions know it: they end when it does.
+//! Ties share sessions to a client connection, so that they end when it closes.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,4 +1,4 @@
-//! The copies of records that go into dead letters: read from their log, and unpacked no more than a few at a time.
+//! Reads the original records for a dead letter queue from their log, decompressing only a few at a time.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

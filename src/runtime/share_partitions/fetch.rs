@@ -1,7 +1,7 @@
-//! Carries out a share fetch: gives a member records of the partitions that it reads, and waits where there are none.
+//! Executes a share fetch: acquires records for a member from its partitions, and waits if none are available.
 //!
-//! A member waits in two lists of each partition: that of its log, for records that are new, and that of the share partition, for those that somebody gives back. Unlike a
-//! fetch, this one looks into what it reads: whole batches are given out, and only those that the member got something of are sent.
+//! A member waits on two lists per partition: the log's, for new records, and the share partition's, for released records. Unlike a regular
+//! fetch, a share fetch inspects the data: it sends whole batches, and only those in which the member acquired records.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! One share partition with its task: locks that end, and what is to be stored.
+//! One share partition and its task, which expires acquisition locks and persists state.
 //!
-//! The machine is behind a short lock. One write is on its way at a time, and what members say meanwhile goes with the next: so the share coordinator
-//! is asked as often as it can answer, however many members there are.
+//! The state machine is behind a briefly held lock. One write is in flight at a time, and acknowledgments that arrive in the meantime go
+//! into the next one. The load on the share coordinator is therefore bounded by its own speed, regardless of the number of members.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,10 @@
-//! The share partitions that this node leads: for each group that reads a partition here, who has which record.
+//! The share partitions that this node leads: for each group and partition, which member holds which record.
 //!
-//! A share partition is loaded when the first member asks for it, and let go of when nobody of its group is connected any more and no record rests: what counts is stored
-//! by the share coordinator. A member whose connection ends gives back what it had, at once.
+//! A share partition is loaded on a member's first request. It is unloaded when no member of the group is connected and no record is
+//! delayed; the share coordinator stores the durable state. When a member's connection closes, its records are released immediately.
 //!
-//! Invariants: a share partition serves one reign over its partition; whoever leads next has fenced it before it reads its state.
-//! Records are given out only while nobody else can lead.
+//! Invariants: a share partition serves a single leadership term, and the next leader fences it before reading its state. Records are
+//! handed out only while no other broker can be the leader.
 
 mod bury;
 mod connection;

@@ -1,4 +1,4 @@
-//! Listening: whoever connects has a few seconds and one small frame at a time to show that it belongs here.
+//! Accepts peer connections. Until it has authenticated, a peer gets only a few seconds and one small frame at a time.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

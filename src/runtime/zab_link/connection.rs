@@ -1,4 +1,4 @@
-//! One link while it is up: two loops over one socket, and their end.
+//! An established peer connection: its read and write loops, and their shutdown.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Dialling: a task for each server that is to be reached, which tries again for ever.
+//! Opens peer connections: one task per peer, retrying indefinitely.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,7 +1,7 @@
-//! Frames between two servers: a length and that many bytes. Pure.
+//! Length-prefixed framing for peer connections. Pure.
 //!
-//! Nothing is reserved because a length says so: a reader asks here first whether it may be that long, and then lets
-//! its buffer grow with what really comes.
+//! Memory is never allocated on the basis of a declared length. A reader first checks the length against the limit, then grows its buffer
+//! as data arrives.
 
 use bytes::{BufMut, BytesMut};
 

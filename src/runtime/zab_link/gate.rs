@@ -1,5 +1,5 @@
-//! Whom the certificates of the ensemble let in: gathers what this server knows of the others and of their rights, for
-//! `security::server_certificate` to judge by.
+//! Certificate-based admission to the ensemble. Collects what this node knows about its peers and their permissions, so that
+//! `security::server_certificate` can decide.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,21 +1,22 @@
-//! How two servers find out who the other is, before either believes anything. Pure: frames in, frames out.
+//! The handshake in which two nodes authenticate each other before trusting any message. Pure: frames in, frames out.
 //!
 //! ```text
 //! dialer                                  acceptor
-//!   OPENING who I am, whom I look for  ->
-//!                                      <-  ANSWER who I am, proof
-//!   PROOF proof, link                  ->
-//!                                      <-  WELCOME link
+//!   OPENING identity, expected peer    ->
+//!                                      <-  ANSWER identity, proof
+//!   PROOF proof, connection number     ->
+//!                                      <-  WELCOME connection number
 //! ```
 //!
-//! A proof is an HMAC-SHA256 under the ensemble's secret over everything said so far, with a word for the side that
-//! makes it: both openings have a nonce with 24 random bytes at least, so none can be used again. Without a secret the proofs
-//! are empty. Instead of its next frame either side may send REFUSAL with the reason, and close.
+//! A proof is an HMAC-SHA256, keyed with the ensemble's secret, over the transcript so far and a label for the sending side. Both openings
+//! contain a nonce with at least 24 random bytes, so a proof cannot be replayed. Without a secret, the proofs are empty. Either side may
+//! send REFUSAL with a reason instead of its next frame, and close the connection.
 //!
-//! The server with the higher id decides which of two connections stays (`pairs`), so it alone gives a link its
-//! number: in PROOF when it is the dialer, and then there is no WELCOME, or in WELCOME.
+//! The node with the higher id decides which of two connections to keep (`pairs`), so only that node assigns the connection number: in
+//! PROOF if it is the dialer, in which case there is no WELCOME, and otherwise in WELCOME.
 //!
-//! Who looks for no server in particular asks who votes: VOTERS comes instead of WELCOME, and there is no link.
+//! A dialer that expects no particular peer is requesting the voter list. It gets VOTERS instead of WELCOME, and no peer connection is
+//! established.
 
 use bytes::{Buf, BufMut};
 use ring::hmac;

@@ -1,4 +1,4 @@
-//! The links that are up, and whose turn it is: one at a time between two servers.
+//! The table of established peer connections, with at most one per pair of nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,15 +1,14 @@
-//! The links between the servers of an ensemble: one ordered connection for each pair.
+//! Peer connections between the nodes of an ensemble: one ordered connection per pair.
 //!
-//! Every server dials those it is told to and listens; whichever connection comes first is the link, and when
-//! it ends both dial again. What a driver hears of one server comes in this order: `Connected`, its messages,
-//! `Disconnected`; nothing of an ended link comes behind the next one's `Connected`. What is sent goes over the link it
-//! was meant for or nowhere.
+//! Every node both listens and dials the peers that it is given. The first connection to be established is used, and when it closes, both
+//! sides dial again. For each peer, the driver receives `Connected`, then messages, then `Disconnected`; no event from a closed connection
+//! follows the next `Connected`. A message is sent on the connection that it was meant for, or not at all.
 //!
-//! The pure parts are `frame` (limits), `handshake` (who is it, and does it know the secret), `gate` (is its certificate that of a server) and
-//! `pairs` (which of two connections stays). Nothing here knows what the messages mean, nor who should be dialled.
+//! The pure parts are `frame` (size limits), `handshake` (identity and the shared secret), `gate` (certificate checks) and `pairs` (which
+//! of two connections to keep). This module neither interprets messages nor chooses the peers.
 //!
-//! Every queue is bounded: by bytes what waits to be sent (then the link is dropped, for the driver never waits) and
-//! what has come and was not taken (then nothing more is read); by number the handshakes under way.
+//! All queues are bounded. If the send queue exceeds its byte limit, the connection is dropped, because the driver never blocks. If the
+//! receive queue does, reading pauses. The number of concurrent handshakes is also limited.
 
 mod accept;
 mod connection;

@@ -1,4 +1,4 @@
-//! What the configuration says about links: where to listen, what secures them, how much may wait.
+//! Configuration of peer connections: listen address, security and queue limits.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! What waits to be written to one link. Whoever sends never waits: a link whose other side does not read is dropped
-//! when too much has come together.
+//! The send queue of a peer connection. Senders never block: if the peer stops reading and the queue exceeds its limit, the connection is
+//! dropped.
 
 use std::io::ErrorKind;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! Which account is at the other end of a connection within this machine.
+//! Finds the operating system user at the other end of a local connection.
 //!
-//! Servers that have neither a secret nor TLS, and that no other machine reaches, know each other by it: whoever has another account here
-//! would be a server otherwise, which may do everything. Where the system does not tell, nobody is refused.
+//! Nodes that have neither a secret nor TLS, and that are unreachable from other machines, authenticate each other this way. Otherwise any
+//! local user could join as a node and gain full access. If the system cannot identify the user, the connection is accepted.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,10 +1,9 @@
-//! Which of two connections between the same two servers stays. Pure.
+//! Decides which of two connections between the same pair of nodes to keep. Pure.
 //!
-//! Both dial, so that whoever was away is back at once, and their connections may cross. The server with the higher
-//! id decides for both, when it knows who the other is; so no two links are up at a time on either side, and
-//! both mean the same one by its number. What the one below reports, the link that ended there last, tells a
-//! connection that crossed (the one there is stays) from one that replaces a link of which only one side
-//! knows that it is dead.
+//! Both nodes dial, so that a returning node reconnects immediately, and their attempts may cross. The node with the higher id decides for
+//! both once it has identified the peer. Neither side therefore has two connections at once, and both use the same connection number. The
+//! node with the lower id reports the last connection that closed on its side. This distinguishes a crossed attempt, where the existing
+//! connection is kept, from the replacement of a connection that only one side knows is dead.
 
 use uuid::Uuid;
 

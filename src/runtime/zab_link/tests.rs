@@ -1,4 +1,4 @@
-//! Real sockets on the loopback. Nothing waits for time to pass: every step waits for what it needs.
+//! Tests with real loopback sockets. Each step waits for a condition; none sleeps for a fixed time.
 
 use std::sync::Arc;
 use std::time::Duration;

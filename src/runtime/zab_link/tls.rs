@@ -1,5 +1,5 @@
-//! TLS between the servers of an ensemble, version 1.3, both sides with a certificate of the same authority (`trust`). Whether the one who comes is a
-//! server is decided behind it (`gate`), where both sides can be told why.
+//! Mutual TLS 1.3 for peer connections, with certificates from a common CA (`trust`). Whether the peer may join is decided after the TLS
+//! handshake (`gate`), so that both sides can be given the reason.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Whose certificates the servers of an ensemble believe: those that a listener believes by the same authorities
-//! (`security/certification_path.rs`), but never a weak one.
+//! Certificate validation for peer connections. It follows the same rules as for a listener with the same CAs
+//! (`security/certification_path.rs`), but always rejects weak certificates.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};

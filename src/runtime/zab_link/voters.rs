@@ -1,6 +1,6 @@
-//! Who votes, asked of a server of the ensemble by one that knows where it is, and not which one it is.
+//! Requests the voter list from a node whose address is known but whose id is not.
 //!
-//! It has to prove the secret, or show a certificate, as for a link. Releases before this question refuse it.
+//! The requester must prove the secret or present a certificate, as for a peer connection. Releases that predate this request reject it.
 
 use super::connection::{read_short, write_short};
 use super::dial::{Failure, connect, in_time, introduce};

@@ -1,5 +1,5 @@
-//! What a node asks the leader's driver, and what it is answered: commands for the controller, and what concerns the
-//! ensemble itself. Both travel between nodes (ZAB's REQUEST), under the rules of `controller::records`.
+//! Requests to the leader's driver and their responses: controller commands and operations on the ensemble itself. Both are sent between
+//! nodes (ZAB's REQUEST) and follow the encoding rules of `controller::records`.
 
 use minicbor::{Decode, Encode};
 use uuid::Uuid;

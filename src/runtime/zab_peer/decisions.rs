@@ -1,6 +1,7 @@
-//! What this node decides as the leader, and what it asks of another that leads.
+//! Handles requests when this node is the ensemble leader, and forwards them when it is not.
 //!
-//! The controller and the peer decide; here is who is asked, in which order, and what becomes of the answer.
+//! The controller and the ZAB peer make the decisions. This module determines which of them is consulted, in what order, and what happens
+//! to the result.
 
 use std::time::Instant;
 

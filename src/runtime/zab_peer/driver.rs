@@ -1,13 +1,11 @@
-//! The thread of the metadata: feeds the peer, does what it wants done, decides commands while this node leads.
+//! The metadata thread: drives the ZAB peer, executes its actions, and decides commands while this node is the leader.
 //!
-//! A command is decided against the speculative image (everything proposed so far), so commands do not wait for each
-//! other's flush or quorum. What is committed is replayed into the committed image, handed to the listener (the broker's
-//! partitions), published, and only then answered. A reply without records of its own still waits for everything it
-//! was decided upon. The numbers of commands are part of what is replayed, so one that is asked again of a new leader
-//! is known and not decided twice.
+//! A command is decided against the speculative image (everything proposed so far), so commands do not wait for each other's flush or
+//! quorum. A committed change is replayed into the committed image, passed to the listener (the broker's partitions), published, and only
+//! then acknowledged. A response without records of its own still waits until everything that it was based on is committed. Command
+//! sequence numbers are replayed too, so a command that is resent to a new leader is recognized and not decided twice.
 //!
-//! The driver decides nothing about the ensemble. When the disk fails or a record contradicts the image it stops for
-//! good.
+//! The driver makes no decisions about the ensemble. It stops permanently if the disk fails or a record contradicts the image.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

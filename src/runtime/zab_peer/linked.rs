@@ -1,4 +1,5 @@
-//! The driver and its links: whom it dials, what it says of itself, and what it does when a link comes, carries something or goes.
+//! The driver's handling of peer connections: which nodes to dial, how this node identifies itself, and how it reacts to connects, messages
+//! and disconnects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The thread that owns the ZAB log: what the peer wants durable is written here, in order, while the peer goes on.
+//! The thread that owns the ZAB log. It persists the peer's writes in order while the peer continues to run.
 //!
-//! Whatever waits when a flush ends is written together and shares the next one. The peer hears of it by the receipts,
-//! which only it can read. After an error nothing is written any more: the node stops.
+//! All writes that are pending when a flush completes share the next flush. The peer is notified through receipts that only it can
+//! interpret. After an error, nothing more is written and the node stops.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};

@@ -1,5 +1,5 @@
-//! Servers whose link has just ended. The metadata says for a moment longer that they lead: a client that is sent there again
-//! takes its time until it asks the next time, and one that is told of no leader asks at once.
+//! Tracks nodes whose peer connection has just closed. The metadata briefly continues to list them as leaders. A client that is sent to
+//! such a node again backs off before refreshing its metadata, whereas a client that is told there is no leader refreshes immediately.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,15 +1,13 @@
-//! The node's part in the ensemble: one thread owns the ZAB peer, its links and the images, and takes commands from
-//! everybody.
+//! This node's membership in the ensemble. One thread owns the ZAB peer, the peer connections and the metadata images, and accepts commands
+//! from the rest of the node.
 //!
-//! The links to the other servers are tasks of the same thread: what comes is dealt with, and what it leads to is sent, without
-//! another thread being woken for it.
+//! The peer connections run as tasks on the same thread, so handling a message and sending the result wakes no other thread.
 //!
-//! Any node takes any command: the thread asks the leader, itself perhaps, and answers when this node has applied what
-//! was decided, so a client reads its own writes. `driver` is the thread, `decisions` what it does as the leader,
-//! `requests` what waits for the leader, `log_writer` what is on its way to disk, `snapshots` what bounds the log.
+//! Any node accepts any command. The thread sends it to the leader, which may be this node, and responds once the decision has been applied
+//! locally, so clients read their own writes. `driver` is the thread, `decisions` is its leader role, `requests` holds the commands
+//! awaiting the leader, `log_writer` persists the log, and `snapshots` bounds its size.
 //!
-//! When the disk fails or a record contradicts the image the thread stops for good, and `MetadataHandle::stopped` says
-//! why.
+//! If the disk fails or a record contradicts the image, the thread stops permanently, and `MetadataHandle::stopped` returns the reason.
 
 mod asked;
 mod decisions;

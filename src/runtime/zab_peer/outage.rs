@@ -1,7 +1,7 @@
-//! Since when this server has heard no leader, and what the log is told of it: once that it lasts, and once that it is over. An election that takes a
-//! moment is not worth a line.
+//! Tracks how long this node has been without an ensemble leader. An outage is logged once when it persists and once when it ends; a brief
+//! election is not logged.
 //!
-//! The machine is pure. What happens before a server has joined its ensemble for the first time is told by whoever starts it.
+//! The state machine is pure. The startup code reports what happens before the node first joins the ensemble.
 
 use super::Waiting;
 use crate::state_machine::Tick;

@@ -1,6 +1,7 @@
-//! What the ensemble has committed and this node cannot apply, because its own disk has not flushed the proposals yet.
+//! A preview of changes that the ensemble has committed but this node cannot apply, because its own disk has not flushed the proposals yet.
 //!
-//! Built only while the lease has lapsed. Nothing acts on the preview as if it were applied: it is used to send clients away, and to compare disks.
+//! It is built only while the lease is expired. The preview is never treated as applied; it is used only to redirect clients and to compare
+//! disks.
 
 use std::sync::Arc;
 

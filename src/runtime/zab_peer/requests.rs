@@ -1,9 +1,9 @@
-//! This node's commands on their way to the leader and back. Pure: who waits is a `T`.
+//! Tracks this node's commands until the leader responds. Pure: `T` stands for the waiter.
 //!
-//! Commands are numbered in the order in which they came and go to the leader in that order. A leader that goes away
-//! may have committed some of them: all that are open are asked again of the next one, which knows by their numbers
-//! what it has. How many are open, and how much they are, is bounded. An answer counts when this node has applied everything that the leader had decided before it; one
-//! that had not come that far when the leader went away is not believed, for what it rests on may be gone.
+//! Commands are numbered in arrival order and sent to the leader in that order. A failed leader may have committed some of them, so all
+//! pending commands are resent to the next leader, which detects duplicates by number. The count and total size of pending commands are
+//! bounded. A response is accepted once this node has applied everything that the leader decided before it. If the leader fails before
+//! then, the response is discarded, because the state that it was based on may be lost.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,7 +1,6 @@
-//! Snapshots of the image: what bounds the log, and what a learner gets that is too far behind.
+//! Snapshots of the metadata image, used to bound the log and to catch up a learner that is too far behind.
 //!
-//! Both are made by a thread of their own out of an image that does not change. The first has time: its thread gives way to
-//! whoever serves.
+//! Both kinds are built on a separate thread from an immutable image. The first kind is not urgent, so its thread runs at low priority.
 
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;

@@ -1,4 +1,4 @@
-//! How evenly the cluster is spread, and what is under way, as `dohle balance` shows it; and its two switches.
+//! The data for `dohle balance`: how evenly the cluster is balanced and which moves are in progress, plus the command's two switches.
 
 use std::collections::BTreeSet;
 

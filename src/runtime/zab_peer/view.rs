@@ -1,4 +1,4 @@
-//! The ensemble as people and `dohle status` see it: this node's own part, and all of it when the leader answers.
+//! The ensemble's status for operators and `dohle status`: this node's own state, and the whole ensemble's if the leader responds.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Which cluster this server belongs to, and whom it waits for, in words: for `/health/ready`, `dohle status` and the log.
+//! Describes which cluster this node belongs to and which voters it is waiting for. Used by `/health/ready`, `dohle status` and the log.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! What those who watch the peer know of it: how it was a moment ago, and who has had a vote since it started.
+//! The ZAB peer's state as published to other threads: a recent snapshot, and the nodes that have been voters since startup.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
