@@ -7,8 +7,11 @@
 //! | `sh docker` | commands that need a whole other program, and are not tried here: see `ELSEWHERE` |
 //! | `text` | what the last command printed; `…` stands for anything |
 //! | `toml`, `properties` | options, whose names and values are checked |
+//!
+//! The line `<!-- repeat cluster.md on a b -->` runs the first `sh` block of `docs/cluster.md` on the machines `a` and `b`. A page can
+//! thus refer to a file that another page creates, instead of showing the file again.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 
 /// What a page may ask for and this test has not.
 const ELSEWHERE: &[&str] = &["docker", "elsewhere", "kafka", "kubernetes", "systemd"];
@@ -35,6 +38,11 @@ pub fn blocks(page: &str) -> Result<Vec<(usize, Block)>> {
     let mut found = Vec::new();
     let mut lines = page.lines().enumerate();
     while let Some((at, line)) = lines.next() {
+        if let Some(directive) = line.strip_prefix("<!-- repeat ") {
+            let block = repeated(directive).with_context(|| format!("line {}", at + 1))?;
+            found.push((at + 1, block));
+            continue;
+        }
         let indent = line.len() - line.trim_start().len();
         let Some(info) = line.trim_start().strip_prefix("```") else {
             continue;
@@ -54,6 +62,26 @@ pub fn blocks(page: &str) -> Result<Vec<(usize, Block)>> {
         found.extend(block.map(|block| (at + 1, block)));
     }
     Ok(found)
+}
+
+/// The block that a `repeat` comment stands for. `directive` is the rest of that line: `cluster.md on a b -->`.
+fn repeated(directive: &str) -> Result<Block> {
+    let (page, machines) = directive
+        .trim_end_matches("-->")
+        .split_once(" on ")
+        .context("expected <!-- repeat PAGE on MACHINES -->")?;
+    let text = std::fs::read_to_string(super::root().join("docs").join(page))
+        .with_context(|| format!("cannot read {page}"))?;
+    let first = blocks(&text)?
+        .into_iter()
+        .find_map(|(_, block)| match block {
+            Block::Typed { commands, .. } => Some(commands),
+            _ => None,
+        });
+    Ok(Block::Typed {
+        on: machines.split_whitespace().map(str::to_owned).collect(),
+        commands: first.with_context(|| format!("{page} has no commands"))?,
+    })
 }
 
 fn block(info: &str, text: String) -> Result<Option<Block>> {
@@ -151,6 +179,15 @@ mod tests {
         assert_eq!(hosts(&found[..2]), ["localhost"]);
         assert!(blocks("```sh perhaps\n```").is_err());
         assert!(blocks("```sh\nx").is_err());
+    }
+
+    #[test]
+    fn a_page_can_repeat_the_first_commands_of_another_page() {
+        let found = blocks("<!-- repeat cluster.md on m n -->\n").unwrap();
+        assert_eq!(hosts(&found), ["m", "n"]);
+        assert!(super::super::typed(&found).starts_with("cat > dohle.toml"));
+        assert!(blocks("<!-- repeat cluster.md -->").is_err());
+        assert!(blocks("<!-- repeat missing.md on m -->").is_err());
     }
 
     #[test]
