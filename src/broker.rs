@@ -91,9 +91,9 @@ pub enum BrokerError {
     Zab(#[from] ZabPeerError),
     #[error("the broker could not join its cluster: {0}")]
     Registration(String),
-    #[error("the metrics cannot be set up: {0}")]
+    #[error("cannot initialize metrics: {0}")]
     Metrics(String),
-    #[error("a thread cannot be started: {0}")]
+    #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
     #[error(transparent)]
     Security(#[from] SecurityError),
@@ -139,7 +139,7 @@ async fn bind_http(config: &BrokerConfig) -> Result<Option<TcpListener>, BrokerE
     };
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let port = port.parse().map_err(|_| {
-        let why = "the port is missing or no number";
+        let why = "the port is missing or is not a number";
         failed(std::io::Error::new(std::io::ErrorKind::InvalidInput, why))
     })?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -151,12 +151,13 @@ async fn bind_http(config: &BrokerConfig) -> Result<Option<TcpListener>, BrokerE
 /// Why an address cannot be listened on, in words that fit behind it.
 pub fn reason(error: &std::io::Error) -> String {
     match error.kind() {
-        std::io::ErrorKind::AddrInUse => "is in use: stop the program that has this port, or choose another port".to_owned(),
-        std::io::ErrorKind::PermissionDenied => "may not be used by this user: choose a port from 1024 up".to_owned(),
+        std::io::ErrorKind::AddrInUse => "is in use: stop the program that is using the port, or choose another port".to_owned(),
+        std::io::ErrorKind::PermissionDenied => "cannot be bound by this user (permission denied): choose port 1024 or higher".to_owned(),
         std::io::ErrorKind::AddrNotAvailable => {
-            "is not an address of this machine: leave the host out to listen on all of them. The address that clients use belongs in advertised.listeners".to_owned()
+            "is not an address of this machine: omit the host to listen on all interfaces, and put the address that clients use \
+             in advertised.listeners".to_owned()
         }
-        _ => format!("cannot be listened on: {error}"),
+        _ => format!("cannot be bound: {error}"),
     }
 }
 
@@ -179,7 +180,7 @@ pub async fn start(
     tracing::info!(
         release = env!("CARGO_PKG_VERSION"),
         node = config.node_id,
-        "dohle starts"
+        "starting dohle"
     );
     let metrics = Metrics::new(APIS.iter().map(|api| (api.key, api.name)));
     let shown = HttpState {
@@ -289,7 +290,8 @@ async fn start_node(
     });
     let first = partitions.logs().dirs().first();
     if let Some(Err(error)) = first.map(|dir| shown.access.begin(dir.path(), users)) {
-        tracing::warn!(%error, "commands of this machine need http.token or a login to change something");
+        tracing::warn!(%error, "cannot write the local access token; dohle commands on this machine will need http.token or a \
+            login to make changes");
     }
     let fetchers = Arc::new(ReplicaFetchers::new(FetcherParts {
         me,
@@ -447,7 +449,7 @@ fn share_files(config: &BrokerConfig) -> FileShares {
         };
         match setrlimit(Resource::Nofile, raised) {
             Ok(()) => files = raised,
-            Err(error) => tracing::warn!(%error, "the limit of open files cannot be raised"),
+            Err(error) => tracing::warn!(%error, "cannot raise the open file limit"),
         }
     }
     FileShares::new(files.current, config.log_max_open_files)
@@ -503,13 +505,13 @@ async fn join(
                         *before != text || at.elapsed() >= SAY_AGAIN
                     };
                     if said.as_ref().is_none_or(is_new) {
-                        tracing::warn!("this server waits: {text}");
+                        tracing::warn!("waiting to join the cluster: {text}");
                         said = Some((text, Instant::now()));
                     }
                     // Who starts servers one after the other would wait for ever.
                     supervisor::started(&format!("waiting: {waiting}"));
                 }
-                None => tracing::info!("this server has a leader, and takes over the metadata"),
+                None => tracing::info!("found the ensemble leader; synchronizing metadata"),
             },
         }
     }
@@ -630,7 +632,7 @@ impl Broker {
             why = self.node.partitions.log_dirs().failed() => why,
             stopped = self.metadata.stopped() => match stopped {
                 Some(error) => error.to_string(),
-                None => "the metadata has been closed".to_owned(),
+                None => "the metadata service has stopped".to_owned(),
             },
         }
     }

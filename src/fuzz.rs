@@ -30,12 +30,12 @@ pub const TARGETS: &[Target] = &[
 /// Runs one of them.
 #[expect(
     clippy::panic,
-    reason = "a fuzzer for a target that is not there is a mistake"
+    reason = "an unknown fuzz target is a programming error"
 )]
 pub fn run(name: &str, data: &[u8]) {
     match TARGETS.iter().find(|(known, _)| *known == name) {
         Some((_, target)) => target(data),
-        None => panic!("no target {name}"),
+        None => panic!("unknown fuzz target {name}"),
     }
 }
 

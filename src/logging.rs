@@ -207,7 +207,9 @@ pub fn init(level: &str, format: LogFormat) -> Result<Arc<LogLevels>, InvalidLev
     let lines = match format {
         LogFormat::Json => {
             // What the standard library would write is no JSON.
-            std::panic::set_hook(Box::new(|panic| tracing::error!("a bug: {panic}")));
+            std::panic::set_hook(Box::new(|panic| {
+                tracing::error!("internal error (this is a bug): {panic}")
+            }));
             fmt::layer().json().with_writer(std::io::stderr).boxed()
         }
         LogFormat::Text => fmt::layer()

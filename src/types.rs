@@ -216,7 +216,7 @@ impl<'b, C> minicbor::Decode<'b, C> for TopicId {
         let bytes = d.bytes()?;
         Uuid::from_slice(bytes)
             .map(TopicId)
-            .map_err(|_| minicbor::decode::Error::message("a topic id has 16 bytes"))
+            .map_err(|_| minicbor::decode::Error::message("a topic id must be 16 bytes long"))
     }
 }
 

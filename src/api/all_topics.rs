@@ -41,8 +41,12 @@ pub(super) async fn answer(
         ctx.node.metrics.replied_error(KEY, *code);
     }
     let frame = encode("Metadata", KEY, ctx.version, ctx.correlation_id, rest)?;
-    put_in(ctx.version, frame, &list)
-        .ok_or_else(|| failed(ctx.version, "it has no place for topics"))
+    put_in(ctx.version, frame, &list).ok_or_else(|| {
+        failed(
+            ctx.version,
+            "cannot locate the topic list in the encoded response",
+        )
+    })
 }
 
 fn failed(version: i16, reason: impl ToString) -> RequestError {
@@ -59,7 +63,7 @@ fn make(ctx: &RequestContext, image: &MetadataImage) -> TopicList {
         let shown = describe(ctx, image, topic);
         let before = bytes.len();
         if let Err(error) = shown.encode(&mut bytes, ctx.version) {
-            tracing::error!(%error, topic = %topic.name, "a topic cannot be shown");
+            tracing::error!(%error, topic = %topic.name, "cannot encode a topic for the Metadata response");
             bytes.truncate(before);
             return None;
         }

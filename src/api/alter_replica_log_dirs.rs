@@ -43,7 +43,7 @@ pub(super) async fn handle(
             Err(ErrorCode::ClusterAuthorizationFailed)
         };
         if let Err(error) = &outcome {
-            tracing::warn!(partition = %name, dir = %dir.display(), %error, "a log is not moved");
+            tracing::warn!(partition = %name, dir = %dir.display(), %error, "cannot move replica to the requested log directory");
         }
         let result = AlterReplicaLogDirPartitionResult::default()
             .with_partition_index(name.partition.0)

@@ -32,7 +32,7 @@ pub(super) async fn handle(
             return refuse(ErrorCode::InvalidRequest);
         }
         ctx.activity.speaks(format!("{name} {version}"));
-        tracing::debug!(client = %ctx.client, name, version, "the client's software");
+        tracing::debug!(client = %ctx.client, name, version, "client reported its software name and version");
     }
     // Whom the client means to reach is said in full or not at all.
     if request.cluster_id.is_some() != (request.node_id != -1) {

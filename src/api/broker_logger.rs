@@ -92,11 +92,11 @@ fn apply(levels: &LogLevels, op: &AlterConfigOp) {
     match (op.op, op.value.as_deref()) {
         (OpType::Set, Some(level)) => {
             levels.set(logger, level);
-            tracing::warn!(logger, level, "a log level was changed");
+            tracing::warn!(logger, level, "log level changed");
         }
         (OpType::Delete, _) => {
             levels.unset(logger);
-            tracing::warn!(logger, "a log level was unset");
+            tracing::warn!(logger, "log level reset");
         }
         _ => {}
     }

@@ -179,7 +179,7 @@ fn check_for_other(
     let own = changed.find(|key| is_of_listeners(key));
     if let Some(key) = own.or_else(|| set.keys().find(|key| key.as_str() == "cordoned.log.dirs")) {
         return Err(invalid(format!(
-            "Only broker {name} can check a change of {key}. Name a broker with --bootstrap-server."
+            "Only broker {name} can validate a change to {key}. Connect to a broker with --bootstrap-server."
         )));
     }
     validate_overrides(config, &set, true).map_err(|error| invalid(error.to_string()))

@@ -56,7 +56,7 @@ pub(super) fn admit(ctx: &RequestContext) -> Result<(), ApiError> {
     if !keeps_out(ctx) {
         return ctx.authorize_cluster(Operation::Alter);
     }
-    let why = "Clients of this cluster have to log in, and a controller's port takes no logins. Name a broker with --bootstrap-server.";
+    let why = "This cluster requires authentication, which the controller port does not support. Connect to a broker with --bootstrap-server.";
     Err(ApiError::new(ErrorCode::ClusterAuthorizationFailed, why))
 }
 

@@ -74,7 +74,7 @@ pub(super) async fn handle(
         response.results.push(match outcome {
             Ok(()) => {
                 let (name, count) = (topic.name.as_str(), topic.count);
-                grown.push(format!("{name} ({count} partitions)"));
+                grown.push(format!("{name} (partitions: {count})"));
                 result
             }
             Err(error) => result
@@ -83,7 +83,7 @@ pub(super) async fn handle(
         });
     }
     if !request.validate_only {
-        tell_of_topics(&ctx, "topics have more partitions", &grown);
+        tell_of_topics(&ctx, "partition count increased", &grown);
     }
     response
 }

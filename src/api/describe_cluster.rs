@@ -77,7 +77,7 @@ fn refusal(version: i16, endpoint_type: i8, at_controller: bool) -> Option<(Erro
     let (code, why) = match endpoint_type {
         BROKERS if at_controller => (
             ErrorCode::MismatchedEndpointType,
-            "This is the port of a controller. Brokers are asked at their listeners.".to_owned(),
+            "This is a controller port. Send broker requests to a broker listener.".to_owned(),
         ),
         BROKERS | CONTROLLERS => return None,
         _ => (

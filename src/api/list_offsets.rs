@@ -270,7 +270,7 @@ fn search(
                 // Another leader may have had the log cut meanwhile.
                 partition.with_certain_log(epoch, certain, |_| ())?;
                 if !partition.look_for_damage() {
-                    tracing::error!(%partition, %error, "the log cannot be searched by time");
+                    tracing::error!(%partition, %error, "offset lookup by timestamp failed");
                 }
                 return Err(ErrorCode::KafkaStorageError);
             }

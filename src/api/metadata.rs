@@ -318,7 +318,7 @@ async fn create_missing(ctx: &RequestContext, names: &BTreeSet<String>, allowed:
             }
             tell_of_topics(
                 ctx,
-                "topics created by themselves (auto.create.topics.enable)",
+                "topics created automatically (auto.create.topics.enable)",
                 &made,
             );
         }

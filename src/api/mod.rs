@@ -132,25 +132,25 @@ pub type ServedRequest =
 pub enum RequestError {
     #[error("{0}")]
     Guard(#[from] GuardError),
-    #[error("{api} v{version} cannot be decoded: {reason}")]
+    #[error("the {api} v{version} request cannot be decoded: {reason}")]
     Decode {
         api: &'static str,
         version: i16,
         reason: String,
     },
     /// A bug here: a reply that its version cannot carry.
-    #[error("the reply to {api} v{version} cannot be encoded: {reason}")]
+    #[error("the {api} v{version} response cannot be encoded: {reason}")]
     Encode {
         api: &'static str,
         version: i16,
         reason: String,
     },
     /// `acks=0` wants no reply: closing the connection is the only word there is.
-    #[error("an append with acks=0 was refused: {0}")]
+    #[error("a produce request with acks=0 failed: {0}")]
     UnansweredProduce(ErrorCode),
-    #[error("API key {key} is not served")]
+    #[error("API key {key} is not supported")]
     UnknownApi { key: i16 },
-    #[error("{api} v{version} is not served")]
+    #[error("{api} v{version} is not supported")]
     UnsupportedVersion { api: &'static str, version: i16 },
 }
 

@@ -217,7 +217,9 @@ fn heartbeat(
 }
 
 fn too_many_tasks() -> Refusal {
-    invalid(format!("An application has at most {MAX_TASKS} tasks."))
+    invalid(format!(
+        "An application cannot have more than {MAX_TASKS} tasks."
+    ))
 }
 
 fn owned(request: &StreamsGroupHeartbeatRequest) -> Result<Option<Duties>, Refusal> {
@@ -305,7 +307,7 @@ async fn create(ctx: &RequestContext, missing: &[InternalTopic]) -> Option<Strin
     for (topic, result) in missing.iter().zip(results) {
         let name = &topic.name;
         match result {
-            Ok(_) => made.push(format!("{name} ({} partitions)", topic.partitions)),
+            Ok(_) => made.push(format!("{name} (partitions: {})", topic.partitions)),
             // Another member was faster.
             Err(error) if error.error == ErrorCode::TopicAlreadyExists => {}
             Err(error) => {

@@ -23,7 +23,8 @@ pub(super) fn check_group(
         return Err(plain(ErrorCode::UnsupportedVersion));
     }
     if !image.serves_streams_groups() {
-        let why = "Streams groups are served when every server of the cluster has been upgraded.";
+        let why =
+            "Streams groups are not available until every node in the cluster has been upgraded.";
         return Err(Refusal::new(ErrorCode::UnsupportedVersion, why));
     }
     match ctx.authorize(operation, ResourceType::Group, group_id) {

@@ -55,20 +55,20 @@ pub(super) fn warn(image: &SecurityImage, config: &BrokerConfig) {
     for Outdated { user, now, by } in found.iter().take(NAMED) {
         let by: Vec<String> = by
             .iter()
-            .map(|(what, count)| format!("{count} {what}"))
+            .map(|(what, count)| format!("{what}: {count}"))
             .collect();
         tracing::warn!(
             ?user,
             ?now,
             by = by.join(", "),
-            "names of certificates are written as Apache Kafka writes them now: what is set for this user applies to nobody"
+            "settings for this user no longer match any client: certificate names now use Apache Kafka's format; use the name in the field `now`"
         );
     }
     if found.len() > NAMED {
         let unnamed = found.len() - NAMED;
         tracing::warn!(
             unnamed,
-            "more users are set by names of certificates that apply to nobody"
+            "more users have settings under outdated certificate names that no longer match any client"
         );
     }
 }

@@ -51,7 +51,7 @@ pub fn examine(config: &BrokerConfig) -> Findings {
         for (option, host) in [registered].into_iter().chain(published) {
             let address = (host.as_str(), listener.port);
             if let Err(error) = address.to_socket_addrs() {
-                let told = format!("{option}: {host} does not resolve here ({error})");
+                let told = format!("{option}: {host} does not resolve on this machine ({error})");
                 add(&mut found.warnings, told);
             }
             if protocol.is_some_and(SecurityProtocol::has_tls) {
@@ -101,7 +101,9 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
         if let Some((other, ..)) = clash {
             add(
                 &mut found.faults,
-                format!("{option}: port {port} is also in {other}: give each its own port"),
+                format!(
+                    "{option}: port {port} is also used by {other}: use a different port for each"
+                ),
             );
         }
         // Only a warning, because the file may be meant for another machine.
@@ -111,7 +113,7 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
             bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
         }) {
             let told = format!(
-                "{option}: {host} is not an address of this machine, so a server would not start here"
+                "{option}: {host} is not an address of this machine, so the node would not start here"
             );
             add(&mut found.warnings, told);
         }
@@ -123,7 +125,7 @@ fn directories(config: &BrokerConfig, faults: &mut Vec<String>) {
     for dir in &config.log_dirs {
         let name = dir.display();
         if dir.is_file() {
-            faults.push(format!("log.dirs: {name} is a file: name a directory"));
+            faults.push(format!("log.dirs: {name} is a file: specify a directory"));
         }
         let meta = std::fs::read_to_string(dir.join("meta.properties")).unwrap_or_default();
         let node = meta
@@ -133,7 +135,7 @@ fn directories(config: &BrokerConfig, faults: &mut Vec<String>) {
         let is_known = config.origin("node.id").is_some() && dir.join(ZAB_DIR).exists();
         if let Some(node) = node.filter(|node| is_known && *node != config.node_id) {
             faults.push(format!(
-                "log.dirs: {name} holds the data of node {node}, not of {}: set node.id={node}, or name another directory",
+                "log.dirs: {name} holds the data of node {node}, but node.id is {}: set node.id={node}, or use another directory",
                 config.node_id
             ));
         }
@@ -154,7 +156,7 @@ fn voters(config: &BrokerConfig, found: &mut Findings) {
         found.faults.extend(conflict.map(|told| told.to_string()));
     } else if are_strangers(&zab_settings::voters(config), &on_disk) {
         found.warnings.push(format!(
-            "ensemble.voters: it names none of the voters that the disk in log.dirs knows ({on_disk}). Is it this server's disk?"
+            "ensemble.voters: does not include any of the voters recorded in log.dirs ({on_disk}); check that the disk belongs to this node"
         ));
     }
 }
@@ -196,7 +198,8 @@ fn links(config: &BrokerConfig) -> Result<Option<String>, LinkError> {
     options.check_reach(listener, &addresses)?;
     Ok(options.lets_anybody_join(&addresses).then(|| {
         format!(
-            "ensemble.listener: whoever reaches {listener} can join as a server, which may do everything: set ensemble.secret or ensemble.tls.* on every server"
+            "ensemble.listener: anyone who can reach {listener} can join the cluster as a node, with full access: set \
+             ensemble.secret or ensemble.tls.* on every node"
         )
     }))
 }
@@ -220,22 +223,23 @@ fn keys(
         };
         let validity = own.validity();
         if now > validity.not_after.timestamp() {
-            let told = format!("its certificate has ended on {}", validity.not_after);
+            let told = format!("the certificate expired on {}", validity.not_after);
             add(warnings, format!("{store}: {told}"));
         } else if now < validity.not_before.timestamp() {
             let told = format!(
-                "its certificate is not valid before {}",
+                "the certificate is not valid before {}",
                 validity.not_before
             );
             add(warnings, format!("{store}: {told}"));
         }
         if !certificate::is_for_servers(&own) {
-            let told = "its certificate is not for servers (extendedKeyUsage): clients refuse it";
+            let told = "the certificate does not allow server authentication (extendedKeyUsage), so clients will reject it";
             add(warnings, format!("{store}: {told}"));
         }
         if let Some((option, host)) = told.filter(|(_, host)| !names::is_of_host(&own, host)) {
             let told = format!(
-                "{store}: its certificate is not of {host}, which clients of {listener} are told ({option}): those that look at the name stay away"
+                "{store}: the certificate is not valid for {host}, the host advertised to clients of {listener} ({option}); \
+                 clients that verify the host name will reject it"
             );
             add(warnings, told);
         }
@@ -285,7 +289,7 @@ mod tests {
             (
                 Some("1@x:9093,2@y:9093"),
                 None,
-                Some("Is it this server's disk?"),
+                Some("check that the disk belongs to this node"),
             ),
         ] {
             let mut set = vec![format!("log.dirs={}", dir.path().display())];
@@ -318,12 +322,12 @@ mod tests {
             (
                 "listeners",
                 "PLAINTEXT://:9404",
-                "http.listen: port 9404 is also in listeners",
+                "http.listen: port 9404 is also used by listeners",
             ),
             (
                 "ensemble.voters",
                 "1@localhost:9092",
-                "ensemble.voters: port 9092 is also in listeners",
+                "ensemble.voters: port 9092 is also used by listeners",
             ),
             ("log.dirs", meta.to_str().unwrap(), "is a file"),
             ("log.dirs", dir.path().to_str().unwrap(), "set node.id=7"),
@@ -358,9 +362,9 @@ mod tests {
         ]);
         assert_eq!(found.faults.len(), 1, "{found:?}");
         for told in [
-            "its certificate has ended",
-            "its certificate is not of localhost",
-            "its certificate is not for servers",
+            "the certificate expired on",
+            "the certificate is not valid for localhost",
+            "the certificate does not allow server authentication",
         ] {
             let mut warnings = found.warnings.iter();
             assert!(warnings.any(|line| line.contains(told)), "{found:?}");
@@ -395,7 +399,8 @@ mod tests {
         ] {
             let found = found(set);
             let mut warnings = found.warnings.iter();
-            let is_named = warnings.any(|line| line.contains("whoever reaches :9093 can join"));
+            let is_named =
+                warnings.any(|line| line.contains("anyone who can reach :9093 can join"));
             assert_eq!((is_named, found.faults.len()), (is_warned, 0), "{found:?}");
         }
     }

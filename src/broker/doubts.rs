@@ -83,13 +83,15 @@ fn for_this_machine_alone(config: &BrokerConfig) -> Option<String> {
         .any(|told| is_here(&told.host))
     {
         return Some(format!(
-            "advertised.listeners: node {} and its clients are told to find this server at {}, which is their own machine: name this machine there",
+            "advertised.listeners: node {} and its clients cannot reach this node, which advertises the loopback address {}: \
+             advertise this machine's host name instead",
             other.node,
             dialled(listener)
         ));
     }
     Some(format!(
-        "listeners: node {} and its clients are told to find this server at {}, which is their own machine: set listeners={}://:{} to be found by the name of this one",
+        "listeners: node {} and its clients cannot reach this node, which advertises the loopback address {}: set \
+         listeners={}://:{} to advertise this machine's host name",
         other.node,
         dialled(listener),
         listener.name,
@@ -103,7 +105,7 @@ fn advertised_in_vain(config: &BrokerConfig) -> Option<String> {
     let told = advertised.find(|told| !told.host.is_empty() && !is_here(&told.host))?;
     config.origin("listeners").is_none().then(|| {
         format!(
-            "listeners: clients are told to connect to {}, but this server only listens on localhost: set listeners={}://:{}",
+            "listeners: clients are told to connect to {}, but this node only listens on localhost: set listeners={}://:{}",
             told.host, told.name, told.port
         )
     })
@@ -115,7 +117,8 @@ fn without_zookeeper(config: &BrokerConfig) -> Option<String> {
     let expects_it = ignored.any(|option| option.name == "zookeeper.connect");
     let is_alone =
         config.ensemble_voters.is_empty() && config.ensemble_bootstrap_servers.is_empty();
-    let told = "zookeeper.connect: dohle does not use ZooKeeper, so this server is a cluster by itself. To form a cluster of several, set ensemble.voters on each";
+    let told = "zookeeper.connect: dohle does not use ZooKeeper, so this node will run as a single-node cluster. To form a \
+        multi-node cluster, set ensemble.voters on every node";
     (expects_it && is_alone).then(|| told.to_owned())
 }
 
@@ -130,7 +133,7 @@ fn without_authorizer(config: &BrokerConfig) -> Option<String> {
         _ => "super.users",
     };
     Some(format!(
-        "{option}: it has no effect while authorizer.class.name is not set: every client may do everything"
+        "{option}: has no effect because authorizer.class.name is not set; every client has full access"
     ))
 }
 
@@ -160,16 +163,17 @@ fn super_users_of_no_certificate(config: &BrokerConfig) -> Vec<String> {
             mapped.is_some_and(|mapped| mapped != name)
         };
         let why = if rules.is_empty() {
-            "no SSL listener asks for a certificate (ssl.client.auth)"
+            "no SSL listener requests client certificates (ssl.client.auth)"
         } else if !is_well_spelt && rules.iter().all(|rules| rules.trim() == "DEFAULT") {
-            "names have no blank behind a comma, and numbers for rare attributes. The log shows the name when a request is denied"
+            "certificate names have no space after a comma and use numeric OIDs for uncommon attributes. The log shows the exact \
+             name when a request is denied"
         } else if is_well_spelt && rules.iter().all(changes) {
-            "ssl.principal.mapping.rules make another user of this name"
+            "ssl.principal.mapping.rules maps this name to a different user"
         } else {
             return None;
         };
         Some(format!(
-            "super.users: no certificate makes anybody User:{name}: {why}"
+            "super.users: no client certificate can match User:{name}: {why}"
         ))
     };
     config.super_users.split(';').filter_map(doubt).collect()
@@ -179,7 +183,7 @@ fn super_users_of_no_certificate(config: &BrokerConfig) -> Vec<String> {
 pub(super) fn acls_without_authorizer(config: &BrokerConfig, acls: &AclSet) -> Option<String> {
     let is_unasked = config.authorizer_class_name == AuthorizerClass::None;
     (is_unasked && !config.listeners.is_empty() && acls.iter().next().is_some()).then(|| {
-        "authorizer.class.name: it is not set, so the cluster's ACLs have no effect: every client may do everything".to_owned()
+        "authorizer.class.name: not set, so the cluster's ACLs are not enforced; every client has full access".to_owned()
     })
 }
 
@@ -196,7 +200,8 @@ fn open_pages(config: &BrokerConfig) -> Option<String> {
         return None;
     }
     Some(format!(
-        "http.listen: whoever reaches {} may drain this broker and set log levels, without the login that clients need: set http.token or authorizer.class.name",
+        "http.listen: anyone who can reach {} can drain this broker and change log levels without logging in, although Kafka \
+         clients must authenticate: set http.token or authorizer.class.name",
         config.http_listen
     ))
 }
@@ -221,7 +226,8 @@ fn nobody_yet(config: &BrokerConfig) -> Option<String> {
     if let Some(user) = kept_out.next() {
         let (name, mechanism) = (&user.name, user.mechanism.name());
         return Some(format!(
-            "scram.first.users: {name} cannot log in, since no listener has {mechanism} among its sasl.enabled.mechanisms; the cluster takes first users only once"
+            "scram.first.users: {name} cannot log in, because no listener has {mechanism} in sasl.enabled.mechanisms; the initial \
+             users are created only once per cluster"
         ));
     }
     let is_scram = |name: &String| ScramMechanism::named(name).is_some();
@@ -230,7 +236,8 @@ fn nobody_yet(config: &BrokerConfig) -> Option<String> {
         return None;
     }
     Some(
-        "scram.first.users: a new cluster has no users, and by SCRAM alone nobody gets in to make the first: name one here"
+        "scram.first.users: a new cluster has no users, and with only SCRAM enabled no client can log in to create one: define \
+         the first user in this option"
             .to_owned(),
     )
 }
@@ -259,7 +266,7 @@ fn without_certificates(config: &BrokerConfig) -> Option<String> {
         .filter(|(_, own)| config.ssl_client_auth != ClientAuth::None && !is_set(own));
     let (name, own) = unasked.next()?;
     Some(format!(
-        "{OPTION}: {name} asks for no certificate, since its clients log in: {own} makes it ask for both"
+        "{OPTION}: does not apply to listener {name}, which uses SASL: set {own} to request a client certificate as well"
     ))
 }
 
@@ -267,7 +274,7 @@ fn without_certificates(config: &BrokerConfig) -> Option<String> {
 fn refused_by_servers(config: &BrokerConfig) -> Option<String> {
     let why = LinkOptions::doubt(config)?;
     Some(format!(
-        "ensemble.tls.certificate.file: other servers do not let this one into the ensemble: {why}"
+        "ensemble.tls.certificate.file: the other nodes will reject this node's certificate: {why}"
     ))
 }
 
@@ -287,7 +294,8 @@ fn one_authority_for_all(config: &BrokerConfig) -> Option<String> {
         of_clients.iter().any(|signer| signers.contains(signer))
     })?;
     Some(format!(
-        "ensemble.tls.ca.file: it signs for clients of {name}, too: one whose certificate names a host could join as a server, which may do everything. Set authorizer.class.name, ensemble.tls.hosts or ensemble.secret"
+        "ensemble.tls.ca.file: this CA also signs client certificates for listener {name}, so a client whose certificate contains \
+         a host name could join the cluster as a node, with full access. Set authorizer.class.name, ensemble.tls.hosts or ensemble.secret"
     ))
 }
 
@@ -317,10 +325,10 @@ mod tests {
             ("CN=a,OU=b", &[REQUIRED][..], None),
             ("a", &[REQUIRED, cuts], None),
             ("a=b", &[], None),
-            ("CN=a, OU=b", &[REQUIRED], Some("no blank")),
-            ("EMAILADDRESS=a@b,CN=a", &[REQUIRED], Some("numbers")),
-            ("CN=a,OU=b", &[REQUIRED, cuts], Some("another user")),
-            ("CN=a", &[], Some("no SSL listener asks")),
+            ("CN=a, OU=b", &[REQUIRED], Some("no space")),
+            ("EMAILADDRESS=a@b,CN=a", &[REQUIRED], Some("numeric OIDs")),
+            ("CN=a,OU=b", &[REQUIRED, cuts], Some("a different user")),
+            ("CN=a", &[], Some("no SSL listener requests")),
         ] {
             let user = format!("super.users=User:{user}");
             let set = [STANDARD, CERTIFICATE, &user]
@@ -362,11 +370,11 @@ mod tests {
     fn options_that_let_everybody_in_or_nobody_are_named() {
         let table: &[(&[&str], &[&str])] = &[
             (&[], &[]),
-            (&["super.users=User:a"], &["super.users: it has no effect"]),
+            (&["super.users=User:a"], &["super.users: has no effect"]),
             (&["super.users=User:a", STANDARD], &[]),
             (
                 &["allow.everyone.if.no.acl.found=false"],
-                &["allow.everyone.if.no.acl.found: it has"],
+                &["allow.everyone.if.no.acl.found: has no effect"],
             ),
             (&[VOTERS, "node.id=1"], &["listeners: node 2"]),
             (
@@ -411,10 +419,10 @@ mod tests {
             // Everybody may do everything on either port.
             (&[ANYWHERE], &[]),
             // Some log in on one of them.
-            (&[ANYWHERE, BOTH, BROKERS], &["http.listen: whoever"]),
+            (&[ANYWHERE, BOTH, BROKERS], &["http.listen: anyone"]),
             (
                 &["http.listen=[::]:1", BOTH, BROKERS],
-                &["http.listen: whoever"],
+                &["http.listen: anyone"],
             ),
             (&["http.listen=[::1]:1", BOTH, BROKERS], &[]),
             (&[ANYWHERE, BOTH, BROKERS, "http.token=t"], &[]),
@@ -432,7 +440,7 @@ mod tests {
             ),
             (
                 &[LOGIN, PLAIN, REQUIRED],
-                &["ssl.client.auth: SASL_SSL asks"],
+                &["ssl.client.auth: does not apply to listener SASL_SSL"],
             ),
             (
                 &[

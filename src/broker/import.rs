@@ -83,22 +83,23 @@ impl fmt::Display for Import {
         for node in &found.absent {
             writeln!(
                 f,
-                "node {node} was in sync, too, and its directories are not given: records written with acks=1 may be there alone"
+                "node {node} was also in sync, but its directories were not specified: records written with acks=1 may exist only on that node"
             )?;
         }
         let copies = image.topics.values().map(|topic| topic.replicas()).max();
         if let Some(copies) = copies.filter(|copies| *copies > 1) {
             writeln!(
                 f,
-                "topics had up to {copies} replicas: they get them back when other servers have joined this one"
+                "topics had up to {copies} replicas: the replication factor is restored when more brokers join the cluster"
             )?;
         }
         for missing in metadata::without_counterpart(image) {
-            writeln!(f, "not taken over: {missing}")?;
+            writeln!(f, "not imported: {missing}")?;
         }
         writeln!(
             f,
-            "not taken over: server.properties. Give dohle the same log.retention.* and log.cleanup.policy, or it may delete what Kafka kept"
+            "not imported: server.properties. Configure dohle with the same log.retention.* and log.cleanup.policy, or it may \
+             delete records that Kafka retained"
         )
     }
 }
@@ -112,11 +113,11 @@ impl Import {
         }
         let too_old = metadata::too_old(found, config, crate::runtime::wall_clock());
         let too_old = too_old.iter().map(|topic| {
-            format!("{topic} has records that dohle would delete at once: set log.retention.ms before it starts")
+            format!("{topic} has records that dohle would delete immediately: set log.retention.ms before starting dohle")
         });
         let mut advice: Vec<String> = too_old.collect();
         if config.ensemble_voters.len() > 1 {
-            let once = "import on this server only, and start the others with empty disks: each import makes a cluster of its own";
+            let once = "run the import on this node only, and start the other nodes with empty disks: each import creates a separate cluster";
             advice.push(once.to_owned());
         }
         Ok(advice)
@@ -133,7 +134,7 @@ pub fn check_target(config: &BrokerConfig) -> Result<()> {
     for dir in config.log_dirs.iter().filter(|dir| dir.exists()) {
         let is_unfinished = dir.join(IMPORTING).is_dir() && !dir.join(META_PROPERTIES).exists();
         if !is_unfinished && !held(dir)?.is_empty() {
-            return Err(format!("log.dirs: {}: it is not empty", dir.display()));
+            return Err(format!("log.dirs: {} is not empty", dir.display()));
         }
     }
     let voters = &config.ensemble_voters;
@@ -141,7 +142,7 @@ pub fn check_target(config: &BrokerConfig) -> Result<()> {
     match votes && super::registration::is_broker(config) {
         true => Ok(()),
         false => Err(format!(
-            "node.id: import on a server that serves clients and votes, which {} does not. The others join it",
+            "node.id: node {} is not both a broker and a voter. Run the import on a node that is, then let the other nodes join it",
             config.node_id
         )),
     }
@@ -172,7 +173,7 @@ pub async fn import(
     {
         let theirs = &found.cluster_id;
         return Err(format!(
-            "cluster.id: it is {id}, and that of Kafka is {theirs}"
+            "cluster.id: {id} does not match the Kafka cluster's id, {theirs}"
         ));
     }
     let mut dirs = Vec::new();

@@ -16,14 +16,15 @@ pub(super) fn connect(link: &Link) -> Result<Client, String> {
     if let Some(file) = &link.command_config {
         // A pipe or a device would be read for ever, by every server.
         if std::fs::metadata(file).is_ok_and(|found| !found.is_file()) {
-            return Err(format!("{file}: it is no ordinary file"));
+            return Err(format!("{file}: not a regular file"));
         }
         let pairs = config::client_options(Path::new(file)).map_err(|error| error.to_string())?;
         let read = ClientOptions::parse(&pairs);
         options = read.map_err(|error| format!("{file}: {error}"))?;
         if options.bootstrap != wanted {
             return Err(format!(
-                "{file}: bootstrap.servers={} is missing: a link sends what is in a file only to the cluster that the file names",
+                "{file}: the file must contain bootstrap.servers={}: a cluster link sends the credentials in a file only to the \
+                 cluster named in that file",
                 link.bootstrap
             ));
         }
@@ -65,7 +66,7 @@ mod tests {
         std::fs::write(&file, login).unwrap();
         let refused = connect(&link("a:1")).unwrap_err();
         assert!(
-            refused.contains("bootstrap.servers=a:1 is missing"),
+            refused.contains("must contain bootstrap.servers=a:1"),
             "{refused}"
         );
         std::fs::write(&file, format!("{login}bootstrap.servers=a:1")).unwrap();
@@ -76,7 +77,7 @@ mod tests {
             command_config: Some("/dev/null".to_owned()),
             ..link("a:1")
         };
-        assert!(connect(&device).unwrap_err().contains("no ordinary file"));
+        assert!(connect(&device).unwrap_err().contains("not a regular file"));
         // Nobody is asked who he is.
         let open = Link {
             command_config: None,

@@ -188,13 +188,15 @@ pub(super) fn settle(open: Vec<Open>, file: &BrokerConfig, config: &BrokerConfig
     for mut open in open {
         let spoken = (open.option.clone(), open.security.protocol);
         if !wanted.contains(&spoken) {
-            tracing::info!(listener = %open.option, "a listener of the file is not opened: it was removed while the node ran");
+            tracing::info!(listener = %open.option, "not opening a listener from the configuration file: it was removed by a \
+                dynamic config change");
             continue;
         }
         match secure(&open.option, config) {
             Ok(security) => open.security = security,
             Err(error) => {
-                tracing::error!(listener = %open.option, %error, "a listener cannot have the options that were set while the node ran: those of the file apply")
+                tracing::error!(listener = %open.option, %error, "cannot apply dynamic configs to listener; using the options \
+                    from the configuration file")
             }
         }
         settled.push(open);
@@ -279,7 +281,7 @@ impl Listeners {
         }
         while let Some(ended) = self.tasks.join_next().await {
             if ended.is_err() {
-                tracing::error!("a listener ended by a panic");
+                tracing::error!("listener task panicked");
             }
         }
     }
@@ -292,7 +294,7 @@ impl Listeners {
         let mut is_settled = true;
         for at in ended.into_iter().rev() {
             let listener = self.running.remove(at);
-            tracing::info!(listener = %listener.spoken.0, "a listener is closed: the options name it no longer");
+            tracing::info!(listener = %listener.spoken.0, "closed listener that is no longer configured");
             listener.stop.send_replace(true);
         }
         for listener in begun {
@@ -302,11 +304,11 @@ impl Listeners {
             };
             match opened {
                 Ok(open) => {
-                    tracing::info!(%listener, "a new listener is open");
+                    tracing::info!(%listener, "opened new listener");
                     self.begin(open);
                 }
                 Err(error) => {
-                    tracing::warn!(%listener, %error, "a new listener cannot be opened yet: it is tried again");
+                    tracing::warn!(%listener, %error, "cannot open new listener; retrying");
                     is_settled = false;
                 }
             }
@@ -319,7 +321,7 @@ impl Listeners {
         match tell_endpoints(&self.metadata, &config, &self.node.own_keys, endpoints).await {
             Ok(()) => is_settled,
             Err(error) => {
-                tracing::warn!(%error, "the controller could not be told of new listeners yet");
+                tracing::warn!(%error, "cannot register the new listeners with the controller; retrying");
                 false
             }
         }
@@ -333,7 +335,7 @@ impl Listeners {
         {
             if security.has_other_mechanisms(config, &bound.name) {
                 let listener = &bound.name;
-                tracing::warn!(%listener, "the new sasl.enabled.mechanisms of a listener apply after a restart");
+                tracing::warn!(%listener, "sasl.enabled.mechanisms changed for listener; the change takes effect after a restart");
             }
         }
     }
@@ -343,7 +345,7 @@ impl Listeners {
         let unheard: BTreeSet<String> = config.unheard_changes().map(str::to_owned).collect();
         for option in unheard.difference(&self.unheard) {
             let meant = option.to_ascii_lowercase();
-            tracing::warn!(%option, %meant, "an option has no effect: names of listeners and mechanisms are written in lower case");
+            tracing::warn!(%option, %meant, "option ignored: listener and mechanism names in option names must be lowercase");
         }
         self.unheard = unheard;
     }
@@ -368,7 +370,9 @@ impl Listeners {
                 let socket = Entrance::Ensemble(Box::new(self.metadata.clone()));
                 self.accept(name, socket, Arc::new(security), stopping);
             }
-            Err(error) => tracing::warn!(%error, "tools cannot use the ensemble's port"),
+            Err(error) => {
+                tracing::warn!(%error, "admin tools cannot connect to the ensemble port (--bootstrap-controller)")
+            }
         }
     }
 

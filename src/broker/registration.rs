@@ -75,7 +75,7 @@ pub(super) async fn register(
         Ok(Reply::RegisterBroker(Ok(()))) => Ok(()),
         Ok(Reply::RegisterBroker(Err(error))) => Err(BrokerError::Registration(error.to_string())),
         Ok(_) => Err(BrokerError::Registration(
-            "an answer of another kind".into(),
+            "unexpected response type from the controller".into(),
         )),
         Err(error) => Err(BrokerError::Registration(error.to_string())),
     }
@@ -102,7 +102,7 @@ async fn come_back(metadata: MetadataHandle, node: Arc<Node>, mut shutdown: watc
         let replaced = replaced(&mut own, image.broker(node.id), metadata.incarnation());
         if let Some(own) = replaced.filter(|_| metadata.leader().is_some()) {
             tracing::warn!(
-                "another process was registered as node {}, perhaps with a copy of its disk: this one registers again",
+                "another process registered as node {}, possibly using a copy of this node's disk; registering again",
                 node.id
             );
             let directories = Directories {
@@ -114,7 +114,7 @@ async fn come_back(metadata: MetadataHandle, node: Arc<Node>, mut shutdown: watc
             let registered =
                 register(&metadata, &config, &node.own_keys, endpoints, directories).await;
             if let Err(error) = registered {
-                tracing::warn!("this server is not registered yet: {error}");
+                tracing::warn!("broker registration has not succeeded yet: {error}");
             }
         }
         tokio::select! {
@@ -173,7 +173,7 @@ async fn tell_release(
             match register(&metadata, &config, keys, endpoints, directories).await {
                 Ok(()) => (told, heard) = (epoch, unheard),
                 Err(error) => {
-                    tracing::debug!(%error, "the controller is told of this release again")
+                    tracing::debug!(%error, "cannot update this broker's registration with the controller; retrying")
                 }
             }
         }

@@ -41,7 +41,7 @@ pub enum SecurityError {
     Listener(#[from] ListenerSecurityError),
     #[error("scram.first.users: {0}")]
     FirstUsers(String),
-    #[error("the cluster could not be given its key: {0}")]
+    #[error("cannot create the cluster's internal authentication key: {0}")]
     Begin(String),
 }
 
@@ -121,7 +121,9 @@ pub(super) fn protocol(config: &BrokerConfig, listener: &str) -> SecurityProtoco
 fn random(len: usize) -> Result<Vec<u8>, SecurityError> {
     let mut bytes = vec![0; len];
     let filled = SystemRandom::new().fill(&mut bytes);
-    filled.map_err(|_| SecurityError::Begin("there is no randomness".to_owned()))?;
+    filled.map_err(|_| {
+        SecurityError::Begin("the system random number generator failed".to_owned())
+    })?;
     Ok(bytes)
 }
 
@@ -149,14 +151,16 @@ pub(super) async fn begin(
     if let Some(older) = metadata.image().too_old_for(&command) {
         tracing::info!(
             node = older.0,
-            "the cluster gets its key when this server is upgraded or unregistered"
+            "the cluster's internal authentication key will be created once the older node is upgraded or unregistered"
         );
         tokio::spawn(begin_later(metadata.clone(), command));
         return Ok(());
     }
     match metadata.submit(command).await {
         Ok(Reply::Security(SecurityReply::Begin)) => Ok(()),
-        Ok(_) => Err(SecurityError::Begin("an answer of another kind".to_owned())),
+        Ok(_) => Err(SecurityError::Begin(
+            "unexpected response type from the controller".to_owned(),
+        )),
         Err(error) => Err(SecurityError::Begin(error.to_string())),
     }
 }
@@ -170,7 +174,9 @@ async fn begin_later(metadata: MetadataHandle, command: Command) {
         }
         match metadata.submit(command.clone()).await {
             Err(SubmitError::Closed) => return,
-            Err(error) => tracing::warn!(%error, "the cluster could not be given its key yet"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot create the cluster's internal authentication key; retrying")
+            }
             Ok(_) => {}
         }
     }
@@ -200,7 +206,7 @@ pub(super) async fn refresh(
             match tokio::task::spawn_blocking(look).await {
                 Ok(until_now) => warned = until_now,
                 Err(_) => tracing::error!(
-                    "certificates are not looked after any more: a restart helps (a bug)"
+                    "certificate reloading panicked (this is a bug); restart the node if certificates are no longer reloaded"
                 ),
             }
         }
@@ -259,7 +265,7 @@ async fn keep_keys(listener: String, authority: Weak<Authority>) {
             (warned, bearers.wait())
         });
         let Ok((until_now, wait)) = asked.await else {
-            tracing::error!(%listener, "asking for the keys for tokens ended by a panic");
+            tracing::error!(%listener, "OAUTHBEARER key refresh panicked");
             return;
         };
         warned = until_now;
@@ -269,21 +275,21 @@ async fn keep_keys(listener: String, authority: Weak<Authority>) {
 
 fn ask_for_keys(listener: &str, bearers: &Authority, warned: &mut Warned) {
     if bearers.is_nobody() && warned.is_due(listener, None, Instant::now()) {
-        tracing::warn!(%listener, "unsecured tokens are taken: whoever reaches it may log in as anybody");
+        tracing::warn!(%listener, "listener accepts unsecured OAUTHBEARER tokens: anyone who can reach it can log in as any user");
     }
     match bearers.refresh() {
         Ok(true) if bearers.has_key() => {
-            tracing::info!(%listener, "there are new keys to check OAUTHBEARER tokens with")
+            tracing::info!(%listener, "loaded new OAUTHBEARER verification keys")
         }
         Ok(true) => {
-            tracing::warn!(%listener, "there is no key left to check OAUTHBEARER tokens with: clients with tokens are refused");
+            tracing::warn!(%listener, "no OAUTHBEARER verification keys remain; all tokens will be rejected");
         }
         Ok(false) => {}
         Err(error) if bearers.has_key() => {
-            tracing::error!(%listener, %error, "the keys to check OAUTHBEARER tokens with cannot be fetched: those before stay");
+            tracing::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; keeping the previous keys");
         }
         Err(error) => {
-            tracing::error!(%listener, %error, "the keys to check OAUTHBEARER tokens with cannot be fetched: clients with tokens are refused");
+            tracing::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; all tokens will be rejected");
         }
     }
 }
@@ -322,10 +328,10 @@ fn look_after(node: &Node, listeners: &Secured, warned: &mut Warned) {
     let config = node.config();
     for (listener, security) in listeners {
         match security.refresh_users(&config, listener) {
-            Ok(true) => tracing::info!(%listener, "the new PLAIN users of a listener may log in"),
+            Ok(true) => tracing::info!(%listener, "reloaded PLAIN users for listener"),
             Ok(false) => {}
             Err(error) if warned.is_due(listener, Some(0), Instant::now()) => {
-                tracing::error!(%listener, %error, "the new PLAIN users of a listener cannot be read: those before stay");
+                tracing::error!(%listener, %error, "cannot reload PLAIN users for listener; keeping the previous users");
             }
             Err(_) => {}
         }
@@ -334,7 +340,7 @@ fn look_after(node: &Node, listeners: &Secured, warned: &mut Warned) {
         };
         match tls.refresh(config.for_listener(listener, None)) {
             Ok(true) => {
-                tracing::info!(%listener, "a listener shows its new certificate");
+                tracing::info!(%listener, "reloaded TLS certificate for listener");
                 for note in tls.notes() {
                     tracing::warn!(%listener, "{note}");
                 }
@@ -342,7 +348,7 @@ fn look_after(node: &Node, listeners: &Secured, warned: &mut Warned) {
             Ok(false) => {}
             Err(error) => {
                 let error = listener_security::named(&config, listener, error);
-                tracing::error!(%listener, %error, "the new certificate of a listener cannot be used: the one before stays");
+                tracing::error!(%listener, %error, "cannot use the new TLS certificate for listener; keeping the previous certificate");
             }
         }
         warn_of_end(listener, tls.expires(), node, warned);
@@ -361,10 +367,10 @@ fn warn_of_end(listener: &str, ends: i64, node: &Node, warned: &mut Warned) {
     match left > 0 {
         true => {
             let days = left / (24 * 3600);
-            tracing::warn!(%listener, days, "the certificate of {listener} ends in {days} days: clients will refuse it then");
+            tracing::warn!(%listener, days, "the TLS certificate of {listener} expires in {days} days; clients will reject it after that");
         }
         false => {
-            tracing::warn!(%listener, "the certificate of {listener} has ended: clients refuse it")
+            tracing::warn!(%listener, "the TLS certificate of {listener} has expired; clients will reject it")
         }
     }
 }

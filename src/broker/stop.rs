@@ -28,7 +28,7 @@ impl Broker {
             self.metadata.close().await;
         }
         if self.accepting.await.is_err() {
-            tracing::error!("the listeners ended by a panic");
+            tracing::error!("listener manager task panicked");
         }
         self.fetchers.stop();
         self.maintenance.stop();
@@ -42,7 +42,7 @@ impl Broker {
         self.node.partitions.mover().stop();
         for thread in self.threads {
             if thread.join().is_err() {
-                tracing::error!("a thread ended by a panic");
+                tracing::error!("background thread panicked");
             }
         }
         let image = self.node.metadata();
@@ -76,14 +76,14 @@ impl Broker {
         let within = Duration::from_millis(u64::try_from(within_ms).unwrap_or(0));
         match tokio::time::timeout(within, self.node.submit(leaving)).await {
             Ok(Ok(Reply::ChangeBroker(Ok(())))) => {
-                tracing::info!("others lead now what this broker led");
+                tracing::info!("leadership handover is complete");
             }
             Ok(outcome) => tracing::warn!(
                 ?outcome,
-                "others do not lead yet what this broker leads: they take over when it is gone"
+                "leadership handover is incomplete; other brokers will take over after this broker stops"
             ),
             Err(_) => tracing::warn!(
-                "others do not lead yet what this broker leads: the controller has not answered in time"
+                "leadership handover is incomplete: the controller did not respond in time"
             ),
         }
     }
@@ -117,7 +117,7 @@ pub(crate) fn close_logs(partitions: &Partitions, epoch: Option<Zxid>) {
             && !unclean.contains(dir.path())
             && let Err(error) = partitions.logs().mark_clean(dir, epoch)
         {
-            tracing::error!(dir = %dir.path().display(), %error, "the clean shutdown could not be marked");
+            tracing::error!(dir = %dir.path().display(), %error, "cannot write the clean shutdown marker");
         }
     }
 }

@@ -44,7 +44,9 @@ pub(super) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, Broke
         }
         let refusals = refusals.join("; ");
         if told != refusals {
-            tracing::warn!("this server waits: nobody in {OPTION} says who votes ({refusals})");
+            tracing::warn!(
+                "waiting to join the cluster: no node in {OPTION} returned a usable list of voters ({refusals})"
+            );
             // Who starts servers one after the other would wait for ever.
             supervisor::started(&format!("waiting: {refusals}"));
             told = refusals;
@@ -72,13 +74,13 @@ fn name(config: &mut BrokerConfig, voters: &Voters) -> Result<(), String> {
     let node = NodeId(config.node_id);
     if voters.contains(node) {
         return Err(format!(
-            "node {node} is a voter: another server has this node.id, or controller is missing in process.roles"
+            "node {node} is a voter: either another node uses this node.id, or process.roles is missing controller"
         ));
     }
     let reached = voters.iter().filter(|(_, voter)| !voter.host.is_empty());
     let reached = Voters::new(reached.map(|(node, voter)| (node, voter.clone())));
     if reached.is_empty() {
-        return Err("it knows no address of a voter".to_owned());
+        return Err("the response contains no address for any voter".to_owned());
     }
     let origin = config.origin(OPTION).unwrap_or(Origin::File);
     config

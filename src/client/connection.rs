@@ -32,10 +32,10 @@ pub enum ConnectionError {
     Frame(#[from] frame::FrameError),
     #[error("{0}")]
     Guard(#[from] GuardError),
-    #[error("the answer is not to this request")]
+    #[error("the response does not match the request")]
     NotToThis,
     /// The other side is no broker, or speaks TLS where it was not expected to.
-    #[error("it speaks {0}")]
+    #[error("the remote end uses {0}")]
     Speaks(&'static str),
     #[error("{0}")]
     Message(String),
@@ -200,7 +200,7 @@ impl Connection {
         let encoded = request.encode(&mut out, version);
         encoded.map_err(ConnectionError::message)?;
         let length = i32::try_from(out.len() - LENGTH_BYTES);
-        let length = length.map_err(|_| ConnectionError::message("too large"))?;
+        let length = length.map_err(|_| ConnectionError::message("the request is too large"))?;
         if let Some(prefix) = out.first_chunk_mut::<LENGTH_BYTES>() {
             *prefix = length.to_be_bytes();
         }
@@ -234,11 +234,11 @@ impl Connection {
 }
 
 fn api_of<R: Request>() -> Result<&'static schema::Api, ConnectionError> {
-    schema::api(R::KEY).ok_or_else(|| ConnectionError::message("an API that does not exist"))
+    schema::api(R::KEY).ok_or_else(|| ConnectionError::message("unknown API key"))
 }
 
 /// What servers of dohle speak among each other.
-pub(super) const ENSEMBLE: &str = "the ensemble's protocol";
+pub(super) const ENSEMBLE: &str = "the ensemble protocol";
 
 /// A tag, a code, and words that begin with who refuses.
 fn is_refusal_of_ensemble(frame: &[u8]) -> bool {

@@ -15,7 +15,7 @@ pub enum ClientError {
         address: String,
         error: ConnectionError,
     },
-    #[error("{address}: {who} is not let in: {why}")]
+    #[error("{address}: authentication failed for {who}: {why}")]
     Login {
         address: String,
         who: String,
@@ -23,14 +23,14 @@ pub enum ClientError {
     },
     #[error("{address}: {error}")]
     Unsupported { address: String, error: Unsupported },
-    #[error("{address}: no answer within {} s (request.timeout.ms)", .within.as_secs())]
+    #[error("{address}: no response within {} s (request.timeout.ms)", .within.as_secs())]
     Silent {
         address: String,
         within: std::time::Duration,
     },
-    #[error("broker {broker} is down: nobody listens at {address}")]
+    #[error("broker {broker} is down: connection refused at {address}")]
     Down { broker: i32, address: String },
-    #[error("the cluster has no broker {0} that is up")]
+    #[error("broker {0} is offline or does not exist")]
     NoBroker(i32),
     /// What a broker says of one thing that it was asked for.
     #[error("{what}: {refusal}")]
@@ -92,26 +92,28 @@ fn unreachable(error: &ConnectionError) -> String {
     let ConnectionError::Io(io) = error else {
         return match error {
             ConnectionError::Speaks("TLS") => {
-                "this listener speaks TLS: security.protocol is SSL or SASL_SSL there".to_owned()
+                "this listener requires TLS: set security.protocol to SSL or SASL_SSL".to_owned()
             }
             ConnectionError::Speaks(ENSEMBLE) => {
-                "this controller's port is closed to tools, by a secret, by TLS or to this account: name a broker with --bootstrap-server".to_owned()
+                "this controller port does not accept tools (it requires the ensemble secret, TLS, or a different OS account): \
+                 connect to a broker with --bootstrap-server".to_owned()
             }
             ConnectionError::Speaks(other) => {
-                format!("this is no Kafka listener: it speaks {other}")
+                format!("not a Kafka listener: the port uses {other}")
             }
             error => error.to_string(),
         };
     };
     match io.kind() {
         ErrorKind::ConnectionRefused => {
-            "nobody listens there: is the broker running, and is this its address (--bootstrap-server)?".to_owned()
+            "connection refused: check that the broker is running and that the address is correct (--bootstrap-server)".to_owned()
         }
         ErrorKind::TimedOut => {
-            "no connection: a firewall or a wrong address (--bootstrap-server) keeps silent like this".to_owned()
+            "connection timed out: check the address (--bootstrap-server) and any firewalls".to_owned()
         }
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
-            "it closed the connection: the listener may need a login, or another security.protocol (--command-config), or the server still waits for its cluster".to_owned()
+            "the broker closed the connection: the listener may require authentication or a different security.protocol \
+             (--command-config), or the node is still waiting to join its cluster".to_owned()
         }
         _ => io.to_string(),
     }
@@ -146,28 +148,30 @@ impl Refusal {
 fn meaning(code: ErrorCode) -> &'static str {
     match code {
         ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId => {
-            "it does not exist, or this user may not see it"
+            "does not exist, or this user is not authorized to describe it"
         }
-        ErrorCode::TopicAuthorizationFailed => "this user may not do that to the topic",
-        ErrorCode::GroupAuthorizationFailed => "this user may not do that to the group",
-        ErrorCode::ClusterAuthorizationFailed => "this user may not do that to the cluster",
+        ErrorCode::TopicAuthorizationFailed => "not authorized for this operation on the topic",
+        ErrorCode::GroupAuthorizationFailed => "not authorized for this operation on the group",
+        ErrorCode::ClusterAuthorizationFailed => "not authorized for this operation on the cluster",
         ErrorCode::TransactionalIdAuthorizationFailed => {
-            "this user may not do that to the transactional id"
+            "not authorized for this operation on the transactional id"
         }
         ErrorCode::LeaderNotAvailable | ErrorCode::NotLeaderOrFollower => {
-            "no broker leads the partition now"
+            "the partition currently has no leader"
         }
         ErrorCode::NotEnoughReplicas | ErrorCode::NotEnoughReplicasAfterAppend => {
-            "fewer replicas are in sync than min.insync.replicas asks for"
+            "fewer replicas are in sync than min.insync.replicas requires"
         }
-        ErrorCode::MessageTooLarge => "it is larger than max.message.bytes of the topic",
-        ErrorCode::GroupIdNotFound => "there is no such group",
-        ErrorCode::NonEmptyGroup => "it still has members",
-        ErrorCode::TransactionalIdNotFound => "there is no such transactional id",
-        ErrorCode::OffsetOutOfRange => "the log has no such offset",
+        ErrorCode::MessageTooLarge => {
+            "the record batch is larger than the topic's max.message.bytes"
+        }
+        ErrorCode::GroupIdNotFound => "the group does not exist",
+        ErrorCode::NonEmptyGroup => "the group still has members",
+        ErrorCode::TransactionalIdNotFound => "the transactional id does not exist",
+        ErrorCode::OffsetOutOfRange => "the offset is out of range",
         ErrorCode::KafkaStorageError => "the broker's disk is full or has failed",
-        ErrorCode::RequestTimedOut => "the brokers did not agree in time",
-        ErrorCode::InvalidTopicException => "this is no name for a topic",
+        ErrorCode::RequestTimedOut => "the request timed out in the cluster",
+        ErrorCode::InvalidTopicException => "invalid topic name",
         ErrorCode::SecurityDisabled => "the cluster has no authorizer (authorizer.class.name)",
         _ => "",
     }
@@ -205,10 +209,14 @@ mod tests {
         let table = [
             (
                 of_io(ErrorKind::ConnectionRefused),
-                "a:1: nobody listens there",
+                "a:1: connection refused",
                 true,
             ),
-            (of_io(ErrorKind::UnexpectedEof), "may need a login", true),
+            (
+                of_io(ErrorKind::UnexpectedEof),
+                "may require authentication",
+                true,
+            ),
             (
                 connection(ConnectionError::Speaks("TLS")),
                 "SASL_SSL",
@@ -216,12 +224,12 @@ mod tests {
             ),
             (
                 connection(ConnectionError::Speaks("HTTP")),
-                "no Kafka listener",
+                "not a Kafka listener",
                 false,
             ),
             (
                 told(3, None),
-                "orders: it does not exist, or this user may not see it (UNKNOWN_TOPIC_OR_PARTITION)",
+                "orders: does not exist, or this user is not authorized to describe it (UNKNOWN_TOPIC_OR_PARTITION)",
                 true,
             ),
             (

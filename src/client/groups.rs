@@ -108,7 +108,7 @@ impl Client {
         for (coordinator, answer) in join_all(asked).await {
             let answer = answer?;
             if let Some(refusal) = Refusal::of(answer.error_code, None) {
-                return Err(refusal.about(format!("the groups of broker {coordinator}")));
+                return Err(refusal.about(format!("listing groups on broker {coordinator}")));
             }
             groups.extend(answer.groups.into_iter().map(|group| ListedGroup {
                 group: group.group_id.to_string(),
@@ -264,7 +264,9 @@ impl Client {
         let request = DescribeGroupsRequest::default().with_groups(vec![group_id(name)]);
         let answer = self.ask(To::Broker(coordinator), &request).await?;
         let group = answer.groups.into_iter().next();
-        let group = group.ok_or_else(|| ClientError::Other(format!("group {name}: no answer")))?;
+        let group = group.ok_or_else(|| {
+            ClientError::Other(format!("group {name}: missing from the broker's response"))
+        })?;
         if let Some(refusal) = Refusal::of(group.error_code, group.error_message.as_deref()) {
             return Err(refusal.about(format!("group {name}")));
         }

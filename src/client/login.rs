@@ -38,7 +38,7 @@ pub enum Login {
 impl fmt::Display for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Plain { name, .. } => write!(f, "{name} by PLAIN"),
+            Self::Plain { name, .. } => write!(f, "{name} (PLAIN)"),
             Self::Scram(user) => write!(f, "{user:?}"),
             Self::TokenFile(path) => write!(f, "the token in {}", path.display()),
             Self::By(other) => write!(f, "{other:?}"),
@@ -85,7 +85,9 @@ impl Login {
                 let (last, expected) = begun.prove(&answer).map_err(refused)?;
                 let answer = send(connection, last.into_bytes()).await?;
                 if !is_proven(&expected, &answer) {
-                    return Err(refused("the broker does not know this user's credential"));
+                    return Err(refused(
+                        "the broker's SCRAM signature is invalid: it does not hold this user's credential",
+                    ));
                 }
             }
             Self::TokenFile(path) => {
@@ -96,7 +98,7 @@ impl Login {
                 let response = format!("n,,\x01auth=Bearer {}\x01\x01", token.trim());
                 let answer = send(connection, response.into_bytes()).await?;
                 if !answer.is_empty() {
-                    return Err(refused("the broker does not believe the token"));
+                    return Err(refused("the broker rejected the token"));
                 }
             }
             Self::By(other) => other.enter(connection, address).await?,
@@ -115,10 +117,10 @@ async fn choose(connection: &mut Connection, mechanism: &'static str) -> Result<
     }
     let known: Vec<&str> = answer.mechanisms.iter().map(|name| name.as_str()).collect();
     let known = match known.is_empty() {
-        true => "this listener takes no login".to_owned(),
-        false => format!("this listener takes {}", known.join(", ")),
+        true => "this listener does not use SASL".to_owned(),
+        false => format!("this listener accepts {}", known.join(", ")),
     };
-    Err(refused(format!("{mechanism} is not taken: {known}")))
+    Err(refused(format!("{mechanism} is not enabled: {known}")))
 }
 
 async fn send(connection: &mut Connection, token: Vec<u8>) -> Result<Vec<u8>, LoginError> {
@@ -134,7 +136,7 @@ async fn send(connection: &mut Connection, token: Vec<u8>) -> Result<Vec<u8>, Lo
         _ => {
             let told = answer.error_message;
             let told = told.as_deref().filter(|told| !told.is_empty());
-            Err(refused(told.unwrap_or("the name or the password is wrong")))
+            Err(refused(told.unwrap_or("invalid user name or password")))
         }
     }
 }

@@ -149,7 +149,7 @@ impl<'a> Member<'a> {
         self.beat = Instant::now();
         let unreadable = |_| {
             ClientError::Other(
-                "the leader of the group has sent an assignment that cannot be read".to_owned(),
+                "the group leader sent an assignment that cannot be decoded".to_owned(),
             )
         };
         let (topics, _) = decode_assignment(&synced.assignment).map_err(unreadable)?;

@@ -277,7 +277,7 @@ impl Client {
             return Ok(link);
         }
         let known: Vec<Address> = self.brokers.lock().addresses.values().cloned().collect();
-        let mut last = ClientError::Other("bootstrap.servers names no broker".to_owned());
+        let mut last = ClientError::Other("bootstrap.servers is empty".to_owned());
         let all = [self.options.bootstrap.as_slice(), &known].concat();
         for (at, address) in all.iter().enumerate() {
             let patience = if at + 1 < all.len() {
@@ -317,7 +317,7 @@ impl Client {
         self.metadata(Some(&[]), false).await?;
         known().ok_or_else(|| match self.brokers.lock().are_controllers {
             true => ClientError::Other(format!(
-                "node {broker} is no controller: name a broker with --bootstrap-server"
+                "node {broker} is not a controller: connect to a broker with --bootstrap-server"
             )),
             false => ClientError::NoBroker(broker),
         })
@@ -416,7 +416,7 @@ impl Client {
         let request = DescribeClusterRequest::default().with_endpoint_type(CONTROLLERS);
         let answer = self.ask_over(link, &request, version).await?;
         if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
-            return Err(refusal.about("the controllers"));
+            return Err(refusal.about("listing the controllers"));
         }
         let brokers = answer.brokers.into_iter().map(|one| {
             MetadataResponseBroker::default()
@@ -442,7 +442,7 @@ impl Client {
         if cluster_id == Some(id.as_str()) && brokers.iter().flatten().any(is_told) {
             let named: Vec<String> = self.options.bootstrap.iter().map(shown).collect();
             return Err(ClientError::Other(format!(
-                "{} leads to this cluster itself, or this cluster advertises it (advertised.listeners)",
+                "{} points to this cluster itself, or this cluster advertises that address (advertised.listeners)",
                 named.join(",")
             )));
         }
@@ -450,7 +450,8 @@ impl Client {
         let mut hidden = brokers.iter().filter(|own| own.iter().all(is_told));
         match hidden.find_map(|own| own.first()) {
             Some(address) => Err(ClientError::Other(format!(
-                "this cluster advertises {}, which is a broker of the other one, so that its clients would end up there: set advertised.listeners",
+                "this cluster advertises {}, which is the address of a broker in the other cluster, so clients would connect to \
+                 the wrong cluster: change advertised.listeners",
                 shown(address)
             ))),
             None => Ok(()),
@@ -492,7 +493,9 @@ impl Client {
     ) -> Result<MetadataResponseTopic, ClientError> {
         let answer = self.metadata(Some(&[name]), creates).await?;
         let topic = answer.topics.into_iter().next();
-        let topic = topic.ok_or_else(|| ClientError::Other(format!("{name}: no answer")))?;
+        let topic = topic.ok_or_else(|| {
+            ClientError::Other(format!("topic {name}: missing from the broker's response"))
+        })?;
         match Refusal::of(topic.error_code, None) {
             Some(refusal) => Err(refusal.about(format!("topic {name}"))),
             None => Ok(topic),
@@ -509,7 +512,7 @@ impl Link {
         let address = || shown(&self.address);
         version.map_err(|error| match self.is_to_controller() {
             true => ClientError::Other(format!(
-                "{}: this is a controller's port, which does not serve {}: name a broker with --bootstrap-server",
+                "{}: this is a controller port, which does not support {}: connect to a broker with --bootstrap-server",
                 address(),
                 error.api
             )),

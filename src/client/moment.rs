@@ -40,8 +40,8 @@ impl FromStr for Moment {
         let ago = ago(text).map(Self::Ago);
         let found = ago.or_else(|| time(text).map(Self::Time));
         found.ok_or_else(|| {
-            "expected start, end, an offset, -N (the last N records), 15m (ago), or a time as in 2026-12-23T06:15 \
-             (a zone may follow: Z, +01:00)"
+            "expected start, end, an offset, -N (the last N records), 15m (ago), or a time such as 2026-12-23T06:15 (optionally \
+             followed by a time zone: Z, +01:00)"
                 .to_owned()
         })
     }

@@ -88,7 +88,7 @@ impl ClientOptions {
                         invalid(
                             name,
                             format!(
-                                "{trimmed} is none of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL"
+                                "expected PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL, got {trimmed}"
                             ),
                         )
                     })?;
@@ -112,7 +112,7 @@ impl ClientOptions {
             }
         }
         if !has_protocol && (login.jaas.is_some() || login.user.is_some()) {
-            let why = "a login needs SASL_SSL, or SASL_PLAINTEXT where the network may read along";
+            let why = "must be set when credentials are configured: use SASL_SSL, or SASL_PLAINTEXT (unencrypted) on a trusted network";
             return Err(invalid("security.protocol", why));
         }
         if options.protocol.has_sasl() {
@@ -127,7 +127,7 @@ impl ClientOptions {
             None => Ok(()),
             Some(_) => {
                 let set = self.tls.set_static(name, value, Origin::File);
-                set.map_err(|_| invalid(name, "this is no value of it"))
+                set.map_err(|_| invalid(name, "invalid value"))
             }
         }
     }
@@ -135,7 +135,12 @@ impl ClientOptions {
 
 fn milliseconds(name: &str, text: &str) -> Result<Duration, InvalidOption> {
     let parsed = text.parse().map(Duration::from_millis);
-    parsed.map_err(|_| invalid(name, format!("{text} is no number of milliseconds")))
+    parsed.map_err(|_| {
+        invalid(
+            name,
+            format!("expected a number of milliseconds, got {text}"),
+        )
+    })
 }
 
 /// `host:port`, several by commas; without a port Kafka's own.
@@ -169,7 +174,7 @@ pub fn servers(text: &str) -> Result<Vec<(String, u16)>, String> {
         servers.push((host.to_owned(), port));
     }
     match servers.is_empty() {
-        true => Err("it names no broker".to_owned()),
+        true => Err("no broker address was given".to_owned()),
         false => Ok(servers),
     }
 }
@@ -195,15 +200,16 @@ impl LoginParts {
         let user = self.user.clone().or_else(|| of_module("username"));
         let password = self.password.clone().or_else(|| of_module("password"));
         let (Some(name), Some(password)) = (user, password) else {
-            let why = format!("{mechanism} needs username=\"…\" and password=\"…\"");
+            let why = format!("{mechanism} requires username=\"…\" and password=\"…\"");
             return Err(invalid(JAAS, why));
         };
         if mechanism == "PLAIN" {
             return Ok(Login::Plain { name, password });
         }
         let Some(mechanism) = ScramMechanism::named(mechanism) else {
-            let why =
-                format!("{mechanism} is none of PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER");
+            let why = format!(
+                "expected PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER, got {mechanism}"
+            );
             return Err(invalid("sasl.mechanism", why));
         };
         let is_token = of_module("tokenauth").is_some_and(|is| is.eq_ignore_ascii_case("true"));
@@ -226,7 +232,7 @@ impl LoginParts {
         path.map(Login::TokenFile).ok_or_else(|| {
             invalid(
                 URL,
-                "OAUTHBEARER needs the file that has the token: file:/path",
+                "OAUTHBEARER requires the URL of a token file, in the form file:/path",
             )
         })
     }
@@ -255,7 +261,7 @@ mod tests {
                 "[::1]:2,[::1],::1",
                 Ok(vec![("::1", 2), ("::1", 9092), ("::1", 9092)]),
             ),
-            ("", Err("it names no broker")),
+            ("", Err("no broker address was given")),
             (":1", Err(":1 is not of the form host:port")),
             ("a:b", Err("a:b is not of the form host:port")),
             ("a:70000", Err("a:70000 is not of the form host:port")),

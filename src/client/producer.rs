@@ -195,7 +195,7 @@ impl<'a> Producer<'a> {
                 code if code.is_retriable() && Instant::now() < deadline => {
                     sleep(RETRY_AFTER).await;
                 }
-                _ => return Err(refusal.about("a producer id")),
+                _ => return Err(refusal.about("requesting a producer id")),
             }
         }
     }
@@ -210,7 +210,7 @@ impl<'a> Producer<'a> {
         match self.leaders.contains_key(&partition) {
             true => Ok(partition),
             false => Err(ClientError::Other(format!(
-                "{} has no partition {partition}: it has {count}",
+                "{} has no partition {partition} (partition count: {count})",
                 self.topic
             ))),
         }
@@ -296,7 +296,10 @@ impl<'a> Producer<'a> {
                         code: ErrorCode::LeaderNotAvailable,
                         told: None,
                     };
-                    return (partitions, Err(refusal.about("a partition")));
+                    return (
+                        partitions,
+                        Err(refusal.about("looking up the partition leader")),
+                    );
                 }
                 let to = To::Broker(leader);
                 let answer = match options.acks {

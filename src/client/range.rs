@@ -87,7 +87,7 @@ impl Client {
                 .collect();
             if let Some(missing) = partitions.iter().find(|index| !all.contains_key(index)) {
                 return Err(ClientError::Other(format!(
-                    "{name} has no partition {missing}: it has {count}"
+                    "{name} has no partition {missing} (partition count: {count})"
                 )));
             }
             for (index, leader) in all {

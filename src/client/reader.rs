@@ -214,7 +214,7 @@ impl<'a> Reader<'a> {
         let since = *self.failing.get_or_insert_with(Instant::now);
         match since.elapsed() > GIVE_UP_AFTER {
             true => Err(ClientError::Other(
-                "the end of a log that was there is gone: what is left of it was read".to_owned(),
+                "a partition's log now ends before the expected offset and may have been truncated; all remaining records were read".to_owned(),
             )),
             false => Ok(Vec::new()),
         }
@@ -255,7 +255,7 @@ impl<'a> Reader<'a> {
                 })
             }
             // It is behind the end.
-            _ => Err(refusal.about(format!("{partition} from {} on", position.next))),
+            _ => Err(refusal.about(format!("{partition} at offset {}", position.next))),
         }
     }
 

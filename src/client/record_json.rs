@@ -85,13 +85,13 @@ fn take(object: &mut Map<String, Value>, name: &str) -> Result<Option<Option<Vec
     let base64 = format!("{name}_base64");
     match (object.remove(name), object.remove(&base64)) {
         (None, None) => Ok(None),
-        (Some(_), Some(_)) => Err(format!("{name} and {base64}: one of them is enough")),
+        (Some(_), Some(_)) => Err(format!("specify either {name} or {base64}, not both")),
         (Some(Value::Null), None) | (None, Some(Value::Null)) => Ok(Some(None)),
         (Some(Value::String(text)), None) => Ok(Some(Some(text.into_bytes()))),
         (Some(other), None) => Ok(Some(Some(other.to_string().into_bytes()))),
         (None, Some(encoded)) => {
             let decoded = encoded.as_str().and_then(|text| BASE64.decode(text).ok());
-            let decoded = decoded.ok_or_else(|| format!("{base64}: it is not base64"))?;
+            let decoded = decoded.ok_or_else(|| format!("{base64}: not valid base64"))?;
             Ok(Some(Some(decoded)))
         }
     }
@@ -99,10 +99,10 @@ fn take(object: &mut Map<String, Value>, name: &str) -> Result<Option<Option<Vec
 
 fn header(header: Value) -> Result<(Vec<u8>, Option<Vec<u8>>), String> {
     let Value::Object(mut header) = header else {
-        return Err("headers: each is an object with name and value".to_owned());
+        return Err("headers: each header must be an object with name and value".to_owned());
     };
     let Some(Value::String(name)) = header.remove("name") else {
-        return Err("headers: one has no name".to_owned());
+        return Err("headers: a header has no name".to_owned());
     };
     let value = take(&mut header, "value")?.flatten();
     known(&header)?;
@@ -113,7 +113,7 @@ fn header(header: Value) -> Result<(Vec<u8>, Option<Vec<u8>>), String> {
 fn known(left: &Map<String, Value>) -> Result<(), String> {
     match left.keys().next() {
         None => Ok(()),
-        Some(field) => Err(format!("{field}: there is no such field")),
+        Some(field) => Err(format!("{field}: unknown field")),
     }
 }
 
@@ -124,17 +124,16 @@ fn number(object: &mut Map<String, Value>, name: &str) -> Result<Option<i64>, St
             let found = number.as_i64();
             found
                 .map(Some)
-                .ok_or_else(|| format!("{name}: it is not a whole number"))
+                .ok_or_else(|| format!("{name}: expected an integer"))
         }
     }
 }
 
 /// Where a record was (`topic`, `offset`) does not matter to where it goes.
 pub fn read(line: &[u8]) -> Result<OwnedRecord, String> {
-    let object =
-        serde_json::from_slice(line).map_err(|error| format!("it is not JSON: {error}"))?;
+    let object = serde_json::from_slice(line).map_err(|error| format!("invalid JSON: {error}"))?;
     let Value::Object(mut object) = object else {
-        return Err("a record is a JSON object: {\"key\": …, \"value\": …}".to_owned());
+        return Err("a record must be a JSON object: {\"key\": …, \"value\": …}".to_owned());
     };
     // Parsing has rounded the numbers.
     let written: BTreeMap<String, &RawValue> = serde_json::from_slice(line).unwrap_or_default();
@@ -147,7 +146,7 @@ pub fn read(line: &[u8]) -> Result<OwnedRecord, String> {
         }
     }
     let value = take(&mut object, "value")?;
-    let value = value.ok_or("it has no value (null makes a tombstone)")?;
+    let value = value.ok_or("the record has no value field (use null for a tombstone)")?;
     let key = take(&mut object, "key")?.flatten();
     let headers = match object.remove("headers") {
         None | Some(Value::Null) => Vec::new(),
@@ -166,7 +165,7 @@ pub fn read(line: &[u8]) -> Result<OwnedRecord, String> {
         value,
         headers,
         timestamp: timestamp.filter(|ms| *ms >= 0),
-        partition: partition.map_err(|_| "partition: there is no such partition")?,
+        partition: partition.map_err(|_| "partition: the number is out of range")?,
     })
 }
 
@@ -244,13 +243,13 @@ mod tests {
     #[test]
     fn a_slip_is_named() {
         let table = [
-            ("", "not JSON"),
-            ("[]", "a record is a JSON object"),
+            ("", "invalid JSON"),
+            ("[]", "a record must be a JSON object"),
             ("{}", "no value"),
             (r#"{"valeu": "x"}"#, "no value"),
-            (r#"{"value": "x", "ky": "y"}"#, "ky: there is no such field"),
-            (r#"{"value": "x", "value_base64": "eA=="}"#, "one of them"),
-            (r#"{"value_base64": "?"}"#, "not base64"),
+            (r#"{"value": "x", "ky": "y"}"#, "ky: unknown field"),
+            (r#"{"value": "x", "value_base64": "eA=="}"#, "not both"),
+            (r#"{"value_base64": "?"}"#, "not valid base64"),
             (
                 r#"{"value": "x", "headers": {"a": "b"}}"#,
                 "expected a list",
@@ -258,7 +257,7 @@ mod tests {
             (r#"{"value": "x", "headers": [{"value": "b"}]}"#, "no name"),
             (
                 r#"{"value": "x", "timestamp": "now"}"#,
-                "not a whole number",
+                "expected an integer",
             ),
         ];
         for (line, part) in table {

@@ -36,7 +36,7 @@ impl Client {
             let id = broker.node_id.0;
             let answer = self.ask(To::Broker(id), request).await?;
             if let Some(refusal) = Refusal::of(answer.error_code, None) {
-                return Err(refusal.about(format!("the transactions of broker {id}")));
+                return Err(refusal.about(format!("listing transactions on broker {id}")));
             }
             let states = answer.transaction_states.into_iter();
             found.extend(states.map(|state| (id, state)));
@@ -80,7 +80,11 @@ impl Client {
             .with_transactional_ids(vec![TransactionalId(text(id))]);
         let answer = self.ask(To::Broker(coordinator), &request).await?;
         let state = answer.transaction_states.into_iter().next();
-        let state = state.ok_or_else(|| ClientError::Other(format!("{id}: no answer")))?;
+        let state = state.ok_or_else(|| {
+            ClientError::Other(format!(
+                "transactional id {id}: missing from the broker's response"
+            ))
+        })?;
         match Refusal::of(state.error_code, None) {
             Some(refusal) => Err(refusal.about(id)),
             None => Ok((coordinator, state)),

@@ -21,7 +21,9 @@ pub struct BrokerVersions(BTreeMap<i16, Versions>);
 
 /// The broker cannot do it, or this client cannot any more.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the broker does not know {api} as this client speaks it (it has {theirs})")]
+#[error(
+    "the broker and this client have no version of {api} in common (the broker supports {theirs})"
+)]
 pub struct Unsupported {
     pub(super) api: &'static str,
     theirs: String,
@@ -54,9 +56,9 @@ impl BrokerVersions {
             return Ok(version);
         }
         Err(Unsupported {
-            api: schema::api(key).map_or("this", |api| api.name),
+            api: schema::api(key).map_or("this API", |api| api.name),
             theirs: match theirs.is_empty() {
-                true => "none of its versions".to_owned(),
+                true => "no versions".to_owned(),
                 false => format!("versions {} to {}", theirs.min, theirs.max),
             },
         })
@@ -104,6 +106,6 @@ mod tests {
             }
         }
         let absent = of(METADATA, 0, 1).newest(FETCH).unwrap_err().to_string();
-        assert!(absent.contains("none of its versions"), "{absent}");
+        assert!(absent.contains("no versions"), "{absent}");
     }
 }

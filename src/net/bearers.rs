@@ -85,8 +85,8 @@ impl Authority {
         let source = match &options.sasl_oauthbearer_jwks_endpoint_url {
             _ if is_unsecured => Source::Nobody,
             None => {
-                let why = "OAUTHBEARER needs the keys of who makes the tokens; \
-                    unsecured tokens are taken where sasl.server.callback.handler.class asks for them";
+                let why = "required for OAUTHBEARER, to fetch the token issuer's keys; to accept unsecured tokens instead, set \
+                    sasl.server.callback.handler.class";
                 return Err(("sasl.oauthbearer.jwks.endpoint.url", why.to_owned()));
             }
             Some(url) => source(url)?,
@@ -99,12 +99,12 @@ impl Authority {
             (
                 "sasl.oauthbearer.expected.audience",
                 audience.is_empty() && !options.sasl_oauthbearer_allow_unverified_audience,
-                "whom tokens are for has to be said, or sasl.oauthbearer.allow.unverified.audience",
+                "required for OAUTHBEARER unless sasl.oauthbearer.allow.unverified.audience=true",
             ),
             (
                 "sasl.oauthbearer.expected.issuer",
                 issuer.is_none() && !options.sasl_oauthbearer_allow_unverified_issuer,
-                "who makes tokens has to be said, or sasl.oauthbearer.allow.unverified.issuer",
+                "required for OAUTHBEARER unless sasl.oauthbearer.allow.unverified.issuer=true",
             ),
         ];
         if let Some((option, _, why)) = needed.iter().find(|(_, is_missing, _)| *is_missing)
@@ -247,7 +247,7 @@ fn source(url: &str) -> Result<Source, (&'static str, String)> {
     {
         return Ok(Source::Url(url.to_owned()));
     }
-    let why = format!("{url} is none of file:, https:// and http://");
+    let why = format!("{url} must start with file:, https:// or http://");
     Err(("sasl.oauthbearer.jwks.endpoint.url", why))
 }
 
@@ -258,7 +258,7 @@ impl Bearers for Authority {
         if !self.is_nobody() {
             let keys = keys
                 .as_deref()
-                .ok_or("the keys for tokens could not be had yet")?;
+                .ok_or("the token verification keys have not been loaded yet")?;
             if !keys.has(token.key_id()) {
                 self.lacks_key.store(true, Ordering::Relaxed);
             }

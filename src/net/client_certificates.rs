@@ -26,7 +26,8 @@ impl ClientCertificates {
     ) -> Result<Self, String> {
         let names = trusted.iter().map(|one| {
             let parsed = certificate::parse(one);
-            let parsed = parsed.ok_or("one of its certificates cannot be read")?;
+            let parsed =
+                parsed.ok_or("the trust store contains a certificate that cannot be parsed")?;
             Ok(parsed.subject().as_raw().to_vec().into())
         });
         Ok(Self {

@@ -45,34 +45,36 @@ const GROWTH_BYTES: usize = 1024 * 1024;
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Closed {
-    #[error("the client closed it")]
+    #[error("closed by the client")]
     ByClient,
     #[error("the broker is shutting down")]
     Shutdown,
-    #[error("nothing was sent for connections.max.idle.ms")]
+    #[error("idle for longer than connections.max.idle.ms")]
     Idle,
-    #[error("its TLS key has sent as much as it should")]
+    #[error("the TLS session key reached its usage limit")]
     KeySpent,
-    #[error("this broker is isolated, and the client should ask another one")]
+    #[error(
+        "this broker is isolated from the cluster; the client should connect to another broker"
+    )]
     Isolated,
-    #[error("the socket failed: {0}")]
+    #[error("socket error: {0}")]
     Socket(#[from] io::Error),
-    #[error("a log could not be read for a reply: {0}")]
+    #[error("cannot read log data for a response: {0}")]
     Disk(io::Error),
     /// `sent` says what the bytes look like, where they look like anything.
-    #[error("a frame of {len} bytes is {problem}{}", .sent.map(|s| format!(" (these bytes look like {s})")).unwrap_or_default())]
+    #[error("a request size of {len} bytes is {problem}{}", .sent.map(|s| format!(" (the data looks like {s})")).unwrap_or_default())]
     Frame {
         len: i32,
         problem: &'static str,
         sent: Option<&'static str>,
     },
-    #[error("the request header cannot be read: {0}")]
+    #[error("invalid request header: {0}")]
     Header(#[from] HeaderError),
     #[error("{0}")]
     Request(#[from] RequestError),
     #[error("{0}")]
     Login(Box<KeptOut>),
-    #[error("its TLS handshake failed: {0}")]
+    #[error("TLS handshake failed: {0}")]
     Handshake(io::Error),
 }
 
@@ -263,7 +265,7 @@ impl Connection {
                 }
                 () = &mut idle => {
                     if self.login.due().is_some_and(|due| opened + due <= Instant::now()) {
-                        return Err(self.login.kept_out("it took longer than login.timeout.ms"));
+                        return Err(self.login.kept_out("authentication did not complete within login.timeout.ms"));
                     }
                     let deadline = last_read + self.limits.idle;
                     if self.pipeline.is_empty() && deadline <= Instant::now() {
@@ -472,9 +474,9 @@ impl Connection {
             return Err(Closed::Frame {
                 len,
                 problem: if len < 0 {
-                    "impossible"
+                    "invalid"
                 } else {
-                    "larger than socket.request.max.bytes, or sasl.server.max.receive.size before a login"
+                    "larger than socket.request.max.bytes (or sasl.server.max.receive.size, before authentication)"
                 },
                 sent: frame::sniff(&self.inbox),
             });

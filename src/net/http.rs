@@ -151,7 +151,7 @@ async fn check_access(
     let from = peer.from;
     let image = state.ensemble.get().map(MetadataHandle::image);
     if state.access.is_open() && console::is_of_another_site(request.headers(), image.as_deref()) {
-        let told = "this was sent by a page of another site\n";
+        let told = "cross-site request rejected\n";
         return (StatusCode::FORBIDDEN, told).into_response();
     }
     let user = match &shown {
@@ -174,7 +174,7 @@ async fn check_access(
             let response = next.run(request).await;
             // Of what is no request there is no change.
             if !response.status().is_client_error() {
-                tracing::info!(client = %from, user, %change, "a change over HTTP");
+                tracing::info!(client = %from, user, %change, "HTTP admin request");
             }
             response
         }
@@ -185,7 +185,7 @@ async fn check_access(
                 .admit(&from.ip().to_string(), Instant::now())
             {
                 let (path, reason) = (request.uri().path(), refused.why());
-                tracing::warn!(client = %from, user, path, reason, unlogged, "a change over HTTP was refused");
+                tracing::warn!(client = %from, user, path, reason, unlogged, "HTTP admin request denied");
             }
             state.access.refuse(refused, guesses).await
         }
@@ -252,7 +252,7 @@ async fn in_sync(State(state): State<HttpState>) -> Response {
             (StatusCode::SERVICE_UNAVAILABLE, message).into_response()
         }
         Ok((behind, _)) => {
-            let told = format!("not in sync with {behind} partitions\n");
+            let told = format!("partitions not in sync: {behind}\n");
             (StatusCode::SERVICE_UNAVAILABLE, told).into_response()
         }
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
@@ -286,7 +286,7 @@ async fn pause_balance(
     Query(query): Query<BTreeMap<String, String>>,
 ) -> Response {
     let Some(Ok(paused)) = query.get("paused").map(|paused| paused.parse()) else {
-        let told = "expected ?paused= true or false\n";
+        let told = "expected ?paused=true or ?paused=false\n";
         return (StatusCode::BAD_REQUEST, told).into_response();
     };
     match state.ensemble.get() {
@@ -315,7 +315,7 @@ pub(super) async fn changed(change: impl Future<Output = Result<(), ApiError>>) 
         Ok(Ok(())) => "changed\n".into_response(),
         Ok(Err(error)) => (StatusCode::CONFLICT, format!("{error}\n")).into_response(),
         Err(_) => {
-            let told = "no leader of the ensemble has answered: it is changed when there is one, or not at all\n";
+            let told = "the ensemble leader did not respond; the change may or may not be applied once a leader is available\n";
             (StatusCode::SERVICE_UNAVAILABLE, told).into_response()
         }
     }
@@ -343,7 +343,7 @@ async fn set_level(
     if state.log_levels.set(&logger, &level.to_ascii_uppercase()) {
         "set\n".into_response()
     } else {
-        let told = "expected ?level= one of trace, debug, info, warn, error\n";
+        let told = "expected ?level=LEVEL, where LEVEL is trace, debug, info, warn or error\n";
         (StatusCode::BAD_REQUEST, told).into_response()
     }
 }
@@ -357,7 +357,7 @@ async fn unset_level(State(state): State<HttpState>, Path(logger): Path<String>)
 }
 
 fn no_logger(logger: &str) -> Response {
-    (StatusCode::NOT_FOUND, format!("no logger {logger}\n")).into_response()
+    (StatusCode::NOT_FOUND, format!("unknown logger {logger}\n")).into_response()
 }
 
 #[cfg(test)]
@@ -476,7 +476,7 @@ mod tests {
         ] {
             assert_eq!(served.status(method, path).await, status);
             let text = std::fs::read_to_string(log.path()).unwrap();
-            assert_eq!(text.contains("a change over HTTP"), is_change, "{text}");
+            assert_eq!(text.contains("HTTP admin request"), is_change, "{text}");
         }
     }
 

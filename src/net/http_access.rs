@@ -390,16 +390,16 @@ impl Refused {
     /// For the log.
     pub(crate) fn why(self) -> &'static str {
         match self {
-            Self::NeedsCertificate => "it has shown no certificate",
-            Self::ShowsNothing | Self::NeedsToken => "it shows nothing that allows it",
-            Self::WrongToken => "there is no such token",
-            Self::WrongPassword => "there is no such user, or the password is wrong",
+            Self::NeedsCertificate => "no client certificate",
+            Self::ShowsNothing | Self::NeedsToken => "missing credentials",
+            Self::WrongToken => "invalid token",
+            Self::WrongPassword => "invalid user name or password",
             Self::PasswordAlone => {
-                "every listener that takes a password asks for a certificate, too"
+                "a password is not sufficient: every listener that accepts passwords also requires a client certificate"
             }
-            Self::InTheClear => "its password came over the network without TLS",
-            Self::MayNot => "this user may not alter the cluster",
-            Self::TooSoon => "this node is not part of its cluster yet",
+            Self::InTheClear => "the password was sent over the network without TLS",
+            Self::MayNot => "this user is not authorized to alter the cluster",
+            Self::TooSoon => "this node has not joined the cluster yet",
         }
     }
 
@@ -411,33 +411,38 @@ impl Refused {
         let (status, told) = match self {
             Self::NeedsCertificate => (
                 StatusCode::UNAUTHORIZED,
-                "these pages ask for a certificate (listener.name.http.ssl.client.auth)\n",
+                "a client certificate is required (listener.name.http.ssl.client.auth)\n",
             ),
             Self::ShowsNothing => {
-                let told = "this needs http.token, or the login of a user who may do it\n";
+                let told =
+                    "authentication required: use http.token, or log in as an authorized user\n";
                 return (StatusCode::UNAUTHORIZED, ASKS, told).into_response();
             }
-            Self::NeedsToken => (StatusCode::UNAUTHORIZED, "this needs http.token\n"),
-            Self::WrongToken => (StatusCode::UNAUTHORIZED, "there is no such token\n"),
+            Self::NeedsToken => (
+                StatusCode::UNAUTHORIZED,
+                "authentication required: use http.token\n",
+            ),
+            Self::WrongToken => (StatusCode::UNAUTHORIZED, "invalid token\n"),
             Self::WrongPassword => {
-                let told = "there is no such user, or the password is wrong\n";
+                let told = "invalid user name or password\n";
                 return (StatusCode::UNAUTHORIZED, ASKS, told).into_response();
             }
             Self::PasswordAlone => (
                 StatusCode::UNAUTHORIZED,
-                "every listener that takes a password asks for a certificate, too, so this needs http.token\n",
+                "a password is not sufficient, because every listener that accepts passwords also requires a client certificate: \
+                 use http.token\n",
             ),
             Self::InTheClear => (
                 StatusCode::FORBIDDEN,
-                "passwords are taken over TLS (http.tls=true) or over localhost only\n",
+                "passwords are accepted only over TLS (http.tls=true) or from localhost\n",
             ),
             Self::MayNot => (
                 StatusCode::FORBIDDEN,
-                "this user may not alter the cluster (for a log level: its configs)\n",
+                "this user is not authorized to alter the cluster (log levels require AlterConfigs on the cluster)\n",
             ),
             Self::TooSoon => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                "nobody can log in before this node is part of its cluster\n",
+                "cannot log in until this node has joined the cluster\n",
             ),
         };
         (status, told).into_response()

@@ -108,11 +108,18 @@ async fn promote(
             "as_it_is" => promote.as_it_is = value == "true",
             "cancel" => promote.cancels = value == "true",
             // A word that is mistyped must not promote everything.
-            _ => return (StatusCode::BAD_REQUEST, format!("{key}: not known\n")).into_response(),
+            _ => {
+                return (
+                    StatusCode::BAD_REQUEST,
+                    format!("unknown parameter {key}\n"),
+                )
+                    .into_response();
+            }
         }
     }
     let checked = tokio::time::timeout(ANSWER_WITHIN, promotion::check(node, &promote)).await;
-    let silent = "the other cluster does not answer. If it is gone for good, use --as-it-is";
+    let silent =
+        "the source cluster is not responding. If it is permanently unavailable, use --as-it-is";
     match checked.unwrap_or_else(|_| Err(silent.to_owned())) {
         Ok(()) => submit(&state, LinkCommand::Promote(promote)).await,
         Err(why) => (StatusCode::CONFLICT, format!("{why}\n")).into_response(),
@@ -129,7 +136,7 @@ async fn reverse(
         Some("finish") => Returns::Finishing,
         Some("false") => Returns::Stopped,
         _ => {
-            let expected = "expected ?on= true, finish or false\n";
+            let expected = "expected ?on=true, ?on=finish or ?on=false\n";
             return (StatusCode::BAD_REQUEST, expected).into_response();
         }
     };

@@ -64,7 +64,7 @@ async fn shake_hands(
                     };
                     drop(shaken.send((stream, peer)).await);
                 }
-                Err(error) => tracing::debug!(client = %from, %error, "no TLS for HTTP"),
+                Err(error) => tracing::debug!(client = %from, %error, "HTTPS handshake failed"),
             }
             drop(place);
         });

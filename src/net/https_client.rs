@@ -169,13 +169,23 @@ mod tests {
         let store = path.to_str().unwrap();
         let table = [
             ("broker.example:1", store, &own, ""),
-            ("other.example:1", store, &own, "it is not of other.example"),
-            (":1", store, &own, "it is not of localhost"),
+            (
+                "other.example:1",
+                store,
+                &own,
+                "the certificate is not valid for host other.example",
+            ),
+            (
+                ":1",
+                store,
+                &own,
+                "the certificate is not valid for host localhost",
+            ),
             (
                 "broker.example:1",
                 store,
                 &stranger,
-                "no authority of ssl.truststore.location",
+                "the certificate is not signed by any CA in ssl.truststore.location",
             ),
             (
                 "broker.example:1",
@@ -192,7 +202,10 @@ mod tests {
         let (root, of_clients) = signed("broker.example", ExtendedKeyUsagePurpose::ClientAuth);
         std::fs::write(&path, root).unwrap();
         let found = told("broker.example:1", store, &of_clients);
-        assert!(found.contains("by a server"), "{found}");
+        assert!(
+            found.contains("does not allow server authentication"),
+            "{found}"
+        );
     }
 
     /// The key store on disk is no longer the one that the node has, or cannot be read.

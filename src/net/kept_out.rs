@@ -27,12 +27,10 @@ impl fmt::Display for KeptOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.user, &self.certificate) {
             (Some(user), _) => write!(f, "user {user}")?,
-            (None, Some(certificate)) => {
-                write!(f, "the client with the certificate {certificate}")?
-            }
+            (None, Some(certificate)) => write!(f, "the client with certificate {certificate}")?,
             (None, None) => f.write_str("the client")?,
         }
-        write!(f, " could not log in: {}", self.why)
+        write!(f, " failed to authenticate: {}", self.why)
     }
 }
 

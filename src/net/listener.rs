@@ -105,7 +105,7 @@ impl ConnectionCounts {
         for (host, limit, found) in looks {
             let found = found.await.unwrap_or_default();
             if found.is_empty() {
-                tracing::warn!(%host, "max.connections.per.ip.overrides names a host that has no address");
+                tracing::warn!(%host, "cannot resolve a host in max.connections.per.ip.overrides");
             }
             by_ip.extend(found.into_iter().map(|ip| (ip, *limit)));
         }
@@ -235,7 +235,7 @@ impl Listener {
                     Err(error) => {
                         if let Some(unlogged) = self.counts.not_accepted.admit(Instant::now()) {
                             let files = self.counts.files.limit;
-                            tracing::warn!(%error, files, unlogged, "connections cannot be accepted");
+                            tracing::warn!(%error, files, unlogged, "cannot accept connections");
                         }
                         tokio::time::sleep(ACCEPT_BACKOFF).await;
                     }
@@ -249,7 +249,7 @@ impl Listener {
         if tokio::time::timeout(drain, finish).await.is_err() {
             tracing::warn!(
                 connections = connections.len(),
-                "connections were cut: they did not take their replies in time"
+                "closed connections at shutdown: the clients did not read their responses in time"
             );
         }
     }
@@ -309,7 +309,7 @@ impl Listener {
             Err(Exceeded { limit, at_most }) => {
                 self.node.metrics.connection_refused(limit);
                 if let Some(unlogged) = self.counts.refused.admit(limit, Instant::now()) {
-                    tracing::warn!(client = %peer, limit, at_most, unlogged, "a connection was refused");
+                    tracing::warn!(client = %peer, limit, at_most, unlogged, "connection rejected: limit reached");
                 }
                 return;
             }
@@ -318,7 +318,7 @@ impl Listener {
         self.node.partitions.logs().limit_open_files(segments);
         // Replies are sent whole: waiting to fill packets only adds latency.
         if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(client = %peer, %error, "TCP_NODELAY could not be set");
+            tracing::debug!(client = %peer, %error, "cannot set TCP_NODELAY");
         }
         let limits = Limits {
             request_bytes: config.socket_request_max_bytes,
@@ -397,7 +397,7 @@ async fn enter(
 fn report(node: &Node, (listener, peer): (&str, SocketAddr), closed: &Closed, limit: &Repeated) {
     node.metrics.connection_closed(closed.reason());
     if closed.is_own_fault() {
-        tracing::error!(client = %peer, listener, reason = %closed, "a connection was closed");
+        tracing::error!(client = %peer, listener, reason = %closed, "connection closed");
     } else if closed.is_bad_input() {
         let who = format!("{} {closed}", peer.ip());
         let Some(unlogged) = limit.admit(&who, Instant::now()) else {
@@ -409,9 +409,9 @@ fn report(node: &Node, (listener, peer): (&str, SocketAddr), closed: &Closed, li
             user = who.and_then(|who| who.user.as_deref()),
             mechanism = who.and_then(|who| who.mechanism.as_deref()),
             certificate = who.and_then(|who| who.certificate.as_deref()),
-            reason = %closed, unlogged, "a connection was closed"
+            reason = %closed, unlogged, "connection closed"
         );
     } else {
-        tracing::debug!(client = %peer, listener, reason = %closed, "a connection was closed");
+        tracing::debug!(client = %peer, listener, reason = %closed, "connection closed");
     }
 }

@@ -34,7 +34,7 @@ pub enum ListenerSecurityError {
     /// By the name that the option has where it is set.
     #[error("{option}: {why}")]
     Option { option: String, why: String },
-    #[error("a thread cannot be started: {0}")]
+    #[error("cannot start a thread: {0}")]
     Thread(io::Error),
 }
 
@@ -89,7 +89,7 @@ impl Of<'_> {
         let why = match (is_set, self.listener) {
             (true, _) => why.to_string(),
             (false, PAGES) => format!("{why} (for http.tls)"),
-            (false, listener) => format!("{why} (for the listener {listener})"),
+            (false, listener) => format!("{why} (for listener {listener})"),
         };
         ListenerSecurityError::Option { option: name, why }
     }
@@ -300,9 +300,10 @@ impl ListenerSecurity {
                 ..KeptOut::new(why)
             }))
         };
-        let name = name.ok_or_else(|| kept_out(None, "its certificate has no name"))?;
+        let name =
+            name.ok_or_else(|| kept_out(None, "the client certificate has no subject name"))?;
         let user = self.mapping.apply(&name);
-        let why = "no rule of ssl.principal.mapping.rules makes a user of its certificate";
+        let why = "no rule in ssl.principal.mapping.rules matches the client certificate";
         let user = user.ok_or_else(|| kept_out(Some(&name), why))?;
         Ok(Principal::user(&user))
     }
@@ -338,12 +339,15 @@ fn plain_users(of: Of<'_>) -> Result<PlainUsers, ListenerSecurityError> {
         let listener = of.listener.to_lowercase();
         return Err(ListenerSecurityError::Option {
             option: format!("listener.name.{listener}.plain.{JAAS}"),
-            why: "PLAIN needs it".to_owned(),
+            why: "required for the PLAIN mechanism".to_owned(),
         });
     };
     let users = PlainUsers::parse(jaas.text()).map_err(|why| of.fault(JAAS, why))?;
     match users.is_empty() {
-        true => Err(of.fault(JAAS, "it names no user: user_alice=\"…\"")),
+        true => Err(of.fault(
+            JAAS,
+            "no users are defined; add an entry such as user_alice=\"…\"",
+        )),
         false => Ok(users),
     }
 }
@@ -380,10 +384,10 @@ fn provider_store(options: &BrokerOptions) -> Result<Option<Vec<CertificateDer<'
     let stores = module.options.iter();
     for (name, value) in stores.filter(|(name, _)| name.starts_with("ssl.truststore.")) {
         own.set_static(name, value, Origin::File)
-            .map_err(|_| format!("{name} of it cannot be taken"))?;
+            .map_err(|_| format!("invalid value for {name}"))?;
     }
     let found = authorities(&own);
-    found.map_err(|error| format!("{error} (for the server of the keys)"))
+    found.map_err(|error| format!("{error} (for the JWKS endpoint)"))
 }
 
 /// Of each mechanism by itself: what is wrong with one hides nothing of another.
@@ -403,13 +407,13 @@ fn sasl(of: Of<'_>, options: &BrokerOptions) -> Result<Sasl, ListenerSecurityErr
     const ENABLED: &str = "sasl.enabled.mechanisms";
     let mut mechanisms = Vec::new();
     for name in &options.sasl_enabled_mechanisms {
-        let known = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 and OAUTHBEARER are there";
+        let known = "use PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER";
         let found = Mechanism::named(name);
-        let refused = || of.fault(ENABLED, format!("{name} cannot be had; {known}"));
+        let refused = || of.fault(ENABLED, format!("{name} is not supported; {known}"));
         mechanisms.push(found.ok_or_else(refused)?);
     }
     if mechanisms.is_empty() {
-        return Err(of.fault(ENABLED, "a listener with SASL needs one"));
+        return Err(of.fault(ENABLED, "a SASL listener requires at least one mechanism"));
     }
     let plain_users = match mechanisms.contains(&Mechanism::Plain) {
         true => plain_users(of)?,
@@ -567,7 +571,7 @@ mod tests {
             "listener.name.in.ssl.keystore.location: /in.p12: ",
             "listener.name.in.plain.sasl.jaas.config: ",
             "listener.name.out.ssl.keystore.location: /out.p12: ",
-            "ssl.keystore.location: a listener with TLS needs it (for http.tls)",
+            "ssl.keystore.location: required for TLS (for http.tls)",
         ];
         assert_eq!(found.len(), begins.len(), "{found:?}");
         for (line, begins) in found.iter().zip(begins) {
@@ -581,9 +585,9 @@ mod tests {
             .iter()
             .filter(|line| line.starts_with("ssl.keystore.location: /all.p12: "));
         assert_eq!(of_all.count(), 3, "{found:?}");
-        assert!(
-            found.contains(&"listener.name.in.plain.sasl.jaas.config: PLAIN needs it".to_owned())
-        );
+        assert!(found.contains(
+            &"listener.name.in.plain.sasl.jaas.config: required for the PLAIN mechanism".to_owned()
+        ));
     }
 
     #[test]

@@ -242,11 +242,13 @@ impl Login {
             (Stage::Open | Stage::Outside, SASL_HANDSHAKE) => self.on_handshake(frame),
             (Stage::Inside(inside), SASL_HANDSHAKE) if inside.may_renew => self.on_handshake(frame),
             (Stage::Inside(inside), _) => match inside.until {
-                Some(until) if until < Instant::now() => Err(self.kept_out("its login has ended")),
+                Some(until) if until < Instant::now() => {
+                    Err(self.kept_out("the SASL session has expired"))
+                }
                 _ => Ok(Heard::Request(frame)),
             },
             (Stage::Tokens(_), SASL_AUTHENTICATE) => self.on_token(node, from, frame),
-            _ => Err(self.kept_out("it asked for something before its login")),
+            _ => Err(self.kept_out("unexpected request before authentication completed")),
         }
     }
 
@@ -304,7 +306,7 @@ impl Login {
                 response.error_code = ErrorCode::UnsupportedSaslMechanism.code();
                 refused = Some(Closed::Login(Box::new(KeptOut {
                     mechanism: Some(kept_out::shown(&request.mechanism)),
-                    ..KeptOut::new("its mechanism is not among those enabled")
+                    ..KeptOut::new("the SASL mechanism is not enabled")
                 })));
             }
         }
@@ -326,9 +328,9 @@ impl Login {
     ) -> Result<Result<Step, Refusal>, Closed> {
         let mut random = [0; peer_login::NONCE_BYTES];
         let filled = SystemRandom::new().fill(&mut random);
-        filled.map_err(|_| self.kept_out("there is no randomness"))?;
+        filled.map_err(|_| self.kept_out("the system random number generator failed"))?;
         let Stage::Tokens(tokens) = &mut self.stage else {
-            return Err(self.kept_out("it sent a token before a handshake"));
+            return Err(self.kept_out("received a SASL token before SaslHandshake"));
         };
         let mechanism = tokens.exchange.mechanism;
         if tokens
@@ -336,7 +338,7 @@ impl Login {
             .as_ref()
             .is_some_and(|before| before.mechanism != mechanism)
         {
-            return Err(self.kept_out("it came back by another mechanism"));
+            return Err(self.kept_out("the SASL mechanism changed during re-authentication"));
         }
         let image = node.metadata();
         let server_key = image
@@ -364,7 +366,7 @@ impl Login {
         {
             let (old, new) = (&before.is, &is.principal);
             stepped = Err(Refusal {
-                why: "it came back as somebody else",
+                why: "the principal changed during re-authentication",
                 told: Some(format!(
                     "Cannot change principals during re-authentication from {}.{}: {}.{}",
                     old.kind(),
@@ -379,7 +381,8 @@ impl Login {
         {
             tracing::warn!(
                 client = %from, software = self.software.as_deref().unwrap_or("unknown"),
-                "a client sends its SCRAM nonce twice, as librdkafka before 2.6.1 does; sasl.scram.doubled.nonce.allowed=false refuses it"
+                "client repeats its SCRAM nonce, as librdkafka did before 2.6.1; set sasl.scram.doubled.nonce.allowed=false to \
+                 reject such clients"
             );
         }
         Ok(stepped)
@@ -482,8 +485,8 @@ impl Login {
         if let Some(who) = &step.is {
             self.enter(who, false);
         }
-        let api =
-            api::find(SASL_AUTHENTICATE).ok_or_else(|| self.kept_out("there is no such API"))?;
+        let api = api::find(SASL_AUTHENTICATE)
+            .ok_or_else(|| self.kept_out("the SaslAuthenticate API is not available"))?;
         let mut answer = BytesMut::with_capacity(4 + step.answer.len());
         answer.put_u32(u32::try_from(step.answer.len()).unwrap_or(0));
         answer.put_slice(&step.answer);

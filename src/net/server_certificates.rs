@@ -30,7 +30,7 @@ fn authorities_of_the_system() -> Result<Vec<CertificateDer<'static>>, String> {
     let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
     let mut usual = OF_THE_SYSTEM.iter().map(PathBuf::from);
     let path = named.or_else(|| usual.find(|path| path.exists()));
-    let path = path.ok_or("this system has no authorities")?;
+    let path = path.ok_or("no system CA certificates were found")?;
     let read = std::fs::read(&path).map_err(|error| error.to_string());
     let read = read.and_then(|pem| read_pem(&pem, ""));
     let read = read.map_err(|why| format!("{}: {why}", path.display()))?;
@@ -69,7 +69,7 @@ impl Authorities {
         let checked = trusted.check_server(shown, above, now);
         checked.map_err(|why| match why {
             Unbelieved::Unknown if !self.has_store => {
-                "no authority of this system has signed it: ssl.truststore.location names others"
+                "the certificate is not signed by any of the system's CAs: set ssl.truststore.location to trust another CA"
                     .to_owned()
             }
             why => why.to_string(),
@@ -80,7 +80,7 @@ impl Authorities {
         let parsed = certificate::parse(shown);
         match parsed.is_some_and(|shown| is_of_host(&shown, host)) {
             true => Ok(()),
-            false => Err(format!("it is not of {host}")),
+            false => Err(format!("the certificate is not valid for host {host}")),
         }
     }
 }
@@ -113,7 +113,7 @@ impl<J: Judge> ServerCertVerifier for Judged<J> {
         judged
             .map(|()| ServerCertVerified::assertion())
             .map_err(|why| {
-                let why = format!("its certificate is not believed: {why}");
+                let why = format!("server certificate rejected: {why}");
                 let why: Box<dyn StdError + Send + Sync> = why.into();
                 Error::Other(OtherError(why.into()))
             })

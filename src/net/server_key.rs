@@ -48,7 +48,7 @@ fn contents(options: &BrokerOptions) -> Result<Contents, TlsError> {
         return read(STORE, path, Passwords { store, key });
     }
     let Some(inline) = text(&options.ssl_keystore_key) else {
-        return Err(error(STORE, "a listener with TLS needs it"));
+        return Err(error(STORE, "required for TLS"));
     };
     let chain = text(&options.ssl_keystore_certificate_chain).unwrap_or("");
     let pem = format!("{inline}\n{chain}");
@@ -58,8 +58,8 @@ fn contents(options: &BrokerOptions) -> Result<Contents, TlsError> {
 impl ServerKey {
     fn of(entry: KeyEntry) -> Result<Self, String> {
         let KeyEntry { alias, key, chain } = entry;
-        let own = chain.first().ok_or("its key has no certificate")?;
-        let known = certificate::parse(own).ok_or("its certificate cannot be read")?;
+        let own = chain.first().ok_or("the private key has no certificate")?;
+        let known = certificate::parse(own).ok_or("the certificate cannot be parsed")?;
         let key = key?;
         let above: Vec<_> = chain
             .iter()
@@ -69,7 +69,7 @@ impl ServerKey {
         let is_its_key = |other: &X509Certificate<'_>| signing_key(key.clone_key(), other).is_ok();
         let signs = signing_key(key.clone_key(), &known).map_err(|why| {
             match above.iter().any(is_its_key) {
-                true => "the certificate of its key has to come first, before those of authorities"
+                true => "the certificate for the private key must come first in the chain, before the CA certificates"
                     .to_owned(),
                 false => why,
             }
@@ -96,10 +96,8 @@ impl ServerKey {
     /// In words, when that has happened.
     fn ended(&self) -> String {
         match &self.ends_with {
-            Some(signer) => format!(
-                "the certificate of {signer}, which has signed that of this server, has ended"
-            ),
-            None => "its certificate has ended".to_owned(),
+            Some(signer) => format!("the certificate of the intermediate CA {signer} has expired"),
+            None => "the certificate has expired".to_owned(),
         }
     }
 
@@ -112,17 +110,17 @@ impl ServerKeys {
     pub(crate) fn of(options: &BrokerOptions) -> Result<Self, TlsError> {
         let mut entries = contents(options)?.into_keys();
         if entries.is_empty() {
-            return Err(error(STORE, "it holds no key of this server"));
+            return Err(error(STORE, "the key store contains no private key"));
         }
         if let Some(alias) = &options.ssl_keystore_alias {
             let names: Vec<String> = entries.iter().map(|entry| entry.alias.clone()).collect();
             entries.retain(|entry| entry.alias == alias.to_lowercase());
             if entries.is_empty() {
                 let names = match names.concat().is_empty() {
-                    true => "keys without names".to_owned(),
+                    true => "only keys without an alias".to_owned(),
                     false => names.join(", "),
                 };
-                let why = format!("{alias} is not in the key store, which has {names}");
+                let why = format!("{alias} is not in the key store, which contains {names}");
                 return Err(error("ssl.keystore.alias", why));
             }
         }
@@ -150,13 +148,13 @@ impl ServerKeys {
         }
         let mut notes: Vec<String> = unusable
             .iter()
-            .map(|why| format!("{STORE}: a key of it cannot be used: {why}"))
+            .map(|why| format!("{STORE}: ignoring an unusable key: {why}"))
             .collect();
         if all.len() > 1 {
             let names: Vec<&str> = shown.iter().map(|key| key.alias.as_str()).collect();
             let (count, names) = (all.len(), names.join(" and "));
             notes.push(format!(
-                "{STORE}: it has {count} keys, and clients are shown {names}, as by Apache Kafka"
+                "{STORE}: the key store has {count} keys; the broker presents {names} to clients, as Apache Kafka would"
             ));
         }
         for key in &shown {
@@ -168,7 +166,7 @@ impl ServerKeys {
             if let Some(newest) = newest.filter(|newest| newest.valid.0 > key.valid.0) {
                 let (old, new) = (&key.alias, &newest.alias);
                 notes.push(format!(
-                    "{STORE}: the certificate of {new} is newer than that of {old}, which clients are shown: ssl.keystore.alias={new} takes it"
+                    "{STORE}: the broker presents certificate {old}, although {new} is newer: set ssl.keystore.alias={new} to use the newer one"
                 ));
             }
         }
@@ -247,7 +245,7 @@ impl ServerKeys {
             let issuer = key.issuer();
             if named(&before, issuer) && !named(&own, issuer) {
                 let why = format!(
-                    "the certificate of {issuer}, which has signed that of this server, is missing behind it, and clients do not have it"
+                    "the certificate chain no longer includes the intermediate CA {issuer}, which clients need to verify the certificate"
                 );
                 return Err(error(STORE, why));
             }
@@ -267,14 +265,15 @@ impl ServerKeys {
             let subject = own.subject();
             if same.peek().is_none() {
                 let why = format!(
-                    "its certificate is of another subject ({subject}) than the one before; ssl.allow.dn.changes=true takes it"
+                    "the new certificate's subject ({subject}) differs from the previous one; set ssl.allow.dn.changes=true to allow this"
                 );
                 return Err(error(STORE, why));
             }
             let mut same = same.filter(|_| !options.ssl_allow_san_changes).peekable();
             if same.peek().is_some() && !same.any(|other| names::has_other_names_of(&own, other)) {
                 let why = format!(
-                    "its certificate ({subject}) lacks a subjectAltName of the one before; ssl.allow.san.changes=true takes it"
+                    "the new certificate ({subject}) lacks a subjectAltName that the previous one had; set \
+                     ssl.allow.san.changes=true to allow this"
                 );
                 return Err(error(STORE, why));
             }
@@ -290,7 +289,7 @@ impl ServerKeys {
             if is_valid(same.next().unwrap_or(&before.first)) {
                 let why = match own.valid.1 < now {
                     true => own.ended(),
-                    false => "its certificate is not valid yet".to_owned(),
+                    false => "the certificate is not valid yet".to_owned(),
                 };
                 return Err(error(STORE, why));
             }

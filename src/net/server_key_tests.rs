@@ -210,15 +210,15 @@ fn a_key_is_shown_that_is_named() {
         let columns: Vec<&str> = line.split('\t').collect();
         std::fs::write(&file, STANDARD.decode(columns[4]).unwrap()).unwrap();
         let mut options = options(&columns, file.to_str().unwrap());
-        let has_several =
-            ServerKeys::of(&options).is_ok_and(|keys| keys.notes.concat().contains("it has"));
+        let has_several = ServerKeys::of(&options)
+            .is_ok_and(|keys| keys.notes.concat().contains("the key store has"));
         if !has_several {
             continue;
         }
         several += 1;
         options.ssl_keystore_alias = Some("nobody".to_owned());
         let told = ServerKeys::of(&options).unwrap_err().to_string();
-        let (_, names) = told.split_once("which has ").unwrap();
+        let (_, names) = told.split_once("which contains ").unwrap();
         for name in names.split(", ") {
             options.ssl_keystore_alias = Some(name.to_uppercase());
             if let Ok(keys) = ServerKeys::of(&options) {
@@ -274,9 +274,10 @@ fn a_newer_key_is_told_of_and_can_be_named() {
     let chosen = ServerKeys::choose(keys.to_vec(), &[]).unwrap();
     assert_eq!(chosen.notes.len(), 2, "{:?}", chosen.notes);
     assert!(
-        chosen.notes[0].ends_with("it has 2 keys, and clients are shown old, as by Apache Kafka")
+        chosen.notes[0]
+            .ends_with("has 2 keys; the broker presents old to clients, as Apache Kafka would")
     );
-    assert!(chosen.notes[1].ends_with("ssl.keystore.alias=new takes it"));
+    assert!(chosen.notes[1].ends_with("ssl.keystore.alias=new to use the newer one"));
     assert!(
         ServerKeys::choose(keys[1..].to_vec(), &[])
             .unwrap()

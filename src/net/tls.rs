@@ -197,18 +197,21 @@ tokio::task_local! {
 /// A client's certificate is not taken in the handshake that this is called in.
 pub(super) fn note_refused(shown: &CertificateDer<'_>, why: Unbelieved) {
     let shown = certificate::parse(shown);
-    let told = |name: Option<String>| kept_out::shown(name.as_deref().unwrap_or("without a name"));
+    let told = |name: Option<String>| kept_out::shown(name.as_deref().unwrap_or("unnamed"));
     let issuer = shown.as_ref().map(|shown| shown.issuer().as_raw());
     let name = shown.as_ref().map(|shown| shown.subject().as_raw());
     let name = told(name.and_then(subject::name));
     // A client that leaves an authority out that is between looks like a stranger otherwise.
     let why = match why {
-        Unbelieved::Unknown => format!("{why}; {} has", told(issuer.and_then(subject::name))),
+        Unbelieved::Unknown => format!(
+            "{why}; its issuer is {}",
+            told(issuer.and_then(subject::name))
+        ),
         why => why.to_string(),
     };
     // Other brokers are asked outside of a handshake whether they would get in.
-    let _ =
-        REFUSED.try_with(|refused| refused.set(Some(format!("its certificate ({name}): {why}"))));
+    let _ = REFUSED
+        .try_with(|refused| refused.set(Some(format!("rejected certificate ({name}): {why}"))));
 }
 
 /// Why a handshake failed, in plain words where there are some.
@@ -216,7 +219,7 @@ pub(super) fn explained(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     let why = match cause {
         Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
-            "the other side does not speak TLS".to_owned()
+            "the remote end is not using TLS".to_owned()
         }
         Some(rustls::Error::Other(why)) => why.to_string(),
         _ => return error,
@@ -283,9 +286,10 @@ fn client_certificates(
     if trusted.is_empty() {
         let why = match options.ssl_truststore_location {
             Some(_) => {
-                "ssl.client.auth needs an authority to believe, and none is found in it: it has to be PKCS#12, JKS, or PEM with BEGIN CERTIFICATE"
+                "ssl.client.auth requires a trusted CA certificate, but the file contains none: it must be PKCS#12, JKS, or PEM \
+                 with BEGIN CERTIFICATE"
             }
-            None => "ssl.client.auth needs an authority to believe",
+            None => "ssl.client.auth requires a trusted CA certificate",
         };
         return Err(error(TRUST_STORE, why));
     }
@@ -305,7 +309,7 @@ pub(super) fn versions(
     options: &BrokerOptions,
 ) -> Result<Vec<&'static SupportedProtocolVersion>, TlsError> {
     let refused = |names: &str| {
-        let why = format!("{names} is none of TLSv1.2, TLSv1.3");
+        let why = format!("{names} is not supported; use TLSv1.2 or TLSv1.3");
         error("ssl.enabled.protocols", why)
     };
     let mut versions = Vec::new();
@@ -342,7 +346,9 @@ pub(super) fn provider(options: &BrokerOptions) -> Result<CryptoProvider, TlsErr
     match provider.cipher_suites.is_empty() {
         true => Err(error(
             "ssl.cipher.suites",
-            format!("none of them can be had; there are {known}"),
+            format!(
+                "none of the listed cipher suites is supported; the supported suites are {known}"
+            ),
         )),
         false => Ok(provider),
     }
@@ -404,7 +410,8 @@ fn missing_authority(options: &BrokerOptions, keys: &ServerKeys) -> Option<Strin
         known.any(|one| certificate::parse(one).is_some_and(|one| one.subject() == issuer));
     (!is_known).then(|| {
         format!(
-            "its certificate is signed by {issuer}, whose own is neither behind it nor in {TRUST_STORE}: clients that do not have that one stay away"
+            "the certificate of the issuing CA {issuer} is neither in the chain nor in {TRUST_STORE}; clients that do not have it \
+             will fail to connect"
         )
     })
 }
@@ -415,7 +422,7 @@ fn refused_broker(believed: &ClientCertificates, keys: &ServerKeys) -> Option<St
     let (own, above) = key.cert.split_first()?;
     let why = believed.check(own, above, UnixTime::now()).err()?;
     Some(format!(
-        "brokers show this certificate to each other, and ssl.client.auth keeps it out: {why}"
+        "brokers present this certificate to each other, but client authentication (ssl.client.auth) would reject it: {why}"
     ))
 }
 

@@ -68,20 +68,17 @@ fn pem_comes_from_a_file_or_from_the_options() {
         ("ssl.client.auth", "requested"),
     ];
     assert_eq!(told(&both), "ok");
-    assert_eq!(
-        told(&[]),
-        "ssl.keystore.location: a listener with TLS needs it"
-    );
+    assert_eq!(told(&[]), "ssl.keystore.location: required for TLS");
     assert_eq!(
         told(&[
             ("ssl.keystore.location", &store),
             ("ssl.client.auth", "required")
         ]),
-        "ssl.truststore.location: ssl.client.auth needs an authority to believe"
+        "ssl.truststore.location: ssl.client.auth requires a trusted CA certificate"
     );
     assert_eq!(
         told(&[("ssl.keystore.location", &roots)]),
-        "ssl.keystore.location: it holds no key of this server"
+        "ssl.keystore.location: the key store contains no private key"
     );
     let missing = told(&[("ssl.keystore.location", "/nowhere")]);
     assert!(
@@ -94,7 +91,7 @@ fn pem_comes_from_a_file_or_from_the_options() {
         ("ssl.keystore.password", "hush"),
     ]);
     assert!(
-        noise.contains("none of PEM, PKCS#12 and JKS") && !noise.contains("hush"),
+        noise.contains("not a PEM, PKCS#12 or JKS file") && !noise.contains("hush"),
         "{noise}"
     );
     assert_eq!(
@@ -102,7 +99,7 @@ fn pem_comes_from_a_file_or_from_the_options() {
             ("ssl.keystore.location", &store),
             ("ssl.enabled.protocols", "SSLv3")
         ]),
-        "ssl.enabled.protocols: SSLv3 is none of TLSv1.2, TLSv1.3"
+        "ssl.enabled.protocols: SSLv3 is not supported; use TLSv1.2 or TLSv1.3"
     );
     let old = [
         ("ssl.keystore.location", store.as_str()),
@@ -119,7 +116,7 @@ fn pem_comes_from_a_file_or_from_the_options() {
     assert_eq!(suites(&format!("{old},TLS_AES_256_GCM_SHA384")), "ok");
     let refused = suites(old);
     assert!(
-        refused.starts_with("ssl.cipher.suites: none of them can be had"),
+        refused.starts_with("ssl.cipher.suites: none of the listed cipher suites is supported"),
         "{refused}"
     );
 }
@@ -138,7 +135,7 @@ fn pem_may_be_in_one_line_and_no_key_is_in_an_error() {
     assert_eq!(inline(&in_one(&key), &certificate), "ok");
     let endless = in_one(&key).replace("-----END", "");
     let told = inline(&endless, "");
-    assert_eq!(told, "ssl.keystore.key: a section of it has no end");
+    assert_eq!(told, "ssl.keystore.key: a PEM section has no END line");
     let (_, _, other) = pem();
     let told = inline(&other, &certificate);
     assert_eq!(
@@ -200,7 +197,7 @@ fn a_certificate_that_keeps_clients_away_replaces_none_that_serves_them() {
     let good = tls.certificates();
     write_new("localhost", 2002, 2021);
     let told = tls.refresh(options()).unwrap_err().to_string();
-    assert_eq!(told, "ssl.keystore.location: its certificate has ended");
+    assert_eq!(told, "ssl.keystore.location: the certificate has expired");
     assert!(!tls.refresh(options()).unwrap(), "it is not tried again");
     write_new("localhost", 2803, 2900);
     let told = tls.refresh(options()).unwrap_err().to_string();
@@ -239,7 +236,7 @@ fn a_certificate_ends_with_the_authority_between_it_and_the_root() {
         tls.expires(),
         rcgen::date_time_ymd(2900, 1, 1).unix_timestamp()
     );
-    let ended = "the certificate of CN=between, which has signed that of this server, has ended";
+    let ended = "the certificate of the intermediate CA CN=between has expired";
     write(
         dir.path(),
         "server.pem",
@@ -252,7 +249,7 @@ fn a_certificate_ends_with_the_authority_between_it_and_the_root() {
     let [key, own, above] = chain(2900);
     write(dir.path(), "server.pem", &[key, above, own].concat());
     let refused = told(&[("ssl.keystore.location", &store)]);
-    assert!(refused.contains("has to come first"), "{refused}");
+    assert!(refused.contains("must come first"), "{refused}");
 }
 
 /// What other brokers would be told is said before one of them comes.
@@ -288,11 +285,11 @@ fn a_certificate_that_keeps_brokers_out_is_refused() {
     assert_eq!(told((&of_any, &roots), Visitors::Brokers), Ok(0));
     for (store, roots, why) in [
         (&of_servers, &roots_of_servers, "extendedKeyUsage"),
-        (&of_any, &roots_of_servers, "no authority"),
+        (&of_any, &roots_of_servers, "not signed by any CA"),
     ] {
         let refused = told((store, roots), Visitors::Brokers).unwrap_err();
         assert!(
-            refused.contains("brokers show") && refused.contains(why),
+            refused.contains("brokers present") && refused.contains(why),
             "{refused}"
         );
         assert_eq!(told((store, roots), Visitors::PerhapsBrokers), Ok(1));
@@ -370,10 +367,7 @@ fn an_authority_that_clients_are_not_shown_is_named() {
     };
     let elsewhere = elsewhere.pem();
     let note = notes(&certificate, &[&elsewhere]);
-    assert!(
-        note.contains("whose own is neither behind it nor in"),
-        "{note}"
-    );
+    assert!(note.contains("is neither in the chain nor in"), "{note}");
     assert_eq!(notes(&certificate, &[&root]), "");
     assert_eq!(notes(&format!("{certificate}{root}"), &[&elsewhere]), "");
     // It may be of an authority that every client has.
@@ -395,8 +389,10 @@ fn the_log_hears_who_has_signed_the_certificate_of_a_stranger() {
     };
     let of_stranger = told(Unbelieved::Unknown);
     assert!(
-        of_stranger.ends_with("has signed it; CN=rcgen self signed cert has"),
+        of_stranger.ends_with(
+            "any CA in ssl.truststore.location; its issuer is CN=rcgen self signed cert"
+        ),
         "{of_stranger}"
     );
-    assert!(told(Unbelieved::Ended).ends_with("it has ended"));
+    assert!(told(Unbelieved::Ended).ends_with("the certificate has expired"));
 }

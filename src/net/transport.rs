@@ -145,7 +145,9 @@ fn send_some(stream: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {
 fn send_file(stream: &TcpStream, sending: &mut Sending) -> io::Result<usize> {
     let range = sending.range();
     let Some(fd) = range.file.fd() else {
-        return Err(io::Error::other("a file without a descriptor was queued"));
+        return Err(io::Error::other(
+            "cannot send a queued file: it has no file descriptor",
+        ));
     };
     let mut position = range.position;
     let sent = rustix::fs::sendfile(stream, fd, Some(&mut position), sending.ready_len())

@@ -21,30 +21,33 @@ use super::signature::{self, Signed};
 /// Why a certificate is not believed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unbelieved {
-    #[error("it cannot be read")]
+    #[error("the certificate cannot be parsed")]
     Unreadable,
-    #[error("its key is of a kind that is not known here, or has below 1024 bits")]
+    #[error("the certificate's key is of an unsupported type or is shorter than 1024 bits")]
     Key,
-    #[error("no authority of ssl.truststore.location has signed it")]
+    #[error("the certificate is not signed by any CA in ssl.truststore.location")]
     Unknown,
-    #[error("it is not valid yet")]
+    #[error("the certificate is not valid yet")]
     Early,
-    #[error("it has ended")]
+    #[error("the certificate has expired")]
     Ended,
-    #[error("it may not be used by a client: its keyUsage or extendedKeyUsage says so")]
+    #[error("the certificate's keyUsage or extendedKeyUsage does not allow client authentication")]
     OtherUse,
-    #[error("it may not be used by a server: its extendedKeyUsage says so")]
+    #[error("the certificate's extendedKeyUsage does not allow server authentication")]
     NotOfServers,
-    #[error("one of those above it may not sign certificates, or not so many below it")]
+    #[error(
+        "an issuer in the chain is not allowed to sign certificates, or its path length constraint is exceeded"
+    )]
     NoAuthority,
-    #[error("it has a critical extension that is not known here, or one twice")]
+    #[error("the certificate has an unsupported critical extension or a duplicate extension")]
     Extension,
-    #[error("one of those above it may not give it its name")]
+    #[error("the certificate violates an issuer's name constraints")]
     Name,
-    #[error("it lacks a policy that one of those above it asks for")]
+    #[error("the certificate lacks a policy that an issuer requires")]
     Policy,
     #[error(
-        "it, or one above it, has an RSA key below 2048 bits or is signed by SHA-1: ssl.weak.certificates.allowed=true takes it"
+        "a certificate in the chain has an RSA key shorter than 2048 bits or a SHA-1 signature: set \
+         ssl.weak.certificates.allowed=true to accept it"
     )]
     Weak,
 }

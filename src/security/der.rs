@@ -22,7 +22,10 @@ pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Reader<'a> {
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], String> {
-        let (taken, rest) = self.0.split_at_checked(len).ok_or("it ends too early")?;
+        let (taken, rest) = self
+            .0
+            .split_at_checked(len)
+            .ok_or("the data is truncated")?;
         self.0 = rest;
         Ok(taken)
     }
@@ -45,14 +48,14 @@ impl<'a> Reader<'a> {
         let len = before.len() - self.0.len();
         before
             .get(..len)
-            .ok_or_else(|| "it ends too early".to_owned())
+            .ok_or_else(|| "the data is truncated".to_owned())
     }
 
     /// What is in the next element of DER.
     pub(crate) fn der(&mut self) -> Result<&'a [u8], String> {
         self.take(1)?;
         let len = match self.number(1)? {
-            long if long > 0x84 => return Err("it has a length that cannot be".to_owned()),
+            long if long > 0x84 => return Err("invalid DER length".to_owned()),
             long if long > 0x80 => self.number(long - 0x80)?,
             short => short,
         };

@@ -19,7 +19,7 @@ pub struct FirstUser {
     pub credential: ScramCredential,
 }
 
-const FORM: &str = "a user is written SCRAM-SHA-256=[name=…,password=…]";
+const FORM: &str = "expected a user in the form SCRAM-SHA-256=[name=…,password=…]";
 const KEYS: [&str; 5] = ["name", "password", "iterations", "salt", "saltedpassword"];
 
 pub fn parse(text: &str, mut new_salt: impl FnMut() -> Vec<u8>) -> Result<Vec<FirstUser>, String> {
@@ -28,7 +28,7 @@ pub fn parse(text: &str, mut new_salt: impl FnMut() -> Vec<u8>) -> Result<Vec<Fi
     while !rest.is_empty() {
         let (mechanism, behind) = rest.split_once('=').ok_or(FORM)?;
         let mechanism = ScramMechanism::named(mechanism)
-            .ok_or("a user's mechanism is SCRAM-SHA-256 or SCRAM-SHA-512")?;
+            .ok_or("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512")?;
         let behind = behind.strip_prefix('[').ok_or(FORM)?;
         let (user, next) = up_to_the_end(behind).ok_or(FORM)?;
         users.push(first_user(mechanism, user, &mut new_salt)?);
@@ -54,10 +54,13 @@ fn pairs(text: &str) -> Result<BTreeMap<&str, &str>, String> {
     // Commas at the end are read over, as Java does.
     for pair in text.trim_end_matches(',').split(',') {
         let (key, value) = pair.split_once('=').ok_or(
-            "a part of a user is written key=value, and no password has a comma in it: kafka-configs.sh sets such a one",
+            "each attribute must have the form key=value; to set a password that contains a comma, use kafka-configs.sh",
         )?;
         if !KEYS.contains(&key) {
-            return Err(format!("a user has {}, and nothing else", KEYS.join(", ")));
+            return Err(format!(
+                "unknown attribute; the valid attributes are {}",
+                KEYS.join(", ")
+            ));
         }
         let quoted = value
             .strip_prefix('"')
@@ -82,7 +85,7 @@ fn first_user(
     let times = u32::try_from(iterations).ok().and_then(NonZeroU32::new);
     let times = times.filter(|_| (MIN_ITERATIONS..=MAX_ITERATIONS).contains(&iterations));
     let times = times.ok_or_else(|| {
-        format!("the iterations of {name} are not between {MIN_ITERATIONS} and {MAX_ITERATIONS}")
+        format!("iterations for user {name} must be between {MIN_ITERATIONS} and {MAX_ITERATIONS}")
     })?;
     let config =
         GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
@@ -91,19 +94,19 @@ fn first_user(
         let value = given.get(key).map(|value| base64.decode(value));
         value
             .transpose()
-            .map_err(|_| format!("the {key} of {name} is not base64"))
+            .map_err(|_| format!("the {key} of user {name} is not valid base64"))
     };
     let salt = decoded("salt")?;
     let (salted, salt) = match given.get("password") {
-        Some(&"") => return Err(format!("the password of {name} is empty")),
+        Some(&"") => return Err(format!("the password of user {name} is empty")),
         Some(password) => {
             let salt = salt.unwrap_or_else(new_salt);
             (mechanism.salted_password(password, &salt, times), salt)
         }
         None => (
             decoded("saltedpassword")?
-                .ok_or_else(|| format!("{name} needs a password or a saltedpassword"))?,
-            salt.ok_or("a saltedpassword needs its salt")?,
+                .ok_or_else(|| format!("user {name} needs a password or a saltedpassword"))?,
+            salt.ok_or("saltedpassword requires salt")?,
         ),
     };
     Ok(FirstUser {

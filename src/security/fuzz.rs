@@ -126,7 +126,10 @@ pub fn tokens(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     if let Ok(token) = Token::parse(&text) {
         let signed = token.check(Some(&KeySet::default()), &rules(), 0);
-        assert!(signed.is_err(), "nobody signed it");
+        assert!(
+            signed.is_err(),
+            "accepted a token that no trusted key signed"
+        );
         // Unsecured ones may be good.
         let _ = token.check(None, &rules(), 0);
     }

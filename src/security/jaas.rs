@@ -21,7 +21,7 @@ impl PlainUsers {
         let module = LoginModule::parse(text)?;
         if module.class != PLAIN_MODULE {
             return Err(
-                "it must begin with org.apache.kafka.common.security.plain.PlainLoginModule",
+                "the value must begin with org.apache.kafka.common.security.plain.PlainLoginModule",
             );
         }
         let users = module.options.into_iter().filter_map(|(name, password)| {

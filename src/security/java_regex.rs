@@ -48,7 +48,7 @@ impl JavaRegex {
         let mut translator = Translator::new(pattern);
         translator.alternatives()?;
         if translator.next().is_some() {
-            return Err("a ) too many".to_owned());
+            return Err("unmatched )".to_owned());
         }
         let compile = |pattern: &str| {
             let built = RegexBuilder::new(pattern)
@@ -255,7 +255,7 @@ impl Translator {
     fn expect(&mut self, c: char) -> Result<(), String> {
         match self.takes(c) {
             true => Ok(()),
-            false => Err(format!("a {c} is missing")),
+            false => Err(format!("missing {c}")),
         }
     }
 
@@ -338,7 +338,7 @@ impl Translator {
                 }
                 Some(',') if is_known && !times.contains(',') => times.push(','),
                 Some('}') if is_known => break,
-                _ => return Err("a { that is no number of times".to_owned()),
+                _ => return Err("invalid repetition count after {".to_owned()),
             }
         }
         times.push('}');
@@ -357,7 +357,7 @@ impl Translator {
                 self.push_class(&class);
             }
             '\\' => return self.escape(),
-            '*' | '+' | '?' | '{' => return Err(format!("a {c} with nothing before it")),
+            '*' | '+' | '?' | '{' => return Err(format!("nothing to repeat before {c}")),
             '.' if self.flags.dot_all => self.out.push_str("(?s:.)"),
             '.' => self.out.push_str(&format!("[^{line_breaks}]")),
             '^' => {
@@ -442,7 +442,7 @@ impl Translator {
                     self.groups += 1;
                     self.out.push('(');
                     if self.names.insert(name.clone(), self.groups).is_some() {
-                        return Err(format!("two groups are called {name}"));
+                        return Err(format!("duplicate group name {name}"));
                     }
                 }
             }
@@ -476,7 +476,7 @@ impl Translator {
         self.expect('>')?;
         match name.starts_with(|c: char| c.is_ascii_alphabetic()) {
             true => Ok(name),
-            false => Err("a group's name begins with a letter".to_owned()),
+            false => Err("a group name must begin with a letter".to_owned()),
         }
     }
 
@@ -495,7 +495,7 @@ impl Translator {
                 's' => &mut flags.dot_all,
                 'd' => &mut flags.unix_lines,
                 'x' => &mut flags.comments,
-                _ => return Err(format!("the flag {c} cannot be had")),
+                _ => return Err(format!("the flag {c} is not supported")),
             };
             *flag = is_on;
         }
@@ -530,7 +530,8 @@ impl Translator {
                 self.expect('<')?;
                 let name = self.name()?;
                 let group = self.names.get(&name);
-                let group = group.ok_or_else(|| format!("no group {name} stands before"))?;
+                let group =
+                    group.ok_or_else(|| format!("back reference to undefined group {name}"))?;
                 self.out.push_str(&format!(r"(?:\{group})"));
                 return Ok(Atom::Text);
             }
@@ -557,7 +558,7 @@ impl Translator {
             self.next();
         }
         if group > self.groups {
-            return Err(format!("no group {group} stands before"));
+            return Err(format!("back reference to undefined group {group}"));
         }
         self.out.push_str(&format!(r"(?:\{group})"));
         Ok(Atom::Text)

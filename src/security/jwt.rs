@@ -83,9 +83,9 @@ impl KeySet {
     /// Keys of kinds that are not known here are left out, as are those for encryption. None may be left: then no token is signed
     /// by a key that is believed.
     pub fn parse(json: &str) -> Result<Self, &'static str> {
-        let set: Value = serde_json::from_str(json).map_err(|_| "it is not JSON")?;
+        let set: Value = serde_json::from_str(json).map_err(|_| "the key set is not valid JSON")?;
         let keys = set.get("keys").and_then(Value::as_array);
-        let keys = keys.ok_or("it has no keys")?.iter();
+        let keys = keys.ok_or("the key set has no keys array")?.iter();
         let known = keys.filter_map(|key| Key::parse(key.as_object()?));
         Ok(Self(known.collect()))
     }
@@ -238,7 +238,7 @@ impl<'de> Deserialize<'de> for Distinct {
                 let mut object = Map::new();
                 while let Some((name, value)) = pairs.next_entry::<String, Value>()? {
                     if object.insert(name, value).is_some() {
-                        return Err(A::Error::custom("a name comes twice"));
+                        return Err(A::Error::custom("duplicate field name"));
                     }
                 }
                 Ok(Distinct(object))
@@ -249,7 +249,7 @@ impl<'de> Deserialize<'de> for Distinct {
 }
 
 fn json(part: &str) -> Result<Map<String, Value>, Refused> {
-    const REFUSED: Refused = "its token is no JSON Web Token";
+    const REFUSED: Refused = "the token is not a valid JSON Web Token";
     let bytes = decode(part).ok_or(REFUSED)?;
     let read = serde_json::from_slice(&bytes);
     read.map(|Distinct(object)| object).map_err(|_| REFUSED)
@@ -264,7 +264,7 @@ fn is_text(object: &Map<String, Value>, name: &str) -> bool {
 
 impl<'a> Token<'a> {
     pub fn parse(token: &'a str) -> Result<Self, Refused> {
-        const REFUSED: Refused = "its token is no signed JSON Web Token";
+        const REFUSED: Refused = "the token is not a signed JSON Web Token";
         let (said, signature) = token.trim().rsplit_once('.').ok_or(REFUSED)?;
         let (header, claims) = said.split_once('.').ok_or(REFUSED)?;
         let header = json(header)?;
@@ -274,10 +274,10 @@ impl<'a> Token<'a> {
             .is_some_and(|asked| *asked != Value::Array(vec![]));
         let is_plain = header.get("b64") == Some(&Value::Bool(false));
         if asked || is_plain || !is_text(&header, "kid") {
-            return Err("its token asks for extensions that are not there");
+            return Err("the token's header has unsupported extensions or an invalid kid");
         }
         if text(&header, "cty").is_some_and(|of| of.eq_ignore_ascii_case("JWT")) {
-            return Err("its token holds another token, and no claims");
+            return Err("nested tokens are not supported");
         }
         Ok(Self {
             header: Header {
@@ -310,24 +310,30 @@ impl<'a> Token<'a> {
     ) -> Result<Bearer, Refused> {
         match keys {
             None if self.header.algorithm == "none" && self.signature.is_empty() => {}
-            None => return Err("its token is signed, and only unsecured ones are taken"),
+            None => {
+                return Err("the token is signed, but this listener accepts only unsecured tokens");
+            }
             Some(keys) if keys.verifies(&self.header, self.said.as_bytes(), &self.signature) => {}
-            Some(_) => return Err("its token is not signed by a key that is believed"),
+            Some(_) => return Err("the token is not signed by a trusted key"),
         }
         self.check_times(rules, now_ms)?;
         if !self.is_for(&rules.audience) {
-            return Err("its token is for another audience");
+            return Err("the token's audience (aud) does not match");
         }
         if rules.issuer.is_some() && text(&self.claims, "iss") != rules.issuer.as_deref() {
-            return Err("its token is of another issuer");
+            return Err("the token's issuer (iss) does not match");
         }
         if rules.is_signed && !(self.has_scope(&rules.scope) && is_text(&self.claims, "jti")) {
-            return Err("its token has an empty scope, one twice, or an id that is no text");
+            return Err(
+                "the token has an empty or duplicate scope, or its id (jti) is not a string",
+            );
         }
         let name = self.claimed(rules);
         Ok(Bearer {
-            name: name.ok_or("its token names nobody")?.to_owned(),
-            ends_ms: self.time_ms("exp")?.ok_or("its token never ends")?,
+            name: name.ok_or("the token has no subject claim")?.to_owned(),
+            ends_ms: self
+                .time_ms("exp")?
+                .ok_or("the token has no expiration time (exp)")?,
         })
     }
 
@@ -338,7 +344,7 @@ impl<'a> Token<'a> {
             None | Some(Value::Null) => Ok(None),
             Some(value) => match value.as_f64() {
                 Some(seconds) if seconds.abs() < LATEST => Ok(Some(seconds as i64 * 1000)),
-                _ => Err("its token says a time that is none"),
+                _ => Err("the token contains an invalid timestamp"),
             },
         }
     }
@@ -346,21 +352,25 @@ impl<'a> Token<'a> {
     /// As Kafka's broker judges them: when a token was issued may lie ahead, but not behind its end.
     fn check_times(&self, rules: &Rules, now_ms: i64) -> Result<(), Refused> {
         let skew = rules.skew_ms;
-        let ends = self.time_ms("exp")?.ok_or("its token never ends")?;
+        let ends = self
+            .time_ms("exp")?
+            .ok_or("the token has no expiration time (exp)")?;
         if ends.saturating_add(skew) <= now_ms {
-            return Err("its token has expired");
+            return Err("the token has expired");
         }
         let begins = self.time_ms("nbf")?.unwrap_or(i64::MIN);
         if begins.saturating_sub(skew) > now_ms {
-            return Err("its token is not valid yet");
+            return Err("the token is not valid yet");
         }
         match self.time_ms("iat")? {
-            None if rules.is_signed => Err("its token does not say when it was issued"),
+            None if rules.is_signed => Err("the token has no issue time (iat)"),
             Some(issued) if !rules.is_signed && issued.saturating_sub(skew) > now_ms => {
-                Err("its token is of the future")
+                Err("the token's issue time (iat) is in the future")
             }
-            Some(issued) if issued > ends => Err("its token ended before it was issued"),
-            Some(..0) => Err("its token is older than time"),
+            Some(issued) if issued > ends => {
+                Err("the token's expiration time (exp) is before its issue time (iat)")
+            }
+            Some(..0) => Err("the token's issue time (iat) is negative"),
             _ => Ok(()),
         }
     }

@@ -76,7 +76,9 @@ pub fn doubts(text: &str) -> Vec<String> {
         return Vec::new();
     };
     if grammar.rules(text).next().is_none() {
-        return vec!["there is no rule, so that nobody gets in by a certificate".to_owned()];
+        return vec![
+            "no rules are defined, so no client can authenticate with a certificate".to_owned(),
+        ];
     }
     let doubts = grammar.rules(text).filter_map(|rule| {
         let told = grammar.read(rule).ok()?.doubt()?;
@@ -102,19 +104,19 @@ impl Rule {
                 .is_ok_and(|text| !text.is_empty());
         match pattern.is_used_by(replacement) {
             Ok(_) if is_twice => Some(
-                "fits the empty end of a name, too, and writes its replacement twice: begin it with ^",
+                "also matches the empty string at the end of a name, so the replacement appears twice: start the pattern with ^",
             ),
-            Err(Unusable) => {
-                Some("keeps out whomever it fits: its replacement names a group that is not there")
-            }
+            Err(Unusable) => Some(
+                "rejects every client it matches: the replacement refers to a group that does not exist",
+            ),
             Ok(true) => None,
-            Ok(false) if replacement.is_empty() => {
-                Some("gives whomever it fits an empty name: is there a $1 missing?")
-            }
+            Ok(false) if replacement.is_empty() => Some(
+                "maps every matching client to an empty name: is $1 missing from the replacement?",
+            ),
             // A pattern without groups is for one user.
-            Ok(false) if pattern.groups() > 0 => {
-                Some("makes one user of all whom it fits: is there a $1 missing?")
-            }
+            Ok(false) if pattern.groups() > 0 => Some(
+                "maps all matching clients to the same user: is $1 missing from the replacement?",
+            ),
             Ok(false) => None,
         }
     }
@@ -235,13 +237,13 @@ mod tests {
             ("RULE:^CN=ann,.*$/admin/", ""),
             ("RULE:(.*)/$1/L", ""),
             ("RULE:^.*$/admin/", ""),
-            ("RULE:.*/admin/", "begin it with ^"),
-            ("RULE:(.*)/$1@x/", "begin it with ^"),
+            ("RULE:.*/admin/", "start the pattern with ^"),
+            ("RULE:(.*)/$1@x/", "start the pattern with ^"),
             ("RULE:^.*CN=([^,]+)$//L", "an empty name"),
-            ("RULE:^CN=(.*?),.*$/user/,DEFAULT", "makes one user"),
-            (r"RULE:^CN=(.*?),.*$/\$1/", "makes one user"),
-            ("RULE:^CN=.*$/$1/", "keeps out"),
-            ("", "there is no rule"),
+            ("RULE:^CN=(.*?),.*$/user/,DEFAULT", "to the same user"),
+            (r"RULE:^CN=(.*?),.*$/\$1/", "to the same user"),
+            ("RULE:^CN=.*$/$1/", "rejects every client"),
+            ("", "no rules are defined"),
         ] {
             let doubts = doubts(rules);
             assert_eq!(doubts.len(), usize::from(!told.is_empty()), "{doubts:?}");

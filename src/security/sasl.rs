@@ -82,11 +82,12 @@ pub struct Refusal {
     pub told: Option<String>,
 }
 
-const NO_HELLO: Refusal = Refusal::quiet("it does not open as a server does");
-const NO_SERVER: Refusal = Refusal::quiet("it is no server of this cluster");
+const NO_HELLO: Refusal = Refusal::quiet("malformed first message for inter-broker authentication");
+const NO_SERVER: Refusal = Refusal::quiet("the peer is not a node of this cluster");
 /// Its metadata lacks the key of this server's process, or it is somebody who has read a disk.
-pub const SHOWS_OLD_KEY: Refusal =
-    Refusal::quiet("it shows the key of earlier releases, and servers here have their own");
+pub const SHOWS_OLD_KEY: Refusal = Refusal::quiet(
+    "the peer used the shared key of earlier releases, but both nodes have their own keys",
+);
 
 impl Refusal {
     const fn quiet(why: &'static str) -> Self {
@@ -196,8 +197,10 @@ impl Login {
                 let Some(first) = ClientFirst::parse(token) else {
                     self.claimed = foreign_name(token);
                     return Err(Refusal::quiet(match self.claimed {
-                        Some(_) => "its user name has letters outside ASCII, which SCRAM refuses",
-                        None => "its first message is none of SCRAM's",
+                        Some(_) => {
+                            "the user name contains non-ASCII characters, which SCRAM does not accept"
+                        }
+                        None => "malformed SCRAM client-first message",
                     }));
                 };
                 self.claimed = Some(first.user.clone());
@@ -210,12 +213,12 @@ impl Login {
                 let proven = checked.map_err(|error| {
                     Refusal::quiet(match error {
                         super::scram::ProofError::Malformed => {
-                            "its last message is none of SCRAM's"
+                            "malformed SCRAM client-final message"
                         }
                         super::scram::ProofError::Nonce => {
-                            "its SCRAM nonce is not the one it began with"
+                            "the SCRAM nonce does not match the first message"
                         }
-                        super::scram::ProofError::Wrong => "its password is wrong",
+                        super::scram::ProofError::Wrong => "the password is wrong",
                     })
                 })?;
                 Ok(Step {
@@ -226,9 +229,11 @@ impl Login {
             (Mechanism::OauthBearer, State::First) => {
                 let response = ClientResponse::parse(token);
                 let response =
-                    response.ok_or(Refusal::quiet("its first message is none of OAUTHBEARER's"))?;
+                    response.ok_or(Refusal::quiet("malformed OAUTHBEARER initial response"))?;
                 let bearers = accounts.bearers();
-                let bearers = bearers.ok_or(Refusal::quiet("nobody judges tokens here"))?;
+                let bearers = bearers.ok_or(Refusal::quiet(
+                    "OAUTHBEARER is not configured on this listener",
+                ))?;
                 self.claimed = bearers.claimed(response.token);
                 match bearers.check(response.token) {
                     Ok(bearer) => {
@@ -251,7 +256,9 @@ impl Login {
             }),
             (Mechanism::ServerKey, State::First) => {
                 let end = accounts.end();
-                let end = end.ok_or(Refusal::quiet("this server has no key of its own"))?;
+                let end = end.ok_or(Refusal::quiet(
+                    "this node has no key for inter-broker authentication",
+                ))?;
                 let answered = end.answer(token, random, |node| accounts.key_of(node));
                 let (answer, awaited) = answered.ok_or(NO_HELLO)?;
                 self.state = awaited.map_or(State::First, State::ServerSignature);
@@ -277,7 +284,9 @@ impl Login {
                 }
                 Ok(Step::done(Vec::new(), Principal::from(server)))
             }
-            (_, State::Over) => Err(Refusal::quiet("its login was over")),
+            (_, State::Over) => Err(Refusal::quiet(
+                "received a SASL token after the exchange had finished",
+            )),
         }
     }
 }
@@ -289,7 +298,7 @@ fn plain(token: &[u8], users: &PlainUsers, claimed: &mut Option<String>) -> Resu
     let &[acts_for, user, password] = parts.as_slice() else {
         let count = parts.len();
         return Err(Refusal {
-            why: "its message is none of PLAIN's",
+            why: "malformed PLAIN message",
             told: Some(format!(
                 "Invalid SASL/PLAIN response: expected 3 tokens, got {count}"
             )),
@@ -326,15 +335,17 @@ fn scram(
 ) -> Result<(String, Identity, AwaitedProof), Refusal> {
     let (is, credential) = if first.is_token {
         let token = accounts.token(&first.user);
-        let token = token.ok_or(Refusal::quiet("there is no delegation token of this id"))?;
+        let token = token.ok_or(Refusal::quiet("unknown delegation token id"))?;
         if token.is_expired(accounts.now_ms()) {
             return Err(Refusal::quiet(
-                "its delegation token has expired by this server's clock",
+                "the delegation token has expired according to this broker's clock",
             ));
         }
         let owner = token.owner.user();
         let is = Identity {
-            principal: owner.ok_or(Refusal::quiet("its delegation token is of no user"))?,
+            principal: owner.ok_or(Refusal::quiet(
+                "the delegation token's owner is not a User principal",
+            ))?,
             ends_ms: Some(token.expires_ms),
             by_token: true,
         };
@@ -343,10 +354,12 @@ fn scram(
         let is = Principal::user(&first.user).into();
         (is, accounts.scram(mechanism, &first.user))
     };
-    let credential = credential.ok_or(Refusal::quiet("there is no such user"))?;
+    let credential = credential.ok_or(Refusal::quiet("unknown user"))?;
     check_acts_for(&first.acts_for, &first.user)?;
     if credential.iterations < MIN_ITERATIONS {
-        return Err(Refusal::quiet("its credential has too few iterations"));
+        return Err(Refusal::quiet(
+            "the stored SCRAM credential has too few iterations",
+        ));
     }
     let nonce: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
     let (answer, awaited) = first.answer(mechanism, credential, &nonce);
@@ -513,11 +526,11 @@ mod tests {
             (
                 "n,,n=x,r=x,tokenauth=true",
                 Some("x"),
-                "no delegation token",
+                "unknown delegation token",
             ),
-            ("n,,n=d\u{f6}rte,r=x", Some("d\u{f6}rte"), "outside ASCII"),
-            ("n,a=\u{f6},n=a,r=x", None, "none of SCRAM's"),
-            ("nonsense", None, "none of SCRAM's"),
+            ("n,,n=d\u{f6}rte,r=x", Some("d\u{f6}rte"), "non-ASCII"),
+            ("n,a=\u{f6},n=a,r=x", None, "malformed SCRAM"),
+            ("nonsense", None, "malformed SCRAM"),
         ] {
             let mut login = Login::new(Mechanism::Scram(ScramMechanism::Sha256));
             let refused = login.step(first.as_bytes(), &accounts(), &[0; 32]);

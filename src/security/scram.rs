@@ -237,9 +237,9 @@ pub struct AwaitedProof {
 /// Why a client's last message is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProofError {
-    #[error("the client's last message is none of SCRAM's")]
+    #[error("malformed SCRAM client-final message")]
     Malformed,
-    #[error("the client's nonce is not the one it began with")]
+    #[error("the SCRAM nonce does not match the first message")]
     Nonce,
     #[error("the password is wrong")]
     Wrong,

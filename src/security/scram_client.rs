@@ -23,7 +23,7 @@ pub struct ScramUser {
 
 impl std::fmt::Debug for ScramUser {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} by {}", self.name, self.mechanism.name())
+        write!(f, "{} ({})", self.name, self.mechanism.name())
     }
 }
 
@@ -53,7 +53,7 @@ impl ScramUser {
 impl Begun<'_> {
     /// The client's proof in answer to the broker's first message, and what the broker has to answer to that.
     pub fn prove(self, answer: &[u8]) -> Result<(String, String), &'static str> {
-        const MALFORMED: &str = "its answer is none of SCRAM's";
+        const MALFORMED: &str = "the broker sent a malformed SCRAM message";
         let answer = std::str::from_utf8(answer).map_err(|_| MALFORMED)?;
         let mut attributes = answer.split(',');
         let mut attribute = |name| {
@@ -65,10 +65,11 @@ impl Begun<'_> {
         let iterations = attribute("i=").and_then(|count| count.parse::<u32>().ok());
         let (salt, iterations) = (salt.ok_or(MALFORMED)?, iterations.ok_or(MALFORMED)?);
         if !nonce.starts_with(self.nonce) || nonce == self.nonce {
-            return Err("it does not answer this client's nonce");
+            return Err("the broker's SCRAM nonce does not match the client's nonce");
         }
         let iterations = NonZeroU32::new(iterations).filter(|count| count.get() <= MOST_ITERATIONS);
-        let iterations = iterations.ok_or("it asks for more iterations than anybody needs")?;
+        let iterations =
+            iterations.ok_or("the broker requested an unreasonable number of SCRAM iterations")?;
 
         let mechanism = self.user.mechanism;
         let salted = mechanism.salted_password(&self.user.password, &salt, iterations);

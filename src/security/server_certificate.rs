@@ -81,16 +81,18 @@ impl KnownServer {
 /// Why somebody is no server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NoServer {
-    #[error("is not for servers (extendedKeyUsage)")]
+    #[error("does not allow server authentication (extendedKeyUsage)")]
     ForClients,
-    #[error("names no host (subjectAltName)")]
+    #[error("contains no host name (subjectAltName)")]
     WithoutHost,
-    #[error("is of none of the hosts in ensemble.tls.hosts and ensemble.voters")]
+    #[error("does not match any host in ensemble.tls.hosts or ensemble.voters")]
     NotListed,
-    #[error("is that of no server of this cluster")]
+    #[error("does not belong to any known node of this cluster")]
     Unknown,
     /// It may be that of the voter as which it comes. It is, if it has the names that this voter shows where it is dialled.
-    #[error("is not the one that this voter shows at its own address, or nothing answers there")]
+    #[error(
+        "differs from the certificate presented at that voter's address, or the address is unreachable"
+    )]
     NotSeenThere,
 }
 
@@ -157,13 +159,13 @@ impl fmt::Display for Refused<'_> {
         let cut = |text: &str| text.chars().take(LONGEST_NAME).collect::<String>();
         let hosts = cut(&names::hosts(self.shown.certificate).join(", "));
         let subject = match self.shown.subject {
-            "" => "without a subject".to_owned(),
+            "" => "no subject".to_owned(),
             subject => cut(subject),
         };
-        write!(f, "the certificate of node {}, ", self.shown.node)?;
+        write!(f, "the certificate of node {} ", self.shown.node)?;
         match hosts.is_empty() {
-            true => write!(f, "{subject}, {}", self.why)?,
-            false => write!(f, "{subject} of {hosts}, {}", self.why)?,
+            true => write!(f, "({subject}) {}", self.why)?,
+            false => write!(f, "({subject}; hosts: {hosts}) {}", self.why)?,
         }
         let can_be_listed = !matches!(self.why, NoServer::ForClients | NoServer::WithoutHost);
         // `User:` would be everybody whose certificate has no subject.
@@ -172,18 +174,18 @@ impl fmt::Display for Refused<'_> {
                 let user = cut(user);
                 write!(
                     f,
-                    ". If it is a server, allow it: dohle acls allow 'User:{user}' cluster-action cluster"
+                    ". If this is a legitimate node, authorize it with: dohle acls allow 'User:{user}' cluster-action cluster"
                 )?;
                 if can_be_listed {
-                    f.write_str(", or name its host in ensemble.tls.hosts on every server")?;
+                    f.write_str(", or add its host to ensemble.tls.hosts on every node")?;
                 }
             }
             _ if can_be_listed => {
                 f.write_str(
-                    ". If it is a server, name its host in ensemble.tls.hosts on every server",
+                    ". If this is a legitimate node, add its host to ensemble.tls.hosts on every node",
                 )?;
             }
-            _ => f.write_str(". If it is a server, give it another one")?,
+            _ => f.write_str(". If this is a legitimate node, issue it a different certificate")?,
         }
         Ok(())
     }
@@ -329,7 +331,7 @@ mod tests {
             refused.to_string()
         };
         let by_acl = "dohle acls allow 'User:";
-        let by_list = "name its host in ensemble.tls.hosts";
+        let by_list = "add its host to ensemble.tls.hosts";
         for (right, user, why, has) in [
             (
                 Right::Refused,
@@ -364,7 +366,7 @@ mod tests {
                 has,
                 "{told}"
             );
-            let begins = "the certificate of node 4, CN=alice of alice.example, is ";
+            let begins = "the certificate of node 4 (CN=alice; hosts: alice.example) ";
             assert!(told.starts_with(begins), "{told}");
         }
     }

@@ -52,7 +52,10 @@ pub(super) fn read(dirs: &[PathBuf]) -> Result<KafkaDirs> {
     for dir in dirs {
         let (cluster, node) = identity(dir)?;
         if !found.cluster_id.is_empty() && found.cluster_id != cluster {
-            return Err(format!("{}: it is of another cluster", dir.display()));
+            return Err(format!(
+                "{}: the directory belongs to a different cluster",
+                dir.display()
+            ));
         }
         found.cluster_id = cluster;
         let folders = partitions_in(dir)?;
@@ -71,14 +74,16 @@ pub(super) fn read(dirs: &[PathBuf]) -> Result<KafkaDirs> {
             if let Some(other) = of_partition.or_default().insert(node, log) {
                 let other = other.dir.display();
                 return Err(format!(
-                    "{other}: node {node} has it in {}, too",
+                    "{other}: node {node} has a second copy of this partition in {}",
                     dir.display()
                 ));
             }
         }
     }
     let newest = newest.ok_or_else(|| {
-        format!("none of the directories has {METADATA}: give that of metadata.log.dir, too")
+        format!(
+            "none of the directories contains {METADATA}: also specify Kafka's metadata.log.dir"
+        )
     })?;
     found.image = newest.image;
     check_known(&found.image, &replicas)?;
@@ -109,7 +114,7 @@ impl KafkaDirs {
                 .is_some_and(|there| there.starts_with(&theirs))
             {
                 return Err(format!(
-                    "log.dirs: {} lies in {}, and Kafka would not start with it: name a directory beside that one",
+                    "log.dirs: {} is inside Kafka's log directory {}, which would prevent Kafka from starting: choose a directory outside it",
                     target.display(),
                     dir.display()
                 ));
@@ -130,7 +135,7 @@ impl KafkaDirs {
                 let Some(log) = logs.max_by_key(|log| (log.last_epoch, log.flushed())) else {
                     let names: Vec<String> = complete.iter().map(i32::to_string).collect();
                     return Err(format!(
-                        "{}-{index}: none of these directories has all of its records: give all of log.dirs of node {}",
+                        "{}-{index}: none of the directories holds a complete replica of this partition: specify all log.dirs of node {}",
                         topic.name,
                         names.join(" or ")
                     ));
@@ -154,7 +159,8 @@ fn check_known(image: &KraftImage, replicas: &Replicas) -> Result<()> {
         };
         if !log.id.is_none_or(is_known) {
             return Err(format!(
-                "{}: the metadata does not know this partition. Either {METADATA} is not copied whole, or the topic was deleted while this node was away: then leave the node out",
+                "{}: this partition is not in the cluster metadata. Either the copy of {METADATA} is incomplete, or the topic was \
+                 deleted while this node was offline; in that case, omit this node's directories",
                 log.dir.display()
             ));
         }
@@ -175,7 +181,7 @@ fn is_compacted(image: &KraftImage, topic: &str) -> bool {
 fn identity(dir: &Path) -> Result<(String, i32)> {
     if dir.is_file() {
         return Err(format!(
-            "{}: it is no directory. A file of options is named with --config",
+            "{}: not a directory. To specify a configuration file, use --config",
             dir.display()
         ));
     }
@@ -187,7 +193,7 @@ fn identity(dir: &Path) -> Result<(String, i32)> {
     };
     if value("broker.id").is_some() {
         return Err(format!(
-            "{}: its Kafka runs with ZooKeeper: use dohle link",
+            "{}: this Kafka cluster uses ZooKeeper and cannot be imported: use dohle link instead",
             dir.display()
         ));
     }
@@ -202,8 +208,12 @@ fn check_stopped(dir: &Path, has_logs: bool) -> Result<()> {
     match File::open(&lock) {
         Ok(file) => {
             let locked = fcntl_lock(&file, FlockOperation::NonBlockingLockShared);
-            locked
-                .map_err(|_| format!("{}: its Kafka is running: stop it first", dir.display()))?;
+            locked.map_err(|_| {
+                format!(
+                    "{}: Kafka is still running on this directory: stop it first",
+                    dir.display()
+                )
+            })?;
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(at(&lock)(error)),
@@ -211,7 +221,7 @@ fn check_stopped(dir: &Path, has_logs: bool) -> Result<()> {
     match !has_logs || dir.join(CLEAN).exists() {
         true => Ok(()),
         false => Err(format!(
-            "{}: it is missing, so Kafka has not stopped in good order, or the file was not copied. Start Kafka, and stop it once more",
+            "{} is missing: either Kafka did not shut down cleanly, or the file was not copied. Start Kafka, then shut it down cleanly",
             dir.join(CLEAN).display()
         )),
     }
@@ -256,7 +266,7 @@ fn read_checkpoint(path: &Path) -> Result<BTreeMap<(String, i32), i64>> {
     // Without these nobody can say where a log has to begin and end.
     let [flushed, _, start, _] = CHECKPOINTS;
     if lines.is_none() && [flushed, start].contains(&name_of(path)) {
-        return Err(format!("{}: it is missing", path.display()));
+        return Err(format!("{} is missing", path.display()));
     }
     let mut offsets = BTreeMap::new();
     for line in lines.unwrap_or_default() {

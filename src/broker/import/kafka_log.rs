@@ -109,7 +109,7 @@ impl KafkaLog {
         let missing = |from: i64, to: i64| {
             let (dir, last) = (self.dir.display(), to - 1);
             Err(format!(
-                "{dir}: offsets {from} to {last} are missing: it is not copied whole, or they are in remote storage"
+                "{dir}: offsets {from} to {last} are missing: the copy is incomplete, or the records are in remote storage"
             ))
         };
         let [_, _, log_start, cleaned] = self.offsets;
@@ -132,7 +132,7 @@ impl KafkaLog {
             let is_needed = stem.and_then(|stem| stem.parse::<i64>().ok()) >= first.or(Some(0));
             if is_needed && files.binary_search(&file.with_extension("log")).is_err() {
                 return Err(format!(
-                    "{}: it is missing",
+                    "{} is missing",
                     file.with_extension("log").display()
                 ));
             }
@@ -146,7 +146,7 @@ impl KafkaLog {
             .find(|(_, is_there)| !is_there && self.bytes() > 0)
         {
             Some((name, _)) => Err(format!(
-                "{}: it is missing or damaged",
+                "{} is missing or damaged",
                 self.dir.join(name).display()
             )),
             None => Ok(()),
@@ -157,7 +157,8 @@ impl KafkaLog {
 fn check_segment(path: &Path, transactions: &mut Transactions) -> Result<Segment> {
     let stem = name_of(path).trim_end_matches(".log").to_owned();
     let base = stem.parse().ok();
-    let base: i64 = base.ok_or_else(|| format!("{}: no segment is called so", path.display()))?;
+    let base: i64 =
+        base.ok_or_else(|| format!("{}: not a valid segment file name", path.display()))?;
     let (mut end, mut position, mut newest) = (base, 0, TimestampMs::NONE);
     let [offsets, times, aborted] =
         ["index", "timeindex", "txnindex"].map(|suffix| read_bytes(&path.with_extension(suffix)));
@@ -166,7 +167,7 @@ fn check_segment(path: &Path, transactions: &mut Transactions) -> Result<Segment
     let bytes = each_batch(path, |header, batch| {
         // No checksum covers it.
         if header.base_offset.0 < end {
-            return Err(format!("offset {} comes again", header.base_offset));
+            return Err(format!("duplicate offset {}", header.base_offset));
         }
         end = header.next_offset().0;
         newest = newest.max(header.max_timestamp);
@@ -185,7 +186,7 @@ fn check_segment(path: &Path, transactions: &mut Transactions) -> Result<Segment
     // In a compacted log nothing else tells that a segment has lost its end.
     if last_indexed.is_some_and(|position| position >= bytes.max(1)) {
         return Err(format!(
-            "{}: it is shorter than its index says",
+            "{}: the segment is truncated: its index points past the end of the file",
             path.display()
         ));
     }
@@ -200,7 +201,7 @@ fn check_segment(path: &Path, transactions: &mut Transactions) -> Result<Segment
 }
 
 pub(super) fn damaged(path: &Path) -> String {
-    format!("{}: it is damaged", path.display())
+    format!("{} is damaged", path.display())
 }
 
 /// `None` where there is no such file.
@@ -243,14 +244,14 @@ pub(super) fn each_batch(
     let mut file = BufReader::with_capacity(buffer, file);
     let (mut buffer, mut position) = (Vec::new(), 0_u64);
     while position < length {
-        let damaged = |why: String| format!("{}: at {position}: {why}", path.display());
-        let cut_off = || damaged("the last batch is cut off".to_owned());
+        let damaged = |why: String| format!("{}: at byte {position}: {why}", path.display());
+        let cut_off = || damaged("the last batch is truncated".to_owned());
         let mut head = [0; OVERHEAD];
         file.read_exact(&mut head).map_err(|_| cut_off())?;
         let [.., a, b, c, d] = head;
         let size = usize::try_from(i32::from_be_bytes([a, b, c, d])).ok();
         let size = size.filter(|size| *size <= LARGEST_BATCH);
-        let size = OVERHEAD + size.ok_or_else(|| damaged("no batch is of this size".to_owned()))?;
+        let size = OVERHEAD + size.ok_or_else(|| damaged("invalid batch size".to_owned()))?;
         if size as u64 > length - position {
             return Err(cut_off());
         }

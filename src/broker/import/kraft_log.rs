@@ -38,7 +38,7 @@ pub(super) fn read(dir: &Path) -> Result<KraftLog> {
             }
             if header.base_offset.0 > log.end.1 {
                 return Err(format!(
-                    "the metadata from offset {} on is missing",
+                    "metadata records are missing, starting at offset {}",
                     log.end.1
                 ));
             }
@@ -55,7 +55,7 @@ pub(super) fn read(dir: &Path) -> Result<KraftLog> {
         last.and_then(|file| name_of(file).strip_suffix(".snapshot")?.parse::<i64>().ok());
     match stopped.filter(|stopped| *stopped > log.end.1) {
         Some(stopped) => Err(format!(
-            "{}: offsets {} to {} are missing: it is not copied whole",
+            "{}: offsets {} to {} are missing: the copy is incomplete",
             dir.display(),
             log.end.1,
             stopped - 1
@@ -70,7 +70,8 @@ impl KraftLog {
             .trim_end_matches(".checkpoint")
             .split_once('-');
         let end = name.and_then(|(end, epoch)| Some((epoch.parse().ok()?, end.parse().ok()?)));
-        self.end = end.ok_or_else(|| format!("{}: no snapshot is called so", path.display()))?;
+        self.end =
+            end.ok_or_else(|| format!("{}: not a valid snapshot file name", path.display()))?;
         let mut is_whole = false;
         each_batch(path, |header, batch| {
             is_whole = false;
@@ -84,7 +85,7 @@ impl KraftLog {
         })?;
         match is_whole {
             true => Ok(()),
-            false => Err(format!("{}: its end is missing", path.display())),
+            false => Err(format!("{}: the snapshot is truncated", path.display())),
         }
     }
 }

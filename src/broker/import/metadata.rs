@@ -72,17 +72,17 @@ pub(super) fn without_counterpart(image: &KraftImage) -> Vec<String> {
             missing.push(
                 match (ConfigResourceType::from_code(*kind), name.as_str()) {
                     (Some(ConfigResourceType::Topic), _) => {
-                        format!("{key}={value} of topic {name}")
+                        format!("{key}={value} for topic {name}")
                     }
-                    (Some(ConfigResourceType::Broker), "") => format!("{key} of all brokers"),
-                    (Some(ConfigResourceType::Broker), _) => format!("{key} of broker {name}"),
-                    _ => format!("{key} of {name}"),
+                    (Some(ConfigResourceType::Broker), "") => format!("{key} for all brokers"),
+                    (Some(ConfigResourceType::Broker), _) => format!("{key} for broker {name}"),
+                    _ => format!("{key} for {name}"),
                 },
             );
         }
     }
     if image.has_tokens {
-        missing.push("delegation tokens: make new ones".to_owned());
+        missing.push("delegation tokens; create new ones".to_owned());
     }
     missing
 }
@@ -191,7 +191,7 @@ fn other_options(image: &KraftImage) -> Command {
 fn security(image: &KraftImage) -> Result<Vec<(&'static str, SecurityCommand)>> {
     let acls = image.acls.values().map(|acl| {
         acl.known()
-            .ok_or_else(|| format!("an ACL of {} is of a kind that is not known", acl.principal))
+            .ok_or_else(|| format!("an ACL for {} has an unknown type", acl.principal))
     });
     let acls = SecurityCommand::CreateAcls(acls.collect::<Result<_>>()?);
     let mut commands = vec![("ACLs", acls)];

@@ -25,7 +25,7 @@ impl fmt::Display for Taken {
         let (linked, copied) = (mib(&self.linked), mib(&self.copied));
         write!(
             f,
-            "{copied:.1} MiB are copied, and {linked:.1} MiB shared with Kafka by hard links"
+            "{copied:.1} MiB copied, {linked:.1} MiB shared with Kafka through hard links"
         )
     }
 }

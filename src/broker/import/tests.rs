@@ -137,18 +137,15 @@ fn of_several_nodes_the_one_is_taken_that_has_everything() {
 #[test]
 fn what_is_missing_is_refused_by_name() {
     let table = [
-        ("b-0".to_owned(), "b-0: none of these directories"),
-        (CLEAN.to_owned(), "stop it once more"),
+        ("b-0".to_owned(), "b-0: none of the directories holds"),
+        (CLEAN.to_owned(), "shut it down cleanly"),
         ("meta.properties".to_owned(), "meta.properties"),
-        (METADATA.to_owned(), "none of the directories has"),
+        (METADATA.to_owned(), "none of the directories contains"),
         (
             CHECKPOINTS[0].to_owned(),
-            "recovery-point-offset-checkpoint: it is missing",
+            "recovery-point-offset-checkpoint is missing",
         ),
-        (
-            format!("a-0/{IDENTITY}"),
-            "partition.metadata: it is missing",
-        ),
+        (format!("a-0/{IDENTITY}"), "partition.metadata is missing"),
         (segment(0), "a-0: offsets 1 to 1 are missing"),
         (segment(2), "a-0: offsets 2 to 3 are missing"),
         (segment(4), "a-0: offsets 4 to 5 are missing"),
@@ -170,40 +167,44 @@ fn what_is_damaged_or_half_there_is_refused_by_name() {
     let mut flipped = whole.clone();
     *flipped.last_mut().unwrap() ^= 1;
     let table = [
-        (segment(4), flipped, "00000000000000000004.log: at 0: "),
-        (segment(4), whole[..5].to_vec(), "the last batch is cut off"),
+        (segment(4), flipped, "00000000000000000004.log: at byte 0: "),
+        (
+            segment(4),
+            whole[..5].to_vec(),
+            "the last batch is truncated",
+        ),
         (
             segment(4),
             whole[..60].to_vec(),
-            "the last batch is cut off",
+            "the last batch is truncated",
         ),
         (segment(4), whole.clone(), "offsets 5 to 5 are missing"),
         (
             segment(4),
             [whole.clone(), whole.clone()].concat(),
-            "offset 4 comes again",
+            "duplicate offset 4",
         ),
         (
             segment(2).replace("log", "index"),
             vec![0, 0, 0, 9, 0, 0, 9, 0],
-            "shorter than its index",
+            "its index points past the end",
         ),
         (
             segment(3).replace("log", "index"),
             Vec::new(),
-            "00000000000000000003.log: it is missing",
+            "00000000000000000003.log is missing",
         ),
         (
             CHECKPOINTS[2].to_owned(),
             b"0\n1\na zero 5\n".to_vec(),
-            "it is damaged",
+            " is damaged",
         ),
         (
             CHECKPOINTS[0].to_owned(),
             b"0\n2\nb 0 0\n".to_vec(),
-            "it is damaged",
+            " is damaged",
         ),
-        (SNAPSHOT.to_owned(), snapshot(), "its end is missing"),
+        (SNAPSHOT.to_owned(), snapshot(), "the snapshot is truncated"),
         (
             format!("{METADATA}/00000000000000000006.snapshot"),
             Vec::new(),
@@ -212,12 +213,12 @@ fn what_is_damaged_or_half_there_is_refused_by_name() {
         (
             LOG.to_owned(),
             before_snapshot(),
-            "b-0: the metadata does not know",
+            "b-0: this partition is not in the cluster metadata",
         ),
         (
             LOG.to_owned(),
             batch(3, &[topic("b", B)]),
-            "from offset 2 on is missing",
+            "are missing, starting at offset 2",
         ),
     ];
     for (name, bytes, why) in table {
@@ -269,7 +270,7 @@ fn what_a_server_would_do_to_kafkas_records_and_directory_is_said_first() {
     std::os::unix::fs::symlink(old.path(), new.path().join("same")).unwrap();
     for within in [old.path().join("x/y"), new.path().join("same/x")] {
         let refused = advice(within, &[]).unwrap_err();
-        assert!(refused.contains("Kafka would not start"), "{refused}");
+        assert!(refused.contains("prevent Kafka from starting"), "{refused}");
     }
     // Its records are of 1970.
     let said = advice(new.path().join("x"), &[]).unwrap();
@@ -303,7 +304,7 @@ fn a_volume_is_filled_in_its_place_also_after_an_import_that_was_ended() {
     assert!(
         check_target(&config)
             .unwrap_err()
-            .ends_with("it is not empty")
+            .ends_with(" is not empty")
     );
 }
 

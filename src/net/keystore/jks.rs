@@ -13,11 +13,11 @@ pub(super) fn read(bytes: &[u8], passwords: Passwords<'_>) -> Result<Contents, S
     const DIGEST: usize = 20;
     let (content, digest) = bytes
         .split_at_checked(bytes.len().saturating_sub(DIGEST))
-        .ok_or("it ends too early")?;
+        .ok_or("the data is truncated")?;
     if let Some(password) = passwords.store {
         let whole = sha1(&[&utf16(password), b"Mighty Aphrodite", content]);
         if whole != digest {
-            return Err("its password is wrong, or it is damaged".to_owned());
+            return Err("the store password is wrong, or the file is damaged".to_owned());
         }
     }
     let mut reader = Reader(content);
@@ -77,7 +77,9 @@ fn unlock(encrypted: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, St
         key.extend(piece.iter().zip(&mask).map(|(byte, mask)| byte ^ mask));
     }
     if sha1(&[&password, &key]) != protected.0 {
-        return Err("its key cannot be unlocked: ssl.key.password is wrong, or not set".to_owned());
+        return Err(
+            "cannot decrypt the private key: ssl.key.password is wrong or not set".to_owned(),
+        );
     }
     Ok(pkcs8_key(&key))
 }

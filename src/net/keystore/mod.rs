@@ -92,9 +92,9 @@ fn is_pkcs12(bytes: &[u8]) -> bool {
 fn read_pkcs12(bytes: &[u8], password: &str) -> Result<Contents, String> {
     let bags = Pkcs12Archive::from_pkcs12(bytes, password).map_err(|error| {
         let why = match is_pkcs12(bytes) {
-            false => "it is none of PEM, PKCS#12 and JKS",
-            true if password.is_empty() => "it needs its password",
-            true => "its password is wrong, or it is damaged",
+            false => "not a PEM, PKCS#12 or JKS file",
+            true if password.is_empty() => "the store password is required",
+            true => "the store password is wrong, or the file is damaged",
         };
         format!("{why} ({error})")
     })?;

@@ -41,9 +41,9 @@ fn sections(pem: &str) -> Result<Vec<String>, String> {
             let (body, behind) = body.split_once("-----END ")?;
             Some((name, body, behind))
         });
-        let (name, body, behind) = whole.ok_or("a section of it has no end")?;
+        let (name, body, behind) = whole.ok_or("a PEM section has no END line")?;
         if body.contains("Proc-Type:") {
-            return Err(format!("its key is {TOO_OLD}"));
+            return Err(format!("the private key is {TOO_OLD}"));
         }
         let lines = body.lines().filter(|line| !line.contains(':'));
         let base64: String = lines.flat_map(str::split_whitespace).collect();
@@ -61,8 +61,7 @@ fn sections(pem: &str) -> Result<Vec<String>, String> {
     Ok(sections)
 }
 
-const TOO_OLD: &str =
-    "locked in a way that is too old (openssl pkcs8 -topk8 -v2 aes-256-cbc makes one that is not)";
+const TOO_OLD: &str = "encrypted with an unsupported legacy scheme (convert it with openssl pkcs8 -topk8 -v2 aes-256-cbc)";
 
 fn key(sections: &[String], password: &str) -> Result<Option<PrivateKeyDer<'static>>, String> {
     const ENCRYPTED: &str = "-----BEGIN ENCRYPTED PRIVATE KEY-----";
@@ -76,9 +75,9 @@ fn key(sections: &[String], password: &str) -> Result<Option<PrivateKeyDer<'stat
             Some(key.as_bytes().to_vec())
         });
         let key = key.ok_or_else(|| match password {
-            "" => "its key is locked, and ssl.key.password is not set".to_owned(),
+            "" => "the private key is encrypted, but ssl.key.password is not set".to_owned(),
             _ => {
-                format!("its key cannot be unlocked: ssl.key.password is wrong, or it is {TOO_OLD}")
+                format!("cannot decrypt the private key: ssl.key.password is wrong, or the key is {TOO_OLD}")
             }
         })?;
         return Ok(Some(pkcs8_key(&key)));

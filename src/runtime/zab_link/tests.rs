@@ -746,7 +746,8 @@ async fn a_user_with_a_certificate_of_the_authority_is_no_server_and_both_sides_
     };
     let mut alice = come(2, "alice").await;
     alice.dial(&[&one]);
-    let why = "the certificate of node 2, CN=alice of localhost, is that of no server";
+    let why =
+        "the certificate of node 2 (CN=alice; hosts: localhost) does not belong to any known node";
     alice.refused_for(&format!("node 1: {why}")).await;
     one.refused_for(why).await;
     // Until it has heard of the cluster it cannot tell.
@@ -786,7 +787,7 @@ async fn a_renewed_certificate_is_shown_to_whoever_comes_next() {
     let renewed = authority.files("localhost");
     write(&ended);
     let tls = Tls::load(&own).unwrap();
-    assert!(tls.doubt().unwrap().contains("it has ended"));
+    assert!(tls.doubt().unwrap().contains("the certificate has expired"));
     let mut one = Server::with(
         hello(1, 1),
         LinkOptions {
@@ -876,7 +877,7 @@ async fn a_voter_is_who_shows_the_same_subject_at_the_voters_address() {
     // A program on the same machine, which says the voter's number and the id of its disk.
     let mut beside = Server::with(hello(2, 7), strict("alice")).await;
     beside.dial(&[&one]);
-    let why = "CN=alice of localhost, is not the one that this voter shows";
+    let why = "(CN=alice; hosts: localhost) differs from the certificate presented at that voter's address";
     beside.refused_for(why).await;
     one.refused_for(why).await;
     beside.link.close().await;

@@ -12,7 +12,7 @@ impl Translator {
         let mut is_empty = true;
         loop {
             self.skip_comments();
-            let c = self.next().ok_or("a ] is missing")?;
+            let c = self.next().ok_or("missing ]")?;
             match c {
                 ']' if !is_empty => break,
                 '[' => class.push_str(&self.class()?),
@@ -48,14 +48,16 @@ impl Translator {
             return Ok(first);
         }
         self.next();
-        let c = self.next().ok_or("a ] is missing")?;
+        let c = self.next().ok_or("missing ]")?;
         if c == '\\' && !self.begins_character() {
-            return Err(format!("a range from {first} to no character"));
+            return Err(format!(
+                "the range that starts at {first} does not end in a character"
+            ));
         }
         let last = self.character(c)?;
         match first <= last {
             true => Ok(last),
-            false => Err(format!("the range {first}-{last} is the wrong way round")),
+            false => Err(format!("the range {first}-{last} is reversed")),
         }
     }
 
@@ -71,7 +73,7 @@ impl Translator {
         if c != '\\' {
             return Ok(c);
         }
-        let c = self.next().ok_or("nothing stands behind the last \\")?;
+        let c = self.next().ok_or("the pattern ends with an unescaped \\")?;
         let code = match c {
             't' => 0x09,
             'n' => 0x0a,
@@ -79,7 +81,7 @@ impl Translator {
             'f' => 0x0c,
             'a' => 0x07,
             'e' => 0x1b,
-            'c' => u32::from(self.next().ok_or("a control character is missing")?) ^ 0x40,
+            'c' => u32::from(self.next().ok_or("incomplete control character escape")?) ^ 0x40,
             '0' => self.octal()?,
             'x' if self.takes('{') => {
                 let code = self.digits(16, usize::MAX);
@@ -90,7 +92,7 @@ impl Translator {
             'u' => self.exactly(4)?,
             other => return Ok(other),
         };
-        char::from_u32(code).ok_or_else(|| format!("there is no character {code:x}"))
+        char::from_u32(code).ok_or_else(|| format!("invalid code point {code:x}"))
     }
 
     fn digits(&mut self, radix: u32, most: usize) -> Result<u32, String> {
@@ -101,16 +103,16 @@ impl Translator {
             };
             let digit = c.to_digit(radix).unwrap_or(0);
             let longer = code.unwrap_or(0).checked_mul(radix);
-            code = Some(longer.ok_or("there is no such character")? + digit);
+            code = Some(longer.ok_or("the code point is out of range")? + digit);
         }
-        code.ok_or_else(|| "a character's number is missing".to_owned())
+        code.ok_or_else(|| "a numeric escape has no digits".to_owned())
     }
 
     fn exactly(&mut self, count: usize) -> Result<u32, String> {
         let ahead = self.rest.clone().take(count);
         match ahead.filter(char::is_ascii_hexdigit).count() == count {
             true => self.digits(16, count),
-            false => Err("a character's number is too short".to_owned()),
+            false => Err("a numeric escape has too few digits".to_owned()),
         }
     }
 
@@ -126,7 +128,7 @@ impl Translator {
             let c = self.character('\\')?;
             return Ok(format!("[{}]", self.in_any_case(c, c)));
         }
-        let c = self.next().ok_or("nothing stands behind the last \\")?;
+        let c = self.next().ok_or("the pattern ends with an unescaped \\")?;
         let class = match c.to_ascii_lowercase() {
             'w' => WORD,
             'd' => "0-9",
@@ -138,7 +140,7 @@ impl Translator {
                 let not = if c == 'P' { "^" } else { "" };
                 return Ok(format!("[{not}{property}]"));
             }
-            _ => return Err(format!("\\{c} cannot be had")),
+            _ => return Err(format!("\\{c} is not supported")),
         };
         let not = if c.is_ascii_uppercase() { "^" } else { "" };
         Ok(format!("[{not}{class}]"))
@@ -180,7 +182,7 @@ impl Translator {
                 let is_name = |c: char| c.is_ascii_alphanumeric() || "_=".contains(c);
                 return match !name.is_empty() && name.chars().all(is_name) {
                     true => Ok(format!(r"\p{{{name}}}")),
-                    false => Err(format!("the property {name} cannot be had")),
+                    false => Err(format!("the character property {name} is not supported")),
                 };
             }
         };
