@@ -642,7 +642,7 @@ fn without_the_first_directory_nothing_starts_and_another_clusters_disk_stops_it
     crate::disk::storage::write_atomically(&node.disk, path, foreign.as_bytes()).unwrap();
     assert_eq!(
         refused(&node),
-        "log.dirs: /b holds the data of node 2, not of 1"
+        "log.dirs: /b belongs to node 2, not to node 1"
     );
     // A copy of the first directory.
     let path = Path::new("/a/meta.properties");

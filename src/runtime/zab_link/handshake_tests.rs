@@ -149,7 +149,7 @@ fn who_does_not_belong_together_hears_why() {
         other => panic!("{other:?}"),
     };
     assert_eq!(refusal.other_cluster(), Some((NodeId(2), "cluster")));
-    let reason = "node 2 belongs to the cluster cluster, this node to another";
+    let reason = "node 2 belongs to cluster cluster, but this node belongs to cluster another";
     assert!(refusal.to_string().starts_with(reason), "{refusal}");
     let impostor = changed(1, 2, |terms| terms.secret = Some(Secret::new(b"marlin")));
     let mut of_other_cluster = terms(2, 1);

@@ -365,9 +365,9 @@ async fn who_does_not_belong_is_refused_on_both_sides_with_the_reason() {
     let cases = [
         (hello(1, 1), secret(Some("marlin")), "a different secret"),
         (hello(1, 1), secret(None), "ensemble.secret is set"),
-        (stranger, options(), "belongs to the cluster"),
+        (stranger, options(), "belongs to cluster"),
         (newer, options(), "version"),
-        (hello(2, 1), options(), "own id"),
+        (hello(2, 1), options(), "duplicate node.id"),
     ];
     for (who, options, what) in cases {
         let mut stranger = Server::with(who, options).await;
@@ -393,7 +393,7 @@ async fn who_comes_with_the_disk_of_a_voter_is_refused_while_that_one_has_it() {
     let recorded = Voters::new([(NodeId(9), voter(1))]);
     let mut two = Server::knowing(hello(2, 1), options(), recorded).await;
     one.dial(&[&two]);
-    one.refused_for("rejected by the peer: node 2: node 1 comes with the directory.id")
+    one.refused_for("rejected by the peer: node 2: node 1 has the same directory.id")
         .await;
     two.refused_for("is a copy").await;
     one.link.dial(BTreeMap::new());
