@@ -1,8 +1,8 @@
-//! What a node is started from, in which order, and how it stops.
+//! Starts a node and wires its components together.
 //!
-//! Start: addresses are bound first (a taken port is known at once), then the log directories are taken, the
-//! ZAB peer joins its ensemble (which knows the cluster), the logs are opened, committed metadata is applied to them,
-//! the broker registers itself, and clients are let in. Stop is the same backwards: see `stop`.
+//! Startup order: bind the addresses (so that a port conflict is reported immediately), acquire the log directories, join the
+//! ensemble (which holds the cluster metadata), open the logs, apply the committed metadata to them, register the broker, and
+//! accept clients. Shutdown runs in reverse; see `stop`.
 
 pub(crate) mod stop;
 

@@ -1,6 +1,6 @@
-//! Every Kafka error code, as the wire carries it (Apache Kafka 4.4.0, `Errors`).
+//! All Kafka protocol error codes (Apache Kafka 4.4.0, `Errors`).
 //!
-//! Operations have error enums of their own; each API maps them to one of these in one place.
+//! Operations define their own error enums; each API maps them to these codes in one place.
 
 macro_rules! error_codes {
     ($($code:literal $variant:ident $name:literal $retriable:literal,)*) => {

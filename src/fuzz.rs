@@ -1,6 +1,6 @@
-//! The fuzz targets by name, and their stored corpora as an ordinary test.
+//! The fuzz targets by name, and a regular test that replays their stored corpora.
 //!
-//! `tests/fuzz` builds each into a fuzzer of its own; README.md says how they are run.
+//! `tests/fuzz` builds a separate fuzzer for each target; README.md explains how to run them.
 
 use crate::{log, protocol, security, zab};
 

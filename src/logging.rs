@@ -1,8 +1,8 @@
-//! What this process writes of itself, and at which levels: set at the start by `log.level`, changed
-//! while running as Kafka's broker-loggers (KIP-412).
+//! The process's log output and log levels. `log.level` sets the levels at startup, and they can be changed at runtime as Kafka's
+//! broker loggers (KIP-412).
 //!
-//! A logger is a target of `tracing`: `root`, `dohle`, or one of its modules. A change lasts until the
-//! process ends. Nothing here formats a line on a hot path: a target below its level costs one load.
+//! A logger is a `tracing` target: `root`, `dohle`, or one of its modules. A change lasts until the process exits. Disabled log
+//! statements are not formatted and cost one load, so they are safe on hot paths.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

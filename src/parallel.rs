@@ -1,6 +1,6 @@
-//! The same work for many things on a few threads: for what waits for a disk.
+//! Applies a function to many items on a few threads, for disk-bound work.
 //!
-//! Blocks until all is done. Where no thread is to be had the caller's does it alone.
+//! Blocks until all items are done. If no thread can be started, the calling thread does all the work.
 
 use parking_lot::Mutex;
 

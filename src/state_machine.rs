@@ -1,10 +1,9 @@
-//! The shape every coordinator has: `decide` looks and answers, `replay` changes what records rebuild.
+//! The structure shared by all coordinators: `decide` examines a request and produces the response, and `replay` applies records.
 //!
-//! A machine owns no clock, no file and no task. Its *hard* state is exactly what its records rebuild
-//! and only [`Coordinator::replay`] changes it. Its *soft* state (deadlines, parked requests) dies with
-//! the leadership. The driver appends a decision's records, replays them when they are in the log, lets
-//! the replies go when they may, and tells the machine how the append ended through
-//! [`Coordinator::settle`] when the decision left something open.
+//! A state machine owns no clock, file or task. Its *hard* state is exactly what its records rebuild, and only
+//! [`Coordinator::replay`] changes it. Its *soft* state (deadlines, parked requests) is discarded when leadership is lost. The driver
+//! appends a decision's records, replays them once they are in the log, and releases the responses when that is safe. If the decision
+//! depends on the outcome of the append, the driver reports it through [`Coordinator::settle`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

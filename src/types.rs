@@ -1,7 +1,7 @@
-//! The words the whole broker is written in: newtypes for offsets, epochs, ids and zxids.
+//! Basic types used throughout the broker: newtypes for offsets, epochs, ids and zxids.
 //!
-//! A newtype is a plain number in a coat: its field is public, arithmetic is written out where it
-//! means something, and nothing here knows about bytes, files or clocks.
+//! Each newtype is a thin wrapper with a public field, and implements arithmetic only where it is meaningful. Nothing here depends on
+//! encodings, files or clocks.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Access control entries as CreateAcls, DeleteAcls and DescribeAcls carry them, and who may ask for those.
+//! The wire form of ACLs in CreateAcls, DeleteAcls and DescribeAcls, and the authorization check for these requests.
 
 use super::RequestContext;
 use crate::controller::command::ApiError;

@@ -1,7 +1,7 @@
-//! AddOffsetsToTxn (25), versions 0–4: offsets of a group are to be committed in a transaction (KIP-98).
+//! AddOffsetsToTxn (25), versions 0–4: prepares a transaction for committing a group's offsets (KIP-98).
 //!
-//! What is added is the partition of `__consumer_offsets` that the group belongs to. v2 knows PRODUCER_FENCED; v3
-//! flexible; v4 TRANSACTION_ABORTABLE. Clients of KIP-890 do not ask: TxnOffsetCommit adds it.
+//! Adds the group's `__consumer_offsets` partition to the transaction. v2 adds PRODUCER_FENCED; v3 is flexible; v4 adds
+//! TRANSACTION_ABORTABLE. KIP-890 clients do not send this request, because TxnOffsetCommit adds the partition.
 
 use std::sync::Arc;
 

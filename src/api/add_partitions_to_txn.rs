@@ -1,8 +1,7 @@
-//! AddPartitionsToTxn (24), versions 0–5: these partitions are part of a transaction (KIP-98).
+//! AddPartitionsToTxn (24), versions 0–5: adds partitions to a transaction (KIP-98).
 //!
-//! v2 knows PRODUCER_FENCED; v3 flexible; v4 several transactions at once and verification without adding, for other
-//! brokers alone (KIP-890); v5 TRANSACTION_ABORTABLE. One partition that is not there or not allowed keeps all of
-//! its transaction out.
+//! v2 adds PRODUCER_FENCED; v3 is flexible; v4, for brokers only, batches transactions and can verify without adding (KIP-890); v5 adds
+//! TRANSACTION_ABORTABLE. If one partition is unknown or unauthorized, none of that transaction's partitions is added.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! AddRaftVoter (80), versions 0–1 (KIP-853): a server gets a vote in the ensemble. Any node takes it and asks the
-//! leader, which has the change committed by a quorum of the new voters.
+//! AddRaftVoter (80), versions 0–1 (KIP-853): adds a voter to the ensemble. Any node accepts the request and forwards it to the leader,
+//! which commits the change with a quorum of the new voter set.
 //!
-//! The server must follow as an observer first, so that the quorum does not wait for one that has nothing yet. An
-//! answer before the commit, as v1 may ask for, is not given: who is told that a voter was added may count on it.
+//! The node must already be following as an observer, so that the quorum never waits for an empty node. v1 can ask for a response
+//! before the commit, but dohle always responds after it, so that a client can rely on a successful response.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The admin APIs against a whole node, in every version.
+//! Tests every version of the admin APIs against a complete node.
 
 use kafka_protocol::messages::alter_configs_request as alter;
 use kafka_protocol::messages::create_partitions_request as partitions;

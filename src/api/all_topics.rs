@@ -1,5 +1,5 @@
-//! The answer to a client that asks Metadata for all topics: made of a list that is encoded already (`runtime/topic_lists.rs`), and of
-//! what is of this answer alone. Who may not see every topic gets a copy without the others.
+//! Builds the Metadata response for all topics from a pre-encoded topic list (`runtime/topic_lists.rs`) and the per-request fields.
+//! A client that may not describe every topic gets a filtered copy.
 
 use std::sync::Arc;
 

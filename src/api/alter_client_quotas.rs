@@ -1,6 +1,6 @@
-//! AlterClientQuotas (49), versions 0–1 (KIP-546): quotas of users, client ids and addresses are set and removed.
+//! AlterClientQuotas (49), versions 0–1 (KIP-546): sets and removes quotas for users, client ids and IP addresses.
 //!
-//! v1 is flexible. As Apache Kafka 4.4.0, but that an address has to be one: names of hosts are not looked up.
+//! v1 is flexible. Matches Apache Kafka 4.4.0, except that an IP entity must be a literal address: host names are not resolved.
 
 use kafka_protocol::messages::alter_client_quotas_request::EntryData as Wanted;
 use kafka_protocol::messages::alter_client_quotas_response::{EntityData, EntryData};

@@ -1,7 +1,7 @@
-//! AlterConfigs (33), versions 0–2: the whole set of a resource's overrides, replaced.
+//! AlterConfigs (33), versions 0–2: replaces all config overrides of a resource.
 //!
-//! v2 is flexible. Deprecated since IncrementalAlterConfigs, and still used by old tools. As Apache
-//! Kafka 4.4.0: a broker's configs are checked by that broker, log levels cannot be set this way.
+//! v2 is flexible. Deprecated in favor of IncrementalAlterConfigs, but still used by old tools. As in Apache Kafka 4.4.0, each broker
+//! validates its own configs, and this API cannot set log levels.
 
 use kafka_protocol::messages::alter_configs_request::AlterConfigsResource;
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse;

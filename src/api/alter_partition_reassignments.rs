@@ -1,8 +1,7 @@
-//! AlterPartitionReassignments (45), versions 0–1 (KIP-455): partitions get other replicas, or keep those they had when what
-//! is under way is cancelled.
+//! AlterPartitionReassignments (45), versions 0–1 (KIP-455): starts a reassignment, or cancels one and restores the original replicas.
 //!
-//! v1 may forbid that their number changes (KIP-860). As Apache Kafka 4.4.0; the answer comes when the controller has
-//! taken it, long before the replicas have moved.
+//! v1 can forbid changing the replication factor (KIP-860). Matches Apache Kafka 4.4.0. The response is sent once the controller has
+//! accepted the reassignment, long before the replicas have moved.
 
 use kafka_protocol::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,

@@ -1,7 +1,8 @@
 //! AlterReplicaLogDirs (34), versions 1–2: moves replicas between the log directories of this broker (KIP-113).
 //!
-//! v2 flexible. A replica that is not here yet will be made in the directory asked for, and is answered
-//! REPLICA_NOT_AVAILABLE; a directory that is cordoned (KIP-1066) INVALID_REPLICA_ASSIGNMENT. The move itself goes on after the reply: DescribeLogDirs shows how far it is.
+//! v2 is flexible. A replica that is not on this broker yet gets REPLICA_NOT_AVAILABLE and will be created in the requested directory.
+//! A cordoned directory (KIP-1066) gets INVALID_REPLICA_ASSIGNMENT. The move continues after the response; DescribeLogDirs shows its
+//! progress.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

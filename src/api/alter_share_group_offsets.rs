@@ -1,6 +1,6 @@
-//! AlterShareGroupOffsets (91), version 0 (KIP-932): has a share group that nobody is in go on elsewhere.
+//! AlterShareGroupOffsets (91), version 0 (KIP-932): sets the start offsets of an empty share group.
 //!
-//! A group that is not there begins with it. As Apache Kafka 4.4.0.
+//! Creates the group if it does not exist. Matches Apache Kafka 4.4.0.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

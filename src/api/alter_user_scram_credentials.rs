@@ -1,6 +1,6 @@
-//! AlterUserScramCredentials (51), version 0 (KIP-554): users that log in by SCRAM are set and removed.
+//! AlterUserScramCredentials (51), version 0 (KIP-554): sets and deletes SCRAM credentials.
 //!
-//! As Apache Kafka 4.4.0. The client sends the salted password; what is kept of it does not let anybody log in.
+//! Matches Apache Kafka 4.4.0. The client sends the salted password; the credential derived from it cannot be used to log in.
 
 use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use kafka_protocol::messages::{

@@ -1,9 +1,8 @@
-//! ApiVersions (18), versions 0–5: what this broker serves, and its features.
+//! ApiVersions (18), versions 0–5: the APIs and features that this broker supports.
 //!
-//! v3 names the client's software (KIP-511) and carries features (KIP-584); v4 allows a feature's
-//! lowest level to be 0 (KIP-1022); v5 says which cluster and node the client means to reach
-//! (KIP-1242). A version from the future is answered in the body of version 0 with error 35 and the
-//! row of ApiVersions itself, so that the client can ask again.
+//! v3 adds the client's software name (KIP-511) and features (KIP-584); v4 allows a minimum feature level of 0 (KIP-1022); v5 adds
+//! the cluster and node that the client expects to reach (KIP-1242). An unsupported newer version gets a v0 response with error 35 and
+//! the version range of ApiVersions itself, so that the client can retry.
 
 use super::{APIS, Api, RequestContext, RequestError, Response, controller_port};
 use crate::controller::records::ConfigResourceType;

@@ -1,8 +1,8 @@
-//! By which host a client is told of each broker: what it can reach depends on where it stands.
+//! Chooses the host to advertise for each broker, which can depend on where the client connects from.
 //!
-//! As the brokers have registered, unless `advertised.published.host` is set, as in the image. Then a client that came by a
-//! published port of the container is told that host with the brokers' own ports. One in the container's network is told the host
-//! that the options name, or else the address at which it has reached this broker.
+//! By default, clients get the registered hosts. If `advertised.published.host` is set, as it is in the container image, a client that
+//! connects through a published port gets that host with each broker's own port. A client inside the container network gets the
+//! configured host or, failing that, the address through which it reached this broker.
 
 use std::net::IpAddr;
 use std::sync::Arc;

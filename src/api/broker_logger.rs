@@ -1,5 +1,5 @@
-//! The levels of this node's own log as configs of the resource BROKER_LOGGER (KIP-412): what
-//! DescribeConfigs shows and IncrementalAlterConfigs changes. Words as Kafka's `RuntimeLoggerManager`.
+//! This node's log levels as configs of the BROKER_LOGGER resource (KIP-412), for DescribeConfigs and IncrementalAlterConfigs.
+//! Error messages match Kafka's `RuntimeLoggerManager`.
 
 use std::collections::BTreeMap;
 

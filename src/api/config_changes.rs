@@ -1,5 +1,5 @@
-//! What AlterConfigs and IncrementalAlterConfigs have in common: which resources may be changed by
-//! whom, what this node checks by itself, and how the controller's outcomes are put back in order.
+//! Code shared by AlterConfigs and IncrementalAlterConfigs: authorization, local validation, and restoring the request order of the
+//! controller's results.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! ConsumerGroupDescribe (69), versions 0–1 (KIP-848): consumer groups with their epochs, members and assignments.
 //!
-//! v1 says which members speak the classic protocol. A group with a topic that the client may not see is not shown to it. As
-//! Apache Kafka 4.4.0.
+//! v1 marks members that use the classic protocol. A group is withheld if it includes a topic that the client may not describe.
+//! Matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::consumer_group_describe_response::{
     Assignment, DescribedGroup, Member, TopicPartitions,

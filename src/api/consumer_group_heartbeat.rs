@@ -1,8 +1,8 @@
-//! ConsumerGroupHeartbeat (68), versions 0–1 (KIP-848): a member of a consumer group comes, goes, and learns what it is to have.
+//! ConsumerGroupHeartbeat (68), versions 0–1 (KIP-848): a member joins or leaves a consumer group, or receives its assignment.
 //!
-//! v1 subscribes by regular expression, and members make their ids themselves (KIP-1082). The reply comes when what has
-//! changed is stored. As Apache Kafka 4.4.0, but that a group that settles is told to come back sooner, and that the topics of
-//! a regular expression are in the first reply.
+//! v1 adds regex subscriptions and client-generated member ids (KIP-1082). The response is sent once the changes are stored. Matches
+//! Apache Kafka 4.4.0, except that a rebalancing group gets a shorter heartbeat interval, and the first response already includes the
+//! topics that match a regex.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a request knows: the node it came to, and who sent it.
+//! The context of a request: the node that received it and the client that sent it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

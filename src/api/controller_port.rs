@@ -1,5 +1,5 @@
-//! What is served at the ensemble's port, to tools that name it as `--bootstrap-controller` (KIP-919): the requests that Kafka's controllers take
-//! from admin clients. Records and groups are not.
+//! The APIs available on the ensemble port, for tools that use `--bootstrap-controller` (KIP-919). These are the admin requests that
+//! Kafka's controllers accept; record and group APIs are excluded.
 
 use super::RequestContext;
 use crate::config::{AuthorizerClass, BrokerConfig};

@@ -1,7 +1,7 @@
-//! CreateAcls (30), versions 1–3: new access control entries.
+//! CreateAcls (30), versions 1–3: creates ACLs.
 //!
-//! v2 is flexible, v3 knows the resource type User (KIP-373). As Apache Kafka 4.4.0; an entry that is there already is no error. A
-//! host may be an address, a range of them, or `*`.
+//! v2 is flexible; v3 adds the User resource type (KIP-373). As in Apache Kafka 4.4.0, creating an existing ACL is not an error. A host
+//! may be an address, a CIDR range, or `*`.
 
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_acls_response::AclCreationResult;

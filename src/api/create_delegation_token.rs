@@ -1,6 +1,6 @@
-//! CreateDelegationToken (38), versions 1–3 (KIP-48): who has logged in gets a token that others log in with in its name.
+//! CreateDelegationToken (38), versions 1–3 (KIP-48): issues a token with which other clients can log in as the authenticated user.
 //!
-//! v2 is flexible; v3 tokens for somebody else (KIP-373). As Apache Kafka 4.4.0.
+//! v2 is flexible; v3 can create tokens for another user (KIP-373). Matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::{CreateDelegationTokenRequest, CreateDelegationTokenResponse};
 use ring::rand::{SecureRandom, SystemRandom};

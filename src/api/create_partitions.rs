@@ -1,7 +1,6 @@
-//! CreatePartitions (37), versions 0–3 (KIP-195): a topic gets more partitions, never fewer.
+//! CreatePartitions (37), versions 0–3 (KIP-195): increases a topic's partition count.
 //!
-//! v2 is flexible; v3 throttling may be answered (KIP-599; nothing throttles here yet). As Apache
-//! Kafka 4.4.0; the order of a reply is the order of the request.
+//! v2 is flexible; v3 can return a throttling error (KIP-599). Matches Apache Kafka 4.4.0. Results are in request order.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,8 @@
-//! CreateTopics (19), versions 2–7: new topics, each made or refused by itself.
+//! CreateTopics (19), versions 2–7: creates topics. Each topic succeeds or fails independently.
 //!
-//! v4 −1 for the default partitions and replication factor (KIP-464); v5 the new topic's configs in
-//! the reply (KIP-525); v6 who made too many partitions is refused (KIP-599); v7 topic
-//! ids. As Apache Kafka 4.4.0, except that a reply's topics are always in the order of the request.
+//! v4 accepts −1 for the default partition count and replication factor (KIP-464); v5 returns the new topic's configs (KIP-525); v6
+//! rejects clients that exceed the mutation quota (KIP-599); v7 adds topic ids. Matches Apache Kafka 4.4.0, except that results are
+//! always in request order.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
-//! DeleteAcls (31), versions 1–3: the access control entries that match filters go.
+//! DeleteAcls (31), versions 1–3: deletes the ACLs that match a list of filters.
 //!
-//! v2 is flexible, v3 knows the resource type User (KIP-373). As Apache Kafka 4.4.0: each filter is answered with what it
-//! matched, by which more than one may have deleted an entry.
+//! v2 is flexible; v3 adds the User resource type (KIP-373). As in Apache Kafka 4.4.0, each filter's result lists all ACLs that it
+//! matched, so one deleted ACL may appear under several filters.
 
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::delete_acls_response::{

@@ -1,6 +1,6 @@
-//! DeleteGroups (42), versions 0–3: empty groups go, with their offsets.
+//! DeleteGroups (42), versions 0–3: deletes empty groups and their offsets.
 //!
-//! v2 flexible; v3 an error message, which classic groups never need. As Apache Kafka 4.4.0.
+//! v2 is flexible; v3 adds an error message, which classic groups never use. Matches Apache Kafka 4.4.0.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,8 @@
-//! DeleteRecords (21), versions 0–2 (KIP-107): moves the log start offset up.
+//! DeleteRecords (21), versions 0–2 (KIP-107): advances the log start offset.
 //!
-//! v2 is flexible. Offset -1 means the high watermark. The reply waits until every replica has moved
-//! its log start offset; on one replica that is at once. Segments that fall below it whole are
-//! removed by retention. Kafka writes down where a log starts once a minute, and shows deleted records again after a crash;
-//! here that is on the leader's disk before the reply.
+//! v2 is flexible. Offset -1 means the high watermark. The response waits until every replica has advanced its log start offset, which
+//! is immediate with a single replica. Retention later removes segments that lie entirely below that offset. Kafka checkpoints the log
+//! start offset once a minute, so deleted records can reappear after a crash; dohle flushes it on the leader before responding.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

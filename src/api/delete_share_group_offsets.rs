@@ -1,6 +1,6 @@
-//! DeleteShareGroupOffsets (92), version 0 (KIP-932): has a share group that nobody is in forget topics.
+//! DeleteShareGroupOffsets (92), version 0 (KIP-932): deletes an empty share group's offsets for the given topics.
 //!
-//! As Apache Kafka 4.4.0.
+//! Matches Apache Kafka 4.4.0.
 
 use std::sync::Arc;
 

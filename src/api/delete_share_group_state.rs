@@ -1,4 +1,5 @@
-//! DeleteShareGroupState (86), version 0 (KIP-932): a group's coordinator has the share coordinator forget a group. As Apache Kafka 4.4.0.
+//! DeleteShareGroupState (86), version 0 (KIP-932): the group coordinator asks the share coordinator to delete a group's state.
+//! Matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::delete_share_group_state_response::{
     DeleteStateResult, PartitionResult,

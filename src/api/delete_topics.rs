@@ -1,8 +1,8 @@
-//! DeleteTopics (20), versions 1–6: topics by name, from v6 also by id.
+//! DeleteTopics (20), versions 1–6: deletes topics by name or, from v6, by id.
 //!
-//! v3 TOPIC_DELETION_DISABLED; v5 error messages, and who removed too many partitions is refused (KIP-599); v6 topic ids (KIP-516). As Apache Kafka
-//! 4.4.0: a topic that may not be described is not admitted to exist, and nothing that is named
-//! twice is deleted. The order of a reply is the order of the request.
+//! v3 adds TOPIC_DELETION_DISABLED; v5 adds error messages and rejects clients that exceed the mutation quota (KIP-599); v6 adds topic
+//! ids (KIP-516). As in Apache Kafka 4.4.0, the response does not reveal whether a topic exists unless the client may describe it, and
+//! a topic listed twice is not deleted. Results are in request order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

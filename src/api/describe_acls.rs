@@ -1,7 +1,6 @@
-//! DescribeAcls (29), versions 1–3: which access control entries match a filter.
+//! DescribeAcls (29), versions 1–3: lists the ACLs that match a filter.
 //!
-//! v2 is flexible, v3 knows the resource type User (KIP-373). As Apache Kafka 4.4.0: without an authorizer there is nothing to
-//! describe, and the client is told so.
+//! v2 is flexible; v3 adds the User resource type (KIP-373). As in Apache Kafka 4.4.0, the request fails if there is no authorizer.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! DescribeClientQuotas (48), versions 0–1 (KIP-546): the quotas of users, client ids and addresses.
+//! DescribeClientQuotas (48), versions 0–1 (KIP-546): the quotas of users, client ids and IP addresses.
 //!
-//! v1 is flexible. As Apache Kafka 4.4.0.
+//! v1 is flexible. Matches Apache Kafka 4.4.0.
 
 use std::collections::BTreeMap;
 

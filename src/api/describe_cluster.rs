@@ -1,9 +1,9 @@
-//! DescribeCluster (60), versions 0–2 (KIP-700): the cluster's id and its brokers.
+//! DescribeCluster (60), versions 0–2 (KIP-700): the cluster id and the brokers.
 //!
-//! v1 asks for brokers or for controllers (KIP-919). Every broker takes what is meant for the controller, so that tools
-//! may name it as `--bootstrap-controller`; Kafka's brokers refuse the question. The ensemble's port names the voters. v2 shows fenced brokers when asked to
-//! (KIP-1073). A tagged field of ours asks for what only dohle tells (`inside`), another one drains
-//! a leader (`runtime::handover`). Else as Apache Kafka 4.4.0.
+//! v1 can ask for either brokers or controllers (KIP-919). Unlike in Kafka, every broker accepts controller requests, so tools can use
+//! a broker as `--bootstrap-controller`. The ensemble port lists the voters. v2 can include fenced brokers (KIP-1073). Two tagged
+//! fields are specific to dohle: one requests diagnostics (`inside`), and the other drains a leader (`runtime::handover`). Otherwise
+//! matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{BrokerId, DescribeClusterRequest, DescribeClusterResponse};

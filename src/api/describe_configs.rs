@@ -1,9 +1,9 @@
-//! DescribeConfigs (32), versions 1–4: the options of topics, brokers, groups, client metrics
-//! subscriptions and loggers, with where each value comes from.
+//! DescribeConfigs (32), versions 1–4: the configs of topics, brokers, groups, client metrics subscriptions and loggers, with the
+//! source of each value.
 //!
-//! v1 sources and synonyms (KIP-226); v3 types and documentation (KIP-569); v4 is flexible. As Apache
-//! Kafka 4.4.0: a broker describes itself and, under the empty name, what was set for all brokers. A
-//! kind that is unknown is refused for itself, not for the whole request.
+//! v1 adds sources and synonyms (KIP-226); v3 adds types and documentation (KIP-569); v4 is flexible. As in Apache Kafka 4.4.0, a broker
+//! describes its own configs and, under the empty name, the cluster-wide defaults. An unknown resource type fails only that resource,
+//! not the whole request.
 
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{

@@ -1,5 +1,6 @@
-//! DescribeDelegationToken (41), versions 1–3 (KIP-48): the tokens that a client owns, asked for, renews or may see. v2 is flexible;
-//! v3 who asked for a token (KIP-373). As Apache Kafka 4.4.0, but that a token is not shown any more once it has expired.
+//! DescribeDelegationToken (41), versions 1–3 (KIP-48): the tokens that a client owns, requested, may renew or may describe.
+//!
+//! v2 is flexible; v3 adds the token's requester (KIP-373). Matches Apache Kafka 4.4.0, except that expired tokens are not listed.
 
 use kafka_protocol::messages::describe_delegation_token_response::{
     DescribedDelegationToken, DescribedDelegationTokenRenewer,

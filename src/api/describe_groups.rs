@@ -1,7 +1,7 @@
 //! DescribeGroups (15), versions 0–6: classic groups with their members.
 //!
-//! v3 authorized operations (KIP-430); v4 static members; v5 flexible; v6 a group that is not there is
-//! GROUP_ID_NOT_FOUND with a message (KIP-1043), before it was described as Dead. As Apache Kafka 4.4.0.
+//! v3 adds authorized operations (KIP-430); v4 adds static members; v5 is flexible; v6 returns GROUP_ID_NOT_FOUND with a message for an
+//! unknown group (KIP-1043), which earlier versions describe as Dead. Matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::describe_groups_response::{
     DescribedGroup as WireGroup, DescribedGroupMember,

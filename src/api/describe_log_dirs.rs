@@ -1,7 +1,7 @@
-//! DescribeLogDirs (35), versions 1–5: the log directories, and what lies in them.
+//! DescribeLogDirs (35), versions 1–5: the log directories and the replicas in them.
 //!
-//! v2 flexible; v3 a top-level error; v4 total and usable bytes (KIP-827); v5 whether a directory is
-//! cordoned (KIP-1066). A client that may not describe the cluster sees no directory.
+//! v2 is flexible; v3 adds a top-level error; v4 adds total and usable bytes (KIP-827); v5 reports whether a directory is cordoned
+//! (KIP-1066). A client that may not describe the cluster gets no directories.
 
 use std::collections::{BTreeMap, BTreeSet};
 

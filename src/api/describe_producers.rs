@@ -1,7 +1,6 @@
-//! DescribeProducers (61), version 0 (KIP-664): the producers that partitions know, and their open transactions.
+//! DescribeProducers (61), version 0 (KIP-664): the active producers of partitions, and their open transactions.
 //!
-//! Answered out of the partition's own log, whether it leads or follows: nobody else is asked. As in Kafka the order
-//! of the producers means nothing.
+//! The response comes from the local replica, whether it is the leader or a follower. As in Kafka, the producers are unordered.
 
 use kafka_protocol::messages::describe_producers_response::{
     PartitionResponse, ProducerState, TopicResponse,

@@ -1,8 +1,8 @@
-//! DescribeQuorum (55), versions 0–2 (KIP-595, KIP-836, KIP-853): the ensemble under the metadata, as its leader
-//! sees it. Any node answers: it asks the leader.
+//! DescribeQuorum (55), versions 0–2 (KIP-595, KIP-836, KIP-853): the state of the ensemble as its leader sees it. Any node accepts
+//! the request and queries the leader.
 //!
-//! The offsets are zxids: the epoch in the high half, the counter in the low. They grow as offsets do, but not by
-//! one where an epoch begins.
+//! The offsets are zxids, with the epoch in the high half and the counter in the low half. They increase like offsets, but jump when a
+//! new epoch begins.
 
 use kafka_protocol::messages::describe_quorum_response::{
     Listener, Node as QuorumNode, PartitionData, ReplicaState, TopicData,

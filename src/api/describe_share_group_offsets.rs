@@ -1,6 +1,7 @@
-//! DescribeShareGroupOffsets (90), versions 0–1 (KIP-932): where share groups are in partitions, or in all that they have read of.
+//! DescribeShareGroupOffsets (90), versions 0–1 (KIP-932): the start offsets of share groups, in the given partitions or in all
+//! partitions that they have consumed.
 //!
-//! v1 says how many records are left (KIP-1226). Topics that the client may not see are left out of what it did not name. As Apache Kafka 4.4.0.
+//! v1 adds the lag (KIP-1226). When the client lists no topics, those that it may not describe are omitted. Matches Apache Kafka 4.4.0.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

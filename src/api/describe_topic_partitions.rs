@@ -1,8 +1,7 @@
-//! DescribeTopicPartitions (75), version 0 (KIP-966): topics page by page, with their eligible
-//! leader replicas.
+//! DescribeTopicPartitions (75), version 0 (KIP-966): paginated topic descriptions, including eligible leader replicas.
 //!
-//! Topics are in the order of their names; a page ends after `response_partition_limit` partitions
-//! (at most `max.request.partition.size.limit`) and says where the next begins.
+//! Topics are sorted by name. A page ends after `response_partition_limit` partitions (at most `max.request.partition.size.limit`) and
+//! includes a cursor for the next page.
 
 use std::collections::BTreeSet;
 

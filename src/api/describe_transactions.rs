@@ -1,4 +1,4 @@
-//! DescribeTransactions (65), version 0 (KIP-664): how far the transactions of these ids are, and what is part of them.
+//! DescribeTransactions (65), version 0 (KIP-664): the transaction state and partitions of the given transactional ids.
 
 use futures_util::future::join_all;
 use kafka_protocol::messages::describe_transactions_response::{TopicData, TransactionState};

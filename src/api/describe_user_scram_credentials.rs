@@ -1,6 +1,6 @@
-//! DescribeUserScramCredentials (50), version 0 (KIP-554): which users have SCRAM credentials, never the credentials.
+//! DescribeUserScramCredentials (50), version 0 (KIP-554): lists the users that have SCRAM credentials, without the secrets.
 //!
-//! As Apache Kafka 4.4.0; nobody named means all.
+//! As in Apache Kafka 4.4.0, an empty list means all users.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! ElectLeaders (43), versions 0–2 (KIP-183): partitions are given back to their preferred leaders, or get one that lacks
-//! records when no other is left (v1, KIP-460).
+//! ElectLeaders (43), versions 0–2 (KIP-183): runs a preferred leader election or, from v1, an unclean election (KIP-460), which picks
+//! an out-of-sync replica when no other is available.
 //!
-//! v2 is flexible. As Apache Kafka 4.4.0; any node takes it and asks the controller.
+//! v2 is flexible. Matches Apache Kafka 4.4.0. Any node accepts the request and forwards it to the controller.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! EndTxn (26), versions 0–5: a transaction is committed or aborted (KIP-98).
+//! EndTxn (26), versions 0–5: commits or aborts a transaction (KIP-98).
 //!
-//! v2 knows PRODUCER_FENCED; v3 flexible; v4 TRANSACTION_ABORTABLE; v5 tells the producer the id and epoch of its next
-//! transaction (KIP-890). The reply comes when the decision is stored, the markers follow.
+//! v2 adds PRODUCER_FENCED; v3 is flexible; v4 adds TRANSACTION_ABORTABLE; v5 returns the producer id and epoch for the next transaction
+//! (KIP-890). The response is sent once the decision is stored; the markers are written afterward.
 
 use kafka_protocol::messages::{EndTxnRequest, EndTxnResponse, ProducerId as WireProducerId};
 

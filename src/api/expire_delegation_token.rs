@@ -1,4 +1,4 @@
-//! ExpireDelegationToken (40), versions 1–2 (KIP-48): a token ends sooner, or at once. v2 is flexible. As Apache Kafka 4.4.0.
+//! ExpireDelegationToken (40), versions 1–2 (KIP-48): expires a token early or immediately. v2 is flexible. Matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::{ExpireDelegationTokenRequest, ExpireDelegationTokenResponse};
 

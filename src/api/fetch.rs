@@ -1,13 +1,13 @@
 //! Fetch (1), versions 4–18: reads record batches from partitions.
 //!
-//! v4 isolation; v5 log start offsets; v7 sessions (KIP-227); v9 leader epochs (KIP-320); v11 racks
-//! (KIP-392); v12 flexible, diverging epochs; v13 topic ids (KIP-516); v15 the replica's state; v16 leaders'
-//! endpoints (KIP-951); v17 replica directories; v18 the follower's high watermark.
+//! v4 adds isolation levels; v5 log start offsets; v7 sessions (KIP-227); v9 leader epochs (KIP-320); v11 racks (KIP-392); v12 flexible
+//! encoding and diverging epochs; v13 topic ids (KIP-516); v15 the replica state; v16 leader endpoints (KIP-951); v17 replica
+//! directories; v18 the follower's high watermark.
 //!
-//! Records are ranges of files from here to the socket. A consumer that names its rack is sent to a replica there where
-//! `replica.selector.class` says so; a follower answers any consumer since version 11, up to the high watermark that it knows.
-//! A broker that repairs its log reads any replica up to the log end: `runtime/repairs/peers.rs`.
-//! Unlike Kafka, librdkafka is answered evenly once it pauses after a burst: `replication/pace.rs`.
+//! Records are passed to the socket as file ranges. If `replica.selector.class` enables it, a consumer that reports its rack is
+//! redirected to a replica in that rack. From v11, a follower serves any consumer, up to the high watermark known to that follower.
+//! A broker that is repairing its log can read any replica up to the log end; see `runtime/repairs/peers.rs`.
+//! Unlike Kafka, dohle paces its responses to a librdkafka consumer that pauses after a burst; see `replication/pace.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

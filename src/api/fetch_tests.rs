@@ -1,4 +1,4 @@
-//! Whose fetches are paced.
+//! Tests which clients' fetches are paced.
 
 use bytes::BytesMut;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};

@@ -1,9 +1,9 @@
-//! FindCoordinator (10), versions 0–6: which broker coordinates a group or a transactional id.
+//! FindCoordinator (10), versions 0–6: finds the broker that coordinates a group or a transactional id.
 //!
-//! v1 kinds of coordinators; v3 flexible; v4 several keys at once (KIP-699); v6 share groups (KIP-932).
-//! The first search makes `__consumer_offsets` or `__transaction_state`; other than in Kafka its answer is already the
-//! coordinator, where Kafka says COORDINATOR_NOT_AVAILABLE and the client asks again. What a share coordinator coordinates is a group in a
-//! partition: `group:topic id:partition`. Only servers look for one.
+//! v1 adds coordinator types; v3 is flexible; v4 batches keys (KIP-699); v6 adds share groups (KIP-932). The first lookup creates
+//! `__consumer_offsets` or `__transaction_state` and already returns the coordinator, whereas Kafka returns COORDINATOR_NOT_AVAILABLE
+//! and the client retries. A share coordinator's key identifies a group in one partition: `group:topic id:partition`. Only brokers look
+//! up share coordinators.
 
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};

@@ -1,6 +1,7 @@
-//! GetTelemetrySubscriptions (71), version 0 (KIP-714): a client learns its id, and which of its metrics it is to push how often.
+//! GetTelemetrySubscriptions (71), version 0 (KIP-714): gives a client its instance id, the metrics to push, and the push interval.
 //!
-//! Advertised while there is a subscription. As Apache Kafka 4.4.0, but that counters are asked for as totals, which is what Prometheus reads.
+//! Advertised only while a subscription exists. Matches Apache Kafka 4.4.0, except that counters are requested as cumulative values,
+//! which is what Prometheus expects.
 
 use kafka_protocol::messages::{
     GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,

@@ -1,6 +1,6 @@
-//! What the group APIs share: strings in and out of requests, and the checks before a coordinator is asked.
+//! Code shared by the group APIs: string conversions, and the checks that precede a call to the coordinator.
 //!
-//! What a coordinator keeps is copied out of the request, whose strings would pin its whole frame.
+//! Strings that the coordinator keeps are copied, because a string borrowed from the request would keep its whole frame in memory.
 
 use std::net::IpAddr;
 use std::sync::Arc;

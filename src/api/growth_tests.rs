@@ -1,6 +1,7 @@
-//! What names very many topics or partitions costs no more for each of them than what names a few.
+//! Checks that the cost of a request grows linearly with the number of topics or partitions in it.
 //!
-//! Judged by the time that the test's own thread has run, which a busy machine does not stretch. Comparing each with each takes many times the limit.
+//! The tests measure their own thread's CPU time, which load on the machine does not inflate. A quadratic algorithm exceeds the limit
+//! many times over.
 
 use std::time::Duration;
 

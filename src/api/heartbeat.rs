@@ -1,7 +1,7 @@
-//! Heartbeat (12), versions 0–4: a member of a classic group is there.
+//! Heartbeat (12), versions 0–4: keeps a member of a classic group alive.
 //!
-//! v3 static members (KIP-345); v4 flexible. While its coordinator loads, a heartbeat is good: nobody
-//! is forgotten. As Apache Kafka 4.4.0.
+//! v3 adds static members (KIP-345); v4 is flexible. Heartbeats succeed while the coordinator is loading, so no member is dropped.
+//! Matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::{HeartbeatRequest, HeartbeatResponse};
 

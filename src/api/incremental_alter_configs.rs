@@ -1,8 +1,7 @@
-//! IncrementalAlterConfigs (44), versions 0–1 (KIP-339): single overrides set, deleted, appended to
-//! and subtracted from.
+//! IncrementalAlterConfigs (44), versions 0–1 (KIP-339): sets, deletes, appends to or subtracts from individual config overrides.
 //!
-//! v1 is flexible. As Apache Kafka 4.4.0: a broker's configs are checked by that broker; its log
-//! levels (KIP-412) change here and at once, and are forgotten when it stops.
+//! v1 is flexible. As in Apache Kafka 4.4.0, each broker validates its own configs. Log levels (KIP-412) change locally and
+//! immediately, and do not survive a restart.
 
 use kafka_protocol::messages::incremental_alter_configs_request::AlterConfigsResource;
 use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;

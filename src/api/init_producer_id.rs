@@ -1,7 +1,7 @@
-//! InitProducerId (22), versions 0–5: an id for an idempotent producer (KIP-98), and a new epoch for a transactional one.
+//! InitProducerId (22), versions 0–5: assigns an id to an idempotent producer (KIP-98), or a new epoch to a transactional one.
 //!
-//! v2 is flexible; v3 a producer may give the id and epoch it had (KIP-360), which only matters for
-//! a transactional one: without a transactional id it gets a new id, as from Kafka; v4 knows PRODUCER_FENCED.
+//! v2 is flexible; v3 lets a producer send its previous id and epoch (KIP-360); v4 adds PRODUCER_FENCED. The previous id matters only
+//! for transactional producers: as in Kafka, a producer without a transactional id always gets a new id.
 
 use kafka_protocol::messages::{
     InitProducerIdRequest, InitProducerIdResponse, ProducerId as WireProducerId,

@@ -1,5 +1,5 @@
-//! InitializeShareGroupState (83), version 0 (KIP-932): a group's coordinator has the share coordinator make state, or begin it anew. As Apache Kafka
-//! 4.4.0.
+//! InitializeShareGroupState (83), version 0 (KIP-932): the group coordinator asks the share coordinator to create or reset a group's
+//! state. Matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::initialize_share_group_state_response::{
     InitializeStateResult, PartitionResult,

@@ -1,6 +1,6 @@
-//! What dohle tells of its clients and groups in a tagged field of DescribeCluster, to whoever asks for it there (`explain/inside.rs`).
+//! dohle's diagnostics on clients and groups, returned on request in a tagged field of DescribeCluster (`explain/inside.rs`).
 //!
-//! Clients and their addresses are shown to those who may describe the cluster, a group or a topic to those who may describe it.
+//! Clients and their addresses require Describe on the cluster. A group or topic requires Describe on that group or topic.
 
 use std::collections::BTreeMap;
 

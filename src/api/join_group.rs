@@ -1,9 +1,9 @@
-//! JoinGroup (11), versions 0–9: a member comes to a classic group, or comes back.
+//! JoinGroup (11), versions 0–9: a member joins or rejoins a classic group.
 //!
-//! v1 a rebalance timeout of its own (KIP-62); v4 a new member joins twice, the second time with the id
-//! it was given (KIP-394); v5 static members (KIP-345); v6 flexible; v7 protocol type in the reply
-//! (KIP-559); v8 the reason (KIP-800); v9 the leader may be told not to assign (KIP-814).
-//! The reply comes when the rebalance is over. As Apache Kafka 4.4.0; only classic groups are joined.
+//! v1 adds a separate rebalance timeout (KIP-62); v4 makes a new member join again with its assigned id (KIP-394); v5 adds static
+//! members (KIP-345); v6 is flexible; v7 returns the protocol type (KIP-559); v8 adds the reason (KIP-800); v9 can tell the leader to
+//! skip the assignment (KIP-814). The response is sent when the rebalance completes. Matches Apache Kafka 4.4.0; only classic groups
+//! can be joined.
 
 use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
 use kafka_protocol::messages::{JoinGroupRequest, JoinGroupResponse};

@@ -1,7 +1,7 @@
-//! LeaveGroup (13), versions 0–5: members of a classic group go, or are removed by an admin.
+//! LeaveGroup (13), versions 0–5: members leave a classic group, or an administrator removes them.
 //!
-//! v3 several members, static ones by their instance id (KIP-345); v4 flexible; v5 the reason (KIP-800).
-//! Before v3 the one member's error is the reply's. As Apache Kafka 4.4.0.
+//! v3 accepts several members and identifies static ones by instance id (KIP-345); v4 is flexible; v5 adds the reason (KIP-800). Before
+//! v3, the single member's error is the top-level error. Matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::{LeaveGroupRequest, LeaveGroupResponse};

@@ -1,8 +1,7 @@
-//! ListConfigResources (74), versions 0–1: what has configs, by kind.
+//! ListConfigResources (74), versions 0–1: lists the resources that have configs, by type.
 //!
-//! v0 is ListClientMetricsResources (KIP-714) and knows nothing else; v1 takes kinds, none meaning
-//! all (KIP-1142). As Apache Kafka 4.4.0: topics and brokers are listed whether or not they have
-//! overrides, groups and subscriptions when they have.
+//! v0 is ListClientMetricsResources (KIP-714) and covers only that type. v1 takes a list of types, where an empty list means all
+//! (KIP-1142). As in Apache Kafka 4.4.0, topics and brokers are always listed; groups and subscriptions only if they have overrides.
 
 use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{ListConfigResourcesRequest, ListConfigResourcesResponse};

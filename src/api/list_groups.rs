@@ -1,7 +1,7 @@
 //! ListGroups (16), versions 0–5: the groups that this broker coordinates.
 //!
-//! v3 flexible; v4 states, to see and to filter by (KIP-518); v5 types (KIP-848). A client asks every
-//! broker. Who may not describe the cluster sees the groups it may describe. As Apache Kafka 4.4.0.
+//! v3 is flexible; v4 adds group states and a filter on them (KIP-518); v5 adds group types (KIP-848). Clients query every broker. A
+//! client that may not describe the cluster sees only the groups that it may describe. Matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::list_groups_response::ListedGroup as WireGroup;
 use kafka_protocol::messages::{ListGroupsRequest, ListGroupsResponse};

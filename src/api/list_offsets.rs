@@ -1,9 +1,9 @@
-//! ListOffsets (2), versions 1–11: a partition's first, last, or first offset since a time.
+//! ListOffsets (2), versions 1–11: a partition's earliest offset, its latest offset, or the first offset at or after a timestamp.
 //!
-//! v2 isolation level; v4 leader epochs (KIP-320); v5 a new leader may have to be asked again (KIP-207); v6 flexible; v7 the offset of the largest timestamp
-//! (KIP-734); v8 the earliest local offset (KIP-405); v9 the last tiered one (KIP-1005); v10 a timeout for
-//! remote reads; v11 the first offset that waits to be tiered (KIP-1023). Nothing is tiered here: those
-//! two are answered as by a broker without remote storage.
+//! v2 adds isolation levels; v4 leader epochs (KIP-320); v5 a retriable error from a new leader (KIP-207); v6 flexible encoding; v7 the
+//! offset of the largest timestamp (KIP-734); v8 the earliest local offset (KIP-405); v9 the last tiered offset (KIP-1005); v10 a timeout
+//! for remote reads; v11 the earliest offset pending upload (KIP-1023). dohle has no tiered storage, so it answers the v9 and v11
+//! queries like a Kafka broker without remote storage.
 
 use std::collections::BTreeSet;
 

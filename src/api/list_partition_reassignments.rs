@@ -1,7 +1,7 @@
-//! ListPartitionReassignments (46), version 0 (KIP-455): which partitions are getting other replicas.
+//! ListPartitionReassignments (46), version 0 (KIP-455): the reassignments in progress.
 //!
-//! As Apache Kafka 4.4.0: what is not there, or does not move, is left out. Any node answers, with metadata that is no
-//! older than the request.
+//! As in Apache Kafka 4.4.0, partitions that do not exist or are not being reassigned are omitted. Any node can respond, using metadata
+//! at least as recent as the request.
 
 use std::time::Duration;
 

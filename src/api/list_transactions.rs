@@ -1,6 +1,6 @@
-//! ListTransactions (66), versions 0–2 (KIP-664): the transactional ids coordinated here.
+//! ListTransactions (66), versions 0–2 (KIP-664): the transactional ids that this broker coordinates.
 //!
-//! v1 a filter by how long a transaction is open (KIP-994); v2 one by a regular expression for the ids (KIP-1152).
+//! v1 can filter by how long a transaction has been open (KIP-994); v2 can filter ids by regular expression (KIP-1152).
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,7 @@
-//! Requests that name very much, or ask for all there is of something: they take turns beside the connections (`runtime/long_work.rs`).
+//! Identifies expensive requests: those with very many entries, or that list all objects of a type. They are queued to run outside
+//! the connection tasks (`runtime/long_work.rs`).
 //!
-//! Nothing else of their connection starts until they are answered, and their time counts for `request_percentage` as any other's.
+//! No other request on the same connection starts until they complete, and their time counts toward `request_percentage` as usual.
 
 use std::future::poll_fn;
 use std::time::Instant;

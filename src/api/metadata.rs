@@ -1,9 +1,8 @@
-//! Metadata (3), versions 0–13: the brokers, and where each partition of some topics is.
+//! Metadata (3), versions 0–13: the brokers, and the leader and replicas of each partition of the requested topics.
 //!
-//! v4 `allow_auto_topic_creation`; v8 authorized operations (KIP-430); v10 topic ids (KIP-516), asked
-//! for from v12; v11 drops the cluster's authorized operations; v13 a top-level error (KIP-1102).
-//! As Apache Kafka 4.4.0, but for one thing that is better for a client: a topic that this request
-//! creates is in its own reply, not in the next one's.
+//! v4 adds `allow_auto_topic_creation`; v8 authorized operations (KIP-430); v10 topic ids (KIP-516), which requests can use from v12;
+//! v11 drops the cluster's authorized operations; v13 adds a top-level error (KIP-1102). Matches Apache Kafka 4.4.0, except that an
+//! auto-created topic already appears in the response to the request that created it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

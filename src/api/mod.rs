@@ -1,8 +1,7 @@
-//! The ONE table of APIs: what is advertised, who serves it, and how a request reaches its file.
+//! The single table of APIs: the advertised versions, the handlers, and request dispatch.
 //!
-//! `ApiVersions`, dispatch and the labels of metrics all follow from `APIS`. Adding an API is one
-//! file beside this one and one row here. A handler is an async function; whatever it does before
-//! it first waits is done in the order in which its connection's requests came.
+//! `ApiVersions`, dispatch and metric labels are all derived from `APIS`. To add an API, add a file to this directory and a row to the
+//! table. A handler is an async function; the code before its first wait runs in the order in which the connection's requests arrived.
 
 mod acl_codes;
 mod add_offsets_to_txn;

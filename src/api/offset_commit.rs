@@ -1,8 +1,8 @@
-//! OffsetCommit (8), versions 2–10: a group, or somebody in its name, says how far it has got.
+//! OffsetCommit (8), versions 2–10: commits a group's offsets, from a member or from a client acting for the group.
 //!
-//! v2–4 a retention time of the commit's own; v6 leader epochs (KIP-320); v7 static members (KIP-345); v8
-//! flexible; v9 a group that is not there is GROUP_ID_NOT_FOUND (KIP-848); v10 topic ids (KIP-848).
-//! The reply comes when the offsets are stored. As Apache Kafka 4.4.0.
+//! v2–4 carry a per-commit retention time; v6 adds leader epochs (KIP-320); v7 adds static members (KIP-345); v8 is flexible; v9 returns
+//! GROUP_ID_NOT_FOUND for an unknown group (KIP-848); v10 adds topic ids (KIP-848). The response is sent once the offsets are stored.
+//! Matches Apache Kafka 4.4.0.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! OffsetDelete (47), version 0 (KIP-496): a group forgets where it was in some partitions.
+//! OffsetDelete (47), version 0 (KIP-496): deletes a group's committed offsets for the given partitions.
 //!
-//! Not in topics that one of its consumers is subscribed to (GROUP_SUBSCRIBED_TO_TOPIC), and not at all
-//! while a group of another kind has members. As Apache Kafka 4.4.0.
+//! Fails for topics that a member subscribes to (GROUP_SUBSCRIBED_TO_TOPIC), and fails entirely for a non-consumer group that has
+//! members. Matches Apache Kafka 4.4.0.
 
 use std::sync::Arc;
 

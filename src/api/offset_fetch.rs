@@ -1,8 +1,8 @@
-//! OffsetFetch (9), versions 1–10: how far groups have got.
+//! OffsetFetch (9), versions 1–10: the committed offsets of groups.
 //!
-//! v2 every offset of a group (null topics), and errors of the whole group; v5 leader epochs (KIP-320); v6
-//! flexible; v7 `require_stable` (KIP-447); v8 several groups (KIP-709); v9 members and epochs (KIP-848,
-//! which only consumer groups look at); v10 topic ids. As Apache Kafka 4.4.0.
+//! v2 adds fetching all offsets (null topics) and group-level errors; v5 leader epochs (KIP-320); v6 flexible encoding; v7
+//! `require_stable` (KIP-447); v8 multiple groups (KIP-709); v9 member ids and epochs, which only consumer groups check (KIP-848); v10
+//! topic ids. Matches Apache Kafka 4.4.0.
 
 use std::sync::Arc;
 

@@ -1,7 +1,6 @@
-//! OffsetForLeaderEpoch (23), versions 2–4: where a leader epoch ended (KIP-101, KIP-279, KIP-320).
+//! OffsetForLeaderEpoch (23), versions 2–4: the end offset of a leader epoch (KIP-101, KIP-279, KIP-320).
 //!
-//! v3 names the replica that asks; v4 is flexible. A client uses it to see whether the log was
-//! truncated below what it has read.
+//! v3 adds the requesting replica's id; v4 is flexible. Clients use it to detect that the log was truncated below their position.
 
 use kafka_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition;
 use kafka_protocol::messages::offset_for_leader_epoch_response::{

@@ -1,5 +1,5 @@
-//! A partition as Metadata and DescribeTopicPartitions show it: who of its replicas can be reached
-//! by the listener that the client came by, and lies in a log directory that is online.
+//! A partition as reported by Metadata and DescribeTopicPartitions: which replicas are reachable through the client's listener and
+//! are in an online log directory.
 
 use kafka_protocol::messages::BrokerId;
 

@@ -1,12 +1,12 @@
 //! Produce (0), versions 3–13: appends record batches to partitions.
 //!
-//! v7 zstd; v8 record errors (KIP-467); v9 flexible; v10 tells the new leader (KIP-951); v12 lets a
-//! transaction's partitions join by producing (KIP-890); v13 names topics by id (KIP-516). Versions 0–2 are
-//! advertised, since an old librdkafka looks for them, and never served.
+//! v7 adds zstd; v8 record errors (KIP-467); v9 flexible encoding; v10 the new leader (KIP-951); v12 implicit addition of partitions to a
+//! transaction (KIP-890); v13 topic ids (KIP-516). Versions 0–2 are advertised because old librdkafka releases look for them, but are
+//! never served.
 //!
-//! The appends are made before the handler first waits. What a client gives for `acks=all` is for other replicas: how
-//! long this node's own disk takes is not counted, as in Kafka, where a refusal means that nobody else has the records yet. `acks=0` gets no reply: a refused append
-//! closes the connection instead, which is what makes such a client look for the leader again.
+//! The appends happen before the handler first waits. The client's timeout for `acks=all` covers only the wait for other replicas, not
+//! this node's own disk: as in Kafka, a timeout means that the other replicas do not have the records yet. `acks=0` gets no response, so
+//! a failed append closes the connection instead, which makes the client look up the leader again.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a producer is told of records that are appended and not yet safe.
+//! Tests the responses to producers whose records are appended but not yet safely stored.
 
 use std::sync::Arc;
 use std::time::Duration;

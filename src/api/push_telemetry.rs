@@ -1,6 +1,6 @@
-//! PushTelemetry (72), version 0 (KIP-714): a client's own metrics, which are then shown in `/metrics`.
+//! PushTelemetry (72), version 0 (KIP-714): receives a client's metrics, which then appear in `/metrics`.
 //!
-//! Advertised while there is a subscription. As Apache Kafka 4.4.0 with a plug-in that reads them.
+//! Advertised only while a subscription exists. Matches Apache Kafka 4.4.0 with a telemetry plugin installed.
 
 use kafka_protocol::messages::{PushTelemetryRequest, PushTelemetryResponse};
 

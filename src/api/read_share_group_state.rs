@@ -1,5 +1,5 @@
-//! ReadShareGroupState (84), version 0 (KIP-932): the new leader of a partition asks the share coordinator how far a group is there. From then on earlier
-//! leaders can store nothing. As Apache Kafka 4.4.0.
+//! ReadShareGroupState (84), version 0 (KIP-932): a partition's new leader reads a group's state from the share coordinator. This fences
+//! writes from earlier leaders. Matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::read_share_group_state_response::{
     PartitionResult, ReadStateResult, StateBatch,

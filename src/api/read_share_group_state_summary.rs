@@ -1,6 +1,6 @@
-//! ReadShareGroupStateSummary (87), versions 0–1 (KIP-932): how far a share group is in a partition, without its records one by one.
+//! ReadShareGroupStateSummary (87), versions 0–1 (KIP-932): a share group's progress in a partition, without per-record state.
 //!
-//! v1 says how many records are done with, for the lag (KIP-1226). As Apache Kafka 4.4.0.
+//! v1 adds the number of completed records, for computing lag (KIP-1226). Matches Apache Kafka 4.4.0.
 
 use super::RequestContext;
 use super::group_text::wire;

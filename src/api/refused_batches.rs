@@ -1,9 +1,11 @@
-//! What a connection's producers were refused for now and send again (NOT_ENOUGH_REPLICAS, a leader that is about to be one).
+//! Tracks a connection's batches that failed with a retriable error (NOT_ENOUGH_REPLICAS, or a leader that is not ready yet).
 //!
-//! The batches behind such a one were on their way already, and are refused with the same error. Kafka judges each by
-//! itself: with OUT_OF_ORDER_SEQUENCE_NUMBER, upon which librdkafka begins a new epoch and may repeat what was stored in the
-//! elder, or, where a log does not know the producer yet, it takes them before the first. Only once, and only what came soon: who sends a batch again without the one
-//! before it gets the log's own word.
+//! Batches that were already in flight behind a failed one are rejected with the same error. Kafka evaluates each batch on its own,
+//! with two bad outcomes. Either it returns OUT_OF_ORDER_SEQUENCE_NUMBER, after which librdkafka bumps its epoch and may duplicate
+//! records stored in the previous epoch; or, if the log does not know the producer yet, it appends the later batches before the first.
+//!
+//! The error is repeated only once per batch, and only for batches that arrive soon after the failure. A batch that is resent without
+//! its predecessor goes through the log's normal checks.
 
 use std::collections::HashMap;
 use std::sync::Arc;

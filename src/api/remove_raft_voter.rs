@@ -1,5 +1,5 @@
-//! RemoveRaftVoter (81), version 0 (KIP-853): a server loses its vote in the ensemble. Any node takes it and asks
-//! the leader; one that removes itself leads until that is committed.
+//! RemoveRaftVoter (81), version 0 (KIP-853): removes a voter from the ensemble. Any node accepts the request and forwards it to the
+//! leader. A leader that removes itself remains leader until the change is committed.
 
 use kafka_protocol::messages::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 use kafka_protocol::protocol::StrBytes;

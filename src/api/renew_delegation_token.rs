@@ -1,7 +1,7 @@
-//! RenewDelegationToken (39), versions 1–2 (KIP-48): a token holds for longer, up to its last day. v2 is flexible. As Apache Kafka
-//! 4.4.0.
+//! RenewDelegationToken (39), versions 1–2 (KIP-48): extends a token's expiry, up to its maximum lifetime. v2 is flexible. Matches
+//! Apache Kafka 4.4.0.
 //!
-//! What it has in common with ExpireDelegationToken is here, too.
+//! This file also holds the code shared with ExpireDelegationToken.
 
 use kafka_protocol::messages::{RenewDelegationTokenRequest, RenewDelegationTokenResponse};
 

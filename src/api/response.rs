@@ -1,5 +1,4 @@
-//! A reply as it leaves: a whole frame, cut into bytes made here and ranges of log files that the
-//! connection sends without reading them.
+//! An outgoing response: a complete frame, made up of encoded bytes and ranges of log files that the connection sends without reading.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! What share groups and dohle's own questions ask of the authorizer: each request is refused to somebody who may do everything but the one
-//! thing that Apache Kafka asks for, and to nobody who may do that.
+//! Tests the authorization of share group requests and dohle's own requests. Each must be denied to a user who has every permission
+//! except the one that Apache Kafka requires, and allowed for any user who has that one.
 
 use kafka_protocol::protocol::Decodable as _;
 

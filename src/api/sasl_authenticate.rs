@@ -1,7 +1,7 @@
-//! SaslAuthenticate (36), versions 0–2 (KIP-152): the tokens of a login.
+//! SaslAuthenticate (36), versions 0–2 (KIP-152): carries SASL tokens.
 //!
-//! v1 says how long a login holds (KIP-368), v2 is flexible. A login is the connection's own business (`net/login.rs`); what
-//! comes here came outside of one, and is answered as Apache Kafka 4.4.0 does.
+//! v1 adds the session lifetime (KIP-368); v2 is flexible. The connection handles authentication itself (`net/login.rs`), so this
+//! handler sees only requests sent outside a SASL exchange, and responds as Apache Kafka 4.4.0 does.
 
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 

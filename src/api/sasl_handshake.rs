@@ -1,7 +1,7 @@
-//! SaslHandshake (17), versions 0–1: how a client wants to log in.
+//! SaslHandshake (17), versions 0–1: selects the SASL mechanism.
 //!
-//! A login is the connection's own business (`net/login.rs`). What comes here came at a time or by a listener without one,
-//! and is answered as Apache Kafka 4.4.0 does.
+//! The connection handles authentication itself (`net/login.rs`), so this handler sees only requests sent at the wrong time or to a
+//! listener without SASL, and responds as Apache Kafka 4.4.0 does.
 
 use kafka_protocol::messages::{SaslHandshakeRequest, SaslHandshakeResponse};
 

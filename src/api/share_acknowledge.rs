@@ -1,7 +1,7 @@
-//! ShareAcknowledge (79), versions 1–2 (KIP-932): a member of a share group says what became of its records.
+//! ShareAcknowledge (79), versions 1–2 (KIP-932): a share group member acknowledges its records.
 //!
-//! v2 asks for more time (KIP-1222). The answer comes when all is stored. The last request of a session gives back what the member still has. As Apache
-//! Kafka 4.4.0.
+//! v2 can renew acquisition locks (KIP-1222). The response is sent once all changes are stored. The final request of a session releases
+//! the records that the member still holds. Matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::BrokerId;
 

@@ -1,6 +1,6 @@
-//! What members of share groups say of their records, alone (ShareAcknowledge) or with their next fetch (ShareFetch), and what both requests begin with.
+//! Acknowledgment handling and initial checks shared by ShareAcknowledge and ShareFetch.
 //!
-//! Words, codes and the order of the checks are those of Apache Kafka 4.4.0.
+//! Messages, error codes and the order of the checks match Apache Kafka 4.4.0.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! ShareFetch (78), versions 1–2 (KIP-932): gives a member of a share group records of its own, and takes what it says of earlier ones.
+//! ShareFetch (78), versions 1–2 (KIP-932): acquires records for a share group member and processes its acknowledgments.
 //!
-//! v2 asks for a number of records that is not exceeded (`share.acquire.mode`, KIP-1206), or for more time (KIP-1222), and then for no records. The partitions
-//! that a member reads are remembered in its session. As Apache Kafka 4.4.0, but that a partition which is only acknowledged is not read.
+//! v2 can set a strict record limit (`share.acquire.mode`, KIP-1206), or renew acquisition locks (KIP-1222), in which case it fetches no
+//! records. The share session tracks the member's partitions. Matches Apache Kafka 4.4.0, except that a partition listed only for
+//! acknowledgment is not fetched.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! ShareGroupDescribe (77), version 1 (KIP-932): share groups with their members and what they read.
+//! ShareGroupDescribe (77), version 1 (KIP-932): share groups with their members and assignments.
 //!
-//! A group with a topic that the client may not see is not shown to it. As Apache Kafka 4.4.0.
+//! A group is withheld if it includes a topic that the client may not describe. Matches Apache Kafka 4.4.0.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

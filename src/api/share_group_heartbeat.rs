@@ -1,7 +1,7 @@
-//! ShareGroupHeartbeat (76), version 1 (KIP-932): a member of a share group comes, goes, and learns which partitions it is to read.
+//! ShareGroupHeartbeat (76), version 1 (KIP-932): a member joins or leaves a share group, or receives its assignment.
 //!
-//! The answer comes when what has changed is stored. Where the share coordinator has nothing of the group in some partition yet, it is asked to make it behind
-//! the answer. As Apache Kafka 4.4.0, but that a group that settles is told to come back sooner.
+//! The response is sent once the changes are stored. If the share coordinator has no state for the group in a partition yet, that state
+//! is initialized after the response. Matches Apache Kafka 4.4.0, except that a rebalancing group gets a shorter heartbeat interval.
 
 use std::sync::Arc;
 

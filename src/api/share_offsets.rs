@@ -1,4 +1,4 @@
-//! What the two requests that change where share groups read begin with: whose the group is, in Kafka's words.
+//! The initial checks shared by AlterShareGroupOffsets and DeleteShareGroupOffsets, with Kafka's error messages.
 
 use super::RequestContext;
 use super::group_text::check_group;

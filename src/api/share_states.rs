@@ -1,6 +1,6 @@
-//! What the five requests to a share coordinator have in common: who may ask, and how each partition is asked for.
+//! Code shared by the five share coordinator APIs: authorization and per-partition dispatch.
 //!
-//! Only servers of the cluster ask. Partitions are answered by themselves, all at the same time.
+//! Only nodes of the cluster send these requests. Partitions are handled independently and concurrently.
 
 use futures_util::future::join_all;
 

@@ -1,8 +1,8 @@
-//! The brokers that a client is told of, and which of them it takes for the controller.
+//! Chooses the brokers to report to a client, and which of them to report as the controller.
 //!
-//! A client reaches a broker that is not fenced by the listener that it came by itself. Any broker has the ensemble's leader decide
-//! what is meant for the controller. So the controller of a reply is one of the brokers of that reply, as in Kafka: an admin client waits
-//! for one that it cannot find there. The leader's own broker is named where it can be, which saves a hop.
+//! A client gets the unfenced brokers, at the listener that it connected through. Any broker forwards controller requests to the ensemble
+//! leader. As in Kafka, the reported controller is therefore always one of the reported brokers; otherwise an admin client would wait
+//! for a controller that it cannot find. The leader's own broker is preferred, which saves a hop.
 
 use std::sync::Arc;
 

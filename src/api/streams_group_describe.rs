@@ -1,7 +1,7 @@
 //! StreamsGroupDescribe (89), versions 0–1 (KIP-1071): streams groups with their topologies, members and tasks.
 //!
-//! v1 has the description of the topology (KIP-1331) and the assignor (KIP-1357). A group with a topic that the client may not see is not shown to it.
-//! As Apache Kafka 4.4.0.
+//! v1 adds the topology description (KIP-1331) and the assignor (KIP-1357). A group is withheld if it includes a topic that the client
+//! may not describe. Matches Apache Kafka 4.4.0.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! StreamsGroupHeartbeat (88), versions 0–1 (KIP-1071): a member of a streams group comes, goes, and learns its tasks.
+//! StreamsGroupHeartbeat (88), versions 0–1 (KIP-1071): a member joins or leaves a streams group, or receives its tasks.
 //!
-//! v1 may ask the member for a description of its topology (KIP-1331), and tell it of tags that it lacks. The answer comes when what has changed is
-//! stored. Internal topics that are missing are made in the member's name before it. As Apache Kafka 4.4.0, but that a group that settles is told to
-//! come back sooner, and that the threads of a process are one endpoint.
+//! v1 can request the member's topology description (KIP-1331) and report missing client tags. The response is sent once the changes are
+//! stored; before that, missing internal topics are created on the member's behalf. Matches Apache Kafka 4.4.0, except that a
+//! rebalancing group gets a shorter heartbeat interval, and the threads of a process count as one endpoint.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! StreamsGroupTopologyDescriptionUpdate (93), version 0 (KIP-1331): a member that was asked for it describes its topology.
+//! StreamsGroupTopologyDescriptionUpdate (93), version 0 (KIP-1331): a member sends its topology description on request.
 //!
-//! As Apache Kafka 4.4.0 with its plug-in that keeps descriptions in memory, but that a coordinator that has lost one asks for it again.
+//! Matches Apache Kafka 4.4.0 with its in-memory plugin, except that a coordinator that has lost a description requests it again.
 
 use std::sync::Arc;
 

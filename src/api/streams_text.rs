@@ -1,4 +1,4 @@
-//! What the APIs of streams groups share: whether there are such groups, and names in and out of requests.
+//! Code shared by the streams group APIs: the check that streams groups are enabled, and string conversions.
 
 use std::sync::Arc;
 

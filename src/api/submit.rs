@@ -1,4 +1,4 @@
-//! How an admin API reaches the controller, and what it says when the controller cannot be reached.
+//! Submits admin commands to the controller, and maps an unreachable controller to an error code.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! SyncGroup (14), versions 0–5: the leader of a classic group brings the assignment, everybody gets theirs.
+//! SyncGroup (14), versions 0–5: the leader of a classic group submits the assignment, and each member receives its part.
 //!
-//! v3 static members (KIP-345); v4 flexible; v5 the member says which protocol it means, and must
-//! (KIP-559). The reply comes when the assignment is stored. As Apache Kafka 4.4.0.
+//! v3 adds static members (KIP-345); v4 is flexible; v5 requires the member to name its protocol (KIP-559). The response is sent once the
+//! assignment is stored. Matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 

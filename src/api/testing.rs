@@ -1,4 +1,4 @@
-//! A whole node in memory, for the tests of API files.
+//! A complete in-memory node for the API tests.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};

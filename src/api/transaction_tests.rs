@@ -1,4 +1,4 @@
-//! What the APIs say of transactions, in every version.
+//! Tests how each API version reports transactions.
 
 use kafka_protocol::messages::delete_records_request as delete;
 use kafka_protocol::messages::describe_producers_request as describe;

@@ -1,8 +1,8 @@
-//! Produced batches that may begin a transaction in their partition: they are appended once the transaction's coordinator
-//! knows of the partition (KIP-890).
+//! Handles produced batches that may start a transaction in their partition. They are appended once the transaction coordinator has
+//! confirmed the partition (KIP-890).
 //!
-//! All of a request are asked about together. Nothing that the connection sends afterwards may start before they
-//! are in the log: the next batch of the same producer would overtake them.
+//! All such batches of a request are verified together. No later request on the connection may start until they are in the log, or
+//! the producer's next batch would overtake them.
 
 use std::sync::Arc;
 

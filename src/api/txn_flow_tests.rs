@@ -1,4 +1,4 @@
-//! Whole transactions through the APIs of one node, old clients and new.
+//! Runs complete transactions through the APIs of one node, as both old and new clients do.
 
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{

@@ -1,8 +1,7 @@
-//! TxnOffsetCommit (28), versions 0–6: offsets of a group that count when a transaction is committed (KIP-98).
+//! TxnOffsetCommit (28), versions 0–6: commits a group's offsets as part of a transaction (KIP-98).
 //!
-//! v2 leader epochs; v3 flexible, and fencing by the group's member and generation (KIP-447); v4 knows
-//! TRANSACTION_ABORTABLE; v5 lets the group's partition join the transaction (KIP-890); v6 topic ids. Topics and partitions are
-//! checked as for OffsetCommit.
+//! v2 adds leader epochs; v3 flexible encoding and fencing by member id and generation (KIP-447); v4 TRANSACTION_ABORTABLE; v5 implicit
+//! addition of the group's partition to the transaction (KIP-890); v6 topic ids. Topics and partitions are checked as in OffsetCommit.
 
 use std::sync::Arc;
 

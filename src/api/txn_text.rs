@@ -1,4 +1,4 @@
-//! What the transaction APIs share: transactional ids, and an error that old clients know by another name.
+//! Code shared by the transaction APIs: transactional ids, and the translation of an error code for old clients.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! UnregisterBroker (64), version 0 (KIP-631): a broker that is gone for good is forgotten.
+//! UnregisterBroker (64), version 0 (KIP-631): removes the registration of a decommissioned broker.
 //!
-//! As Apache Kafka 4.4.0: one that runs registers itself again with its next start; what it held stays assigned to it.
+//! As in Apache Kafka 4.4.0, a running broker registers again at its next start, and the broker's replicas stay assigned to it.
 
 use kafka_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 

@@ -1,7 +1,7 @@
-//! UnregisterController (94), version 0: a controller that is gone for good is forgotten.
+//! UnregisterController (94), version 0: removes the registration of a decommissioned controller.
 //!
-//! Here a controller is a voter of the ensemble, and leaves no registration behind. So for one that is or was a voter there is nothing left to do, and the
-//! request succeeds. As in Apache Kafka 4.4.0 it takes no vote away: RemoveRaftVoter does.
+//! In dohle, a controller is a voter of the ensemble and has no registration, so the request succeeds without effect for any current or
+//! former voter. As in Apache Kafka 4.4.0, it does not remove the voter; RemoveRaftVoter does that.
 
 use super::RequestContext;
 use super::submit::message;

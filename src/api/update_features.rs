@@ -1,7 +1,7 @@
-//! UpdateFeatures (57), versions 0–2 (KIP-584, KIP-1022): raises or lowers finalized levels, all of them or none.
+//! UpdateFeatures (57), versions 0–2 (KIP-584, KIP-1022): atomically raises or lowers finalized feature levels.
 //!
-//! v0's `AllowDowngrade` is not looked at, as in Kafka: a downgrade needs v1's upgrade type. v2 has no results of single
-//! features any more; the ones before had the same code as the whole.
+//! As in Kafka, v0's `AllowDowngrade` is ignored: a downgrade requires v1's upgrade type. v2 drops the per-feature results, which in
+//! earlier versions repeat the top-level error code.
 
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::update_features_response::UpdatableFeatureResult;

@@ -1,6 +1,6 @@
-//! WriteShareGroupState (85), versions 0–1 (KIP-932): the leader of a partition has the share coordinator store what became of a group's records.
+//! WriteShareGroupState (85), versions 0–1 (KIP-932): a partition leader stores a group's record states with the share coordinator.
 //!
-//! v1 says how many records are done with, for the lag (KIP-1226). As Apache Kafka 4.4.0.
+//! v1 adds the number of completed records, for computing lag (KIP-1226). Matches Apache Kafka 4.4.0.
 
 use super::RequestContext;
 use super::group_text::wire;

@@ -1,7 +1,8 @@
-//! WriteTxnMarkers (27), versions 1–2: a transaction coordinator ends transactions in partitions led here (KIP-98).
+//! WriteTxnMarkers (27), versions 1–2: a transaction coordinator writes commit or abort markers to partitions that this broker leads
+//! (KIP-98).
 //!
-//! v1 flexible; v2 says by which `transaction.version` the marker is to be judged (KIP-1228). `kafka-transactions abort` sends
-//! it, too.
+//! v1 is flexible; v2 adds the `transaction.version` used to validate the marker (KIP-1228). `kafka-transactions abort` also sends this
+//! request.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! ACLs, quotas and super users that name the owner of a certificate as earlier releases wrote it. They apply to nobody any more,
-//! a denial included: the log names each at the start, and how the client is called now.
+//! Warns about ACLs, quotas and super users that spell a certificate subject the way earlier releases did.
+//!
+//! Such entries, including deny ACLs, no longer match any client. At startup, each one is logged along with its current spelling.
 
 use std::collections::BTreeMap;
 

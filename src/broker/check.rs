@@ -1,6 +1,7 @@
-//! What is wrong with a node's options, as far as it can be known before it starts: all of it at once, for `dohle check`.
+//! Finds the configuration problems that can be detected before a node starts, and reports them all together for `dohle check`.
 //!
-//! It reads the files that the options name and what the disk says of the ensemble, and looks hosts up. It connects to nobody.
+//! The check reads the files that the options refer to and the voters recorded on disk, and resolves host names. It opens no
+//! connections.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};

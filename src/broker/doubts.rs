@@ -1,5 +1,5 @@
-//! What an operator can hardly have meant of who gets in: options that are right one by one, and together let everybody do everything,
-//! or keep everybody out, other machines among them. The start says it in the log, `dohle check` before that.
+//! Warnings about access settings that are valid individually but almost certainly unintended in combination: they either give
+//! everyone full access, or lock out all clients or other machines. Logged at startup and reported by `dohle check`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,7 +1,9 @@
-//! `dohle import`: a cluster that goes on with the data directories of an Apache Kafka that has stopped. Its own files stay as they are, and it can start again.
+//! `dohle import`: creates a cluster from the data directories of a stopped Apache Kafka cluster. Kafka's files are not modified,
+//! so Kafka can be started again.
 //!
-//! Metadata is made as by clients: a server of its own runs on a new directory and is asked for each topic, user and permission. When it has stopped, the logs of Kafka take the
-//! place of its empty ones; they are written alike. All of that happens in a folder within each log directory, whose content moves up when everything is there.
+//! The metadata is created the way clients would create it: a temporary node runs on a new directory and receives a command for
+//! each topic, user and ACL. After that node stops, Kafka's logs replace its empty ones; the file format is the same. All of this
+//! happens in a staging directory inside each log directory, whose contents are moved up once the import is complete.
 
 mod kafka_dirs;
 mod kafka_indexes;

@@ -1,7 +1,7 @@
-//! The client by which a node reaches the source of a link.
+//! Builds the client that a node uses to connect to the source cluster of a cluster link.
 //!
-//! Passwords stay in the file that the link names, which every server has: metadata is in every backup. The file names its cluster, too, so that
-//! nobody who may make links can have a password sent to another one.
+//! Passwords stay in a file that the link refers to and that every node has, because metadata ends up in every backup. The file
+//! also names its cluster, so that a user who may create links cannot have the password sent to a different cluster.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
-//! Where this node is reached: its listeners, opened at the start and then as the options say, while it runs.
+//! Opens this node's listeners at startup and keeps them in line with the configuration while the node runs.
 //!
-//! One task has them all. What it does is `changes`: a listener that is no longer wanted ends with its connections, one that is
-//! new is opened, and the controller hears of both, so that clients do. What cannot be had yet is tried again.
+//! A single task owns all listeners and acts on the result of `changes`: it closes removed listeners with their connections,
+//! opens new ones, and reports both to the controller so that clients learn of them. Failed steps are retried.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! What this node tells the controller of itself: at its start, and when its listeners have changed.
+//! Registers this node with the controller, at startup and whenever its listeners change.
 
 use std::sync::Arc;
 use std::time::Duration;

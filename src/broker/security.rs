@@ -1,4 +1,4 @@
-//! What a node does at its start, and then every few seconds, so that its listeners are as safe as their options say.
+//! Sets up listener security at startup, then refreshes certificates, keys and users every few seconds to match the configuration.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

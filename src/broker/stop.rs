@@ -1,8 +1,8 @@
-//! How a node stops, and what it does not wait for.
+//! Graceful shutdown of a node.
 //!
-//! The others go on without this node first; then coordinators send their clients elsewhere, and who waits for something that
-//! may happen gets what there is. What has been written is answered once it is as safe as it was to be. Then logs are
-//! flushed and marked clean; the peer goes last. How long all of it may take is for who calls it.
+//! First the node hands over leadership. Then coordinators redirect their clients, and long polls return the data available so
+//! far. Writes that were already appended are acknowledged once they reach the requested durability. Finally the logs are flushed
+//! and marked clean, and the ZAB peer stops last. The caller enforces the overall time limit.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What systemd is told where it started the process (`Type=notify`): that it serves, or why not yet, and that it stops.
+//! Notifies systemd (`Type=notify`) when the node is ready, why it is still waiting, and when it is stopping.
 
 use sd_notify::NotifyState;
 

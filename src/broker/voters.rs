@@ -1,4 +1,4 @@
-//! Who votes, for a server that was only told where to ask (`ensemble.bootstrap.servers`). From then on it is as if
+//! Discovers the voters for a node that is configured only with `ensemble.bootstrap.servers`. The node then behaves as if
 //! `ensemble.voters` had been set.
 
 use std::time::Duration;

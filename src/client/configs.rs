@@ -1,4 +1,4 @@
-//! Options of topics, brokers and groups as they are now.
+//! Reads the current configs of topics, brokers and groups.
 
 use super::{Client, ClientError, Refusal, To};
 use crate::protocol::messages::describe_configs_request::DescribeConfigsResource;

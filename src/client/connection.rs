@@ -1,6 +1,6 @@
-//! A connection to a broker, with one request on its way at a time: frames, headers, and the guard that no answer is believed without.
+//! A connection to a broker with one request in flight at a time: framing, headers, and validation of each response before decoding.
 //!
-//! Whoever drops a request before it is answered drops the connection, too: what comes late would answer the next one.
+//! A caller that abandons a request must also drop the connection, or the late response would be taken for the next request's.
 
 use std::io;
 use std::sync::Arc;

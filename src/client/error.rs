@@ -1,4 +1,4 @@
-//! What went wrong, in words that name the cause and what to do about it.
+//! Client errors, with messages that state the cause and the next step.
 
 use std::fmt;
 use std::io::ErrorKind;

@@ -1,4 +1,4 @@
-//! Consumer groups: which there are, who is in one, and how far it has read. Of both protocols, and streams groups.
+//! Lists consumer groups, their members and their offsets. Covers both group protocols, and streams groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! JSON laid out anew without being parsed: numbers keep their digits, and objects their order and repeated keys.
+//! Reformats JSON without parsing it, so that numbers keep their digits and objects keep their key order and duplicate keys.
 
 /// Deeper levels are not indented further, so that a text of nothing but brackets stays small.
 const DEEPEST: usize = 16;

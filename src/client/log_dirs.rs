@@ -1,4 +1,4 @@
-//! What lies in the log directories of a broker.
+//! Describes the log directories of a broker.
 
 use super::{Client, ClientError, Refusal, To};
 use crate::protocol::messages::DescribeLogDirsRequest;

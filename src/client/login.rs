@@ -1,4 +1,4 @@
-//! How a client logs in: PLAIN, SCRAM, a delegation token, or a token of an identity provider.
+//! Client authentication: PLAIN, SCRAM, delegation tokens and OAUTHBEARER tokens.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
-//! A member of a consumer group, by the classic protocol and the assignor `range`, which every client has.
+//! A consumer group member that uses the classic protocol and the `range` assignor, which every client supports.
 //!
-//! It has no thread of its own: whoever reads calls `is_current` every moment, and joins again when that says no.
+//! It has no background thread: the reader must call `is_current` frequently and rejoin when that returns false.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! A client of Kafka clusters: what the command line, the pages' messages and requests between brokers stand on.
+//! The Kafka client behind the command line, the console's record views and requests between brokers.
 //!
-//! It speaks to every broker from 2.8 on, in the newest version that both sides know (`versions`). Connections are kept while nobody needs them; one
-//! request at a time goes over each, so that no one waits for another's answer. Nothing here prints, and nothing waits longer than the
-//! options say.
+//! It supports brokers from Kafka 2.8 on and uses the newest API version that both sides know (`versions`). Idle connections are
+//! pooled. Each carries one request at a time, so no caller waits for another caller's response. This module never prints, and every
+//! wait is bounded by the options.
 
 pub mod configs;
 pub mod connection;

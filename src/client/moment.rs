@@ -1,4 +1,4 @@
-//! Where in a log somebody wants to read: an offset, a time, or one of its ends. And times as people read them.
+//! A position in a log (an offset, a time, the start or the end), and human-readable times.
 
 use std::str::FromStr;
 

@@ -1,4 +1,4 @@
-//! Where a partition begins and ends, and which record was the first at a time (ListOffsets).
+//! Looks up a partition's start offset, its end offset, or the first offset at a given time (ListOffsets).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! What a client is told: the options of Kafka's own clients, and the few names that librdkafka has for the same.
+//! Client options: those of Kafka's Java clients, and a few librdkafka aliases.
 //!
-//! Where a file has options of producers, consumers or Java alone, they are passed over, as Kafka's tools pass over them.
+//! Like Kafka's tools, the client ignores options that apply only to producers, consumers or Java.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The transactions of a producer of this client, by the first protocol for them, which every broker speaks: each partition is named to the coordinator
-//! before its first batch.
+//! Transactions for this client's producer. Uses the original transaction protocol, which every broker supports: each partition is
+//! registered with the coordinator before its first batch.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

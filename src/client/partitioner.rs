@@ -1,4 +1,4 @@
-//! Into which partition a record with a key goes: where every client of Apache Kafka's looks for it.
+//! Chooses the partition for a keyed record in the same way as Apache Kafka's clients.
 
 /// As the Java client chooses it.
 pub fn partition_of_key(key: &[u8], partitions: i32) -> i32 {

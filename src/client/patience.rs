@@ -1,4 +1,5 @@
-//! A coordinator that is being chosen, or is loading, is there after a moment. Apache Kafka's is so at the first use of a cluster, and after each move.
+//! Retries while a coordinator is being elected or is loading. In Apache Kafka, this happens on the first use of a cluster and
+//! whenever a coordinator moves.
 
 use std::time::Duration;
 

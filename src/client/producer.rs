@@ -1,7 +1,7 @@
-//! Writes records to a topic: gathered into batches by partition, sent to all leaders side by side, and again where that is safe.
+//! Produces records to a topic: batches them by partition, sends to all leaders concurrently, and retries where that is safe.
 //!
-//! With `acks=all` the producer is idempotent: a batch whose answer was lost is sent again and is there once. One batch of a partition is on its way at
-//! a time, so that the order is that of the records. Nothing is sent before somebody says `flush`.
+//! With `acks=all` the producer is idempotent: a batch whose response was lost is resent without being duplicated. Only one batch per
+//! partition is in flight at a time, which preserves record order. Nothing is sent until `flush` is called.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,4 +1,4 @@
-//! Which part of topics is read: from one moment to another, in all partitions or some.
+//! The part of a set of topics to read: a start and an end position, in all or selected partitions.
 
 use std::collections::BTreeMap;
 

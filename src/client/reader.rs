@@ -1,6 +1,7 @@
-//! Reads partitions from any offset on: one Fetch is on its way to each leader, and who answers first is shown first.
+//! Reads partitions from given offsets. One Fetch is in flight per leader, and records are returned as the responses arrive.
 //!
-//! Leaders that change or go are looked for again; a log that begins later by now is read from where it begins.
+//! When a leader changes or disappears, the reader looks it up again. If the log start offset has passed the read position, reading
+//! resumes at the log start.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

@@ -1,6 +1,6 @@
-//! A record as one JSON object: what `dohle consume --json` and the pages show, and `dohle produce --json` takes.
+//! The JSON form of a record, which `dohle consume --json` and the console display and `dohle produce --json` reads.
 //!
-//! Bytes that are no text travel as base64, in a field of its own name: `value_base64`.
+//! Binary data is base64-encoded in a separate field, such as `value_base64`.
 
 use std::collections::BTreeMap;
 

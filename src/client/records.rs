@@ -1,5 +1,5 @@
-//! Records out of what a broker has sent: from an offset on, without markers, and where only committed ones are wanted without those
-//! of aborted transactions. Pure.
+//! Extracts records from fetched batches, starting at an offset. Skips control records and, for `read_committed`, the records of
+//! aborted transactions. Performs no I/O.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

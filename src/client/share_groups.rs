@@ -1,6 +1,7 @@
-//! Share groups: who is in one, how much it has left, and where it goes on.
+//! Share groups: their members, lag and start offsets.
 //!
-//! One commits no offsets, and is done with records in any order. It is shown as if it had committed as many as it is done with: the lag is the same.
+//! A share group commits no offsets and completes records in any order. It is displayed with the committed offset that would give
+//! the same lag.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Topics partition by partition, with the replicas that may lead though they are not in sync, which Metadata does not tell.
+//! Describes topics by partition, including the eligible leader replicas (ELR), which Metadata does not return.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Transactions: which there are, and who writes to a partition.
+//! Lists transactions and the producers of a partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! In which version a broker is asked: the newest that both sides know.
+//! Selects the newest API version that both the client and the broker support.
 
 use std::collections::BTreeMap;
 

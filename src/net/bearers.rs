@@ -1,8 +1,8 @@
-//! Whose tokens a listener believes (OAUTHBEARER): the keys that an authority publishes in a file or behind a URL, asked for
-//! when `security/key_schedule.rs` says so.
+//! The keys that a listener uses to verify OAUTHBEARER tokens. They are loaded from a file or URL published by the identity
+//! provider, on the schedule in `security/key_schedule.rs`.
 //!
-//! A file is followed, as Kafka follows it: a key that is taken out is believed no more, and without the file none is. A file that
-//! cannot be read, or is only half written, leaves the keys that it had before; so does a server of keys that does not answer.
+//! As in Kafka, changes to the file take effect: a removed key is no longer trusted, and deleting the file revokes all keys. If the
+//! file is unreadable or partially written, or the JWKS endpoint does not respond, the previous keys stay in use.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;

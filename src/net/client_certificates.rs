@@ -1,5 +1,5 @@
-//! Whose certificates a listener believes (`ssl.client.auth`): those that Java believes by the same trust store
-//! (`security/certification_path.rs`).
+//! Verifies client certificates (`ssl.client.auth`). A listener accepts the same certificates as Java does with the same trust
+//! store; see `security/certification_path.rs`.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};

@@ -1,5 +1,5 @@
-//! Which clients' certificates get in: as a broker of Apache Kafka's was seen to decide (`conformance/recorder`,
-//! `CertificateRecorder`).
+//! Compares the client certificates that dohle accepts with the recorded decisions of an Apache Kafka broker
+//! (`conformance/recorder`, `CertificateRecorder`).
 
 use std::collections::BTreeMap;
 use std::io::Read as _;

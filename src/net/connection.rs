@@ -1,8 +1,7 @@
-//! One client connection: frames in, requests started in order, replies out in the same order.
+//! A client connection: reads frames, starts requests in order, and sends the responses in the same order.
 //!
-//! Owned by its own task. A request that waits holds up the next one, as in Kafka, unless its API
-//! says that it may be overlapped (`pipeline.rs`). Whatever goes
-//! wrong with a client's bytes ends its connection with one line in the log that says why.
+//! Each connection has its own task. As in Kafka, a waiting request blocks the next one, unless its API allows overlap
+//! (`pipeline.rs`). Invalid input closes the connection and logs one line with the reason.
 
 use std::io;
 use std::sync::Arc;

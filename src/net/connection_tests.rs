@@ -1,4 +1,4 @@
-//! A connection served by a node in memory.
+//! Tests of a connection to an in-memory node.
 
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::pki_types::{PrivateKeyDer, ServerName};

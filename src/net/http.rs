@@ -1,8 +1,13 @@
-//! HTTP: metrics, health, log levels. For scrapers and people; Kafka clients never come here.
+//! The HTTP endpoint: metrics, health checks and log levels, for monitoring systems and operators. Kafka clients do not use it.
 //!
-//! `GET /` says what there is. `GET /metrics` `/health/live` `/health/ready` `/health/reads` `/health/in-sync` `/ensemble` `/balance` `/loggers`, `PUT /loggers/<logger>?level=debug`,
-//! `DELETE /loggers/<logger>`, `PUT /balance?paused=true`, `PUT` and `DELETE /balance/draining/<node>`; who may do what changes something is
-//! said by `http_access`. Links to other clusters are `http_links`'s, damaged logs `http_logs`'s, the pages of the cluster `console`'s. Live from the moment it listens; ready (200, else 503) while a client can do everything here.
+//! * `GET /` lists the routes.
+//! * `GET /metrics`, `/health/live`, `/health/ready`, `/health/reads`, `/health/in-sync`, `/ensemble`, `/balance`, `/loggers`
+//! * `PUT /loggers/<logger>?level=debug`, `DELETE /loggers/<logger>`
+//! * `PUT /balance?paused=true`, `PUT` and `DELETE /balance/draining/<node>`
+//!
+//! `http_access` authorizes requests that make changes. Cluster links are in `http_links`, damaged logs in `http_logs`, and the web
+//! console in `console`. The node is live as soon as it listens. It is ready (200, otherwise 503) while it can serve all client
+//! requests.
 
 use std::collections::BTreeMap;
 use std::future::Future;

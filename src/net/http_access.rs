@@ -1,13 +1,17 @@
-//! Who may change something over HTTP. Whoever reaches the port sees what is there; what changes something goes by the broker's own rules.
+//! Authorization of HTTP requests. Anyone who can reach the port can read; changes follow the broker's own access rules.
 //!
-//! Where an authorizer is set, or every client has to say who it is, a change needs one of three: `http.token`; the login of a user who may do it over
-//! Kafka's protocol, too, by the password that a listener takes for PLAIN or SCRAM; or what lies in the data directory, which shows that
-//! the command runs as the owner of the data. Passwords are taken under TLS and from this machine only, and nobody else is asked for one. One that
-//! every listener takes only beside a certificate is not enough where these pages ask for none. Where strangers may do everything over Kafka's
-//! protocol they may do it here, but where `http.token` is set.
+//! If an authorizer is set, or all clients must authenticate, a change requires one of these:
 //!
-//! Pages that ask for a certificate (`listener.name.http.ssl.client.auth`) are shown to who has a token, too: the node's own health check needs no
-//! key store that can be read.
+//! * `http.token`;
+//! * the PLAIN or SCRAM password of a user who may make the same change over the Kafka protocol;
+//! * the token in the data directory, which proves that the command runs as the owner of the data.
+//!
+//! Passwords are accepted, and prompted for, only over TLS or from this machine. If every listener requires a certificate along
+//! with the password, the password alone is not enough for HTTP either. If anonymous clients have full access over the Kafka
+//! protocol, they also have it over HTTP, unless `http.token` is set.
+//!
+//! When HTTP requires a client certificate (`listener.name.http.ssl.client.auth`), a token is accepted instead, so that the node's
+//! own health check does not depend on a readable key store.
 
 use std::collections::BTreeSet;
 use std::io;

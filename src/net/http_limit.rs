@@ -1,4 +1,5 @@
-//! Connections to the pages have a share of the files, too. The oldest makes way for one more, so that a probe still gets in beside a program that leaks them.
+//! Limits HTTP connections to a share of the file descriptors. At the limit, a new connection evicts the oldest, so that health
+//! probes still succeed when another program leaks connections.
 
 use std::collections::VecDeque;
 use std::io;

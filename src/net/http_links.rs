@@ -1,7 +1,11 @@
-//! `/links`: links to other clusters, as `dohle link` uses them. Who may change something is said by `http_access`.
+//! `/links`: the cluster link routes that `dohle link` uses. `http_access` authorizes changes.
 //!
-//! `GET /links`; `PUT /links/<name>?from=&topics=&command_config=&access=false`; `DELETE /links/<name>`; `PUT /links/<name>/promotion?topics=a,b&group=g&as_it_is=true&cancel=true`;
-//! `PUT /links/<name>/reverse?on=true` (or `false`, or `finish`); `PUT /links/<name>/access?apply=true`.
+//! * `GET /links`
+//! * `PUT /links/<name>?from=&topics=&command_config=&access=false`
+//! * `DELETE /links/<name>`
+//! * `PUT /links/<name>/promotion?topics=a,b&group=g&as_it_is=true&cancel=true`
+//! * `PUT /links/<name>/reverse?on=true` (or `false`, or `finish`)
+//! * `PUT /links/<name>/access?apply=true`
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The pages under TLS (`http.tls`): connections that have shaken hands, for them to be served on. Who asks for them is in
-//! `https_client`.
+//! TLS for the HTTP endpoint (`http.tls`): performs the handshakes and passes the established connections to the HTTP server.
+//! The client side is in `https_client`.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! The command's side of the pages under TLS: `dohle health`, `status`, `balance` and `drain`, on the node's machine and on others.
+//! The HTTPS client for `dohle health`, `status`, `balance` and `drain`, whether they run on the node's machine or another one.
 
 use std::io;
 use std::net::TcpStream;

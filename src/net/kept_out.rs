@@ -1,4 +1,4 @@
-//! Who was kept out, for the log. Clients say of themselves what they want, at any length: only the beginning of it is kept.
+//! Describes a failed authentication for the log. Client-supplied names can be arbitrarily long, so they are truncated.
 
 use std::fmt;
 

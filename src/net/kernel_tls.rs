@@ -1,8 +1,7 @@
-//! TLS whose sending side is the kernel's, where it can do that: log files then go out by `sendfile` and are encrypted
-//! on their way.
+//! Kernel TLS for sending, where available. Log files can then be sent with `sendfile` and are encrypted by the kernel.
 //!
-//! rustls shakes hands and goes on to read. The secret it would send with is handed out for TLS 1.3 alone, and
-//! counts what was sent with it: nothing has been, since a client that is sent to by the kernel gets no tickets.
+//! rustls performs the handshake and continues to handle reads. Its sending secret is exported only for TLS 1.3. The record
+//! sequence number starts at zero: these clients get no session tickets, so nothing has been sent with the secret yet.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Accepts clients on one address, within the limits on connections, and hands each to a task.
+//! Accepts clients on one address, enforces the connection limits, and starts a task for each connection.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};

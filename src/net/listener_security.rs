@@ -1,5 +1,5 @@
-//! What a listener asks of its clients before they are heard: TLS, a login, neither or both. Made of the listener's own
-//! options at the start; a key, a certificate or a user that changes counts for whoever comes next.
+//! A listener's security settings: TLS, SASL, both or neither. Built from the listener's options at startup. Changes to keys,
+//! certificates or users apply to new connections.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

@@ -1,8 +1,9 @@
-//! A connection's login: which of its frames belong to it, what they are answered, and who the client is from then on.
+//! The SASL state of a connection: which frames belong to authentication, how they are answered, and the resulting principal.
 //!
-//! ApiVersions, SaslHandshake, then tokens: in SaslAuthenticate after a handshake of version 1, bare after one of version 0.
-//! While a login is not done nothing else is heard. Logged in, a client may do it again on the same connection (KIP-368), as
-//! the same user. Servers of the cluster log in on every listener, by a mechanism of their own.
+//! The sequence is ApiVersions, SaslHandshake, then SASL tokens. After a v1 handshake the tokens arrive in SaslAuthenticate; after
+//! a v0 handshake they arrive as raw frames. No other request is accepted until authentication completes. A client may later
+//! re-authenticate on the same connection as the same user (KIP-368). Nodes of the cluster can authenticate on every listener, using
+//! a separate mechanism.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! What a connection has yet to send, in order: bytes, and ranges of log files.
+//! A connection's ordered queue of outgoing data: byte buffers and ranges of log files.
 //!
-//! A range that may not be in memory is looked at piece by piece before it is sent; a piece that is not is read in
-//! on a thread for that, and the next ones ahead, while the connection waits without a thread.
+//! A range that may not be in the page cache is checked chunk by chunk before it is sent. A dedicated thread reads a missing chunk,
+//! and reads ahead, while the connection waits asynchronously.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,7 +1,7 @@
-//! A connection's requests between their start and their answer, in order.
+//! The in-flight requests of a connection, in order of arrival.
 //!
-//! What may start while others wait is the APIs' word (`api::Overlap`). Whatever became of a request is told after
-//! everything that was asked before it.
+//! Each API defines which requests may start while it waits (`api::Overlap`). A request's result is delivered only after the
+//! results of all earlier requests.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

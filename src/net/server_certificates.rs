@@ -1,5 +1,5 @@
-//! Which servers a client of ours believes: one shows a certificate for its host that leads to the trust store, or, where none is named, to the
-//! authorities of the system.
+//! Verifies server certificates for dohle's own clients. The certificate must match the host and chain to the trust store, or to
+//! the system's CAs if no trust store is configured.
 
 use std::error::Error as StdError;
 use std::fmt::Debug;

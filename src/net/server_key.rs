@@ -1,7 +1,7 @@
-//! Which key a server shows, and with which certificates: that which a broker of Apache Kafka's takes out of the same store.
+//! Selects the key and certificate chain that a listener presents, making the same choice as an Apache Kafka broker would.
 //!
-//! A store may have several. Java goes through them in an order of its own (`keystore/java_maps.rs`) and takes the first of the kind
-//! that a client wants to see; `ssl.keystore.alias` names one instead.
+//! A store may hold several keys. Java iterates over them in its own order (`keystore/java_maps.rs`) and takes the first one of a type
+//! that the client accepts. `ssl.keystore.alias` overrides this choice.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Key stores and trust stores as a broker of Apache Kafka's was seen to take them, and which key it shows of several
-//! (`conformance/recorder`, `KeyStoreRecorder`): each is asked for in a handshake.
+//! Compares dohle with the recorded behavior of an Apache Kafka broker (`conformance/recorder`, `KeyStoreRecorder`): which key
+//! stores and trust stores it accepts, and which of several keys it presents. Each case is checked with a handshake.
 
 use std::io::Read as _;
 use std::sync::Arc;

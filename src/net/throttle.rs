@@ -1,5 +1,5 @@
-//! What a client is told, and how long nothing more is heard of it, when it went beyond a quota (KIP-219): the answer leaves at
-//! once, and says how long the next request will wait.
+//! Throttles a client that exceeds a quota (KIP-219). The response is sent immediately and carries the throttle time, and the
+//! connection's next request waits for that long.
 
 use bytes::BytesMut;
 

@@ -1,6 +1,6 @@
-//! TLS of a listener: made of its `ssl.*` options, and made anew when they or their files have changed.
+//! A listener's TLS configuration, built from its `ssl.*` options and rebuilt when the options or their files change.
 //!
-//! Handshakes run on a thread of their own: a flood of them takes no more than that from those who are in.
+//! Handshakes run on one dedicated thread, so a flood of them takes at most that thread away from connected clients.
 
 use std::cell::Cell;
 use std::io;

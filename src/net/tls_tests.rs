@@ -1,4 +1,4 @@
-//! Stores of every kind, as Kafka's own tools and openssl make them, and what is said of those that cannot be used.
+//! Tests with each type of store, as created by Kafka's tools and openssl, and of the errors for unusable stores.
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
-//! One client's socket: reads into a buffer, sends what is in the outbox.
+//! A client's socket: reads into a buffer and sends the contents of the outbox.
 //!
-//! The ranges of log files go out by `sendfile`, unless rustls has to encrypt them: then the outbox has none.
+//! Ranges of log files are sent with `sendfile`. When rustls has to encrypt the data, the outbox holds no file ranges.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;

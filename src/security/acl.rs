@@ -1,8 +1,7 @@
-//! Access control lists (KIP-11, KIP-290): who may do what to which resources, kept so that a question costs a few
-//! look-ups however many there are.
+//! Access control lists (KIP-11, KIP-290), indexed so that an authorization check costs a few lookups regardless of their number.
 //!
-//! Literal names are looked up, and so is each beginning of a name that is as long as some prefixed one. A host may be a range
-//! (`10.0.0.0/8`).
+//! A check looks up the literal resource name, plus one prefix of it for each length that a prefixed ACL uses. A host may be a CIDR
+//! range (`10.0.0.0/8`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What entries allow, in tables.
+//! Table-driven tests of what ACLs allow.
 
 use proptest::collection::vec;
 use proptest::prelude::*;

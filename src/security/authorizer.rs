@@ -1,7 +1,7 @@
-//! The one place that is asked whether a principal may do something (KIP-11).
+//! The single place that decides whether a principal may perform an operation (KIP-11).
 //!
-//! Without an authorizer configured everything is allowed. With Kafka's StandardAuthorizer super users may do everything,
-//! others what the ACLs say, and what no ACL is about is for nobody, or for everybody where the options say so.
+//! Without an authorizer, everything is allowed. With Kafka's StandardAuthorizer, super users have full access and other users have
+//! what the ACLs grant. Access to a resource without ACLs is denied, unless `allow.everyone.if.no.acl.found` is set.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,7 @@
-//! What a certificate's key has signed, and for whom it may speak. `openssl x509 -req` makes version 1 of X.509 where no extension is
-//! asked for, which rustls does not read, and Kafka's users have such certificates.
+//! Parses certificates, verifies signatures made with their keys, and checks their allowed uses.
+//!
+//! `openssl x509 -req` produces X.509 version 1 certificates when no extension is requested. Kafka users have such certificates,
+//! and rustls cannot read them.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::CertificateDer;

@@ -1,8 +1,9 @@
-//! Whether a client's certificate leads to one of the trust store (RFC 5280, 6), by the rules of Java's trust manager: who gets in at a
-//! broker of Apache Kafka's gets in here. `net/client_certificates_tests.rs` holds it to what Kafka was seen to do.
+//! Validates the path from a client certificate to the trust store (RFC 5280, section 6) by the rules of Java's trust manager, so
+//! that a client accepted by Apache Kafka is also accepted by dohle. `net/client_certificates_tests.rs` compares the results with
+//! Kafka's recorded behavior.
 //!
-//! Nobody is asked whether a certificate was revoked: Kafka's brokers do not ask either. A path is looked for among what the client
-//! shows, in any order, with a limit on how many signatures are checked for it.
+//! As in Kafka, revocation is not checked. The path is built from the certificates that the client presents, in any order, with a
+//! limit on the number of signature checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

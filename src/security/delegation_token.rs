@@ -1,8 +1,8 @@
-//! Delegation tokens (KIP-48): what somebody who has logged in gives to others, so that they log in in its name by SCRAM, for a
-//! while.
+//! Delegation tokens (KIP-48): temporary credentials that an authenticated user hands out so that other clients can log in as that
+//! user with SCRAM.
 //!
-//! A token's password is an HMAC of its id under `delegation.token.secret.key`: it is made again whenever it is asked for. What is kept of it
-//! is what is kept of any SCRAM password.
+//! A token's password is an HMAC of its id, keyed with `delegation.token.secret.key`, and is recomputed whenever it is needed. Only a
+//! SCRAM credential is stored, as for any other password.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! DER, as far as key stores need it: elements one behind the other, taken apart and put together.
+//! The minimal DER support that key stores need: reading and writing sequences of elements.
 
 /// An element with this content.
 pub(crate) fn element(tag: u8, content: &[u8]) -> Vec<u8> {

@@ -1,7 +1,8 @@
-//! `scram.first.users`: whom a new cluster begins with, as `kafka-storage.sh format --add-scram` takes them, several by semicolons.
+//! Parses `scram.first.users`, the initial users of a new cluster. The syntax is that of `kafka-storage.sh format --add-scram`, with
+//! semicolons between users.
 //!
-//! `SCRAM-SHA-256=[name=alice,password=secret]`; `iterations`, `salt` and `saltedpassword` (in base64) may be given, too. A value is what
-//! stands between `=` and the next comma, less one pair of quotes. An error never has a password in it.
+//! Example: `SCRAM-SHA-256=[name=alice,password=secret]`. `iterations`, `salt` and `saltedpassword` (the last two in base64) are also
+//! accepted. A value runs from `=` to the next comma, with one pair of quotes removed. Errors never include a password.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;

@@ -1,4 +1,4 @@
-//! What must hold of anything that is sent before a login is over: the bodies of two fuzz targets, which fail by panicking.
+//! Two fuzz targets for the input that a client can send before it has authenticated. They panic when an invariant is violated.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! What a request over HTTP shows of who sends it: the `Authorization` header (RFC 9110), as a bearer token or as name and
-//! password (RFC 7617).
+//! Parses the credentials in an HTTP `Authorization` header (RFC 9110): a bearer token, or a user name and password (RFC 7617).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

@@ -1,4 +1,4 @@
-//! Who may log in by PLAIN: `user_alice="…"` in `sasl.jaas.config`. An error never has a password in it.
+//! The PLAIN users defined in `sasl.jaas.config`, such as `user_alice="…"`. Errors never include a password.
 
 use std::collections::BTreeMap;
 

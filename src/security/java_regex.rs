@@ -1,8 +1,8 @@
-//! Regular expressions as `java.util.regex` of Java 17 reads them, for rules that were written for Kafka.
+//! Regular expressions with the semantics of Java 17's `java.util.regex`, for rules that were written for Kafka.
 //!
-//! A pattern is translated, piece by piece, into one of `fancy-regex`, which backtracks as Java does. The pieces that differ are spelt
-//! out: `\w` and its like are ASCII, `$` may stand before the last line break, letters of either case are those of ASCII.
-//! `\G`, `\X`, `\N` and the flags `U` and `c` are refused.
+//! A pattern is translated element by element for `fancy-regex`, which backtracks as Java does. Elements that behave differently are
+//! expanded: `\w` and similar classes are ASCII only, `$` may match before a final line break, and case-insensitive matching covers
+//! only ASCII. `\G`, `\X`, `\N` and the flags `U` and `c` are rejected.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
-//! JSON Web Tokens (RFC 7519) as OAUTHBEARER brings them: whether one is signed by a key that is believed, and what it says.
+//! JSON Web Tokens (RFC 7519) for OAUTHBEARER: verifies the signature against the trusted keys and validates the claims.
 //!
-//! Without a key only `alg: none` passes, and only where that was asked for. Encrypted tokens and shared secrets are not taken.
+//! Without keys, only `alg: none` is accepted, and only if unsecured tokens are enabled. Encrypted tokens and shared secrets are not
+//! supported.
 
 use std::collections::BTreeSet;
 

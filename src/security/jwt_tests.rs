@@ -1,4 +1,4 @@
-//! Tokens signed here, and each way in which one is refused.
+//! Tests with locally signed tokens, covering each reason for rejecting a token.
 
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};

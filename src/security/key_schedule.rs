@@ -1,5 +1,5 @@
-//! When the keys are asked for that tokens are signed with: every now and then; after a failure soon, and then ever later; and soon when
-//! a token names one that is not known.
+//! When to fetch the keys that verify tokens: periodically, with increasing backoff after a failure, and early when a token refers
+//! to an unknown key.
 
 use crate::state_machine::Tick;
 

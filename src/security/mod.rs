@@ -1,4 +1,4 @@
-//! Who a connection is, and what it may do. Decisions only: bytes and files are `net`'s.
+//! Authentication and authorization. This module only makes decisions; socket and file I/O are in `net`.
 
 pub mod acl;
 pub mod authorizer;

@@ -1,4 +1,4 @@
-//! Names in certificates: when two are the same, and which ones an authority may give (RFC 5280, 4.2.1.10), as Java reads that.
+//! Names in certificates: equality and name constraints (RFC 5280, section 4.2.1.10), as Java implements them.
 
 use core::net::IpAddr;
 

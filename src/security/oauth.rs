@@ -1,4 +1,4 @@
-//! OAUTHBEARER (RFC 7628): what a client opens with, and what it hears when its token is refused.
+//! OAUTHBEARER (RFC 7628): the client's initial response, and the error that is sent when its token is rejected.
 
 use super::jwt::{Bearer, Refused};
 

@@ -1,15 +1,16 @@
-//! How a server of the cluster proves to another that it is one, on any listener.
+//! Authentication between the nodes of a cluster, available on every listener.
 //!
-//! Each start of a server makes a key for this, which is written nowhere (`ProcessKey`); its registration says what the others know it by. There are three
-//! messages: the client's nonce, number and key; the server's nonce and signature; the client's signature. A signature is over who
-//! speaks, both nonces and what only the two ends of a TLS session know, so that it can be neither shown again nor turned round nor passed
-//! on. A server that has yet to hear of the client's key answers nothing, and is asked again.
+//! At each start, a node generates a key that is never stored (`ProcessKey`), and publishes the public part in its registration.
+//! The exchange has three messages: the client's nonce, node id and key; the server's nonce and signature; the client's signature.
+//! A signature covers the signer, both nonces and a secret of the TLS session, so it cannot be replayed, reflected or relayed. A
+//! server that has not yet learned the client's key returns an empty response, and the client retries.
 //!
-//! Servers of earlier releases register no key, and their controllers leave out those of others. Where the metadata lacks the key of one of
-//! two servers, they prove in the same way, by an HMAC, to have the key that the cluster's metadata holds. Whoever reads a disk has that one,
-//! too: it is believed of nobody where both have keys of their own.
+//! Nodes running earlier releases register no key, and their controllers drop the keys of other nodes. If the metadata lacks the key
+//! of either node, the two run the same exchange with an HMAC of the shared key in the cluster metadata. Anyone who can read a disk
+//! also has that key, so it is never accepted when both nodes have their own keys.
 //!
-//! Metadata that was kept by an earlier release may lack a key that others have. Whose key it is hears of that from the login, and registers again.
+//! Metadata written by an earlier release may lack a key that other nodes have. The key's owner learns this during authentication
+//! and registers again.
 
 use ring::hmac;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};

@@ -1,7 +1,7 @@
-//! Whom a connection speaks for.
+//! The principal of a connection.
 //!
-//! What somebody is called may come from a request, a certificate or a file. What kind of somebody it is never does: a text
-//! makes a user, and only the proof of `peer_login` makes a server, which may do everything.
+//! A principal's name may come from a request, a certificate or a file, but its type never does. Text always yields a user; only
+//! the proof in `peer_login` yields a node principal, which has full access.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! `ssl.principal.mapping.rules` (KIP-371): how the name in a client's certificate becomes that of its user.
+//! `ssl.principal.mapping.rules` (KIP-371): maps the subject of a client certificate to a user name.
 //!
-//! `RULE:pattern/replacement/[LU]`, several by commas, the first whose pattern is the whole name; `DEFAULT` is the name as it is.
-//! Where none fits the client is refused. As with Kafka the pattern is then looked for in the name once more, and replaced wherever
-//! it is found: `RULE:.*/admin/` finds the empty end, too, and makes `adminadmin`.
+//! Rules have the form `RULE:pattern/replacement/[LU]` and are separated by commas. The first rule whose pattern matches the whole
+//! name applies, and `DEFAULT` keeps the name unchanged. If no rule matches, the client is rejected. As in Kafka, the rule then
+//! replaces every match of the pattern in the name: `RULE:.*/admin/` also matches the empty string at the end and yields `adminadmin`.
 
 use std::sync::LazyLock;
 

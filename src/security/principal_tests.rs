@@ -1,7 +1,8 @@
-//! Every way to become somebody, with names and kinds that try to be more: a server or a super user is who has shown it.
+//! Tries to gain privileges with crafted names and principal types, through each means of authentication. Only a client with
+//! valid proof may become a node or a super user.
 //!
-//! The mechanisms of a login are here; what only `net` does (certificates, HTTP, a login that is renewed) is tested where `MADE_IN` says. The
-//! ensemble's port makes nobody: who has proven the secret there sends commands, and no request of a client's.
+//! The SASL mechanisms are tested here. `MADE_IN` lists the tests for the paths that exist only in `net` (certificates, HTTP,
+//! re-authentication). The ensemble port creates no principal: a peer that has proven the secret sends commands, not client requests.
 
 use std::path::Path;
 

@@ -1,7 +1,8 @@
-//! Quotas of clients (KIP-13, KIP-124, KIP-546, KIP-599, KIP-612): whom they are for, which one counts, and how long who went beyond
-//! one has to rest.
+//! Client quotas (KIP-13, KIP-124, KIP-546, KIP-599, KIP-612): their entities, their precedence, and the throttle time of a client
+//! that exceeds one.
 //!
-//! A rate is taken over the last whole windows and the one that runs (`quota.window.*`): by default ten seconds and a part.
+//! A rate is measured over the most recent complete windows plus the current one (`quota.window.*`): by default, between 10 and 11
+//! seconds.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,5 +1,5 @@
-//! One login by SASL: what a client's tokens are answered, and who it is in the end. Tokens come one at a time; how they
-//! travel is `net`'s.
+//! The server side of one SASL exchange: answers the client's tokens one at a time and yields its identity. `net` handles the
+//! transport.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! SCRAM-SHA-256 and SCRAM-SHA-512 (RFC 5802, RFC 7677) as a server speaks them, and the credentials that are kept for it.
+//! The server side of SCRAM-SHA-256 and SCRAM-SHA-512 (RFC 5802, RFC 7677), and the stored credentials.
 //!
-//! What is kept does not let anybody log in: neither the password nor what a client proves is in it. Limits as in Kafka:
-//! no channel binding, extensions are read over.
+//! A stored credential cannot be used to log in: it contains neither the password nor the client key. As in Kafka, channel binding is
+//! not supported and extensions are ignored.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! SCRAM (RFC 5802) as a client speaks it: it proves that it knows the password, and has the broker prove that it knows it, too.
+//! The client side of SCRAM (RFC 5802): proves knowledge of the password and verifies the broker's proof in return.
 
 use std::num::NonZeroU32;
 

@@ -1,4 +1,4 @@
-//! The vectors of RFC 7677 and of RFC 5802's successor for SHA-512, and what must not pass.
+//! Test vectors from RFC 7677 and from the SHA-512 successor to RFC 5802, and messages that must be rejected.
 
 use super::*;
 

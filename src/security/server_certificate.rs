@@ -1,20 +1,21 @@
-//! Whether a certificate lets whoever shows it join the ensemble as a server. A server may do everything, and the authority in
-//! `ensemble.tls.ca.file` may sign for users, too.
+//! Decides whether a certificate allows its holder to join the ensemble as a node. A node has full access, and the CA in
+//! `ensemble.tls.ca.file` may also sign user certificates.
 //!
-//! Where everybody may do everything the certificate has to be one that a server can show: for servers, with a host in it that
-//! `ensemble.tls.hosts` may have to list. Where an authorizer is set it has to be that of a server, by one of these:
+//! If every client has full access anyway, any server certificate is accepted: it must allow server authentication and contain a
+//! host, which `ensemble.tls.hosts` may have to list. If an authorizer is set, the certificate must identify a node in one of these
+//! ways:
 //!
-//! * its user may do ClusterAction on the cluster: that is what Kafka's controllers ask for;
-//! * it names a host that `ensemble.tls.hosts` lists;
-//! * a server that is known already has it, one that votes or has registered. So neither the voters of a new cluster nor the servers of an
-//!   older release need an option.
+//! * its user has ClusterAction on the cluster, which is what Kafka's controllers require;
+//! * it contains a host listed in `ensemble.tls.hosts`;
+//! * it belongs to a known node, that is, a voter or a registered node. The voters of a new cluster and nodes running an older
+//!   release therefore need no extra option.
 //!
-//! Not every certificate for a server's host is the server's: programs beside it may have one. So it has to have the subject, too, with which the
-//! server has registered, or that which a voter shows when it is dialled at its own address. Nothing that a server only says counts: its number
-//! and the id of its disk are no secrets. A server of an earlier release that does not vote has registered no subject. Until it is upgraded it is known
-//! by its host alone, and only as the node that it is.
+//! A certificate for a node's host does not necessarily belong to the node, because other programs on that host may have one. The
+//! subject must therefore also match the one that the node registered, or the one that a voter presents when contacted at its own
+//! address. A node's own claims count for nothing: its id and directory id are not secret. A non-voter running an earlier release has
+//! registered no subject; until it is upgraded, it is recognized by host alone, and only under its own node id.
 //!
-//! An empty subject is nobody's, and a wildcard is every host's in its domain: neither tells that a certificate is that of a certain server.
+//! Neither an empty subject nor a wildcard host identifies a specific node.
 
 use std::fmt;
 

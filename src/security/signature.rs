@@ -1,8 +1,8 @@
-//! Whether a key has signed something: every kind of key and of signature that Java 17 takes in certificates and in handshakes.
+//! Verifies signatures of every key and signature type that Java 17 accepts in certificates and handshakes.
 //!
-//! ring, which has the keys of this server, is several times as fast, and knows fewer: no curve P-521, P-256 only with SHA-256 and SHA-384, no
-//! RSA-PSS with a salt of another length than its digest. What it does not verify is looked at again. Whoever asks here has public
-//! keys and signatures alone, so that nothing of it is secret.
+//! ring, which also holds this node's keys, is tried first. It is several times faster but supports less: no P-521, P-256 only with
+//! SHA-256 and SHA-384, and RSA-PSS only with a salt as long as the digest. A signature that ring does not verify is checked again by
+//! a fallback. This module handles only public keys and signatures, never secrets.
 
 use p256::ecdsa::signature::hazmat::PrehashVerifier as _;
 use ring::signature as fast;

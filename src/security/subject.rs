@@ -1,7 +1,7 @@
-//! The name of a certificate's subject, as Java's `X500Principal.getName()` writes it: RFC 2253, the last part first.
+//! Formats a certificate subject as Java's `X500Principal.getName()` does: RFC 2253, last component first.
 //!
-//! ACLs and mapping rules go by this text. What has a meaning in it is escaped, so that no value can look like a part of its own.
-//! Attributes that RFC 2253 has no word for are a number and the bytes of the value: `1.2.840.113549.1.9.1=#1601…`.
+//! ACLs and mapping rules match this text. Special characters are escaped, so a value cannot pose as a separate component. Attributes
+//! without an RFC 2253 keyword appear as an OID and the value in hex: `1.2.840.113549.1.9.1=#1601…`.
 
 use std::fmt::Write as _;
 

@@ -1,7 +1,7 @@
-//! Who may have how many partitions made and removed (KIP-599): a bucket of tokens for each that shares a quota.
+//! The controller mutation quota (KIP-599): one token bucket for each set of clients that share a quota.
 //!
-//! A partition costs a token. Whoever has none left is refused, or, where its protocol has no word for that, let pass and
-//! made to wait until the bucket is no longer overdrawn.
+//! Creating or deleting a partition costs one token. When the bucket is empty, the request is rejected. If the client's protocol
+//! version has no such error, the request succeeds and the client is throttled until the bucket is no longer overdrawn.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,8 @@
-//! The data directories of an Apache Kafka that has stopped, of one node or of several: read, and never written. What is damaged, in use or half there is refused by its path.
+//! Reads the data directories of one or more stopped Apache Kafka nodes, without writing to them. A directory that is damaged,
+//! in use or incomplete is rejected with an error that includes the path.
 //!
-//! The newest copy of the metadata says which topics there are, and which nodes have all records of a partition. Of those the longest log is taken.
+//! The newest copy of the metadata determines which topics exist and which nodes hold a complete replica of each partition.
+//! Among those replicas, the longest log is imported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

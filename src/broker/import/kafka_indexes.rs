@@ -1,6 +1,7 @@
-//! Whether the three indexes of a segment of Kafka's say what its batches say. Pure.
+//! Checks that the three indexes of a Kafka segment agree with its batches. Performs no I/O.
 //!
-//! No checksum covers them, and a wrong entry would hide records or show aborted ones. Those that do not fit are left behind, and the server makes them anew.
+//! Indexes have no checksum, and a wrong entry would hide records or expose aborted ones. An index that does not match is not
+//! imported; the broker rebuilds it.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,5 @@
-//! One replica in a directory of Kafka's, and whether all of it is there: every batch is read, and held against what the files beside it say.
+//! One replica in a Kafka log directory. To verify that the replica is complete, every batch is read and compared with the
+//! index and checkpoint files.
 
 use std::fs::{self, File};
 use std::io::{BufReader, ErrorKind, Read};

@@ -1,4 +1,4 @@
-//! What a KRaft cluster's metadata makes of its records: topics, who has all records of each partition, options, users, permissions and quotas.
+//! Replays KRaft metadata records into an image: topics, the complete replicas of each partition, configs, users, ACLs and quotas.
 
 use std::collections::{BTreeMap, BTreeSet};
 

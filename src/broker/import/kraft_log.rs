@@ -1,4 +1,4 @@
-//! One node's copy of a KRaft cluster's metadata: its newest snapshot, and what the log has behind it. A copy with a piece missing is refused.
+//! Reads one node's copy of the KRaft metadata: the newest snapshot and the log after it. An incomplete copy is rejected.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The metadata of a Kafka becomes that of a new cluster: topics, options, users, permissions and quotas are asked for as clients would ask.
+//! Recreates Kafka's metadata in the new cluster by submitting topics, configs, users, ACLs and quotas as a client would.
 
 use std::collections::BTreeMap;
 

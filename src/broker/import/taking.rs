@@ -1,7 +1,8 @@
-//! The logs of Kafka take the place of a new cluster's empty ones.
+//! Replaces the new cluster's empty logs with Kafka's logs.
 //!
-//! A segment that is closed and committed is never written again, by either broker: it is renamed or removed, which the other one does not notice. So it can be one file with two names.
-//! Everything else is copied, which takes no room either where the file system can share blocks (XFS, Btrfs).
+//! Neither broker ever writes to a segment that is closed and committed. It may rename or delete the segment, which does not
+//! affect the other broker, so such segments are hard-linked. All other files are copied, which also needs no extra space on
+//! file systems that can share blocks (XFS, Btrfs).
 
 use std::fmt;
 use std::fs;

@@ -1,7 +1,7 @@
-//! In which order Java's maps go through names: that is how a broker of Apache Kafka's comes by one key of several.
+//! Reproduces the iteration order of Java's maps, which determines the key that an Apache Kafka broker picks when a store has several.
 //!
-//! It keeps the keys of a store in a `HashMap` by their aliases and shows the first that suits the client. A JKS store hands them over
-//! in the order of a `Hashtable`.
+//! Java keeps a store's keys in a `HashMap` by alias and presents the first one that suits the client. A JKS store supplies them in
+//! `Hashtable` order.
 
 /// `String.hashCode`.
 fn hash(text: &str) -> i32 {

@@ -1,4 +1,4 @@
-//! `KeyStore.getInstance("JKS")`: entries one behind the other, and a digest of all of it.
+//! Reads the JKS format (`KeyStore.getInstance("JKS")`): a sequence of entries followed by a digest over all of them.
 
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

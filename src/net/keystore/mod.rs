@@ -1,7 +1,6 @@
-//! Keys and certificates out of what Kafka's brokers are given: PEM, PKCS#12, and Java's own JKS.
+//! Reads keys and certificates from the store formats that Kafka brokers accept: PEM, PKCS#12 and JKS.
 //!
-//! What a store is, its bytes say; its option is not believed, as Java does not believe it either. An error never has a password
-//! in it.
+//! As in Java, the format is detected from the contents, regardless of the configured store type. Errors never include a password.
 
 mod java_maps;
 mod jks;

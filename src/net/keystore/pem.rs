@@ -1,4 +1,4 @@
-//! Keys and certificates in PEM, and what their keys are locked with.
+//! Reads PEM keys and certificates, and decrypts encrypted private keys.
 
 use cbc::Decryptor;
 use cbc::cipher::block_padding::Pkcs7;

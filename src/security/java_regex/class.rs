@@ -1,4 +1,4 @@
-//! What stands for one character: brackets, and escapes that are good inside of them, too.
+//! Pattern elements that match a single character: bracketed classes, and the escapes that are also valid inside them.
 
 use super::{HORIZONTAL, SPACE, Translator, VERTICAL, WORD};
 
