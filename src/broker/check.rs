@@ -283,7 +283,7 @@ mod tests {
         for (option, fault, warning) in [
             (
                 None,
-                Some("the voters 1@a:9093,2@b:9093, and ensemble.voters is not set"),
+                Some("with voters 1@a:9093,2@b:9093, but ensemble.voters is not set"),
                 None,
             ),
             (Some("1@a:9093,2@b:9093"), None, None),

@@ -140,7 +140,7 @@ fn pem_may_be_in_one_line_and_no_key_is_in_an_error() {
     let told = inline(&other, &certificate);
     assert_eq!(
         told,
-        "ssl.keystore.location: its certificate is of another key"
+        "ssl.keystore.location: the certificate does not match the private key"
     );
     let old = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\nAAAA\n-----END RSA PRIVATE KEY-----\n";
     let told = inline(old, &certificate);
