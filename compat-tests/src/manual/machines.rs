@@ -22,7 +22,7 @@ use crate::wait::SOON;
 const SERVES: &[&str] = &[
     "Kafka Server started",
     "nodes are ready after",
-    "this server waits",
+    "waiting to join the cluster",
 ];
 /// What has said so may still end by itself, for so long.
 const SETTLED: Duration = Duration::from_millis(300);
