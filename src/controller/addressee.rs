@@ -1,6 +1,7 @@
-//! Whether a broker that was asked something can still answer. Pure: `runtime/broker_pool.rs` waits, and looks here from time to time.
+//! Decides whether the broker that a request was sent to can still respond. Pure: `runtime/broker_pool.rs` polls this while it waits.
 //!
-//! A request goes to one process, known by its broker epoch. One that stops answers until it is fenced, and leads what nobody has taken over yet.
+//! A request goes to one broker process, identified by its broker epoch. A broker that is shutting down keeps responding until it is
+//! fenced, and still leads the partitions that no other broker has taken over.
 
 use crate::controller::image::MetadataImage;
 use crate::types::{NodeId, Zxid};

@@ -1,5 +1,5 @@
-//! AlterPartition: a leader says who is in sync with it. Codes and the order of the checks are those of Kafka's
-//! `ReplicationControlManager`; a replica in a directory that is offline is refused as one of a fenced broker is.
+//! AlterPartition: a partition leader changes its ISR. Error codes and the order of checks follow Kafka's `ReplicationControlManager`.
+//! A replica in an offline log directory is rejected like a replica on a fenced broker.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,9 @@
-//! How the replicas of a cluster are spread evenly, in as few moves as possible: an image in, the reassignments out. Nothing
-//! is kept between two plans, so any controller can go on with what another began; an even cluster gets an empty plan.
+//! Plans the reassignments that spread replicas evenly with as few moves as possible. A plan depends only on the metadata image, so any
+//! controller can resume another's rebalance. A balanced cluster gets an empty plan.
 //!
-//! In this order: whatever lies on brokers that are to be empty goes elsewhere; replicas of one partition leave a rack that
-//! they share for one that has none of them; brokers get as many replicas as each other, and then as many preferred
-//! leaders, which moves no data. No step undoes one before it, and none makes a single topic more uneven. A partition that
-//! nobody leads is left alone until it is led.
+//! The steps, in order: move replicas off draining brokers; move replicas that share a rack to a rack that their partition does not use;
+//! equalize replica counts; equalize preferred leaders, which moves no data. No step undoes an earlier one or makes any topic less
+//! balanced. Partitions without a leader are skipped until they have one.
 
 pub mod coordinators;
 pub(crate) mod elections;

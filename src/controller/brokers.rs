@@ -1,5 +1,5 @@
-//! Brokers join, are fenced, shut down and are removed. Codes and words are those of Kafka's
-//! `ClusterControlManager`. Sessions (who notices that a broker is gone) are not decided here.
+//! Broker registration, fencing, controlled shutdown and removal. Error codes and messages follow Kafka's `ClusterControlManager`.
+//! Failure detection is in `sessions`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

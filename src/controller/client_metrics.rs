@@ -1,6 +1,6 @@
-//! Client metrics subscriptions (KIP-714): what their configs may be. What clients push for them is in `runtime/client_metrics.rs`.
+//! Validates the configs of client metrics subscriptions (KIP-714). `runtime/client_metrics.rs` handles the metrics that clients push.
 //!
-//! A pattern of `match` is one of Java's regular expressions.
+//! The patterns in `match` use Java's regular expression syntax.
 
 use crate::config::{ConfigOverrides, ConfigText};
 use crate::controller::command::ApiError;

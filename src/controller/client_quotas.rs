@@ -1,5 +1,5 @@
-//! Changes of client quotas (KIP-546). Codes, words and the order of the checks are those of Kafka's
-//! `ClientQuotaControlManager`, but for addresses: a host's name is not looked up, only addresses are taken.
+//! Changes to client quotas (KIP-546). Error codes, messages and the order of checks follow Kafka's `ClientQuotaControlManager`,
+//! except that an `ip` entity must be an IP address: host names are not resolved.
 
 use std::collections::BTreeSet;
 

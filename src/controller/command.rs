@@ -1,7 +1,7 @@
-//! What can be asked of the controller, and what it answers. Both travel between nodes (ZAB's
-//! REQUEST), so both are CBOR arrays with explicit numbers, under the rules of `records`.
+//! The controller's commands and replies. Both are sent between nodes (in ZAB's REQUEST), so both are CBOR arrays with explicit field
+//! numbers and follow the compatibility rules in `records`.
 //!
-//! Authorization happened before: a command holds only what its sender may do.
+//! Commands are already authorized: a command contains only operations that its sender may perform.
 
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};

@@ -1,10 +1,8 @@
-//! Dynamic configs of topics, brokers, groups and client metrics subscriptions: AlterConfigs and
-//! IncrementalAlterConfigs. Codes, words and the order of the checks are those of Kafka's
-//! `ConfigurationControlManager`.
+//! AlterConfigs and IncrementalAlterConfigs for topics, brokers, groups and client metrics subscriptions. Error codes, messages and the
+//! order of checks follow Kafka's `ConfigurationControlManager`.
 //!
-//! What a value may be is the options table's to say (`ConfigSchema`). The values of a broker's
-//! own configs are checked by that broker before the command is sent, as in Kafka; log levels
-//! never come here.
+//! The options table defines the valid values (`ConfigSchema`). As in Kafka, a broker validates its own per-broker configs before it sends
+//! the command. Log level changes never reach the controller.
 
 use crate::config::{ConfigOverrides, ConfigText};
 use crate::controller::command::{

@@ -1,4 +1,4 @@
-//! The one door to the decisions.
+//! The controller's single entry point: dispatches each command to the module that decides it.
 
 use uuid::Uuid;
 

@@ -1,5 +1,5 @@
-//! Changes of delegation tokens (KIP-48). Who may change which one was looked at before; here a token that another change has taken
-//! meanwhile is not found, and those that have expired go with every new one.
+//! Changes to delegation tokens (KIP-48). The caller has already checked permissions. A token that a concurrent change removed is reported
+//! as not found. Creating a token also removes all expired ones.
 
 use minicbor::{Decode, Encode};
 

@@ -1,5 +1,5 @@
-//! What changed between two images, for those who keep something of their own beside the image:
-//! the broker's partition table, its logs, its view of the configs.
+//! The difference between two metadata images, for components that maintain derived state: the broker's partition table, its logs
+//! and its view of the configs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

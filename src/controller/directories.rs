@@ -1,7 +1,7 @@
-//! In which of its log directories a broker keeps its replicas (KIP-858). Codes and words are those of Kafka's
-//! `ReplicationControlManager`. A partition that is gone, or no longer the broker's, is passed over: what
-//! the broker said was true when it said it. A replica that is said to lie in a directory that is offline
-//! leads no more, one that was lost and is found may lead again.
+//! Assignment of replicas to log directories (KIP-858). Error codes and messages follow Kafka's `ReplicationControlManager`.
+//!
+//! A partition that was deleted or moved off the broker is skipped, because the assignment was valid when the broker sent it. A replica
+//! assigned to an offline directory loses leadership. A replica that was reported lost and is found again may lead again.
 
 use crate::controller::brokers::check_epoch;
 use crate::controller::command::{ApiError, AssignReplicasToDirs, DirectoryAssignment};

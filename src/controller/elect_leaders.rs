@@ -1,5 +1,5 @@
-//! Elections that somebody asks for (KIP-183, KIP-460), and those by which the leader gives partitions back to their
-//! preferred replicas. Codes and words are those of Kafka's `ReplicationControlManager`.
+//! Leader elections requested through ElectLeaders (KIP-183, KIP-460), and the controller's automatic preferred leader elections.
+//! Error codes and messages follow Kafka's `ReplicationControlManager`.
 
 use std::collections::BTreeMap;
 

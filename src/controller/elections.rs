@@ -1,5 +1,5 @@
-//! What becomes of partitions when their brokers come and go, or options by which leaders are elected are others: each that is
-//! concerned, by the rules of `partition_change`.
+//! Updates the affected partitions when a broker joins or leaves, or when an option that governs elections changes.
+//! The rules for each partition are in `partition_change`.
 
 use crate::controller::decide::Settings;
 use crate::controller::elect_leaders;

@@ -1,5 +1,5 @@
-//! Finalized features (KIP-584): what this version supports, what a new cluster starts with, and what may be made of
-//! that. Codes and words of refusals are those of Kafka's controller.
+//! Finalized features (KIP-584): the levels that this version supports, the levels of a new cluster, and the allowed upgrades and
+//! downgrades. Error codes and messages follow Kafka's controller.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Gives the founding mark to a cluster that an earlier release founded without one.
+//! Adds a cluster mark to a cluster that an earlier release bootstrapped without one.
 //!
-//! Nodes with different marks refuse each other, and a node uses a mark in its log before it knows that the mark is
-//! committed. So the mark is not drawn anew by each leader. It is derived from the voters' directory ids, which are random.
+//! Nodes with different marks reject each other, and a node uses the mark in its log before it knows that the mark is committed.
+//! Every leader must therefore choose the same mark, so it is derived from the voters' directory ids, which are random.
 
 use uuid::Uuid;
 

@@ -1,9 +1,7 @@
-//! The committed metadata of the cluster, immutable and cheap to clone: maps share their structure,
-//! so an image taken is an image kept.
+//! The cluster's committed metadata. An image is immutable and cheap to clone, because its maps share structure.
 //!
-//! Only `replay` changes it, and the same records make an equal image everywhere. What can be
-//! counted from the partitions (loads, colliding names) is kept beside them by `replay`, so that no
-//! decision scans 100,000 partitions. Nothing here decides.
+//! Only `replay` produces new images, and the same records yield an equal image on every node. `replay` also maintains aggregates (broker
+//! loads, colliding topic names), so that no decision has to scan 100,000 partitions. This module makes no decisions.
 
 use std::sync::Arc;
 

@@ -1,12 +1,12 @@
-//! A node's lease on what it leads: for how long it may take it for its own without asking.
+//! A node's lease: how long it may act as the leader of its partitions without confirmation from the ensemble.
 //!
-//! The node asks the leader of the ensemble again and again, by ZAB's SYNC. The answer says that a quorum still followed that leader
-//! after the question had come, and what was committed by then. Nobody takes a node's duties away before `broker.session.timeout.ms`
-//! has passed since it was heard last (`sessions`), and it was not heard before it had asked. So an answer is good for that long from the moment of
-//! the *question*, by the node's own clock, and not before the node has applied what the answer names. Whoever was paused knows who leads
-//! by now when it has a lease again.
+//! The node renews the lease with ZAB's SYNC. The response proves that a quorum still followed the ensemble leader after the request
+//! arrived, and names the last committed zxid. The controller reassigns a node's duties only after `broker.session.timeout.ms` without
+//! contact (`sessions`), and the last contact cannot be earlier than the request. So the lease lasts for that timeout from the moment the
+//! request was *sent*, by the node's own clock, and takes effect once the node has applied the named zxid. A node that was paused
+//! therefore knows the current leaders before it holds a lease again.
 //!
-//! Pure. `now` is of a clock that goes on while the machine sleeps.
+//! Pure. `now` must come from a clock that keeps running while the machine is suspended.
 
 use std::collections::VecDeque;
 

@@ -1,10 +1,11 @@
-//! Links to other clusters (`dohle link`): which there are, which topics come by them, and what has become of each.
+//! Cluster links (`dohle link`): the links, their mirror topics, and the state of each.
 //!
-//! A mirrored partition is a replica whose leader is in another cluster. Its `PartitionState` says that it is mirrored: nobody but that cluster writes it. Its
-//! leader here copies batches as they are, with the leader epochs that they have there. So the epoch of a mirrored partition is never behind that of its source, and a
-//! promotion begins a later one.
+//! A mirrored partition is a replica whose leader is in the source cluster. Its `PartitionState` marks it as mirrored, so only the link
+//! writes to it. The local leader copies batches unchanged, including their leader epochs. The epoch of a mirrored partition is therefore
+//! never lower than that of its source, and a promotion starts a higher one.
 //!
-//! A topic of a link is mirrored, then promoting, then this cluster's own. What would lose records stops a topic by name (`Trouble`) until somebody decides.
+//! A mirror topic moves from mirrored to promoting to promoted. A condition that would lose records is recorded as a `Trouble` and stops
+//! the topic until an operator decides how to proceed.
 
 pub mod access;
 mod image;

@@ -1,8 +1,7 @@
-//! The controller: what may happen to the cluster's metadata, decided on the leader.
+//! The controller: decides changes to the cluster's metadata, on the ensemble leader.
 //!
-//! `decide` looks at an image and a command and gives back records and a reply; ZAB orders the
-//! records; `MetadataImage::replay` applies them on every node. Time, randomness and ids come in
-//! from outside. No tokio, no files, no clocks.
+//! `decide` takes an image and a command and returns records and a reply. ZAB orders the records, and `MetadataImage::replay` applies them
+//! on every node. The caller supplies time, randomness and ids. This module uses no tokio, files or clocks.
 
 pub(crate) mod addressee;
 pub mod alter_partition;

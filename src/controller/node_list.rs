@@ -1,5 +1,5 @@
-//! A list of nodes: replicas, in-sync replicas and the like. Three fit without an allocation, for
-//! most of the memory of 100,000 partitions would otherwise be lists of one.
+//! A compact list of nodes, for replica lists, ISRs and the like. Up to three are stored inline; otherwise tiny heap allocations would
+//! take most of the memory of 100,000 partitions.
 
 use std::fmt;
 use std::ops::Deref;

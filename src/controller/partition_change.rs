@@ -1,10 +1,9 @@
-//! What a partition becomes when its in-sync replicas, its replicas or their brokers change: who leads, who is in sync,
-//! who would be eligible to lead (KIP-966), whether a reassignment is over (KIP-455). All that changes partitions comes
-//! through here, so that each rule is written once. The rules are those of Kafka's `PartitionChangeBuilder`.
+//! Computes a partition's new state when its ISR, its replicas or their brokers change: the leader, the ISR, the ELR (KIP-966), and whether
+//! a reassignment is complete (KIP-455). Every partition change goes through this module. The rules follow Kafka's `PartitionChangeBuilder`.
 //!
-//! A replica that leaves the ISR while that is smaller than `min.insync.replicas` stays eligible: nothing is committed
-//! without it, so it lacks nothing. A process that has restarted stays what it was only where all that it acknowledged is
-//! still on its disk (`promises.rs`). Who led last may lead again, as an unclean leader, when nobody is eligible.
+//! A replica that leaves an ISR smaller than `min.insync.replicas` stays eligible: nothing is committed in that state, so the replica has
+//! every committed record. A restarted broker keeps its ISR or ELR membership only if everything it acknowledged is still on its disk
+//! (`promises.rs`). If no replica is eligible, the last known leader may be elected uncleanly.
 
 use crate::controller::decide::Settings;
 use crate::controller::disk_health::{self, DiskHealth};

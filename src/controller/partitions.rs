@@ -1,5 +1,5 @@
-//! New partitions: of a topic in the making and of one that exists (CreatePartitions), placed by the
-//! controller or by hand. Codes and words are those of Kafka's `ReplicationControlManager`.
+//! Creates partitions for a new topic or an existing one (CreatePartitions), with automatic or manual replica assignment.
+//! Error codes and messages follow Kafka's `ReplicationControlManager`.
 
 use std::collections::BTreeSet;
 

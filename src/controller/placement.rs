@@ -1,12 +1,11 @@
-//! Which brokers hold a new partition.
+//! Chooses the brokers for a new partition.
 //!
-//! Greedy over the loads the image counts: each choice takes the broker that is worst off, first
-//! within the topic (so that one topic's work is spread), then in the whole cluster (so that many
-//! topics of one partition are spread too). Replicas of a partition go to racks it does not use
-//! yet, when every broker has one. Ties are broken by a hash of the topic's id, which spreads the pairings. The same image and
-//! seed place the same way; nothing is remembered between calls. Brokers that are not active are
-//! taken for followers only, and only when there are not enough others (as Kafka's placer does); those whose log
-//! directories are all cordoned are not taken.
+//! The algorithm is greedy. Each choice takes the least loaded broker, first within the topic (to spread one topic) and then across the
+//! cluster (to spread many single-partition topics). If every broker has a rack, replicas go to racks that the partition does not use yet.
+//! Ties are broken by a hash of the topic id, which varies the broker pairings. The result depends only on the image and the seed.
+//!
+//! As in Kafka, inactive brokers are used only as followers, and only if there are too few active ones. Brokers whose log directories are
+//! all cordoned are never used.
 
 use crate::controller::image::{BrokerRegistration, MetadataImage};
 use crate::controller::node_list::NodeList;

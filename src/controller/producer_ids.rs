@@ -1,5 +1,5 @@
-//! Blocks of producer ids (KIP-730): a broker takes one and hands its ids out by itself. An id is
-//! never given twice; what a broker had left when it stopped is lost.
+//! Allocates blocks of producer ids to brokers (KIP-730), which hand out the ids themselves. An id is never issued twice.
+//! The unused part of a block is lost when its broker stops.
 
 use crate::controller::brokers;
 use crate::controller::command::{AllocateProducerIds, ApiError, ProducerIdBlock};

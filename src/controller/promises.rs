@@ -1,11 +1,11 @@
-//! What a replica's word is worth: whether all that it has acknowledged is on its disk, so that it has everything that was
-//! committed, whatever became of its process.
+//! Tracks whether a replica's acknowledgements are durable, so that it still has every committed record after a crash.
 //!
-//! Where `durable.acks` is off a replica answers from memory, and only a clean stop brings that to its disk. What counts is the
-//! rule that a replica went by when it answered, not today's: servers may have different ones in their files, and each tells
-//! its own when it registers. When the option is switched on, what was acknowledged before is not on disk yet. So the partition is
-//! marked as volatile and gets a new leader epoch: a replica fetches in it only once it has heard of the option, and has
-//! brought its log to disk. When all that are in sync have done so, the leader says it, and the mark goes.
+//! Without `durable.acks`, a replica acknowledges from memory, and only a clean shutdown guarantees a flush. What matters is the setting
+//! that was in force when the replica acknowledged. Brokers may be configured differently, so each reports its setting when it registers.
+//!
+//! When the option is enabled, earlier records may not be on disk yet. The partition is therefore marked as volatile and gets a new leader
+//! epoch. A replica fetches in that epoch only after it has seen the option and flushed its log. Once every in-sync replica has done so,
+//! the leader reports it and the mark is cleared.
 
 use crate::controller::command::RegisterBroker;
 use crate::controller::decide::Settings;

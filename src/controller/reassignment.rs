@@ -1,6 +1,6 @@
-//! Reassignments (KIP-455): the replicas of a partition are, while it moves, the wanted ones followed by those that are
-//! to go. It is over when the wanted ones can do without the others. Codes and words are those of Kafka's
-//! `ReplicationControlManager`; a replica that was being added and is still wanted goes on being waited for.
+//! Partition reassignments (KIP-455). During a reassignment, the replica list holds the target replicas followed by those being removed.
+//! The reassignment completes when the target replicas no longer need the others. If the target changes, a replica that was being added
+//! and is still in the target must still catch up. Error codes and messages follow Kafka's `ReplicationControlManager`.
 
 use std::collections::BTreeSet;
 

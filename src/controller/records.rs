@@ -1,10 +1,8 @@
-//! The records of committed metadata: what ZAB orders, what the image is rebuilt from, and what a
-//! snapshot holds.
+//! The metadata records. ZAB orders them, the image is rebuilt from them, and snapshots consist of them.
 //!
-//! CBOR arrays with explicit numbers. A field is never renumbered or given another meaning; a new
-//! one is an `Option` with the next number (an old log decodes it as `None`, an old server skips
-//! it). A record kind that an old server does not know stops it: `releases` keeps such away from it.
-//! The bytes of every kind are pinned by a test.
+//! Records are CBOR arrays with explicit field numbers. Never renumber a field or change its meaning. Add a field as an `Option` with the
+//! next number: it decodes as `None` from an old log, and an old node skips it. An unknown record kind stops an old node, so `releases`
+//! withholds new kinds until every node can read them. A test pins the bytes of every kind.
 
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};

@@ -1,7 +1,7 @@
-//! Servers of two releases side by side, while a cluster is upgraded one by one.
+//! Compatibility between two releases during a rolling upgrade.
 //!
-//! A server reads fields that it does not know, and leaves them; commands and records of kinds that it does not know it cannot read. So each says
-//! in its registration up to which kinds it reads, and a newer kind is asked for only when every server reads it.
+//! A node skips unknown fields but cannot read unknown kinds of commands or records. Each node therefore registers the newest kinds that
+//! it can read, and a new kind is used only when every node supports it.
 
 use crate::controller::command::Command;
 use crate::controller::image::MetadataImage;

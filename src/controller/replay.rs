@@ -1,7 +1,7 @@
-//! Records into the image: the only place where it changes.
+//! Applies records to the metadata image. Nothing else changes the image.
 //!
-//! A record that does not fit is no client's fault: the log is damaged or two versions disagree.
-//! The caller must stop, for nothing it would do from there on could be trusted.
+//! A record that cannot be applied is never a client error: either the log is corrupt or two versions disagree. The caller must stop,
+//! because its metadata can no longer be trusted.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! The records that `dohle standalone` adds to a disk that may be a backup.
+//! The records that `dohle standalone` appends to a disk that may have been restored from a backup.
 //!
-//! Clients remember the highest leader epoch that they have seen, and ignore metadata with a lower one. Consumers also rely
-//! on a new epoch to notice that a log was truncated. So every partition continues far above the epoch in the backup.
+//! Clients remember the highest leader epoch that they have seen and ignore metadata with a lower one. Consumers also need a new epoch
+//! to detect that a log was truncated. Every partition therefore continues with an epoch far above the one in the backup.
 
 use crate::controller::image::MetadataImage;
 use crate::controller::records::{PartitionChangeRecord, Record};

@@ -1,4 +1,4 @@
-//! What the options tables say about the configs of resources, for the controller to ask.
+//! The controller's view of the options tables: which configs each resource type has, and their valid values.
 
 use crate::config::{self, ConfigOverrides, InvalidConfig, OptionSpec};
 use crate::controller::client_metrics;

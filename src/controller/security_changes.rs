@@ -1,5 +1,5 @@
-//! Changes of access control entries and credentials. Codes, words and the order of the checks are those of Kafka's
-//! `AclControlManager` and `ScramControlManager`; what a client's bytes cannot say is refused before it comes here.
+//! Changes to ACLs and SCRAM credentials. Error codes, messages and the order of checks follow Kafka's `AclControlManager` and
+//! `ScramControlManager`. Malformed requests are rejected before they reach this module.
 
 use std::collections::{BTreeMap, BTreeSet};
 

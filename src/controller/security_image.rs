@@ -1,5 +1,5 @@
-//! What committed metadata knows of security: access control entries, credentials, tokens, quotas, and the key by which the cluster's
-//! servers know each other. Its records, and the part of the image that they make.
+//! The security part of the metadata image, and its records: ACLs, credentials, delegation tokens, quotas, and the key with which the
+//! cluster's nodes authenticate each other.
 
 use std::sync::Arc;
 

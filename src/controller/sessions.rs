@@ -1,12 +1,15 @@
-//! The sessions of brokers: who lives and who is gone, as the leader hears it from its links.
+//! Broker sessions: the ensemble leader decides from its peer connections which brokers are alive.
 //!
-//! A link that the other side closed is a process that died, and ends the session; a silent one ends it when the machine says so,
-//! after `broker.session.timeout.ms`, and so does one that ended in another way: the process may live, and holds its `lease` for so long.
-//! Servers that lose their power together are to be gone together: else each takes over from the one before it, and only the last is known to have
-//! everything. So a moment passes first in which others may follow. A leader that is new knows nobody: brokers whose link to it was closed before are
-//! gone, all others have the timeout to come and say something: one that stands still keeps its links. The leader before
-//! has had that time already, for it was missed. Pure: what comes out are commands for the controller, to be asked again
-//! until the image shows their effect.
+//! If the peer closes the connection, its process has exited and the session ends at once. If the connection is silent or fails in another
+//! way, the session ends after `broker.session.timeout.ms`, because the process may still be running and holding its `lease`.
+//!
+//! Brokers that lose power together must be fenced together. Otherwise each would take over from the previous one, and only the last would
+//! be known to have all records. Fencing therefore waits briefly for further failures.
+//!
+//! A new leader fences the brokers whose connections had already closed. The others must send a message within the timeout, because a hung
+//! process keeps its connections open. The previous leader's timeout is reduced by the time for which it was already unresponsive.
+//!
+//! Pure: the output is controller commands, which are repeated until the image shows their effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 

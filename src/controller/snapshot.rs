@@ -1,5 +1,5 @@
-//! The image as the records that rebuild it: the body of a metadata snapshot, and the way a
-//! proposal carries its records. Framing, checksums and files are `zab_log`'s.
+//! Encodes an image as the records that rebuild it, for the body of a metadata snapshot. Proposals use the same encoding for their records.
+//! `zab_log` handles framing, checksums and files.
 
 use minicbor::decode::Decoder;
 use minicbor::encode::Encoder;

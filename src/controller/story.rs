@@ -1,7 +1,7 @@
-//! What has become of the cluster between two looks at its metadata, in the sentences that the log has for whoever is on call.
+//! Turns the difference between two metadata images into log lines for operators.
 //!
-//! Pure. Who looks once a second has one line for what belongs together: a broker that dies takes hundreds of partitions along. Created and deleted
-//! topics are not told here but where somebody asked for them, since their names alone do not say who did.
+//! Pure. The caller compares images once a second, so related changes share one line: a broker failure may affect hundreds of partitions.
+//! Topic creation and deletion are logged where the request is handled, because the image does not record who requested them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

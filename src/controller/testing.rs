@@ -1,4 +1,4 @@
-//! Small clusters for the tests of the controller.
+//! Small clusters for the controller's tests.
 
 use uuid::Uuid;
 

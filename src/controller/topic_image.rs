@@ -1,7 +1,7 @@
-//! A topic and its partitions, as the image holds them.
+//! A topic and its partitions in the metadata image.
 //!
-//! Partitions are numbered from 0 without a gap and kept in shared chunks: to change one in a topic
-//! of 10,000 copies one chunk, and a chunk nobody else holds is changed in place.
+//! Partitions are numbered consecutively from 0 and stored in shared chunks. Changing one partition of 10,000 copies one chunk, and an
+//! unshared chunk is changed in place.
 
 use std::sync::Arc;
 

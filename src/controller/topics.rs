@@ -1,7 +1,7 @@
-//! Topics are created and deleted: CreateTopics, auto-creation, internal topics, DeleteTopics.
-//! Codes, words and the order of the checks are those of Kafka's `ReplicationControlManager`; one
-//! thing is stricter: two names of one request that collide are refused like one that collides
-//! with an existing topic.
+//! Topic creation and deletion: CreateTopics, auto-creation, internal topics and DeleteTopics.
+//!
+//! Error codes, messages and the order of checks follow Kafka's `ReplicationControlManager`. One check is stricter: two colliding names
+//! in the same request are rejected, like a name that collides with an existing topic.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,7 @@
-//! What may be asked of a group coordinator's shard, and what it answers.
+//! The commands and replies of a group coordinator shard.
 //!
-//! These are the group APIs without their wire versions: what a version changes is a named flag, and
-//! strings are owned, so nothing here pins a request's frame. Authorization, empty group ids and
-//! topic names behind topic ids are settled before a command is made.
+//! These are the group APIs independent of wire version: version differences are named flags. Strings are owned, so a command does not
+//! keep the request's frame alive. The API layer authorizes, rejects empty group ids and resolves topic ids before it builds a command.
 
 use std::sync::Arc;
 

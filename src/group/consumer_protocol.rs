@@ -1,8 +1,7 @@
-//! What the consumers of classic groups say to each other, as far as the coordinator reads it: subscriptions and, where a
-//! group changes its protocol, assignments.
+//! The parts of the embedded consumer protocol that the coordinator reads: subscriptions and, for protocol migration, assignments.
 //!
-//! The metadata of protocol type `consumer` is a ConsumerProtocolSubscription (its fields only ever grow
-//! at the end, so version 0's prefix is in all of them). Everything else stays opaque.
+//! The member metadata of protocol type `consumer` is a ConsumerProtocolSubscription. New versions only append fields, so every version
+//! starts with the fields of version 0. Other protocol types are opaque.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a shard lets go of: groups that somebody deletes or has replaced, and what groups have in topics that are no more.
+//! Removes deleted or replaced groups from a shard, and the groups' state for deleted topics.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What consumer, share and streams groups have in common: how their members are refused, in Kafka's words, and when they are to come back.
+//! Heartbeat handling shared by consumer, share and streams groups: Kafka's error messages, and when a member should heartbeat next.
 
 use super::consumer::Refusal;
 use super::consumer::records::TargetMetadata;

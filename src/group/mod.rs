@@ -1,16 +1,15 @@
-//! The group coordinator of one partition of `__consumer_offsets`, pure.
+//! The group coordinator for one partition of `__consumer_offsets`. Pure.
 //!
-//! Four kinds of groups live here: `classic`, whose members assign, `consumer` (KIP-848), which is assigned to, `share` (KIP-932), whose members
-//! share records instead of partitions, and `streams` (KIP-1071), which is assigned the tasks of a topology.
+//! There are four kinds of groups: `classic` (the members compute the assignment), `consumer` (KIP-848, the coordinator does), `share`
+//! (KIP-932, members share the records of partitions) and `streams` (KIP-1071, the coordinator assigns the tasks of a topology).
 //!
-//! Hard state ([`GroupCoordinatorState`]) is what the records say: groups as last stored, and offsets. Soft
-//! state ([`GroupCoordinatorShard`]) is the classic groups as they live: who waits, who has to be heard of by
-//! when. A live group runs ahead of its record: a new generation is stored only when its assignment is
-//! known, and whoever loads the partition before that starts from the generation before.
+//! Hard state ([`GroupCoordinatorState`]) is rebuilt from the records: the stored groups and the offsets. Soft state
+//! ([`GroupCoordinatorShard`]) is the live classic groups, with their parked requests and session deadlines. A live group can be ahead of
+//! its record: a generation is stored only once its assignment is known, and a coordinator that loads the partition earlier starts from
+//! the previous generation.
 //!
-//! Invariants: a classic group with a record has a live group; at most one leader in a group; a generation never goes
-//! back while the shard lives; every token handed in comes back exactly once; replies that promise
-//! something stored leave when it is committed.
+//! Invariants: every stored classic group has a live group; a group has at most one leader; a generation never decreases during the life of
+//! the shard; every request token is returned exactly once; a reply that depends on a record is sent only after the record is committed.
 
 pub mod assignor;
 pub mod classic;

@@ -1,8 +1,7 @@
-//! Committed offsets: OffsetCommit, OffsetFetch, OffsetDelete, and how they expire (KIP-211).
+//! Committed offsets: OffsetCommit, OffsetFetch, OffsetDelete and expiration (KIP-211).
 //!
-//! Who may commit depends on the live group; the offsets themselves are hard state. Offsets of a topic
-//! that the group is subscribed to never expire; those of an Empty group do when the group has been empty
-//! for the retention time, those of others when they have not been committed for so long.
+//! The live group decides who may commit; the offsets themselves are hard state. Offsets of subscribed topics never expire. An Empty group's
+//! offsets expire when the group has been empty for the retention time. Other offsets expire that long after their last commit.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

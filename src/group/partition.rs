@@ -1,4 +1,4 @@
-//! Which partition of `__consumer_offsets`, and so which broker, a group belongs to.
+//! Maps a group to its partition of `__consumer_offsets`, which determines its coordinator.
 
 /// Java's hash of the group id, made positive, modulo the partitions: clients and tools rely on it.
 pub fn partition_for(group_id: &str, partitions: i32) -> i32 {

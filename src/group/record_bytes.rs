@@ -1,7 +1,7 @@
-//! Reading and writing the fields of coordinator records: Kafka's plain and flexible forms.
+//! Reads and writes the fields of coordinator records, in Kafka's plain and flexible encodings.
 //!
-//! The reader never trusts a length: it is held against the bytes that are left. Writing cannot fail;
-//! a string longer than its length field (which no request can carry) would be cut by a bug elsewhere.
+//! The reader checks every length against the remaining bytes. Writing cannot fail. A string too long for its length field would be
+//! truncated, but no request can carry one, so that would be a bug elsewhere.
 
 use std::sync::Arc;
 

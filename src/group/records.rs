@@ -1,9 +1,8 @@
-//! The records of `__consumer_offsets` that classic groups and offsets live in, byte for byte Kafka's.
+//! The `__consumer_offsets` records for classic groups and offsets, byte-compatible with Kafka's.
 //!
-//! Written: OffsetCommitKey 1 with OffsetCommitValue 4 (1 when the commit names an expiry time, KIP-211),
-//! GroupMetadataKey 2 with GroupMetadataValue 3. Read: every version of them, and the key version 0
-//! that old brokers wrote offsets under. Those of consumer groups are in `consumer/records.rs`, those of share groups in `share/records.rs`, those of
-//! streams groups in `streams/records.rs`. Keys of other versions are left alone.
+//! Written: OffsetCommitKey 1 with OffsetCommitValue 4 (1 if the commit has an expiry time, KIP-211), and GroupMetadataKey 2 with
+//! GroupMetadataValue 3. Read: every version of these, and offset key version 0 from old brokers. The other group types have their records
+//! in `consumer/records.rs`, `share/records.rs` and `streams/records.rs`. Unknown key versions are ignored.
 
 use std::sync::Arc;
 

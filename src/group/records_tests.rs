@@ -1,4 +1,4 @@
-//! Records against the bytes of Apache Kafka 4.4.0's own serializers, every version of them.
+//! Compares every record version with the bytes from Apache Kafka 4.4.0's serializers.
 
 use super::*;
 

@@ -1,7 +1,6 @@
-//! One shard of the group coordinator: every command, deadline and ended append goes through here.
+//! One shard of the group coordinator: the entry point for every command, timer and completed append.
 //!
-//! Finds the live group, lets `classic` or `offsets` decide, and sees to it that a new group gets its
-//! first record and a deleted one its last.
+//! It finds the live group, delegates to `classic` or `offsets`, and writes the first record of a new group and the tombstone of a deleted one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

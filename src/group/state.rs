@@ -1,8 +1,7 @@
 //! The hard state of one partition of `__consumer_offsets`: exactly what its records rebuild.
 //!
-//! Only replay changes it. Two shards that have replayed the same records are equal, whatever their
-//! members were doing meanwhile. Offsets written inside a transaction stay apart until its marker
-//! comes (KIP-447).
+//! Only replay changes it, so two shards that replayed the same records are equal regardless of member activity. Offsets written in a
+//! transaction are kept separately until its marker arrives (KIP-447).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

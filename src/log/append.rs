@@ -1,6 +1,6 @@
-//! What an append is asked, and what it answers.
+//! The parameters, results and errors of an append.
 //!
-//! The appending itself is in `append_as_leader` and `append_as_follower`.
+//! The implementations are in `append_as_leader` and `append_as_follower`.
 
 use std::io;
 

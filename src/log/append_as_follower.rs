@@ -1,4 +1,4 @@
-//! Appending what a leader sent: offsets and epochs are in the batches already, and stay.
+//! Appends batches from the leader, keeping their offsets and leader epochs.
 
 use std::io::{self, IoSlice};
 

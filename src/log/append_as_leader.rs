@@ -1,7 +1,7 @@
-//! Appending what clients and coordinators send: offsets are given here.
+//! Appends batches from clients and coordinators, and assigns their offsets.
 //!
-//! A batch is checked, then written with one positioned write, then recorded; a write that failed changes
-//! nothing that is seen. The bytes are the producer's own but for the first sixteen.
+//! A batch is validated, written with one positioned write, and then added to the in-memory state, so a failed write has no visible effect.
+//! The producer's bytes are stored unchanged except for the first sixteen.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Walks the batch headers of a segment file, reading a few kilobytes at a time.
+//! Iterates over the batch headers of a segment file, reading a few kilobytes at a time.
 
 use std::io;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
-//! The small text files beside the logs, in Kafka's own formats, each replaced atomically.
+//! The small text files next to the logs. They use Kafka's formats and are replaced atomically.
 //!
-//! A file that cannot be read is as good as none: what it says can be found again from the logs (at the
-//! cost of reading them), and a broker that would not start over it would help nobody. Except
-//! `meta.properties` and `partition.metadata`, which say whose data this is.
+//! An unreadable checkpoint is treated as missing: its content can be rebuilt by reading the logs, so it must not prevent startup.
+//! The exceptions are `meta.properties` and `partition.metadata`, which identify the owner of the data.
 
 use std::collections::BTreeMap;
 use std::io;

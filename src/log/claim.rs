@@ -1,8 +1,8 @@
-//! Whose a log directory is: `meta.properties` says of which cluster and node, other files that it is Apache Kafka's, or
-//! somebody's who never wanted it to be one.
+//! Checks who owns a log directory. `meta.properties` names the cluster and node; other files show that the directory belongs to
+//! Apache Kafka or was never meant to be a log directory.
 //!
-//! A start looks at every directory (`look`) and judges all of them together (`judge`) before it writes to any (`mark`): one disk that is
-//! not mounted, or was emptied, must not make the good ones look wrong.
+//! Startup inspects every directory (`look`) and evaluates them together (`judge`) before it writes to any (`mark`), so that one unmounted
+//! or wiped disk cannot make the healthy ones look wrong.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
-//! The mark of a clean shutdown (`.kafka_cleanshutdown`): the last word on a log directory, with the broker epoch of who stopped.
+//! The clean shutdown marker (`.kafka_cleanshutdown`): the last file written to a log directory. It contains the broker epoch.
 //!
-//! The next process reads it before the logs are loaded, which takes the mark away, and tells the controller: what that
-//! broker had acknowledged is on disk, whatever `durable.acks` was.
+//! The next process reads the marker before it loads the logs, which deletes it. The broker then reports to the controller that everything
+//! it had acknowledged is on disk, regardless of `durable.acks`.
 
 use std::io;
 

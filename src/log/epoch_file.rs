@@ -1,7 +1,7 @@
-//! `leader-epoch-checkpoint`, which is replaced as a whole: by a flush together with all else that it syncs, or at once.
+//! Writes `leader-epoch-checkpoint`. The file is replaced as a whole, either as part of a flush or immediately.
 //!
-//! A flush writes the new text beside the file, has it synced with everything else, and puts it in place then. Until that has happened the
-//! epochs are not on disk: whoever needs them there meanwhile writes them at once, and the text of the flush counts no longer.
+//! A flush writes a temporary file, syncs it along with the other files, and then renames it. The epochs are not durable until then.
+//! A caller that needs them durable sooner writes the file immediately, which supersedes the flush's temporary file.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};

@@ -1,11 +1,11 @@
-//! Bringing a log to disk: what must be synced is gathered under the log's lock, synced outside it, and
-//! then the offsets move that say what is safe.
+//! Flushes a log: collects the files to sync under the log's lock, syncs them outside the lock, and then advances the durable offsets.
 //!
-//! There are two ways. A flush of the files syncs the segments themselves; a flush through the directory's
-//! `journal` has the new batches written once more into a file that many partitions share. Invariants: what lies
-//! below the recovery point is in the files, together with all that makes it a log (its names, its epochs,
-//! whose topic it is, the indexes of segments that are no longer active; the active segment's are made anew
-//! after a crash); what lies between it and the durable offset is in the journal, without a gap.
+//! A file flush syncs the segments themselves. A journal flush writes a second copy of the new batches to the log directory's `journal`,
+//! which many partitions share.
+//!
+//! Invariants: everything below the recovery point is durable in the log's own files, including file names, leader epochs, the topic id and
+//! the indexes of inactive segments (the active segment's indexes are rebuilt after a crash). Everything between the recovery point and the
+//! durable offset is in the journal, without gaps.
 
 use std::io;
 use std::path::PathBuf;

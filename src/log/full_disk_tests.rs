@@ -1,6 +1,5 @@
-//! A disk that is full after any number of bytes: in the middle of a batch, of an index at a roll, of a producer
-//! snapshot, of the epochs at a flush. Nothing that was acknowledged is lost, nothing that is seen has
-//! changed, and with room the same write goes through.
+//! Fills the disk after any number of bytes: within a batch, an index during a roll, a producer snapshot, or the epoch file during a flush.
+//! No acknowledged record may be lost, no visible state may change, and the same write must succeed once there is space.
 
 use std::io;
 use std::path::Path;

@@ -1,7 +1,6 @@
-//! A log on its way to another directory of the same broker (KIP-113): the copy that will be the log, filled with whole batches as
-//! they are.
+//! A future log (KIP-113): the copy of a log that is moving to another directory of the same broker. It is filled with unchanged batches.
 //!
-//! How it comes to be, and how it becomes the log, is in `replica_store::moves`.
+//! `replica_store::moves` creates it and promotes it to the current log.
 
 use std::io;
 

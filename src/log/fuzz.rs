@@ -1,5 +1,5 @@
-//! What must hold of any bytes that lie in a log directory, and of any batch that is validated: the bodies of the fuzz
-//! targets over `log`. See `protocol/fuzz.rs`.
+//! The bodies of the fuzz targets for `log`: properties that must hold for any bytes in a log directory and for any validated batch.
+//! See `protocol/fuzz.rs`.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,8 +1,7 @@
-//! What log directories remember of a cluster when the ensemble's own files are gone.
+//! Handles log directories that belong to a cluster whose metadata directory (`zab`) is missing.
 //!
-//! A voter's promises lie in `zab`, the id of its disk (`directory.id`) beside it in `meta.properties`. Whoever removes the
-//! first and keeps the second has a disk that claims a vote and has forgotten what it promised. So such a disk gets a new id, by
-//! which the voters know that it is another one.
+//! A voter's ZAB promises are stored in `zab`, and its disk's id (`directory.id`) in `meta.properties`. If only `zab` is deleted, the disk
+//! would claim a vote without remembering its promises. Such a disk gets a new id, so that the other voters treat it as a different disk.
 
 use std::path::Path;
 

@@ -1,9 +1,7 @@
-//! What the two indexes of a segment share: entries of one size that ascend, in memory or in a file.
+//! Code shared by the offset and time indexes: fixed-size ascending entries, in memory or in a file.
 //!
-//! The active segment's entries are in memory and reach the file when the segment is rolled or its log is closed
-//! clean: after a crash they are rebuilt from the log, so nothing hangs on them. An old segment's stay in
-//! the file and are searched there. A tail of zeroes (a file that Kafka preallocated) is not part
-//! of an index.
+//! The active segment's entries are in memory, and are written when the segment rolls or the log closes cleanly. After a crash they are
+//! rebuilt from the log. The entries of older segments are searched in the file. Trailing zeros, from Kafka's preallocation, are ignored.
 
 use std::io::{self, IoSlice};
 

@@ -1,15 +1,13 @@
-//! One file that many logs of a directory share, so that a flush of all of them is one write and one sync.
+//! A journal shared by the logs of one directory, so that flushing all of them takes one write and one sync.
 //!
-//! Batches that are appended to their segments and not yet synced there are written here once more, in groups; a group
-//! that is synced is safe. Two files take turns: when one is full the other is begun anew, once every log with batches
-//! in it has been flushed by its own files. The directory's flusher writes it and decides when files are changed; who
-//! cuts logs says here that their entries no longer count. Both do so under the lock inside, which is held for one group
-//! at most. Read by `journal_replay`.
+//! Batches that were appended to their segments but not yet synced are also written here, in groups. A group is durable once it is synced.
+//! Two files alternate: when one is full, the other is reused, after every log with batches in it has flushed its own files. The directory's
+//! flusher writes the groups and switches files. Truncating a log voids its entries. Both happen under an internal lock that is held for
+//! at most one group. `journal_replay` reads the files.
 //!
-//! A group: magic, CRC32C of what follows the CRC, length of what follows the length, generation of the file,
-//! number of the group in it, number of entries; then the entries. All numbers are big-endian. A file is read
-//! from its start for as long as groups are whole and follow each other: what an earlier generation left
-//! behind them does not count. Kafka passes over the files: they are not directories.
+//! A group consists of: magic, CRC32C of the rest, length of the rest, file generation, sequence number in the file, entry count, and the
+//! entries. All numbers are big-endian. A file is read from the start while groups are intact and consecutive, so leftovers from an earlier
+//! generation are ignored. Kafka ignores the files because they are not directories.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,7 +1,7 @@
-//! Fills a journal's file with zeroes before it is used, without getting in the way of producers.
+//! Fills a journal file with zeros before use, without delaying producers.
 //!
-//! A disk that has just taken a bulk load may be slow for large writes, and a small sync waits behind them. So while nobody needs the file it grows by
-//! small steps, and the disk is left to others for many times as long as each step took. Runs on a thread of its own; the flusher says how urgent it is.
+//! After a bulk load a disk may be slow for large writes, and small syncs queue behind them. While the file is not needed, it therefore
+//! grows in small steps, each followed by a pause many times as long as the step. This runs on its own thread; the flusher sets the urgency.
 
 use std::io::{self, IoSlice};
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
-//! After a crash: what the journal holds of each log is appended to it again, as far as it is not there.
+//! After a crash, appends to each log the batches that are in the journal but missing from the log.
 //!
-//! Called by `LogManager` for each log that was recovered, before anybody uses it. Replaying twice gives the
-//! same log. When the logs have been flushed by their own files the journal is emptied.
+//! `LogManager` calls this for each recovered log before the log is used. Replay is idempotent. The journal is emptied after the logs have
+//! flushed their own files.
 
 use std::collections::HashMap;
 use std::io;

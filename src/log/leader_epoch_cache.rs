@@ -1,7 +1,6 @@
-//! Which leader wrote which part of a log: the epochs in it and where each began (KIP-101).
+//! The leader epochs of a log and the start offset of each (KIP-101).
 //!
-//! Invariants: epochs ascend, and so do their starts; an epoch that wrote nothing is not kept once the
-//! next one begins at the same offset.
+//! Invariants: epochs and start offsets both increase; an epoch without records is dropped when the next one starts at the same offset.
 
 use crate::types::{LeaderEpoch, Offset};
 

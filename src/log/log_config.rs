@@ -1,4 +1,4 @@
-//! The topic options that a log goes by.
+//! The topic configs that apply to a log.
 
 use crate::config::{CleanupPolicy, CompressionType, TimestampType, TopicConfig};
 use crate::protocol::compression::{CodecLevel, Compression};

@@ -1,8 +1,8 @@
-//! The log directories of a node: whose they are, which can be used, and where the next log may go.
+//! A node's log directories: who owns them, which are online, and where to place the next log.
 //!
-//! One process holds a directory at a time (`.lock`). A directory that cannot be used is offline, and the others serve
-//! (KIP-112); without the first, which holds the metadata, nothing does. What lies in one is its `ReplicaStore`'s. All files go
-//! through `LogDirStorage`.
+//! Only one process can use a directory at a time (`.lock`). A failed directory goes offline while the others keep serving (KIP-112), except
+//! that the node cannot run without the first directory, which holds the metadata. A `ReplicaStore` manages the contents of each directory.
+//! All file access goes through `LogDirStorage`.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,7 @@
-//! One segment: a file of record batches, the two indexes into it, and the one of aborted transactions.
+//! One segment: a file of record batches, its offset and time indexes, and its index of aborted transactions.
 //!
-//! Owned by its log. The last segment of a log is active: it is appended to and has its indexes in memory.
-//! The others are only read, their files opened when needed. A file that does not exist yet is
-//! an empty one.
+//! The log owns its segments. The last one is active: it receives appends and keeps its indexes in memory. The others are read-only, and
+//! their files are opened on demand. A file that does not exist yet is treated as empty.
 
 mod checked;
 

@@ -1,10 +1,9 @@
-//! Checks one batch before it is appended, and makes of it what the topic wants stored.
+//! Validates a batch before it is appended, and converts it to the form that the topic's config requires.
 //!
-//! Every batch's records are walked through (`protocol::record_walk`): their structure, their numbers, the largest of
-//! their times. On the ordinary path (the producer's compression, and a head that tells the truth) the bytes then stay where
-//! they are. Behaviour is Apache Kafka 4.4.0's `LogValidator`, held to it by `conformance/tests/produce.rs`, and stricter in
-//! two things: records must be numbered from 0 one after another, and fill the size they claim, in every batch
-//! that is stored as it came.
+//! Every record is checked (`protocol::record_walk`) for its structure, offset and timestamp. In the common case, where the producer's
+//! compression is kept and the header is accurate, the bytes are not copied. The behavior follows Apache Kafka 4.4.0's `LogValidator`, as
+//! verified by `conformance/tests/produce.rs`. Two checks are stricter for a batch that is stored unchanged: offset deltas must be
+//! consecutive from 0, and each record must exactly fill its declared size.
 
 use std::borrow::Cow;
 use std::fmt::Display;

@@ -1,7 +1,7 @@
-//! The partition log: Kafka's own layout on disk, over the file traits of `disk`.
+//! Partition logs in Kafka's on-disk layout, built on the file traits of `disk`.
 //!
-//! `LogManager` owns the directories, `ReplicaStore` all that one of them remembers of its replicas, `PartitionLog` one replica's
-//! log. Nothing here knows of networks or leaders.
+//! `LogManager` owns the log directories, a `ReplicaStore` owns one directory's replica state, and a `PartitionLog` is one replica's log.
+//! This module knows nothing about networking or leadership.
 
 mod append;
 mod append_as_follower;

@@ -1,4 +1,4 @@
-//! What must be true of a log whose model is known: its batches, its reads, its times, its transactions.
+//! Checks a log against its model: batches, reads, timestamps and transactions.
 
 use std::collections::BTreeMap;
 

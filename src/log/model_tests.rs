@@ -1,4 +1,4 @@
-//! The log against a model of it: a list of batches. And the same life cut off at any moment by a crash.
+//! Compares the log with a model (a list of batches), with and without a crash at any point.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
-//! `.index`: where in a segment an offset is to be looked for.
+//! `.index`: maps offsets to positions in a segment file.
 //!
-//! Kafka's format: entries of eight bytes, the offset relative to the segment's base and the position of a
-//! batch in the log file, both ascending. Sparse: one entry every `index.interval.bytes`. How it is kept and
-//! written is `index_file`'s.
+//! Kafka's format: ascending eight-byte entries, each an offset relative to the segment's base and the position of a batch. The index is
+//! sparse, with one entry per `index.interval.bytes`. `index_file` handles storage.
 
 use std::io;
 

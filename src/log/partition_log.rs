@@ -1,8 +1,9 @@
-//! One partition's log: segments, epochs, producers, and the offsets that bound them.
+//! One partition's log: its segments, leader epochs, producer state and boundary offsets.
 //!
-//! Owned by its partition, under that partition's lock. Invariants: log_start ≤ log_end; flushed ≤ durable ≤ log_end; the
-//! segments follow each other without overlap, the last one is active; a failed write changes nothing
-//! that is seen. It is told of the high watermark and keeps nothing of it: the caller bounds what is read.
+//! The partition owns it, under the partition's lock. The log does not store the high watermark: the caller passes it in and limits reads.
+//!
+//! Invariants: log_start ≤ log_end; flushed ≤ durable ≤ log_end; segments are ordered and do not overlap, and the last one is active;
+//! a failed write has no visible effect.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};

@@ -1,8 +1,8 @@
-//! The producers of a log that is opened or cut, and with them its transaction indexes: the newest snapshot that can be
-//! believed, and the batches after it.
+//! Rebuilds producer state and transaction indexes when a log is opened or truncated, from the newest trustworthy snapshot and the batches
+//! after it.
 //!
-//! Invariant: a snapshot stands for the log that is there. A cut takes the snapshots beyond the new end with it;
-//! they may come back after a crash, so recovery believes none beyond the first segment that it reads.
+//! Invariant: a snapshot matches the current log. Truncation deletes the snapshots beyond the new end, but a crash may bring them back,
+//! so recovery ignores snapshots beyond the first segment that it scans.
 
 use std::error::Error;
 use std::io::{self, IoSlice};

@@ -1,8 +1,7 @@
-//! `<offset>.snapshot`: the producers of a partition as of an offset, in Kafka's format (version 1).
+//! `<offset>.snapshot`: a partition's producer state at an offset, in Kafka's format (version 1).
 //!
-//! Version (2 bytes), CRC32C of what follows it, then an array of entries of 46 bytes: producer id, epoch, last
-//! sequence, last offset, offset delta, timestamp, coordinator epoch, first offset of the open transaction.
-//! Only the last batch of a producer is in it, as in Kafka.
+//! The file has a version (2 bytes), a CRC32C of the rest, and an array of 46-byte entries: producer id, epoch, last sequence, last offset,
+//! offset delta, timestamp, coordinator epoch, and first offset of the open transaction. As in Kafka, only a producer's last batch is stored.
 
 use std::collections::VecDeque;
 

@@ -1,12 +1,11 @@
-//! What a partition knows of its producers: their epoch, their last five batches (KIP-98), and the transactions
-//! that are open or whose end is not replicated yet.
+//! A partition's producer state: each producer's epoch and last five batches (KIP-98), and the transactions that are open or whose marker
+//! is not replicated yet.
 //!
-//! Owned by the partition's log. A batch is checked before it is written and recorded after, so that a
-//! failed write changes nothing. Rebuilt from a snapshot and the batches after it. What a leader has accepted
-//! is recorded as it is: only an append of this node's own is checked.
-//! Behaviour is Apache Kafka 4.4.0's `ProducerStateManager` and `ProducerAppendInfo`: an unknown producer may
-//! start at any sequence (KIP-360), a new epoch starts at 0. Whether a transaction may begin
-//! is asked in `verification`.
+//! The log owns it and rebuilds it from a snapshot and the later batches. A batch is validated before the write and recorded after it, so a
+//! failed write changes nothing. Only leader appends are validated; replicated batches are recorded as they are.
+//!
+//! The behavior follows Apache Kafka 4.4.0's `ProducerStateManager` and `ProducerAppendInfo`: an unknown producer may start at any sequence
+//! (KIP-360), and a new epoch starts at 0. `verification` decides whether a transaction may begin.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 

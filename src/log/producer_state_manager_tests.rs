@@ -1,4 +1,4 @@
-//! The producer state, batch by batch.
+//! Producer state after each batch.
 
 use super::*;
 use crate::protocol::compression::Compression;

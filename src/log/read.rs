@@ -1,4 +1,4 @@
-//! Reading a log: by offset, as a range of a file; by time, down to the record.
+//! Reads a log: by offset, which returns a file range, or by timestamp, which finds the exact record.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,8 +1,8 @@
 //! Opens a partition's log.
 //!
-//! After a clean shutdown only the end of the last segment is read; after a crash, or if that end is not as expected, `recovery_scan` runs.
-//! The result is a prefix of what was appended, and includes everything below the recovery point. Missing or damaged batches below that
-//! point are marked as damaged, and index files are rebuilt. Opening twice gives the same log.
+//! After a clean shutdown, only the end of the last segment is read. After a crash, or if that end is not as expected, `recovery_scan` runs.
+//! The result is a prefix of the appended batches that includes everything below the recovery point. Missing or corrupt batches below that
+//! point are marked as damaged, and index files are rebuilt. Recovery is idempotent.
 
 use std::io;
 use std::path::Path;

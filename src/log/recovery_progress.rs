@@ -1,6 +1,6 @@
-//! How far the opening of the logs has come at a start: for the log output, `/health/ready`, and whoever waits.
+//! The progress of loading logs at startup, for log output, `/health/ready` and other callers that wait for it.
 //!
-//! Counted up by the threads that open logs; read by anybody. After a clean shutdown there are no bytes to read.
+//! The loading threads update the counters, and any thread may read them. After a clean shutdown there are no bytes to scan.
 
 use std::fmt;
 use std::sync::OnceLock;

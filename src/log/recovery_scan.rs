@@ -1,8 +1,8 @@
-//! Recovery after a crash: reads the segments from the recovery point on, rebuilds their indexes and producers, and drops an unfinished write.
+//! Crash recovery: scans the segments from the recovery point, rebuilds their indexes and producer state, and discards an incomplete write.
 //!
-//! Below the recovery point only the headers of large batches are read. Bad bytes are an unfinished write if they lie above the recovery point
-//! and either nothing intact follows them or they contain an unwritten sector; the log ends there. All other bad bytes are damage: they
-//! stay, and so does everything behind them.
+//! Below the recovery point, only the headers of large batches are read. Invalid bytes count as an incomplete write if they are above the
+//! recovery point and either contain an unwritten sector or have nothing intact after them. The log is truncated there. Any other invalid
+//! bytes are damage: they are kept, along with everything after them.
 
 use std::io;
 use std::path::Path;

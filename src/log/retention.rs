@@ -1,7 +1,7 @@
-//! What may go: segments beyond a log's age or size, and what DeleteRecords has cut off.
+//! Deletes segments that exceed the retention time or size, or that DeleteRecords has put below the log start offset.
 //!
-//! A segment goes whole, oldest first, and never the active one: a full active segment is rolled first.
-//! Its files are renamed at once and removed after `file.delete.delay.ms`, when nobody reads them any more.
+//! Whole segments are deleted, oldest first. The active segment is never deleted: it is rolled first. Files are renamed immediately and
+//! removed after `file.delete.delay.ms`, when they are no longer being read.
 
 use std::io;
 use std::path::PathBuf;

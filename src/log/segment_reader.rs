@@ -1,9 +1,8 @@
-//! Look-ups in a segment, of everything or of what is in memory only.
+//! Lookups in a segment, either unrestricted or limited to data in memory.
 //!
-//! A look-up is made under the partition's lock, so it must not wait for the disk: `Reads::Cached` ends it with
-//! `NotCached` instead, which says what is missing and can bring it into memory when the lock is no longer
-//! held. Then the look-up is made anew: whatever was rolled, deleted or compacted meanwhile, it sees the log as
-//! it is. Decides nothing about who waits, and where.
+//! A lookup runs under the partition's lock, so it must not wait for the disk. With `Reads::Cached` it fails with `NotCached` instead, which
+//! identifies the missing data and can load it after the lock is released. The caller then repeats the lookup, so it sees any roll, deletion
+//! or compaction in between. The caller also decides where to wait.
 
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;

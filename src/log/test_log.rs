@@ -1,4 +1,4 @@
-//! What the log's tests share: a config, a log in memory, batches to put in it.
+//! Shared test fixtures: a config, an in-memory log, and batches.
 
 use std::path::Path;
 use std::sync::Arc;

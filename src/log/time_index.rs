@@ -1,8 +1,7 @@
-//! `.timeindex`: from which offset on a segment has timestamps of at least a time.
+//! `.timeindex`: maps a timestamp to the offset at which to start searching a segment.
 //!
-//! Kafka's format: entries of twelve bytes, a timestamp and an offset relative to the segment's base. An entry
-//! says that no record before or at that offset has a larger timestamp. Both ascend. How it is kept and
-//! written is `index_file`'s.
+//! Kafka's format: twelve-byte entries, each a timestamp and an offset relative to the segment's base, both ascending. An entry means that
+//! no record at or before its offset has a larger timestamp. `index_file` handles storage.
 
 use std::io;
 

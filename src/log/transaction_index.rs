@@ -1,10 +1,8 @@
-//! `.txnindex`: the transactions that were aborted by a marker in one segment.
+//! `.txnindex`: the transactions whose abort markers are in one segment.
 //!
-//! Kafka's format: entries of 34 bytes, each a version (0) and four offsets' worth of numbers (see [`AbortedTxn`]);
-//! no file where nothing was aborted. Last offsets ascend. An entry goes to
-//! the file with its marker and is synced when the segment is no longer active; after a crash the entries
-//! of the segments that recovery reads are made anew. The path is the segment's: the index keeps
-//! only how much of the file counts.
+//! Kafka's format: 34-byte entries, each a version (0) and four 64-bit fields (see [`AbortedTxn`]), in ascending order of last offset. A
+//! segment without aborts has no file. An entry is written with its marker and synced when the segment becomes inactive. Crash recovery
+//! rebuilds the entries of the segments that it scans. The segment owns the path; the index stores only the valid length of the file.
 
 use std::io::{self, IoSlice};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Transactions in a log and in the files beside it: rolls, restarts, cuts, deletion, damage.
+//! Transactions in a log and its auxiliary files, across rolls, restarts, truncation, deletion and damage.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

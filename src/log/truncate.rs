@@ -1,7 +1,7 @@
-//! Cutting a log: what a new leader does not have goes, and so does everything where a log starts over.
+//! Truncates a log to match a new leader, or empties it to restart at another offset.
 //!
-//! Later segments go first, so that a crash on the way leaves a log that is only cut less. Batches are kept
-//! whole or not at all. This is about the log's own folder: what else a directory remembers of it is in `replica_store::cuts`.
+//! Later segments are deleted first, so a crash leaves a valid log that is only partly truncated. Batches are never split. This module
+//! handles only the partition directory; `replica_store::cuts` handles the journal and the checkpoints.
 
 use std::io;
 use std::sync::Arc;

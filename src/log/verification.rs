@@ -1,9 +1,9 @@
-//! Producers whose next batch may begin a transaction here, because their coordinator says so (KIP-890).
+//! Tracks the producers that the transaction coordinator has cleared to start a transaction on this partition (KIP-890), like Kafka's
+//! `VerificationStateEntry`. The log owns this state and keeps it only in memory.
 //!
-//! Owned by the partition's log, in memory only. A batch that is not part of an open transaction is refused unless the
-//! transaction's coordinator knows this partition to be part of it: a late batch must not begin a transaction that
-//! nobody ends. Whoever asks the coordinator gets a guard first; the answer counts only while the guard
-//! does, which a marker in between ends. Kafka's `VerificationStateEntry`.
+//! A batch that would start a transaction is rejected unless the coordinator confirms that the partition is part of that transaction.
+//! Otherwise a delayed batch could start a transaction that never ends. The caller takes a guard before it asks the coordinator, and the
+//! response is valid only with that guard. A marker written in between invalidates the guard.
 
 use std::collections::HashMap;
 

@@ -1,5 +1,4 @@
-//! Builds v2 record batches: what the broker writes itself (offsets, transaction state, markers,
-//! compacted batches) and what tests send.
+//! Builds v2 record batches for the broker's own writes (offsets, transaction state, markers, compacted batches) and for tests.
 
 use crate::protocol::compression::{Compression, compress};
 use crate::protocol::record::Header;

@@ -1,7 +1,7 @@
-//! The four codecs of record batches, gzip, snappy, lz4 and zstd, over whole payloads.
+//! Compresses and decompresses whole payloads with the four record batch codecs: gzip, snappy, lz4 and zstd.
 //!
-//! What comes out is bounded by the caller's limit, and no size that the input claims is reserved for:
-//! memory grows with bytes really produced. Steps and framings are in `decompressor.rs` and `compressor.rs`.
+//! The caller's limit bounds the output. Memory grows with the bytes actually produced, never with a size declared in the input.
+//! Streaming and framing are in `decompressor.rs` and `compressor.rs`.
 
 use std::io;
 

@@ -1,8 +1,7 @@
-//! Compression in steps, in the framing that Java clients read, into a buffer that begins with what the caller
-//! put there.
+//! Streaming compression, in the framing that Java clients read. The output is appended to the caller's buffer.
 //!
-//! Levels are Kafka's: gzip 1 to 9, lz4 1 to 17, zstd from -131072 to 22. lz4's own default is the fast
-//! mode, and every other level its slow one, as in Kafka. Snappy has none.
+//! The levels are Kafka's: gzip 1 to 9, lz4 1 to 17, zstd -131072 to 22, and none for snappy. As in Kafka, the default lz4 level selects
+//! the fast mode and every other level selects high compression.
 
 use std::io::{self, Write};
 

@@ -1,4 +1,4 @@
-//! Who leads a partition now, told to a client that asked the wrong broker (KIP-951).
+//! The current leader of a partition, returned to a client that contacted the wrong broker (KIP-951).
 
 use anyhow::Result;
 use kafka_protocol::protocol::StrBytes;

@@ -1,10 +1,9 @@
-//! Decompression in steps, so that a batch can be looked through without ever being whole in memory.
+//! Streaming decompression, so that a batch can be validated without holding all of it in memory.
 //!
-//! A step makes one block of the codec's own (a chunk of snappy, a block of lz4) or as much as fits in
-//! [`STEP_BYTES`]. Reading takes every framing that clients write: snappy raw (librdkafka) and in xerial's chunks
-//! (Java), lz4 frames of independent blocks. What is accepted is what Apache Kafka 4.4.0 accepts, down to what may
-//! follow the end: anything after an lz4 frame, rubbish after gzip, further frames of gzip, snappy and zstd.
-//! No size that the input claims is reserved for beyond what its bytes can make.
+//! Each step produces one codec block (a snappy chunk or an lz4 block) or up to [`STEP_BYTES`]. All client framings are supported: raw snappy
+//! (librdkafka), xerial snappy (Java), and lz4 frames with independent blocks. The accepted input matches Apache Kafka 4.4.0, including
+//! trailing data: anything after an lz4 frame, garbage after gzip, and further gzip, snappy or zstd frames. A declared size never causes
+//! an allocation larger than the input could produce.
 
 use std::io::Read;
 

@@ -1,8 +1,7 @@
-//! The control record that ends a transaction on a partition (KIP-98): committed or aborted, and by which
-//! coordinator.
+//! The control record that commits or aborts a transaction on a partition (KIP-98).
 //!
-//! Its key is a version and a type (two bytes each), its value a version and the coordinator's epoch. Unknown
-//! later versions are read as version 0, as Kafka reads them.
+//! Its key is a version and a type (two bytes each). Its value is a version and the coordinator epoch. As in Kafka, unknown later versions
+//! are read as version 0.
 
 use crate::protocol::batch_builder::BatchBuilder;
 use crate::protocol::compression::Compression;

@@ -1,9 +1,8 @@
-//! Fetch requests, versions 4 to 18, read by hand. Responses are in `fetch_response.rs`.
+//! A handwritten parser for Fetch requests, versions 4 to 18. Responses are in `fetch_response.rs`.
 //!
-//! 5 adds the follower's log start offset, 7 sessions (KIP-227), 9 the leader epoch (KIP-320), 11 racks
-//! (KIP-392), 12 is flexible and adds the last fetched epoch (KIP-595), 13 names topics by id (KIP-516), 15 moves the
-//! replica id into a tagged state (KIP-903), 17 adds the replica's directory (KIP-853), 18 its high watermark
-//! (KIP-1166). What this accepts is what the guard accepts.
+//! Version 5 adds the follower's log start offset, 7 sessions (KIP-227), 9 the leader epoch (KIP-320) and 11 racks (KIP-392). Version 12 is
+//! flexible and adds the last fetched epoch (KIP-595), 13 uses topic ids (KIP-516), 15 moves the replica id into a tagged field (KIP-903),
+//! 17 adds the replica's directory (KIP-853) and 18 its high watermark (KIP-1166). The parser accepts exactly what `guard` accepts.
 
 use anyhow::Result;
 use bytes::Bytes;

@@ -1,9 +1,8 @@
-//! Fetch responses, versions 4 to 18: bytes with gaps where the records go.
+//! Encodes Fetch responses, versions 4 to 18, leaving gaps for the records.
 //!
-//! Records are only known by their length here (`T` may be a range of a file), so that they are never copied:
-//! the response is a sequence of parts, the first of which begins with the length of the whole frame.
-//! 5 adds the log start offset, 7 the session, 11 the preferred read replica, 12 is flexible and tells
-//! divergence and the current leader, 13 names topics by id, 16 adds the leaders' endpoints.
+//! Only the length of the records is known here (`T` may be a file range), so they are never copied. A response is a sequence of parts, and
+//! the first starts with the length of the whole frame. Version 5 adds the log start offset, 7 the session and 11 the preferred read replica.
+//! Version 12 is flexible and adds the diverging epoch and current leader, 13 uses topic ids, and 16 adds the leaders' endpoints.
 
 use anyhow::Result;
 use bytes::{BufMut, Bytes, BytesMut};

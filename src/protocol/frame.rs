@@ -1,4 +1,4 @@
-//! Frames: a length of four bytes and so many bytes after it.
+//! Framing: a four-byte length followed by that many bytes.
 
 use anyhow::ensure;
 use bytes::{BufMut, BytesMut};

@@ -1,7 +1,7 @@
-//! What must hold of any bytes that clients send: the bodies of the fuzz targets over `protocol`.
+//! The bodies of the fuzz targets for `protocol`: properties that must hold for any bytes from a client.
 //!
-//! Each takes the fuzzer's bytes and fails by panicking. They run on the stored corpora in every `cargo test` (`src/fuzz.rs`)
-//! and for long under cargo-fuzz (`tests/fuzz`).
+//! Each takes the fuzzer's input and fails by panicking. They run on the stored corpora in every `cargo test` (`src/fuzz.rs`), and for
+//! longer under cargo-fuzz (`tests/fuzz`).
 
 #![expect(
     clippy::unwrap_used,

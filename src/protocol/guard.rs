@@ -1,12 +1,10 @@
-//! Walks an untrusted body by the schema table before any decoder sees it.
+//! Validates an untrusted message body against the schema table before any decoder sees it.
 //!
-//! A decoder may reserve what a count claims; after this walk every count is one of elements that are
-//! really there. The walk allocates nothing, its depth is the schema's, and its time is linear in the body:
-//! each element of an array takes at least a byte (a test of the table says so).
+//! A decoder may allocate for a declared count, so this pass verifies that the counted elements exist. It allocates nothing, recurses only as
+//! deep as the schema, and runs in linear time, because every array element takes at least one byte (a test of the table checks this).
 //!
-//! Stricter than Kafka in what no client does: a null other than length -1, string is not valid UTF-8, a
-//! tagged field whose size is not that of its value. As lenient as Kafka about bytes after the body, which
-//! its parser never looks at, and about varints longer than they need be.
+//! It is stricter than Kafka about things that no client sends: a null with a length other than -1, a string that is not UTF-8, and a tagged
+//! field whose size differs from that of its value. Like Kafka, it allows trailing bytes after the body and overlong varints.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The head of a request: which API in which version, the number its answer bears, who asks.
+//! The request header: API key, API version, correlation id and client id.
 
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;

@@ -1,8 +1,7 @@
-//! Records of a KRaft cluster's metadata, as the log `__cluster_metadata` and its snapshots hold them: as far as a cluster is made of them that is to go on
-//! where that one stopped.
+//! Reads KRaft metadata records from the `__cluster_metadata` log and its snapshots, as far as needed to import a stopped Kafka cluster.
 //!
-//! A value begins with the version of its frame, its kind and the version of that. Newer versions of a kind have added fields behind those that are read here, or
-//! tagged ones.
+//! A value starts with the frame version, the record type and the record version. Newer record versions only append fields after those
+//! read here, or add tagged fields.
 
 use uuid::Uuid;
 

@@ -1,8 +1,7 @@
-//! Kafka's bytes: frames, headers, messages and record batches, in and out.
+//! Kafka's wire format: frames, headers, messages and record batches.
 //!
-//! Everything here is pure: byte slices in, values or bytes out. No sockets, files or clocks. What comes
-//! from a peer is never trusted: no count or length from the wire is reserved for, indexed with or looped
-//! over before it is held against the bytes that are really there.
+//! Everything here is pure, with no sockets, files or clocks. Input is untrusted: every count and length is checked against the available
+//! bytes before it is used to allocate, index or loop.
 
 pub mod batch_builder;
 pub mod compression;

@@ -1,6 +1,7 @@
-//! The metrics that clients push (KIP-714): OpenTelemetry's `MetricsData`, in protocol buffers.
+//! Parses the metrics that clients push (KIP-714): OpenTelemetry `MetricsData` in Protocol Buffers encoding.
 //!
-//! Gauges and sums are read, which are all that Kafka's clients send. Every other field is passed over. No text is copied, and no length is believed.
+//! Only gauges and sums are read, because Kafka's clients send nothing else. Other fields are skipped. Strings are not copied, and every
+//! length is checked.
 
 use std::borrow::Cow;
 

@@ -1,8 +1,8 @@
-//! Produce, versions 3 to 13, read and written by hand: records stay slices of the frame, unlooked at.
+//! A handwritten codec for Produce, versions 3 to 13. Records remain unparsed slices of the frame.
 //!
-//! Versions 0 to 2 are advertised for an old librdkafka's sake and refused before they get here.
-//! 7 allows zstd, 8 adds record errors (KIP-467), 9 is flexible, 10 tells the current leader (KIP-951), 13 names topics
-//! by id (KIP-516). What this accepts is what the guard accepts; the guard says what is wrong.
+//! Versions 0 to 2 are advertised for old librdkafka clients but rejected earlier. Version 7 allows zstd, 8 adds record errors (KIP-467),
+//! 9 is flexible, 10 adds the current leader (KIP-951), and 13 uses topic ids (KIP-516). The parser accepts exactly what `guard` accepts,
+//! and `guard` supplies the error message.
 
 use anyhow::Result;
 use bytes::Bytes;

@@ -1,8 +1,7 @@
-//! A batch made anew from another one's records while that is walked: in another compression, numbered from 0.
+//! Rebuilds a batch while its records are being validated, with another compression codec and offset deltas from 0.
 //!
-//! Keys, values and headers go from the one payload to the other as they come, so that no record is ever whole in
-//! memory. What is kept of the head: producer and sequence, and whether the batch is transactional; the other bits
-//! are gone, as they are in Kafka.
+//! Keys, values and headers are streamed, so no record is ever fully in memory. The new header keeps the producer, the sequence and the
+//! transactional flag. As in Kafka, the other attribute bits are cleared.
 
 use crate::protocol::compression::CodecLevel;
 use crate::protocol::compressor::Compressor;

@@ -1,9 +1,7 @@
-//! The records of a v2 batch, decoded one by one and without copying.
+//! Decodes the records of a v2 batch one at a time, without copying.
 //!
-//! A compressed payload is decompressed as a whole when [`Records`] is made, up to a bound; records are
-//! decoded when the iterator comes to them. Any bytes are safe. A record is checked as Kafka's
-//! `DefaultRecord` checks it: its parts must fill the size it claims, and the batch must end where its
-//! count says.
+//! Creating [`Records`] decompresses the whole payload, up to a limit, and the iterator decodes records lazily. Any input is safe. The checks
+//! follow Kafka's `DefaultRecord`: a record's fields must fill its declared size, and the batch must end after the declared number of records.
 
 use std::borrow::Cow;
 

@@ -1,9 +1,8 @@
-//! The head of a v2 record batch: what the log and the produce path need of a batch without decoding it.
+//! The header of a v2 record batch: everything that the log and the produce path need without decoding the records.
 //!
-//! A batch is 61 bytes of head and then its records, as one compressed payload or plain. Its CRC covers
-//! everything from the attributes on; the base offset and the leader epoch stand before it, so that a
-//! broker can set them and store the rest as it came. Formats 0 and 1 (before Kafka 0.11) are refused, as
-//! Kafka 4 refuses them. Records are decoded in `record.rs` and written in `batch_builder.rs`.
+//! A batch is a 61-byte header followed by its records, which may be compressed as one payload. The CRC covers everything from the attributes
+//! onward. The base offset and leader epoch precede it, so a broker can set them and store the rest unchanged. As in Kafka 4, formats 0 and 1
+//! (before Kafka 0.11) are rejected. `record.rs` decodes records and `batch_builder.rs` writes them.
 
 use crate::error::ErrorCode;
 use crate::protocol::compression::{Compression, DecompressError};

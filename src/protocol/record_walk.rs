@@ -1,10 +1,9 @@
-//! A walk over the records of a batch that looks at their structure and leaves their contents alone.
+//! Validates the structure of a batch's records without decoding their contents.
 //!
-//! This is what an appended batch is checked by, so it is made to be cheap: one pass over the length fields, nothing
-//! copied, no record ever made. A compressed payload is decompressed in steps and is never whole in memory, whatever
-//! it may become.
+//! This runs for every appended batch, so it is cheap: one pass over the length fields, with no copies and no record objects. A compressed
+//! payload is decompressed in steps and is never fully in memory, however large it becomes.
 //!
-//! A record is held to its claimed size in every batch, compressed or not: its parts must fill it, no more and no less.
+//! In both compressed and uncompressed batches, a record's fields must exactly fill its declared size.
 
 use crate::protocol::compression::Compression;
 use crate::protocol::decompressor::Decompressor;

@@ -1,9 +1,9 @@
-//! Variable-length integers, as records (zigzag) and flexible messages (unsigned) use them.
+//! Variable-length integers, as used in records (zigzag) and flexible messages (unsigned).
 //!
-//! Seven bits a byte, lowest first. Readers accept what Kafka's accept: at most five bytes for 32 bits and
-//! ten for 64. A needlessly long form is legal; bits beyond the width are dropped, as Java drops them.
+//! Each byte holds seven bits, least significant first. Like Kafka's, the readers accept at most five bytes for 32 bits and ten for 64,
+//! allow overlong encodings, and drop bits beyond the width.
 //!
-//! Every record that is produced has some, nearly all of one or two bytes: reading these is inlined in a `release` build, too.
+//! Every produced record has several varints, nearly all of one or two bytes, so that case is inlined even in a `release` build.
 
 /// Reads an unsigned 32-bit varint; the value and how many bytes it took. `None`: it ends early or runs on.
 #[inline]

@@ -1,7 +1,7 @@
-//! When a topic that came from another cluster may become this one's: everything is here, no transaction is open, and nobody writes there any more.
+//! Decides when a mirror topic can be promoted: all records are copied, no transaction is open, and writes to the source have stopped.
 //!
-//! Nothing can tell that no producer will write there again. So the ends have to stay where they are for a while, and what comes later all the same is found by
-//! the ends that the topic was promoted with.
+//! It is impossible to know that no producer will write to the source again, so its end offsets must stay unchanged for a while. Later
+//! writes are detected by comparing with the end offsets recorded at promotion.
 
 use crate::state_machine::Tick;
 

@@ -1,8 +1,8 @@
-//! Where a follower cuts its log when the leader's went another way (KIP-101, KIP-279, KIP-595).
+//! Decides where a follower truncates a log that has diverged from the leader's (KIP-101, KIP-279, KIP-595).
 //!
-//! The leader names the largest epoch that it has and that is not beyond the follower's last, and where that ended. Above the
-//! smaller of the two ends nothing of that epoch is shared; a follower that does not know the epoch cuts what came after
-//! the one before it, and asks again with what it has then.
+//! The leader returns its largest epoch that does not exceed the follower's last epoch, and that epoch's end offset. The follower truncates
+//! to the smaller of the two end offsets for that epoch. A follower that lacks the epoch truncates to the end of its preceding epoch and
+//! fetches again.
 
 use crate::types::{LeaderEpoch, Offset};
 

@@ -1,11 +1,10 @@
-//! Incremental fetch sessions (KIP-227): the partitions a client reads, remembered between fetches.
+//! Incremental fetch sessions (KIP-227): the partitions that a client reads, remembered between fetches.
 //!
-//! Owned by the fetch path under one lock, which is held to begin and to finish a fetch and never
-//! while one waits: `begin` takes the session out, `finish` puts it back. A second fetch on a
-//! session that is out is told that its epoch is wrong, as one is that came too late.
-//! Behaviour is that of Apache Kafka's `FetchManager`; the order in which a session's partitions
-//! are read puts those with records in the reply behind the others, so that full replies starve none of them, however
-//! large its batches are.
+//! One lock protects the sessions. It is held at the start and end of a fetch, never while the fetch waits: `begin` checks a session out
+//! and `finish` returns it. A second fetch on a checked-out session gets an epoch error, like a fetch that arrives late.
+//!
+//! The behavior follows Apache Kafka's `FetchManager`. Partitions that returned records move to the end of the read order, so full
+//! responses starve no partition, however large its batches are.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

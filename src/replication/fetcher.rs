@@ -1,8 +1,7 @@
-//! A follower's side of one fetch session with a leader (KIP-227): which partitions it follows there, where it is in each,
-//! and what the next request has to say.
+//! The follower's side of a fetch session with one leader (KIP-227): its partitions, their fetch offsets, and the next request.
 //!
-//! Owned by the fetcher's task. Only what has changed since the last request is named in the next; a partition that was
-//! refused rests for a while, longer each time, and is forgotten by the session meanwhile.
+//! The fetcher task owns it. A request lists only what changed since the previous one. A partition that returned an error backs off for an
+//! increasing time, and is removed from the session meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 

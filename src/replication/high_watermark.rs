@@ -1,8 +1,7 @@
-//! How far a partition may be read and acknowledged: the rule, and nothing else.
+//! The rule for the high watermark, which limits what is read and acknowledged.
 //!
-//! The high watermark is the smallest of what the in-sync replicas hold. On a topic with
-//! `durable.acks` a replica holds what is on its disk, so that what a consumer has seen, and what
-//! an `acks=all` producer was promised, survives the loss of every page cache.
+//! The high watermark is the smallest end offset among the in-sync replicas. With `durable.acks`, only flushed records count, so everything
+//! that a consumer has read or an `acks=all` producer has had acknowledged survives the loss of every page cache.
 
 use crate::types::Offset;
 

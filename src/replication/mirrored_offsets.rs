@@ -1,7 +1,8 @@
-//! Whether a group that reads another cluster is to go on elsewhere here, too: when its committed offset is taken over, and when a promotion has waited enough for it.
+//! Decides when a group's committed offset is copied from the source cluster, and when a promotion can stop waiting for it.
 //!
-//! A group that nobody has moved here follows its source. Once somebody reads it here, or its topic is promoted, it is never set back. When both holds, only what is seen to move at
-//! the source is taken over, so that a group that was set back here stays there. No group is put behind the records that both clusters have.
+//! A group's offset follows the source until the group is used on this cluster. Once the group is used here or the topic is promoted, the
+//! offset only moves forward. If both are true, an offset is copied only when it is seen to change on the source, so a local reset is
+//! preserved. A copied offset never exceeds the records that both clusters have.
 
 /// Who says where a group is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

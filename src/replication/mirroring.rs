@@ -1,8 +1,8 @@
-//! What becomes of a partition that another cluster writes, when that answers: whether its records are taken, or what else is to be found out, or what would be
-//! lost without a word if copying simply went on.
+//! Handles the source cluster's fetch response for a mirrored partition: append the records, request more information, or report that
+//! continuing would silently lose records.
 //!
-//! The source is asked as a consumer asks that reads everything. It gives what is committed there, so that a record that was copied and is gone later was
-//! lost by the source: such a partition stops, and somebody decides.
+//! The source is read like a `read_uncommitted` consumer would, so it returns only replicated records. If a copied record later disappears,
+//! the source has lost it. The partition then stops until an operator decides how to proceed.
 
 use crate::controller::links::Trouble;
 use crate::error::ErrorCode;

@@ -1,5 +1,4 @@
-//! Replication's decisions, pure: what is in sync, how far it may be read, what a fetch session
-//! remembers on either side, how fast a consumer is answered.
+//! Pure replication logic: the ISR, the high watermark, both sides of a fetch session, and the pacing of consumers.
 
 pub(crate) mod admission;
 pub mod cutover;

@@ -1,14 +1,14 @@
-//! How fast a consumer that is behind gets its records: one for each connection.
+//! Paces fetch responses to a consumer that is catching up. There is one pacer per connection.
 //!
-//! librdkafka fetches as fast as it is answered. When 100,000 records or 64 MiB wait for the application, it rests for a second, although the application
-//! may work them off in a twentieth of that. So the faster a broker answers, the less such a client reads.
+//! librdkafka fetches as fast as the broker responds. When its queue holds 100,000 records or 64 MiB, it pauses for a second, although the
+//! application may drain the queue in a twentieth of that time. A faster broker therefore lowers such a client's throughput.
 //!
-//! The broker can see this: a burst of replies that could have filled the queue, records left behind, and the next fetch a second later. What the burst
-//! had beyond the queue was consumed meanwhile, which tells the application's rate. Replies then stay a little below that rate, and are small beside the
-//! queue. The rate grows again, slowly at first, until the next pause corrects it.
+//! The broker recognizes the pattern: a burst of responses large enough to fill the queue, remaining lag, and the next fetch a second later.
+//! The part of the burst that exceeded the queue was consumed during the burst, which gives the application's rate. Responses are then paced
+//! slightly below that rate and kept small relative to the queue. The rate rises again, slowly at first, until the next pause corrects it.
 //!
-//! Invariants: a client that never pauses is never held back, nor is one that has read everything. A pace that reads less than the client did by itself is
-//! given up, with or without another pause: a slow network and a short queue look like a pause, too. Other clients than librdkafka are not asked about.
+//! Invariants: a client that never pauses or has caught up is never delayed. Pacing stops if it yields less than the client's unpaced
+//! throughput, with or without another pause, because a slow network or a short queue can look like a pause. Only librdkafka is paced.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
-//! Replication quotas (KIP-73): how many bytes of throttled replicas may be copied in a second, and who waits while more
-//! were.
+//! Replication quotas (KIP-73): limits the byte rate of throttled replicas, and decides which replicas wait when the limit is exceeded.
 //!
-//! Owned by the node (`runtime/replication_quotas.rs`), for what it sends as a leader and for what it fetches as a follower. A
-//! rate is an average over `replication.quota.window.num` windows, as in Kafka: what is copied is counted afterwards, so a quota is
-//! exceeded by one fetch and then waited for. Who is in sync is counted and never waits: it would fall out of the ISR.
+//! The node (`runtime/replication_quotas.rs`) has one quota for leader traffic and one for follower traffic. As in Kafka, the rate is averaged
+//! over `replication.quota.window.num` windows. Bytes are counted after the transfer, so one fetch may exceed the quota before throttling
+//! starts. In-sync replicas count toward the quota but are never throttled, because they would drop out of the ISR.
 
 use std::collections::VecDeque;
 

@@ -1,10 +1,9 @@
-//! What a leader knows of its partition's other replicas, and what follows from it: how far the in-sync ones have
-//! come, who may join them, and who has fallen behind (KIP-16, KIP-497, KIP-903).
+//! A leader's view of its followers: their progress, which may join the ISR, and which have fallen behind (KIP-16, KIP-497, KIP-903).
 //!
-//! Owned by the partition, begun anew with each reign. A change of the ISR is asked of the controller and counts when it is
-//! committed: until then the larger of the two sets must have a record before it is committed. A follower asks for
-//! more when what it has is where its topic wants it (on disk, with `durable.acks`), so that the offset it asks for says both. It
-//! has heard of every option that is older than the epoch in which it asks.
+//! The partition owns it and resets it for each leadership term. An ISR change takes effect when the controller commits it; until then a
+//! record is committed only when the larger of the two sets has it. A follower fetches again only after storing its records as the topic
+//! requires (on disk, with `durable.acks`), so the fetch offset also serves as its acknowledgement. A follower has seen every config change
+//! that precedes the leader epoch of its fetch.
 
 use crate::controller::PartitionState;
 use crate::controller::node_list::NodeList;

@@ -1,10 +1,10 @@
-//! Where the way back to the cluster that a topic came from stands: which records of this cluster are there already, and where groups go on there.
+//! The progress of a reverse link: which of this cluster's records the source cluster already has, and where groups resume there.
 //!
-//! Both clusters had the same offsets when the topic was promoted. From there on that one gets what is committed here and nothing else, one record after the other: it has no
-//! markers of transactions and no gaps, so that its offsets may fall behind these.
+//! At promotion, both clusters have the same offsets. After that the source receives only committed records, without transaction markers
+//! or gaps, so its offsets may fall behind this cluster's.
 //!
-//! Every leader here writes as the same producer, and numbers each record by the offset that it is to have there. So that cluster takes a batch only in its turn: what a leader
-//! sends who has been replaced, or what was still on its way, is not stored a second time.
+//! Every leader writes with the same producer id and derives each sequence number from the record's intended offset in the source. The source
+//! therefore accepts batches only in order, and does not store duplicates from a replaced leader or a delayed request.
 
 use crate::types::ProducerId;
 

@@ -1,7 +1,7 @@
-//! What may be asked of a transaction coordinator's shard, and what it answers.
+//! The commands and replies of a transaction coordinator shard.
 //!
-//! These are the transaction APIs without their wire versions: strings are owned, and what a version changes is a
-//! named field. Authorization, and whether partitions exist, is settled before a command is made.
+//! These are the transaction APIs independent of wire version: version differences are named fields, and strings are owned. The API layer
+//! authorizes the request and checks that its partitions exist before it builds a command.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

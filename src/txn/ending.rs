@@ -1,15 +1,15 @@
-//! EndTxn, and what ends a transaction without its producer: another one, or time.
+//! EndTxn, and aborts caused by a new producer instance or a timeout.
 //!
-//! What is answered under `transaction.version` 2 (KIP-890), where each transaction has its own epoch, so that a request
-//! that is asked again can be told from the next one (`*` is a new epoch):
+//! With `transaction.version` 2 (KIP-890), each transaction has its own epoch, so a retry can be distinguished from the next request.
+//! The results by state (`*` bumps the epoch):
 //!
-//! | | abort, again | abort | commit, again | commit |
+//! | | abort, retried | abort | commit, retried | commit |
 //! | --- | --- | --- | --- | --- |
 //! | Empty | PRODUCER_FENCED | aborted * | PRODUCER_FENCED | INVALID_TXN_STATE |
-//! | CompleteAbort | done | aborted * | INVALID_TXN_STATE | INVALID_TXN_STATE |
-//! | CompleteCommit | INVALID_TXN_STATE | aborted * | done | INVALID_TXN_STATE |
+//! | CompleteAbort | success | aborted * | INVALID_TXN_STATE | INVALID_TXN_STATE |
+//! | CompleteCommit | INVALID_TXN_STATE | aborted * | success | INVALID_TXN_STATE |
 //!
-//! Before that the epoch stays, an end that fits the last one is done, and every other is INVALID_TXN_STATE.
+//! With earlier versions the epoch does not change. A request that matches the last outcome succeeds, and any other gets INVALID_TXN_STATE.
 
 use std::sync::Arc;
 

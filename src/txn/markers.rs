@@ -1,7 +1,7 @@
-//! Which partitions of decided transactions have not got their marker yet, and who takes the markers to them.
+//! Tracks the partitions that still need the marker of a decided transaction, and hands the markers out for delivery.
 //!
-//! A marker is handed out once, and again when its leader could not write it. What a partition answers that has seen
-//! a newer epoch of the producer means that its transaction is over there.
+//! A marker is handed out once, and again if the partition's leader could not write it. If a partition has already seen a newer producer
+//! epoch, the transaction counts as complete on that partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,6 @@
-//! What is stored of a transactional id, and the steps it may take.
+//! The stored state of a transactional id and its transitions, like Kafka's `TransactionMetadata`.
 //!
-//! Each step gives the metadata as its record will have it. Whether a step is allowed is decided elsewhere; here it is
-//! said what it changes. Kafka's `TransactionMetadata`.
+//! Each transition returns the metadata for the next record. Other modules decide whether a transition is allowed.
 
 use std::collections::BTreeSet;
 

@@ -1,17 +1,14 @@
-//! The transaction coordinator of one partition of `__transaction_state`, pure (KIP-98, KIP-360, KIP-588, KIP-890).
+//! The transaction coordinator for one partition of `__transaction_state` (KIP-98, KIP-360, KIP-588, KIP-890). Pure.
 //!
-//! Hard state ([`TxnCoordinatorState`]) is what the records say: for each transactional id its producer, and how
-//! far its transaction is. Soft state ([`TxnCoordinatorShard`]) is who waits, which deadlines run, and which
-//! partitions have not got their marker yet.
+//! Hard state ([`TxnCoordinatorState`]) is rebuilt from the records: the producer and transaction state of each transactional id. Soft
+//! state ([`TxnCoordinatorShard`]) is the parked requests, the timers, and the partitions that still need a marker.
 //!
-//! A transaction ends in three steps. The decision is stored (PrepareCommit or PrepareAbort), and from there on nothing
-//! turns it round; when it is committed the client is told, and markers go to the leaders of all partitions,
-//! again and again until each has one; then the end is stored (CompleteCommit or CompleteAbort). Whoever loads the
-//! partition in between writes the markers once more, which does no harm.
+//! A transaction ends in three steps. First the decision is stored (PrepareCommit or PrepareAbort), after which it is irreversible. Once that
+//! record is committed, the client gets its response and markers are sent to all partition leaders, with retries. Finally the completion is
+//! stored (CompleteCommit or CompleteAbort). A coordinator that loads the partition in between resends the markers, which is harmless.
 //!
-//! Invariants: a marker is written only for a decision that is committed; no transaction of an id begins before
-//! the one before has its markers; an epoch, once given to a producer, is given to nobody else; every
-//! token handed in comes back exactly once.
+//! Invariants: a marker is written only for a committed decision; a transaction begins only after all markers of the id's previous
+//! transaction are written; an epoch is never given to two producers; every request token is returned exactly once.
 
 pub mod command;
 mod ending;

@@ -1,7 +1,7 @@
-//! AddPartitionsToTxn, AddOffsetsToTxn and the verification of produced batches: what is part of a transaction.
+//! AddPartitionsToTxn, AddOffsetsToTxn, and verification that a produced batch belongs to a transaction.
 //!
-//! The first partition begins the transaction, and its clock. A partition is told to be part of it only when
-//! that is stored: whatever becomes of this coordinator, the next one writes it its marker.
+//! The first partition starts the transaction and its timeout. A partition is confirmed as part of a transaction only after that is stored,
+//! so the next coordinator writes its marker if this one fails.
 
 use super::command::{AddPartitions, Answer};
 use super::metadata::TransactionState;

@@ -1,7 +1,7 @@
-//! InitProducerId: which producer id and epoch a transactional producer gets, and whom that fences.
+//! InitProducerId: assigns a producer id and epoch to a transactional producer, and fences earlier instances.
 //!
-//! A producer that names what it had (KIP-360) goes on from there, unless somebody else came meanwhile. One that is
-//! asked again gets the same answer. A transaction that is still open is aborted first.
+//! A producer that sends its current id and epoch (KIP-360) continues from them, unless another instance has initialized since. A retry gets
+//! the same response. An open transaction is aborted first.
 
 use std::sync::Arc;
 

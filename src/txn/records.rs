@@ -1,7 +1,7 @@
-//! The records of `__transaction_state`, byte for byte Kafka's.
+//! The records of `__transaction_state`, byte-compatible with Kafka's.
 //!
-//! Written: TransactionLogKey 0 with TransactionLogValue 1, or 0 where `transaction.version` is 0. Read: both. A value of
-//! version 0 does not know what a producer goes on with after its last epoch.
+//! Written: TransactionLogKey 0 with TransactionLogValue 1, or value version 0 if `transaction.version` is 0. Both versions are read.
+//! Version 0 cannot store the next producer id, which a producer uses when its epochs are exhausted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

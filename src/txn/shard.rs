@@ -1,7 +1,7 @@
-//! One shard of the transaction coordinator: every command, deadline and ended append goes through here.
+//! One shard of the transaction coordinator: the entry point for every command, timer and completed append.
 //!
-//! A request for a transactional id whose last transaction still gets its markers waits for that, for a while: Kafka
-//! sends its client away with CONCURRENT_TRANSACTIONS at once, to ask again.
+//! If the markers of a transactional id's previous transaction are still being written, a request waits for a limited time. Kafka instead
+//! returns CONCURRENT_TRANSACTIONS immediately and lets the client retry.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

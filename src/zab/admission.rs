@@ -1,5 +1,5 @@
-//! Who may connect: the same cluster and the same protocol, and nobody with a copy of another's disk. Whether what it says
-//! counts for a vote is not decided here (`votes`).
+//! Decides which peers may connect: a peer must have the same cluster and protocol version, and must not use a copy of another node's disk.
+//! `votes` decides whether a connected peer's vote counts.
 
 use uuid::Uuid;
 

@@ -1,4 +1,4 @@
-//! A leader's part in Broadcast: proposals, commits, pings and sessions.
+//! The leader's side of the Broadcast phase: proposals, commits, pings and sessions.
 
 use bytes::Bytes;
 

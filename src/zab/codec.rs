@@ -1,8 +1,7 @@
-//! The bytes of messages between peers. Pure; bounded by the bytes that there are, and never panics.
+//! Encodes and decodes peer messages. Pure. Decoding is bounded by the input size and never panics.
 //!
-//! A message is its tag and its fields, big-endian. Payloads are the rest of the message or carry their length; decoded
-//! ones share the memory of what was received. The version of the protocol is agreed upon once, when a connection
-//! begins (`admission::PROTOCOL_VERSION`): a message has none.
+//! A message is a tag followed by big-endian fields. A payload either has a length prefix or takes the rest of the message, and a decoded
+//! payload shares the receive buffer. Messages have no version: it is agreed once per connection (`admission::PROTOCOL_VERSION`).
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use uuid::Uuid;

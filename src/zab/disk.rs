@@ -1,9 +1,8 @@
-//! What a peer wants written, and what waits for it.
+//! A peer's pending writes, and the messages that wait for them.
 //!
-//! Writes become durable in the order in which they were asked for. A message that promises
-//! something about the disk stands behind the last write it rests on; it is let go by that write's
-//! receipt, and dropped when the attempt to follow (or to lead) that it belongs to is over: an
-//! acknowledgement for an earlier leader must not reach a later one.
+//! Writes become durable in the order requested. A message that asserts durable state is queued behind the last write that it depends on,
+//! and is released by that write's receipt. It is dropped if its attempt to follow or lead has ended, because an acknowledgement for one
+//! leader must never reach a later one.
 
 use std::collections::VecDeque;
 

@@ -1,16 +1,16 @@
-//! Elections with a node whose log may have lost acknowledged proposals (Alagappan et al., "Protocol-Aware Recovery for
+//! Elections involving a node whose log may have lost acknowledged proposals (Alagappan et al., "Protocol-Aware Recovery for
 //! Consensus-Based Storage", FAST 2018).
 //!
-//! ZAB relies on every voter keeping what it acknowledged. A node that cannot show this starts with a `Doubt`, which holds
-//! the highest position that its history may have reached. Until it has synchronized with a leader, it helps to elect only
-//! a candidate at or beyond that position, itself included. It follows any established leader.
+//! ZAB relies on every voter keeping what it acknowledged. A node that cannot prove this starts with a `Doubt`, which holds the highest
+//! position that its history may have reached. Until it has synchronized with a leader, it votes only for a candidate (itself included) at
+//! or beyond that position. It follows any established leader.
 //!
-//! A torn tail is either an unfinished write or a corrupt last batch. If the batch was committed, another voter has it.
-//! So after every voter has reported, the best reported position is enough, and a power cut of all nodes ends with a leader.
-//! Proven damage gets no such allowance: the other copies may be damaged too, and the node may have lost the list of voters.
+//! A torn tail is either an incomplete write or a corrupt last batch. If the batch was committed, another voter has it. So once every voter
+//! has reported, the best reported position is sufficient, and the ensemble can elect a leader after all nodes lose power. This exception
+//! does not apply to proven damage: the other copies may be damaged too, and the node may have lost the list of voters.
 //!
-//! A disk that was set back as a whole shows no damage. So every node waits briefly for all voters after its start, and an
-//! old copy loses the election to a node that starts at about the same time.
+//! A disk that was rolled back as a whole shows no damage. Every node therefore waits briefly for all voters at startup, so that an old
+//! copy loses the election to a node that starts at about the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 

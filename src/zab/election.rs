@@ -1,14 +1,12 @@
-//! Election: the server with the most of the history leads. Rounds as in fast leader election.
+//! Leader election: the node with the most recent history wins. Rounds work as in ZooKeeper's fast leader election.
 //!
-//! Everybody begins for itself and changes its mind for a better vote; a vote that a quorum shares
-//! stands for a short while, in case a better one is on its way, and is then decided. A later
-//! round makes the votes of an earlier one void. Who hears of a leader with a quorum of voices,
-//! its own vote among them, joins it without deciding anything.
+//! Each node first votes for itself and switches when it sees a better vote. Once a quorum shares a vote, the node waits briefly for a better
+//! one and then decides. A later round voids the votes of earlier rounds. A node that learns of a leader supported by a quorum, including the
+//! leader's own vote, follows it without an election.
 //!
-//! Nothing here is needed for safety: who is elected by mistake does not get through Discovery.
-//! Only the votes of voters count, by the newest configuration of the one who counts; but anybody's
-//! vote can change a mind, for the better candidate may be a voter only in a newer configuration. A
-//! server that has no vote of its own repeats the best that it hears, for the same reason.
+//! Safety does not depend on this module: a wrongly elected leader fails in Discovery. A node counts only the voters in its own newest
+//! configuration, but it may adopt anyone's vote, because the better candidate may be a voter only in a newer configuration. For the same
+//! reason, a non-voter relays the best vote that it has seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! Messages added after version 1 of the protocol, in a form that earlier releases tolerate.
 //!
-//! An extension travels as an ANSWER with a zxid that no proposal has. GREETING is the first message on a link. At that
-//! point the receiver neither follows nor leads the sender, so an earlier release drops it. The other extensions go only
-//! to nodes that have sent a greeting. Unknown tags and trailing bytes are ignored. Numbers are big-endian.
+//! An extension is sent as an ANSWER with a zxid that no proposal can have. GREETING is the first message on a peer connection. At that
+//! point the receiver neither follows nor leads the sender, so an earlier release drops it. The other extensions are sent only to nodes
+//! that have sent a greeting. Unknown tags and trailing bytes are ignored. Numbers are big-endian.
 //!
 //! ```text
 //! GREETING       1 | currentEpoch u32 | last zxid u64

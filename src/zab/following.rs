@@ -1,12 +1,10 @@
-//! A learner's part in Discovery, Synchronization and Broadcast.
+//! The learner's side of Discovery, Synchronization and Broadcast.
 //!
-//! Each word of the leader has one write that must be durable before the answer may go: acceptedEpoch
-//! before ACKEPOCH; the history and then currentEpoch before the ACK of NEWLEADER; a proposal before
-//! its ACK. A crash between two of them leaves a beginning of the leader's history under an older
-//! currentEpoch: such a server is never better than one that has the epoch's whole initial history.
+//! Each response to the leader waits for a durable write: acceptedEpoch before ACKEPOCH; the history and then currentEpoch before the ACK of
+//! NEWLEADER; a proposal before its ACK. A crash in between leaves a prefix of the leader's history with an older currentEpoch, so that node
+//! never outranks one that has the epoch's complete initial history.
 //!
-//! What does not fit the stage is of an attempt that is over, or a bug of the other side's: it is
-//! never acted upon.
+//! A message that does not match the current phase belongs to an earlier attempt or indicates a bug in the peer. It is never acted on.
 
 use crate::state_machine::Tick;
 use crate::types::{NodeId, Zxid};

@@ -1,13 +1,11 @@
-//! Whether a server that starts founds a cluster, joins one, waits or refuses. Pure: what its own disk says and what the
-//! voters that `ensemble.voters` names say of theirs go in, a decision with its reason comes out.
+//! Decides whether a starting node bootstraps a cluster, joins one, waits or refuses to start. Pure: the inputs are the state of its own
+//! disk and the reports of the nodes in `ensemble.voters`, and the output is a decision with its reason.
 //!
-//! Who has a history of a cluster is in it, whatever anybody else says. An empty disk may be one that was emptied, so
-//! it founds a cluster only when every other voter says that its disk is new, too. A voter that cannot be asked may be all
-//! that is left of one: it is waited for. Only a command founds without it (`alone`), and it does so by giving the disk
-//! a history.
+//! A node with a cluster's history belongs to that cluster, regardless of what others report. An empty disk may have been wiped, so a node
+//! bootstraps only if every other voter also reports a new disk. An unreachable voter may be the last survivor of a cluster, so the node
+//! waits for it. Only an explicit command (`alone`) bootstraps without that voter, by writing a history to the disk.
 //!
-//! Safety does not rest on this alone: a vote belongs to a disk (`votes`), so what an emptied disk says counts nowhere
-//! until the voters of the cluster have given it a vote.
+//! There is a second safeguard: a vote belongs to a disk (`votes`), so a wiped disk counts in no quorum until the voters give it a vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The table of cases: who founds, who joins, who waits for whom, and who refuses.
+//! A table of startup cases: which nodes bootstrap, join, wait or refuse to start.
 
 use super::*;
 use crate::zab::voters::Voter;

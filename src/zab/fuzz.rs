@@ -1,4 +1,4 @@
-//! What must hold of any bytes that a peer sends: the body of a fuzz target, which fails by panicking.
+//! The body of a fuzz target: properties that must hold for any bytes from a peer. It fails by panicking.
 
 use bytes::{Bytes, BytesMut};
 

@@ -1,9 +1,8 @@
-//! A peer's history in memory: what is not delivered yet, and some of what is, for learners that
-//! lag a little. All of it, and everything before, is on disk or on its way there; after a restart
-//! it is rebuilt from the disk alone.
+//! A peer's in-memory history: all undelivered proposals, and some delivered ones for slightly lagging learners. The whole history is also
+//! on disk or being written, and a restart rebuilds it from the disk alone.
 //!
-//! Two histories of one ensemble that have a zxid in common are equal up to it: the proposals of an
-//! epoch come from its one leader, in order, behind the initial history that the epoch's quorum has.
+//! If two histories in an ensemble share a zxid, they are identical up to it. An epoch has one leader, whose proposals follow in order after
+//! the initial history that the epoch's quorum holds.
 
 use std::collections::VecDeque;
 

@@ -1,8 +1,7 @@
-//! A leader's part in Discovery and Synchronization, and what ends a leadership. How one learner is
-//! brought in line is in `serving`.
+//! The leader's side of Discovery and Synchronization, and the conditions that end leadership. `serving` synchronizes each learner.
 //!
-//! What is counted survives a lost connection: an acknowledgement is a fact about a disk. How a
-//! learner is served does not: it starts again with FOLLOWERINFO.
+//! Acknowledgements still count after a connection is lost, because they describe durable state. A learner's synchronization does not
+//! survive: it restarts with FOLLOWERINFO.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

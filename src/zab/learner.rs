@@ -1,8 +1,7 @@
-//! What a leader knows of one learner, from its FOLLOWERINFO to the end of its connection, and the
-//! transfer of a snapshot to it.
+//! The leader's state for one learner, from its FOLLOWERINFO until it disconnects, including any snapshot transfer.
 //!
-//! `cursor` is up to where the learner was sent the history: every proposal behind it is still to be
-//! sent, in order, so that none is missed and none comes twice, whatever the learner does meanwhile.
+//! `cursor` marks how much of the history has been sent to the learner. All later proposals are sent in order, so none is skipped or
+//! duplicated, regardless of what the learner does meanwhile.
 
 use bytes::Bytes;
 

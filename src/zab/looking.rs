@@ -1,5 +1,4 @@
-//! Election, a peer's part in it: telling everybody how it votes, deciding, and answering those who
-//! look while it does not.
+//! A peer's role in an election: broadcasting its vote, deciding, and responding to looking peers while it is leading or following.
 
 use crate::state_machine::Tick;
 use crate::types::{NodeId, Zxid};

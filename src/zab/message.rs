@@ -1,6 +1,6 @@
-//! What peers say to each other, under ZAB's names. `codec` has the bytes.
+//! The messages between peers, with ZAB's names. `codec` has the encoding.
 //!
-//! A learner is whoever follows the leader: a follower, which votes, or an observer, which does not.
+//! A learner is any node that follows the leader: either a follower, which votes, or an observer, which does not.
 
 use bytes::Bytes;
 use uuid::Uuid;

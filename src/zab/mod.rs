@@ -1,23 +1,21 @@
-//! ZAB, the atomic broadcast under the metadata: a pure machine.
+//! ZAB, the atomic broadcast protocol that replicates the metadata, as a pure state machine.
 //!
-//! Inputs go into `Peer::step` and `Peer::propose`; `Peer::ready` gives back what is to be written,
-//! sent and delivered. Whatever may happen only after a write is durable waits inside the machine
-//! for the write's `Receipt`, which nobody else can make: the driver cannot send or deliver too
-//! early by mistake.
+//! Inputs go to `Peer::step` and `Peer::propose`. `Peer::ready` returns what to write, send and deliver. An action that requires a durable
+//! write stays inside the state machine until that write's `Receipt` arrives. Receipts cannot be forged, so the driver cannot send or deliver
+//! too early by mistake. The driver supplies the time and a random seed, and owns the connections.
 //!
-//! Time comes with the inputs, chance as a seed; links are the driver's.
+//! The phases follow the paper (Junqueira, Reed, Serafini: "Zab: High-performance broadcast for primary-backup systems", DSN 2011):
+//! `looking` and `election`; Discovery and Synchronization in `leading` and `following`; and `broadcast`. A leader is also its own learner.
+//! An ensemble of one node runs the same code.
 //!
-//! The phases are those of the paper (Junqueira, Reed, Serafini: "Zab: High-performance broadcast for
-//! primary-backup systems", DSN 2011): `looking` and `election`; Discovery and Synchronization in
-//! `leading` and `following`; `broadcast`. A leader is a learner of itself. An ensemble of one is the
-//! same machine without anybody to talk to.
+//! Invariants:
 //!
-//! Invariants: an epoch is accepted durably before it is acknowledged, and counts only for the first
-//! leader it was promised to; the history is durable before `currentEpoch` names the epoch it belongs
-//! to, and that is durable before NEWLEADER is acknowledged; nothing is proposed before a quorum
-//! acknowledged NEWLEADER; a proposal is durable before it is acknowledged; proposals are delivered in
-//! zxid order, each once, and only when they are durable here and a quorum acknowledged them or an
-//! established leader had them.
+//! * An epoch is accepted durably before it is acknowledged, and counts only for the first leader that it was promised to.
+//! * The history is durable before `currentEpoch` names its epoch, and `currentEpoch` is durable before NEWLEADER is acknowledged.
+//! * Nothing is proposed before a quorum has acknowledged NEWLEADER.
+//! * A proposal is durable before it is acknowledged.
+//! * Proposals are delivered once each, in zxid order. A delivered proposal is durable locally, and was either acknowledged by a quorum or
+//!   part of an established leader's history.
 
 /// Whether a test broke the peer in this way on purpose; never, outside of tests.
 macro_rules! mutated {

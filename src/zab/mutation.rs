@@ -1,7 +1,6 @@
-//! Ways to break the machine on purpose: what the simulator must find. Compiled into tests only.
+//! Deliberate bugs that the simulator must detect. Compiled only for tests.
 //!
-//! Each stands for a bug that others shipped (by its ZOOKEEPER number or from the notes of
-//! ZooKeeper's specification), or for a line of this machine that somebody could get wrong.
+//! Each reproduces either a known bug (from a ZOOKEEPER issue or the notes on ZooKeeper's specification) or a plausible mistake in this code.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mutation {

@@ -1,4 +1,4 @@
-//! What a peer is made from, and why it may refuse to be made or to propose.
+//! The options for creating a peer, and the errors from creating one or proposing.
 
 use uuid::Uuid;
 

@@ -1,8 +1,7 @@
-//! A peer: the machine itself. Here are its state, its way in (`step`) and its way out (`ready`);
-//! what it does in each phase is in `looking`, `following`, `leading` and `broadcast`.
+//! The peer state machine: its state, its input (`step`) and its output (`ready`). The phases are in `looking`, `following`, `leading`
+//! and `broadcast`.
 //!
-//! A leader is a learner of itself: its own promises and acknowledgements wait for its disk like
-//! everybody's, and count like everybody's.
+//! A leader is also its own learner: its promises and acknowledgements wait for its disk and count like those of any other voter.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

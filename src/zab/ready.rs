@@ -1,11 +1,11 @@
-//! What goes into a peer and what comes out: the whole contract with its driver.
+//! A peer's inputs and outputs: the complete contract with its driver.
 //!
-//! The driver steps inputs, then takes `Peer::ready` and does all of it: the writes in their order
-//! (then `Input::Durable`), the messages in their order. Nothing in a `Ready` waits for anything
-//! else in it, but `restore` comes before `apply`. `Peer::next_deadline` says when `Input::Tick` is due.
+//! The driver steps the inputs, calls `Peer::ready`, and performs everything in the result: the writes in order (followed by
+//! `Input::Durable`) and the messages in order. The parts of a `Ready` are independent, except that `restore` precedes `apply`.
+//! `Peer::next_deadline` returns when the next `Input::Tick` is due.
 //!
-//! Links: one ordered connection per pair. What a peer wanted sent before it was told of a
-//! connection must not go over that connection: a driver numbers connections and drops it.
+//! Each pair of peers has one ordered connection. A message produced before the peer learned of a connection must not be sent on it, so the
+//! driver numbers connections and drops such messages.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! A snapshot on its way in: pieces in order, then the whole checked at once.
+//! Receives a snapshot: collects the chunks in order, then verifies the whole.
 
 use bytes::{Bytes, BytesMut};
 

@@ -1,8 +1,7 @@
-//! Reconfiguration: voters come and go one at a time, while the ensemble runs.
+//! Reconfiguration: adds or removes one voter at a time while the ensemble is running.
 //!
-//! A change is proposed only when the one before is committed, by a leader whose whole initial history
-//! is (every established one's is). So at any time there are at most two configurations in use, and
-//! they differ by one voter.
+//! A change is proposed only after the previous change and the leader's initial history are committed (the latter holds for every established
+//! leader). So at most two configurations are in use at any time, and they differ by one voter.
 
 use uuid::Uuid;
 

@@ -1,5 +1,5 @@
-//! What is carried for the drivers: requests and their answers; and SYNC, which a leader answers only
-//! when a quorum has confirmed, after it came, that it still leads.
+//! Forwards the drivers' requests and responses, and implements SYNC. The leader responds to a SYNC only after a quorum has confirmed its
+//! leadership since the request arrived.
 
 use bytes::Bytes;
 

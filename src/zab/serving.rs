@@ -1,7 +1,7 @@
-//! Synchronization of one learner: DIFF, TRUNC or SNAP, the history behind it, and NEWLEADER.
+//! Synchronizes one learner: DIFF, TRUNC or SNAP, then the remaining history, then NEWLEADER.
 //!
-//! It begins when a quorum has accepted the epoch and nobody in it has a better history: what is cut off
-//! at a learner then was never committed. It may begin at any time later, too.
+//! Synchronization starts no earlier than when a quorum has accepted the epoch and none of its members has a more recent history. Anything
+//! truncated from a learner after that point was never committed.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! The times and limits of a peer. Defaults are those of the options.
+//! A peer's timeouts and limits. The defaults match those of the corresponding options.
 
 /// Milliseconds unless named otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,7 +1,7 @@
-//! The way forward of whoever is left: a stopped server's disk becomes the only voter of its cluster.
+//! Recovery from a lost quorum: makes a stopped node's disk the only voter of its cluster.
 //!
-//! What it writes is a history that nobody agreed upon, so only an explicit command asks for it. On an empty disk the same
-//! founds a cluster, whatever the other voters have.
+//! This writes history that no quorum agreed to, so it runs only on an explicit command. On an empty disk, it bootstraps a cluster
+//! regardless of the other voters' state.
 
 use uuid::Uuid;
 

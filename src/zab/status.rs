@@ -1,4 +1,4 @@
-//! What a peer says of itself, for metrics, `dohle status` and DescribeQuorum.
+//! A peer's status, for metrics, `dohle status` and DescribeQuorum.
 
 use crate::state_machine::Tick;
 use crate::types::{NodeId, Zxid};

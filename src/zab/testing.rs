@@ -1,6 +1,5 @@
-//! An ensemble in memory: several peers, a FIFO queue for each direction of each pair, a disk that
-//! is done at once unless it is stalled, and a clock that moves when it is told to. After every step
-//! it looks whether what was applied anywhere agrees.
+//! An in-memory ensemble: several peers, a FIFO queue in each direction between every pair, disks that complete writes immediately unless
+//! stalled, and a manual clock. After every step, it checks that all peers agree on what was applied.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

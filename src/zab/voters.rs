@@ -1,8 +1,7 @@
-//! The voters, when enough of them agree, and how their changes lie in the log.
+//! The set of voters, its quorums, and the configuration changes in the log.
 //!
-//! A configuration takes effect when it is appended and is undone when it is truncated: elections
-//! and quorums use the newest in the log, committed or not. As one voter comes or goes at a time,
-//! any quorum of one configuration meets any quorum of the next.
+//! A configuration takes effect when it is appended and is undone if it is truncated: elections and quorums use the newest one in the log,
+//! committed or not. Only one voter changes at a time, so the quorums of consecutive configurations always intersect.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,11 +1,10 @@
-//! Whose vote it is: that of a disk, not of whoever comes under the voter's id.
+//! Ties each vote to a disk instead of a node id.
 //!
-//! A voter's promises and acknowledgements are on its disk. When the disk is replaced they are gone, so what the new one
-//! says counts in no quorum. The ensemble's leader gives it the vote (`reconfig`), in two steps of which each is
-//! committed before the next: first the old disk loses the vote and nobody has it, then the new one gets it. No quorum of
-//! the old voters can then be had without somebody who knows of it, be the old disk back or not.
+//! A voter's promises and acknowledgements are on its disk. A replacement disk lacks them, so it counts in no quorum. The ensemble leader
+//! transfers the vote (`reconfig`) in two separately committed steps: first it removes the vote from the old disk, then it gives the vote to
+//! the new one. Every quorum of the old voters then includes a node that knows of the change, even if the old disk returns.
 //!
-//! And here a peer decides whether it takes part at all: `founding` has the rules.
+//! This module also decides whether a peer participates at all, by the rules in `founding`.
 
 use uuid::Uuid;
 

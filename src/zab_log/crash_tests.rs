@@ -1,5 +1,5 @@
-//! Every prefix of a server's writes and flushes, and what a crash may leave of those that were not
-//! flushed, is a disk from which the server goes on without losing what it had acknowledged.
+//! Crashes a node after every prefix of its writes and flushes, with every outcome for unflushed writes. The node must recover without
+//! losing anything that it acknowledged.
 
 use std::collections::BTreeMap;
 use std::os::fd::BorrowedFd;

@@ -1,4 +1,4 @@
-//! The file `extent`: a second record of how far the log and the epochs have come, which tells a torn write from lost data.
+//! The `extent` file: a second record of the log's end and the epochs, used to distinguish a torn write from lost data.
 //!
 //! ```text
 //! magic "dohleext" | version u32 | acceptedEpoch u32 | currentEpoch u32 | doubt u32 | doubt's epoch u32 | landmarks u32
@@ -7,9 +7,9 @@
 //!
 //! Numbers are little-endian. The file is one sector and is overwritten in place. Earlier releases ignore it.
 //!
-//! Invariant: the file never names more than is durable. It is written after the log's flush and before the
-//! acknowledgement, and lowered durably before the history is shortened. A commit does not wait for a flush of this file.
-//! So it is exact after a stop or `kill -9`, and may lag by the last moments after a power cut. `acceptedEpoch` never lags.
+//! Invariant: the file never claims more than is durable. It is written after the log is flushed and before the acknowledgement, and is
+//! lowered durably before the history is truncated. Commits do not wait for it to be flushed. It is therefore exact after a shutdown or
+//! `kill -9`, and may lag slightly after a power failure. `acceptedEpoch` never lags.
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice};

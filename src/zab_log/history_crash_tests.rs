@@ -1,5 +1,5 @@
-//! The disk of a follower whose leaders cut its history and replace it: wherever a crash comes, what is there
-//! afterwards is the history before the write or the one after it, and what was dropped stays dropped.
+//! Crashes a follower while leaders truncate and replace its history. Recovery must yield the history before or after the interrupted
+//! write, and discarded proposals must not reappear.
 
 use bytes::Bytes;
 

@@ -1,7 +1,7 @@
-//! The files that hold one line of text: `acceptedEpoch`, `currentEpoch` and `rival`.
+//! The single-line text files: `acceptedEpoch`, `currentEpoch` and `rival`.
 //!
-//! A second line holds the CRC32C of the first, one space or tab for each bit. Earlier releases accept nothing but trailing
-//! whitespace after the value, and must still read these files after a rollback. Files that they wrote have no second line.
+//! A second line holds the CRC32C of the first, encoded as one space or tab per bit. Earlier releases accept only whitespace after the value,
+//! and must still be able to read these files after a rollback. Files that they wrote have no second line.
 
 use super::segment::crc_of;
 use crate::types::NodeId;

@@ -1,4 +1,4 @@
-//! Reads what a directory knows without changing anything in it: for whoever is not the server, which may be writing there.
+//! Read-only access to a peer's directory, for other processes. The node may be writing to it at the same time.
 
 use std::io::IoSlice;
 use std::path::Path;

@@ -1,15 +1,13 @@
-//! What a ZAB peer has on disk: the proposal log in segments, snapshots, and the files
-//! `acceptedEpoch` and `currentEpoch`; all in the directory `zab` of the first log directory.
+//! A ZAB peer's durable state: the segmented proposal log, snapshots, and the files `acceptedEpoch` and `currentEpoch`. All are in the
+//! `zab` subdirectory of the first log directory. This module does not know which proposals are committed.
 //!
-//! Every `persist` is durable when it returns. Proposals that came together are one write and one
-//! `fdatasync`, past the page cache and into space that was written before, with zeroes or as another segment: a flush that
-//! does not make the file grow is cheaper. After an error nothing more is accepted: a flush that failed is never tried
-//! again. Which proposals are committed is not known here.
+//! Every `persist` is durable when it returns. A batch of proposals takes one write and one `fdatasync`. The write bypasses the page cache
+//! and goes to space that was zeroed or used by an earlier segment, because a flush that does not grow the file is cheaper. After an error,
+//! all further writes are rejected: a failed flush is never retried.
 //!
-//! Wherever a crash comes, what is there afterwards is the history before a write or the one after it;
-//! in the middle of a truncation it may be cut less than it was to be.
+//! A crash leaves the history as it was before or after a write, except that an interrupted truncation may be only partly applied.
 //!
-//! A node starts with `inspection` and `repair`, which deal with damage, and then opens the log and tracks its `extent`.
+//! At startup, `inspection` and `repair` handle any damage. The node then opens the log and tracks its `extent`.
 
 mod extent;
 pub(crate) mod inspection;

@@ -1,7 +1,7 @@
-//! The names of segments and snapshots: which history a file belongs to, and where in it.
+//! The file names of segments and snapshots, which encode a generation and a zxid.
 //!
-//! A peer that takes its history whole from a leader begins another generation with the snapshot it installs. Only
-//! files of the newest generation that a snapshot names count; of older ones, which a crash may leave behind, none.
+//! Installing a leader's snapshot starts a new generation. Only the files of the newest generation with a snapshot are valid. Files of
+//! older generations, which a crash may leave behind, are ignored.
 
 use crate::types::Zxid;
 

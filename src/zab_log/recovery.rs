@@ -1,6 +1,6 @@
-//! Opens a peer's directory: reads the history, truncates a torn tail, and refuses damage that `repair` has not dealt with.
+//! Opens a peer's directory: reads the history, truncates a torn tail, and fails on damage that `repair` has not handled.
 //!
-//! Files of an older generation than the newest snapshot's are left over from a replaced history, and are deleted.
+//! Files from a generation older than the newest snapshot's belong to a replaced history and are deleted.
 
 use std::collections::VecDeque;
 use std::io;

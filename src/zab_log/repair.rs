@@ -1,8 +1,8 @@
-//! Brings a damaged directory into a state that `ZabLog::open` accepts: the intact prefix of the history, and a doubt that
-//! keeps this prefix out of elections until the node has synchronized with a leader.
+//! Repairs a damaged directory so that `ZabLog::open` accepts it. The result is the intact prefix of the history, and a `Doubt` that keeps
+//! this prefix from winning elections until the node has synchronized with a leader.
 //!
-//! The doubt is durable before any file changes, so a crash during the repair only repeats the repair. No byte is discarded:
-//! affected files are moved or copied to `damaged.N` in the same directory.
+//! The doubt is durable before any file changes, so a crash only causes the repair to run again. No data is discarded: affected files are
+//! moved or copied to `damaged.N` in the same directory.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Every file of a directory, damaged in every way.
+//! Applies every kind of damage to every file of a directory.
 
 use std::sync::Arc;
 

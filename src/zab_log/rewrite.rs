@@ -1,8 +1,7 @@
-//! What a leader can make of a follower's history: cut its end off, or replace all of it.
+//! Truncates or replaces a follower's history at the leader's request.
 //!
-//! A truncation takes segments away newest first and then renames a shorter copy over the one that is left: at no
-//! moment is there a hole. An installed snapshot begins a generation: its own rename is the one moment at which
-//! the old history ends, since the names of the old files are of an older generation from then on.
+//! Truncation deletes segments newest first and then renames a shortened copy over the last remaining one, so the log never has a gap.
+//! Installing a snapshot starts a new generation. The snapshot's rename is the commit point, because it makes all older files obsolete.
 
 use crate::disk::storage::write_privately;
 use crate::types::Zxid;

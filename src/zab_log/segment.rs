@@ -1,18 +1,18 @@
-//! The bytes of a log segment. Pure: slices in, slices out.
+//! The format of a log segment. Pure: it works on byte slices.
 //!
 //! ```text
-//! header, 32 bytes   magic "dohlezab" | version u32 | salt u32 | first zxid u64 | generation u32 | crc32c u32
-//! batch, at 8 bytes  marker u32 | body length u32 | proposals u32 | crc32c u32 | body | zeroes to 8
-//! body               for each proposal: zxid u64 | kind in 2 bits, length in 30 | payload
+//! header, 32 bytes        magic "dohlezab" | version u32 | salt u32 | first zxid u64 | generation u32 | crc32c u32
+//! batch, 8-byte aligned   marker u32 | body length u32 | proposals u32 | crc32c u32 | body | zero padding
+//! body                    for each proposal: zxid u64 | kind in 2 bits, length in 30 | payload
 //! ```
 //!
-//! Version 1 knew no generations and no kinds: it has zeroes for them, which mean the same here. Up to version 2 every
-//! segment had the same marker.
-//! Numbers are little-endian. A batch is what one flush made durable together, and the next is
-//! written only after that flush: so of all batches only the last can be torn, and a bad one with a
-//! good one behind it is a fault of the disk. What follows the last batch is zeroes, or what the file
-//! held when it was another segment: of a segment that is followed by another, nothing.
-//! The salt is in every marker and every CRC: no payload can pass for a batch, nor can one of another segment.
+//! Numbers are little-endian. Version 1 had no generations or kinds; its zeros in those fields have the same meaning now. Up to version 2,
+//! all segments used the same marker.
+//!
+//! A batch is the data of one flush, and the next batch is written only after that flush. So only the last batch can be torn, and an invalid
+//! batch followed by a valid one indicates a disk fault. The last batch is followed by zeros or by leftovers from the file's previous use,
+//! or by nothing if a later segment exists. The salt is part of every marker and CRC, so neither a payload nor another segment's batch can
+//! be mistaken for a batch.
 
 use crate::types::Zxid;
 use crate::zab::{Proposal, ProposalKind};

@@ -1,14 +1,14 @@
-//! A snapshot file: everything up to a zxid, in one piece.
+//! A snapshot file: the complete state up to a zxid.
 //!
 //! ```text
 //! magic "dohlesnp" | version u32 | crc32c of voters and body u32 | zxid u64 | body length u64
 //!   | generation u32 | voters length u32 | header crc32c u32
-//! voters: who votes at the zxid, as `zab::Voters::encode` writes them
-//! body: records, as `controller::snapshot` writes them
+//! voters: the configuration at the zxid, as written by `zab::Voters::encode`
+//! body: records, as written by `controller::snapshot`
 //! ```
 //!
-//! Numbers are little-endian. Version 1 ends its header behind the generation, which is 0, with the crc: it knew no
-//! voters. The file appears under its name whole or not at all.
+//! Numbers are little-endian. Version 1 has no voters: its header CRC directly follows the generation, which is 0. The file is created
+//! atomically.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,9 +1,8 @@
-//! Segments that no restart needs any more, kept to be written again.
+//! Obsolete segment files that are kept for reuse.
 //!
-//! A flush into a file that has its space already makes the disk write what was proposed and nothing else: no zeroes ahead of
-//! it, no blocks to be found, none to be given back when a segment goes. A spare file has a name of its own, which is
-//! durable before the file is written over: whatever name a crash leaves it, nothing that counts is lost. A start removes
-//! them.
+//! Flushing into already allocated space writes only the proposals: no zero fill, no block allocation, and no blocks to free when a segment
+//! is deleted. A spare is durably renamed before it is overwritten, so no needed data is lost whichever name survives a crash.
+//! Spares are deleted at startup.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};

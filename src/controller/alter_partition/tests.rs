@@ -1,4 +1,4 @@
-//! What a leader may say, and what it is answered.
+//! Valid and invalid ISR changes, and the controller's responses.
 
 use super::*;
 use crate::controller::command::{Command, Reply};

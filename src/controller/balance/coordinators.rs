@@ -1,6 +1,8 @@
-//! Copies that the topics of coordinators lack. Such a topic is made when it is first needed, with as many replicas as there are
-//! brokers then; when more have come it gets the rest, so that a coordinator's groups outlive its machine. `min.insync.replicas`, which
-//! was no more than its replicas, follows. Where a broker is to be emptied and no other is left for a copy, there is one less, as if the topic were made then.
+//! Adjusts the replication factor of the coordinators' internal topics to the size of the cluster.
+//!
+//! An internal topic is created on first use, with at most one replica per broker that exists at that time. It gets the missing replicas
+//! when brokers join, so that coordinator state survives the loss of a machine. `min.insync.replicas`, which was capped at the replica
+//! count, is raised with it. If a draining broker's replica has no other broker to go to, the replication factor is reduced instead.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! When the controller looks for partitions that should have another leader, and for how long it goes on. Pure: `runtime/balancer.rs` has the clock.
+//! Schedules the controller's periodic leader elections. Pure: `runtime/balancer.rs` owns the clock.
 //!
-//! Preferred leaders come back by one command after the other, until none has any effect: those that are left cannot lead now. Partitions
-//! without a leader are looked for whatever is said of preferred ones.
+//! Preferred leaders are restored by one command after another until a command has no effect, which means that the remaining ones cannot
+//! lead yet. The check for partitions without a leader runs even if preferred leader election is disabled.
 
 use crate::config::BrokerConfig;
 use crate::controller::command::Command;

@@ -1,4 +1,4 @@
-//! Preferred leaders are made even by turning the replicas of partitions round: no data moves.
+//! Balances preferred leaders by reordering replica lists. No data moves.
 
 use std::collections::VecDeque;
 

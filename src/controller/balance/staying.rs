@@ -1,4 +1,4 @@
-//! What cannot leave a broker that is to be empty, and why: for whoever waits for it.
+//! Reports which replicas cannot leave a draining broker, and why.
 
 use super::Plan;
 use crate::controller::image::MetadataImage;

@@ -1,5 +1,5 @@
-//! What the leader does next for an even cluster: a few of a plan's reassignments at a time, and a note once it is over.
-//! All of it follows from the image, so that a new leader goes on where the last one was.
+//! The active controller's next step in a rebalance: start a few of the plan's reassignments, or record that the rebalance is complete.
+//! Each step is derived from the image alone, so a new controller resumes where the previous one stopped.
 
 use std::collections::BTreeSet;
 

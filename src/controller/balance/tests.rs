@@ -1,4 +1,4 @@
-//! Clusters that grow, shrink and have racks: how even they become, how much moves for it, and that it is over then.
+//! Growing, shrinking and rack-aware clusters: the resulting balance, the number of moves, and that rebalancing terminates.
 
 use super::*;
 use crate::controller::command::{AlterReassignments, Command, Reassignment, RegisterBroker};

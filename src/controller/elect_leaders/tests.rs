@@ -1,4 +1,4 @@
-//! Who is elected when somebody asks, and what is answered when nobody is.
+//! Which replica a requested election chooses, and the errors when it chooses none.
 
 use super::*;
 use crate::controller::command::{Command, Reply};

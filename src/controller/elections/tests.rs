@@ -1,4 +1,4 @@
-//! Events, and what a partition is after them.
+//! The state of a partition after each kind of event.
 
 use super::*;
 use crate::controller::testing::{SETTINGS, cluster_of, commit, fence, lies_in, partition_of};

@@ -1,4 +1,5 @@
-//! ACLs and quotas that come by a link. Metadata remembers which the source has had: only these go when the source removes them.
+//! ACLs and quotas copied by a cluster link. The metadata records which entries came from the source cluster, and only those are deleted
+//! when the source removes them.
 
 use std::collections::BTreeSet;
 use std::fmt;

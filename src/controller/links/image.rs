@@ -1,4 +1,4 @@
-//! What metadata knows of links, and the records that say it: the links, their topics and groups, and what each node has to tell of them.
+//! The cluster link part of the metadata image, and its records: links, their topics and groups, and each node's status reports.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Which options of a topic of another cluster it can have here, whether it comes by a link or by an import.
+//! Selects the topic configs of another cluster that are valid in this one. Used by cluster links and by imports.
 
 use crate::config::{ConfigOverrides, topic};
 

@@ -1,4 +1,4 @@
-//! Topics and groups of a link become this cluster's own: somebody asks for it, and a node says when everything has come.
+//! Promotion of a cluster link's topics and groups: an operator requests it, and a node completes it once everything has been copied.
 
 use std::collections::BTreeSet;
 

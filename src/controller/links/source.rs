@@ -1,4 +1,4 @@
-//! What a look at the source of a link asks of this cluster: topics that are new there, that have grown, or that are others by now.
+//! Compares the source cluster's topics with the mirror topics, to find topics that are new, have more partitions, or were recreated.
 
 use super::{
     AddMirrored, Link, LinkCommand, LinkedTopic, MirrorState, MirrorTopic, PartitionTrouble,

@@ -1,4 +1,4 @@
-//! States, wishes and what comes of them.
+//! Partition states, requested changes and their results.
 
 use super::*;
 use crate::controller::records::PartitionRecord;

@@ -1,4 +1,4 @@
-//! Who is taken to have everything when another process of it comes, by what it went by before.
+//! Whether a restarted broker is trusted to have all committed records, depending on its earlier `durable.acks` setting.
 
 use uuid::Uuid;
 

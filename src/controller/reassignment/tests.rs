@@ -1,4 +1,4 @@
-//! Reassignments from their first record to their last, and those that are refused.
+//! Complete reassignments, and rejected ones.
 
 use super::*;
 use crate::controller::command::{Command, Reply};

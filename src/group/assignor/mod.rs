@@ -1,8 +1,8 @@
-//! Who of a group gets which partitions: pure functions from members, subscriptions and what they have to what they get.
+//! Server-side partition assignors: pure functions from members, subscriptions and the current assignment to a new assignment.
 //!
-//! `uniform` gives everybody as many partitions as anybody else, all topics counted together, and moves as few as it can;
-//! `range` gives each member a range of each topic, so that members have the same partitions of topics that are alike.
-//! As in Kafka 4.4.0 neither looks at racks: a change of racks only makes them be asked again. `simple` is for share groups.
+//! `uniform` gives every member the same number of partitions across all topics and moves as few as possible. `range` gives each member a
+//! range of each topic, so that topics with equal partition counts are co-partitioned. `simple` is for share groups. As in Kafka 4.4.0,
+//! the assignors ignore racks: a rack change only triggers a new assignment.
 
 mod range;
 pub mod simple;

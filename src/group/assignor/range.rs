@@ -1,7 +1,7 @@
-//! `range`: of each topic every subscriber gets a range of partitions, in the order of the members.
+//! The `range` assignor: each subscriber of a topic gets a contiguous range of its partitions, in member order.
 //!
-//! Static members come first, by their instance ids, which outlive a restart; then the others by member id. Where
-//! a topic does not divide evenly, the first ones get one more.
+//! Static members come first, sorted by instance id, which survives a restart. The others follow by member id. If the partitions do not
+//! divide evenly, the first members get one more.
 
 use std::collections::BTreeMap;
 

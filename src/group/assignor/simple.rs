@@ -1,7 +1,7 @@
-//! The assignor of share groups: several members may have the same partition.
+//! The assignor for share groups, in which several members may share a partition.
 //!
-//! Every partition has as many members as it takes for everybody to have one, and each member about as many partitions as the others. Members keep
-//! what they have as far as that lets them. Where members are subscribed to different topics, each topic is shared out by itself.
+//! Each partition gets enough members that every member has a partition, and members get about the same number of partitions. Within those
+//! limits, members keep their current partitions. If subscriptions differ, each topic is assigned separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Small groups by hand, and random ones by what must be true of every assignment.
+//! Small fixed examples, and random groups checked against the properties of every assignment.
 
 use uuid::Uuid;
 

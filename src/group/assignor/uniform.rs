@@ -1,7 +1,6 @@
-//! `uniform` where everybody is subscribed to the same topics: sizes differ by one at most, and only what has to moves.
+//! The `uniform` assignor for identical subscriptions: partition counts differ by at most one, with minimal movement.
 //!
-//! Those that have more than the others already keep the odd partitions; a member gives back only what is beyond its
-//! share.
+//! The remainder partitions stay with members that already have more than the others. A member gives up only the partitions above its quota.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,7 @@
-//! `uniform` where members are subscribed to different topics: as even as the subscriptions allow.
+//! The `uniform` assignor for differing subscriptions: as balanced as the subscriptions allow.
 //!
-//! Everybody keeps what it has, what is free goes to its subscriber with the fewest partitions, and then partitions move
-//! from those with more to those with at least two fewer until none can. Topics with few subscribers go first: they leave the
-//! least choice.
+//! Members keep their partitions, and each unassigned partition goes to the subscriber with the fewest. Partitions then move to members
+//! that have at least two fewer, until no such move remains. Topics with few subscribers go first, because they are the most constrained.
 
 use std::collections::{BTreeMap, BTreeSet};
 

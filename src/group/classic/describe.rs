@@ -1,4 +1,4 @@
-//! What DescribeGroups and ListGroups tell of a classic group.
+//! DescribeGroups and ListGroups for classic groups.
 
 use super::group::{ClassicGroup, ClassicGroupState as State};
 use super::member::ClassicGroupMember;

@@ -1,12 +1,10 @@
-//! A live classic group: its members, its state and who waits in it.
+//! A live classic group: its members, its state and its parked requests.
 //!
-//! Soft state: what of it must survive is in the GroupMetadata record written when a generation's
-//! assignment is known. Changes here decide nothing about time or records; `rebalance.rs` and its
-//! neighbours do.
+//! This is soft state. The durable part is the GroupMetadata record, written once a generation's assignment is known. Timers and records
+//! are handled by `rebalance.rs` and the request modules.
 //!
-//! Invariants: the leader is a member (or there is none); every static mapping names a member; pending
-//! members are no members; the counts of waiting joins and of supported protocols match the members;
-//! only members wait, each in at most one join and one sync.
+//! Invariants: the leader, if there is one, is a member; every static instance id maps to a member; pending members are not members; the
+//! counts of parked joins and supported protocols match the members; only members have parked requests, at most one join and one sync each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

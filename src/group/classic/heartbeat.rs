@@ -1,4 +1,4 @@
-//! Heartbeat: a member says it is there, and learns whether it has to join again.
+//! Heartbeat: keeps a member's session alive and tells the member when it must rejoin.
 
 use super::group::{ClassicGroup, ClassicGroupState as State};
 use super::rebalance::schedule_session;

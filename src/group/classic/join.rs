@@ -1,7 +1,6 @@
-//! JoinGroup: who is let in, under which id, and whether that unsettles the group.
+//! JoinGroup: admits a member, assigns its member id, and decides whether the group must rebalance.
 //!
-//! Session timeout bounds and the empty group id are the API's to refuse. Parked joins are answered by
-//! `rebalance.rs`.
+//! The API layer rejects invalid session timeouts and empty group ids. `rebalance.rs` responds to parked joins.
 
 use std::sync::Arc;
 

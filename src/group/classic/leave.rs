@@ -1,4 +1,4 @@
-//! LeaveGroup: members go of their own will, or an admin removes static ones by their instance id.
+//! LeaveGroup: members leave voluntarily, or an admin client removes static members by instance id.
 
 use std::sync::Arc;
 

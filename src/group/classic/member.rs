@@ -1,7 +1,6 @@
-//! One member of a classic group, as the live group knows it.
+//! One member of a live classic group.
 //!
-//! Owned by its [`super::ClassicGroup`], which alone parks and answers its requests: the group counts
-//! who waits.
+//! Only the owning [`super::ClassicGroup`] parks and completes a member's requests, because the group counts them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

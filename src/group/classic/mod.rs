@@ -1,12 +1,11 @@
 //! The classic group protocol: JoinGroup, SyncGroup, Heartbeat, LeaveGroup (KIP-62, 134, 345, 394, 814).
 //!
-//! A group goes Empty → PreparingRebalance (members join) → CompletingRebalance (the leader's assignment
-//! is awaited) → Stable, and back to PreparingRebalance when somebody comes, goes or changes. One record
-//! is written when an assignment is known, one when the last member is gone, one when a group is new.
+//! A group moves from Empty to PreparingRebalance (members join), CompletingRebalance (waiting for the leader's assignment) and Stable.
+//! It returns to PreparingRebalance when a member joins, leaves or changes. A record is written when the group is created, when an
+//! assignment is known, and when the last member leaves.
 //!
-//! As in Kafka, the state moves on when the leader's assignment *commits*; until then everybody's sync
-//! waits. Unlike Kafka, a request that can no longer be answered well (its member was removed, or
-//! asked again) is answered at once, so every request gets exactly one reply.
+//! As in Kafka, the group becomes Stable only when the leader's assignment is *committed*, and all syncs wait until then. Unlike in Kafka,
+//! an obsolete request (its member was removed or sent a newer one) is completed immediately, so every request gets exactly one response.
 
 mod describe;
 mod group;

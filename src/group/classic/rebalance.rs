@@ -1,6 +1,6 @@
-//! From one generation to the next: who is waited for, how long, and what happens when time is up.
+//! The transition between generations: which members the group waits for, for how long, and what happens on a timeout.
 //!
-//! Every change that unsettles a group ends here, in [`maybe_prepare_rebalance_or_complete_join`].
+//! Every change that may require a rebalance ends in [`maybe_prepare_rebalance_or_complete_join`].
 
 use bytes::Bytes;
 use std::collections::BTreeMap;

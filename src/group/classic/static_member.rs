@@ -1,9 +1,8 @@
-//! A static member that comes back under a new member id takes its old place (KIP-345).
+//! A static member that rejoins with a new member id replaces its previous incarnation (KIP-345).
 //!
-//! In a Stable group whose protocol stays the same that causes no rebalance: the group is only stored
-//! with the new id, and the join is answered when that record commits. From JoinGroup 9 on a leader
-//! learns so (skip_assignment, KIP-814); before, it is told the *old* leader's id, so that it does
-//! not assign.
+//! If the group is Stable and its protocol is unchanged, there is no rebalance. The group is stored with the new id, and the join completes
+//! when that record is committed. From JoinGroup version 9, a leader is told to skip the assignment (KIP-814). Older versions receive the
+//! *old* leader id instead, so that the member does not act as the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,6 @@
-//! SyncGroup: the leader brings the assignment, everybody else waits for it.
+//! SyncGroup: the leader sends the assignment, and the other members wait for it.
 //!
-//! The assignment is stored first; the group is Stable, and the waiting syncs are answered, when its
-//! record commits.
+//! The assignment is stored first. When its record is committed, the group becomes Stable and the parked syncs complete.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Why a group is being assigned anew, for `dohle explain`. Kept in memory alone: the next coordinator knows only whom it waits for.
+//! Records why a consumer group is rebalancing, for `dohle explain`. The cause is kept only in memory, so after a coordinator change only
+//! the members that the group is waiting for are known.
 
 use super::group::ConsumerGroup;
 use super::records::{ConsumerRecord, MemberMetadata, MemberState};

@@ -1,8 +1,7 @@
-//! Members of a consumer group that speak the classic protocol: what it takes to change the protocol one member at a time.
+//! Consumer group members that use the classic protocol, which lets a group migrate one member at a time.
 //!
-//! They are assigned like everybody else and learn of it in their own words: a heartbeat that says REBALANCE_IN_PROGRESS
-//! makes them join again with what they still have, and the sync brings what they are to have. The epoch is their
-//! generation.
+//! They are assigned partitions like any other member. REBALANCE_IN_PROGRESS in a heartbeat response makes them rejoin with the partitions
+//! that they still own, and SyncGroup returns their new assignment. The member epoch serves as their generation.
 
 use std::sync::Arc;
 

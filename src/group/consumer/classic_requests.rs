@@ -1,4 +1,4 @@
-//! Where the two protocols meet in a shard: classic requests to consumer groups, and groups that change from one to the other.
+//! Routes classic protocol requests to consumer groups, and converts groups between the two protocols.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The options that consumer groups are run by: the broker's, and what a group has set for itself.
+//! The options for consumer groups: broker defaults and per-group overrides.
 
 use super::draft::GroupSettings;
 use crate::config::{BrokerConfig, ConfigOverrides, MigrationPolicy};

@@ -1,4 +1,4 @@
-//! What ConsumerGroupDescribe tells of a group, and what the older requests do.
+//! ConsumerGroupDescribe, and how the older describe and list requests report a consumer group.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

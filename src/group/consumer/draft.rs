@@ -1,6 +1,6 @@
-//! A decision in the making: a copy of the group, the records that made it what it is, and what it knows of the world.
+//! A draft of a decision: a copy of the group, the records applied to it so far, and the cluster state that the decision needs.
 //!
-//! The shard takes the records and the timers over when the request is not refused; else nothing has happened.
+//! If the request succeeds, the shard takes over the draft's records and timers. Otherwise the draft is discarded without effect.
 
 use std::sync::Arc;
 

@@ -1,7 +1,6 @@
-//! A consumer group as its records rebuild it. Maps share their structure: a copy costs nothing.
+//! A consumer group as rebuilt from its records. Cloning is cheap because the maps share structure.
 //!
-//! Only [`ConsumerGroup::replay`] changes it. Who holds a partition is kept the other way round, too: the epoch of its owner
-//! by partition.
+//! Only [`ConsumerGroup::replay`] changes it. A reverse index maps each partition to the epoch of its owner.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! ConsumerGroupHeartbeat: a member comes, says what has changed, and learns what it is to have.
+//! ConsumerGroupHeartbeat: a member joins or reports changes, and receives its assignment.
 //!
-//! In this order: the member is let in or fenced, what it says is stored, the group gets a new epoch if anything has changed, a
-//! target is computed for it, and the member moves as far towards it as it can.
+//! The steps, in order: admit or fence the member, store its changes, bump the group epoch if anything changed, compute the target
+//! assignment, and move the member as close to its target as possible.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! How members go: by their own will, because nobody hears of them, or because they do not give back what they must.
+//! Removes members that leave, that time out, or that fail to revoke their partitions in time.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! One number for all that an assignment depends on (KIP-1101): another one, and the group is assigned anew.
+//! A hash of the topic metadata that an assignment depends on (KIP-1101). A change of the hash triggers a new assignment.
 //!
-//! XXH3 over each topic's id, name, partitions and racks, and over these by the names of the topics, as Kafka computes it, so
-//! a group that comes from Kafka is not assigned anew because of the move.
+//! XXH3 hashes each topic's id, name, partitions and racks, and then the topic hashes in name order. The result equals Kafka's, so
+//! migrating a group from Kafka does not cause a rebalance.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! A group with members changes its protocol while it runs, as far as `group.consumer.migration.policy` lets it.
+//! Online migration of a non-empty group between protocols, as allowed by `group.consumer.migration.policy`.
 //!
-//! The first member that speaks the new protocol makes a consumer group of a classic one; when the last one of them is gone, it
-//! is a classic group again. Everybody keeps what it has. A static member may come back by the other protocol, and so be the first or the last.
+//! A classic group is upgraded when the first member with the consumer protocol joins, and downgraded when the last such member leaves.
+//! Members keep their partitions. A static member that rejoins with the other protocol can trigger either conversion.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,15 +1,14 @@
-//! Consumer groups of KIP-848: the coordinator assigns, members only send heartbeats.
+//! Consumer groups (KIP-848): the coordinator assigns partitions, and members only send heartbeats.
 //!
-//! A change of members or topics raises the group's epoch; the target assignment is computed for it; each member goes there by
-//! itself, giving up what it must (`UnrevokedPartitions`), then waiting for what others still hold
-//! (`UnreleasedPartitions`). All of a group is hard state: a decision works on a copy into which every record goes as soon as
-//! it is decided (`draft.rs`), so each step sees what those before it did, and a refused request leaves nothing.
+//! A change of members or topics bumps the group epoch, and a target assignment is computed for that epoch. Each member converges on its
+//! own: it first revokes partitions (`UnrevokedPartitions`), then waits for those that others still own (`UnreleasedPartitions`).
 //!
-//! Members may speak the classic protocol (`classic_member.rs`), so that a group can change from one to the other while it runs
-//! (`migration.rs`).
+//! The whole group is hard state. A decision works on a copy and applies each record immediately (`draft.rs`), so every step sees the
+//! effect of earlier steps and a rejected request changes nothing. Members may use the classic protocol (`classic_member.rs`), which allows
+//! online migration (`migration.rs`).
 //!
-//! Invariants: a partition has one owner, and a new one only after the old one has given it back or is gone; epochs of a group
-//! and of a member never go back; a member that is fenced is out before its partitions are.
+//! Invariants: a partition has one owner, and gets a new one only after the old owner has revoked it or left; group and member epochs never
+//! decrease; a fenced member is removed before its partitions are reassigned.
 
 pub(super) mod cause;
 mod classic_member;

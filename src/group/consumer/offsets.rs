@@ -1,10 +1,10 @@
-//! Who may commit offsets to a consumer group, and read them.
+//! Validates offset commits and fetches for a consumer group.
 //!
-//! A member commits in its epoch, or in an earlier one for partitions that it had by then (KIP-1251): what was on its way
-//! while the group changed is not lost. Nobody else does while the group has members.
+//! A member commits with its current epoch, or with an earlier epoch for partitions that it already owned then (KIP-1251), so a commit in
+//! flight during a rebalance is not lost. Non-members cannot commit while the group has members.
 //!
-//! Members of the classic protocol go by names. When a topic is deleted and made again, they read the new one where they read the old one,
-//! until they hear that its partitions are given out anew. What they commit there by then would overwrite what the new owner has committed.
+//! Classic members identify topics by name. If a topic is deleted and recreated, they keep reading the same partitions of the new topic
+//! until they learn of the new assignment. Such commits are rejected, because they would overwrite the new owner's offsets.
 
 use super::Cluster;
 use super::group::{ConsumerGroup, Member};

@@ -1,8 +1,8 @@
-//! Reads a regular expression as RE2/J does, by which Apache Kafka looks up topics, and writes it as the `regex` crate takes it.
+//! Translates a regular expression from RE2/J, which Apache Kafka uses to match topics, to the syntax of the `regex` crate.
 //!
-//! The two differ in what they refuse and in what some of it means. What is matched are names of topics, so every class of characters
-//! is cut to those that a name can have: none takes more memory than it looks. Whether repetitions are greedy, and what `^` and `$` are
-//! within lines, makes no difference to whether a whole name matches.
+//! The two differ in what they reject and in the meaning of some constructs. Only topic names are matched, so every character class is
+//! reduced to the characters that are legal in a name, which keeps the compiled classes small. Greediness and multi-line anchors do not
+//! affect whether a whole name matches.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;

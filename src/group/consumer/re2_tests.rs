@@ -1,7 +1,7 @@
-//! Expressions held to what RE2/J makes of them.
+//! Compares the translation with the behavior of RE2/J.
 //!
-//! `re2_table.tsv` was recorded from RE2/J 1.8, which Apache Kafka 4.4.0 uses. Its first line has names; each other one an expression, and
-//! the names that it matches as a whole, or why it is refused. Most expressions were put together by chance.
+//! `re2_table.tsv` was recorded from RE2/J 1.8, which Apache Kafka 4.4.0 uses. Its first line lists topic names. Every other line has an
+//! expression and either the names that it fully matches or the reason it is rejected. Most expressions were generated randomly.
 
 use regex::bytes::RegexBuilder;
 

@@ -1,7 +1,7 @@
-//! Brings one member closer to its target: first it gives back, then it gets what is free.
+//! Moves one member toward its target assignment: first it revokes partitions, then it receives those that are free.
 //!
-//! It stays in its epoch until it has given back what is not its own any more; then it is in the target's epoch, has all of
-//! the target that nobody else holds, and waits for the rest.
+//! The member stays in its epoch until it has revoked every partition that it lost. It then moves to the target epoch, receives the target
+//! partitions that no other member owns, and waits for the rest.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

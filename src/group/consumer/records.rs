@@ -1,7 +1,7 @@
-//! The records that consumer groups of KIP-848 live in, byte for byte Kafka's, by the version of their key.
+//! The records of consumer groups (KIP-848), byte-compatible with Kafka's.
 //!
-//! 3 the group's epoch, 5 a member, 6 and 7 the target assignment, 8 what a member has, 16 what a regular expression has
-//! matched. Of 4, which brokers before 4.1 wrote, only that there is one counts: its tombstone is written, no value.
+//! By key version: 3 the group epoch, 5 a member, 6 and 7 the target assignment, 8 a member's current assignment, 16 the topics that a
+//! regular expression matched. Brokers before 4.1 also wrote key version 4. Only its presence is tracked, so that its tombstone is written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! Subscriptions by regular expression: which topics one stands for, looked up by the coordinator.
+//! Resolves regular expression subscriptions to topics, on the coordinator.
 //!
-//! The syntax is that of RE2/J (`re2.rs`). An expression has to match the whole name. Kafka looks them up on another thread and
-//! throttled; here the answer is in the heartbeat that asks, and new topics are in the next one.
+//! The syntax is RE2/J's (`re2.rs`), and an expression must match the whole name. Kafka resolves expressions on another thread, with
+//! throttling. dohle resolves them within the heartbeat, and picks up new topics in the next one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The part of a shard that looks after consumer groups: requests and deadlines in, drafts out into records.
+//! The consumer group part of a shard: turns requests and expired timers into drafts, and drafts into records.
 
 use std::sync::Arc;
 

@@ -1,9 +1,10 @@
-//! The target assignment: what everybody is to have in the group's epoch, computed by the assignor most members want.
+//! Computes the target assignment for the group epoch, with the assignor that most members prefer.
 //!
-//! Whoever is heard of first after a change has it computed, in either protocol: members of a classic group have a leader that looks out for new
-//! partitions, and here none of them is told that it leads.
+//! The first request after a change triggers the computation, in either protocol. In a classic group the leader would watch for new
+//! partitions, but a consumer group makes none of its classic members the leader.
 //!
-//! Not more often than `group.consumer.assignment.interval.ms` (KIP-1263): those who come together are assigned together.
+//! An assignment is computed at most once per `group.consumer.assignment.interval.ms` (KIP-1263), so members that join together are
+//! assigned together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

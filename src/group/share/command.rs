@@ -1,7 +1,7 @@
-//! What may be asked of the coordinator about share groups, and what it answers.
+//! The group coordinator's commands and replies for share groups.
 //!
-//! Where records of a share group are kept is for the share coordinator, which may be another broker: what it is to do stands in the answers, and
-//! whoever asked tells what came of it.
+//! Delivery state belongs to the share coordinator, which may be on another broker. A reply lists the work for the share coordinator, and
+//! the caller reports the result back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

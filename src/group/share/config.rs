@@ -1,4 +1,4 @@
-//! The options that share groups are run by: the broker's, and what a group has set for itself.
+//! The options for share groups: broker defaults and per-group overrides.
 
 use super::partition::Limits;
 use crate::config::{BrokerConfig, ConfigOverrides, GroupConfig};

@@ -1,4 +1,4 @@
-//! A share group as its records rebuild it. Maps share their structure: a copy costs nothing.
+//! A share group as rebuilt from its records. Cloning is cheap because the maps share structure.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

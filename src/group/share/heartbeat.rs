@@ -1,7 +1,7 @@
-//! ShareGroupHeartbeat: a member comes, says what it is subscribed to, and learns which partitions it is to read.
+//! ShareGroupHeartbeat: a member joins, reports its subscription, and receives its partitions.
 //!
-//! Nobody has to give a partition back before the next one gets it: a member is in the target's epoch as soon as it is heard. Only partitions are given
-//! out in which the share coordinator has the group's state; where it has none yet, the answer says that it is to be made.
+//! Partitions need not be revoked before they are reassigned, so a member reaches the target epoch with its next heartbeat. A partition is
+//! assigned only after the share coordinator has initialized its state. The reply lists the partitions that still need initialization.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! Share groups (KIP-932): members share the records of partitions, one by one, instead of the partitions.
+//! Share groups (KIP-932): members share the individual records of a partition instead of owning the partition.
 //!
-//! Three machines make one. The group's coordinator knows its members and which partitions each reads ([`heartbeat`], in `__consumer_offsets`). The leader of
-//! each partition knows who has which record ([`partition`]). What became of records is stored by the share coordinator ([`coordinator`], in
-//! `__share_group_state`), so that the next leader goes on from there.
+//! Three state machines cooperate. The group coordinator tracks members and their partitions ([`heartbeat`], in `__consumer_offsets`). Each
+//! partition's leader tracks which member holds which record ([`partition`]). The share coordinator stores the delivery state
+//! ([`coordinator`], in `__share_group_state`), so that a new leader can resume from it.
 
 pub mod command;
 mod config;

@@ -1,7 +1,7 @@
-//! Where a share group reads: what may be set anew or forgotten while nobody is in it.
+//! Resets or deletes the offsets of an empty share group.
 //!
-//! Here is only known in which partitions the share coordinator has something of the group. A change is noted down before it is asked for it, so that
-//! what an end of this broker interrupts is taken up again.
+//! The group coordinator knows only for which partitions the share coordinator has state. It records a change before requesting it from
+//! the share coordinator, so that the change is resumed if this broker stops.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

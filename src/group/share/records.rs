@@ -1,7 +1,7 @@
-//! The records that share groups live in, byte for byte Kafka's, by the version of their key.
+//! The records of share groups, byte-compatible with Kafka's.
 //!
-//! 10 a member, 11 the group's epoch, 12 and 13 the target assignment, 14 what a member has, 15 in which partitions the group's state is being made,
-//! is there, or is being deleted.
+//! By key version: 10 a member, 11 the group epoch, 12 and 13 the target assignment, 14 a member's current assignment, 15 the partitions
+//! whose state is being initialized, is initialized, or is being deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

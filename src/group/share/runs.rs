@@ -1,4 +1,4 @@
-//! Something for each of many offsets, kept as runs: neighbours that are alike are one entry, however many they are.
+//! A run-length encoded map from offsets to values: adjacent offsets with equal values share one entry.
 
 use std::collections::BTreeMap;
 

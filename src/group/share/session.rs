@@ -1,11 +1,11 @@
-//! Share sessions: which partitions a member reads at this broker, so that it need not say so each time (KIP-932).
+//! Share sessions (KIP-932): the partitions that a member reads from this broker, so that requests need not repeat them.
 //!
-//! Owned by the node, under a lock. A member has one session at most, which ends with the connection that it was begun on. Each request has the next epoch:
-//! 0 begins a session, -1 ends it.
+//! The node owns them, under a lock. A member has at most one session, which ends when the connection that opened it closes. Each request
+//! carries the next epoch: 0 opens a session and -1 closes it.
 //!
-//! A partition may be listed only to carry what the member says of its records. That is no wish to read it: taken for one, records would be given to
-//! a member that drops them, again and again. The wire does not tell the two apart, so a partition that is new to the session and comes with
-//! acknowledgements is in doubt, and for somebody else to decide.
+//! A request may list a partition only to acknowledge records. Treating that as a fetch would repeatedly deliver records to a member that
+//! discards them. The protocol does not distinguish the two cases, so a partition that is new to the session and comes with
+//! acknowledgements is marked as ambiguous and left for the caller to resolve.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The part of a shard of the group coordinator that looks after share groups: requests and deadlines in, drafts out into records.
+//! The share group part of a group coordinator shard: turns requests and expired timers into drafts, and drafts into records.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! The sticky assignor: every member gets as many active tasks as the others, give or take one, and as few tasks move as that allows.
+//! The sticky task assignor: members' active task counts differ by at most one, with as few moves as that allows.
 //!
-//! A task goes to who had it, else to who has a copy of its state, else to who has least. One with state stays where it is until its next owner has
-//! warmed it up; that takes members that tell their progress. Standby tasks go to other processes, with other tags where there are such.
+//! A task goes to its previous owner, otherwise to a member with a copy of its state, otherwise to the least loaded member. A stateful task
+//! stays with its owner until the next owner has warmed up, which requires members that report their progress. Standby tasks go to other
+//! processes, preferably with different tags.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

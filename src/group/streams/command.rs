@@ -1,4 +1,4 @@
-//! What may be asked about streams groups, and what is answered.
+//! The group coordinator's commands and replies for streams groups.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

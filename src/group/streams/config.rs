@@ -1,4 +1,4 @@
-//! The options that streams groups are run by: the broker's, and what a group has set for itself.
+//! The options for streams groups: broker defaults and per-group overrides.
 
 use std::str::FromStr;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! An application's topology with all its nodes, for people to look at (KIP-1331). Nothing is decided by it.
+//! The full description of an application's topology (KIP-1331). It is only displayed and affects no decision.
 //!
-//! It is not stored: a coordinator that has none asks a member for it.
+//! It is not stored: a coordinator without one requests it from a member.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! Which process has the state of which partitions, so that each can send an interactive query on to the right one.
+//! Maps each process's endpoint to the partitions whose state it holds, so that processes can route interactive queries.
 //!
-//! The threads of a process share an endpoint, and are told of as one.
+//! The threads of a process share an endpoint and are reported as one entry.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A streams group as its records rebuild it. Maps share their structure: a copy costs nothing.
+//! A streams group as rebuilt from its records. Cloning is cheap because the maps share structure.
 
 use std::sync::Arc;
 

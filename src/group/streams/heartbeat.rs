@@ -1,7 +1,7 @@
-//! StreamsGroupHeartbeat: a member comes, says what has changed, and learns which tasks it is to have.
+//! StreamsGroupHeartbeat: a member joins or reports changes, and receives its tasks.
 //!
-//! In this order: the member is let in or fenced, and what it says is stored. The topology is held against the topics. The group gets a new epoch if
-//! anything has changed, a target is computed for it, and the member moves as far towards it as it can.
+//! The steps, in order: admit or fence the member, store its changes, check the topology against the topics, bump the group epoch if
+//! anything changed, compute the target assignment, and move the member as close to its target as possible.
 
 use std::sync::Arc;
 

@@ -1,11 +1,11 @@
-//! Streams groups (KIP-1071): the coordinator knows the topology of a Kafka Streams application, and assigns its tasks.
+//! Streams groups (KIP-1071): the coordinator knows the topology of a Kafka Streams application and assigns its tasks.
 //!
-//! The first member brings the topology (`topology.rs`). The topics of the cluster say how many tasks it has, and which internal topics it lacks
-//! (`plan.rs`). From there on it goes as in a consumer group: a change raises the group's epoch, a target is computed for it (`target.rs`,
-//! `assignor.rs`), and each member goes there by itself (`reconcile.rs`). A decision works on a copy of the group (`draft.rs`).
+//! The first member sends the topology (`topology.rs`). The cluster's topics determine the number of tasks and the missing internal topics
+//! (`plan.rs`). The rest works as in a consumer group: a change bumps the group epoch, a target assignment is computed (`target.rs`,
+//! `assignor.rs`), and each member converges on its own (`reconcile.rs`). A decision works on a copy of the group (`draft.rs`).
 //!
-//! Invariants: a task is active at one member, and at the next only after that one has given it back or is gone. No process has a task twice, in
-//! whichever roles: they would share a folder.
+//! Invariants: a task is active on one member, and moves only after that member has revoked it or left. No process holds a task twice, in
+//! any combination of roles, because the copies would share a state directory.
 
 mod assignor;
 pub mod command;

@@ -1,7 +1,7 @@
-//! Who may commit offsets to a streams group, and read them.
+//! Validates offset commits and fetches for a streams group.
 //!
-//! A member commits in its epoch, or in an earlier one for tasks that it had by then: a transaction that was on its way while the group changed is not
-//! lost. Nobody else does while the group has members.
+//! A member commits with its current epoch, or with an earlier epoch for tasks that it already owned then, so a transaction in flight
+//! during a rebalance is not lost. Non-members cannot commit while the group has members.
 
 use super::group::{Member, StreamsGroup};
 use super::task::{Role, Task};

@@ -1,7 +1,8 @@
-//! What a topology comes to with the topics that there are: how many partitions its internal topics need, and how many tasks it has.
+//! Resolves a topology against the existing topics: the partition counts of its internal topics, and its number of tasks.
 //!
-//! A repartition topic gets the partitions of the largest topic that its writer reads, unless the application names a number or joins it with another
-//! topic. A changelog gets a partition for each task. Topics that are there are never changed: a group whose topics do not fit says so, and has no tasks.
+//! A repartition topic gets the partition count of its writer's largest input, unless the application sets a count or co-partitions it
+//! with another topic. A changelog topic gets one partition per task. Existing topics are never changed: if they do not match, the group
+//! reports a status and has no tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Brings one member closer to its target: first it gives back, then it gets what nobody stands in the way of.
+//! Moves one member toward its target assignment: first it revokes tasks, then it receives those that no other member blocks.
 
 use std::sync::Arc;
 

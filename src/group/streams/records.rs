@@ -1,7 +1,7 @@
-//! The records that streams groups live in, byte for byte Kafka's, by the version of their key.
+//! The records of streams groups, byte-compatible with Kafka's.
 //!
-//! 17 the group's epoch, 19 a member, 20 and 21 the target assignment, 22 what a member has, 23 the topology. No Kafka writes 18, or a regular
-//! expression into a topology.
+//! By key version: 17 the group epoch, 19 a member, 20 and 21 the target assignment, 22 a member's current assignment, 23 the topology.
+//! No Kafka release writes key version 18, or a topology with a regular expression.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

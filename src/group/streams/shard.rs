@@ -1,6 +1,6 @@
-//! The part of a shard of the group coordinator that looks after streams groups: requests and deadlines in, drafts out into records.
+//! The streams group part of a group coordinator shard: turns requests and expired timers into drafts, and drafts into records.
 //!
-//! A group without members changes between the classic protocol and this one with whoever comes first, and keeps its offsets.
+//! An empty group switches between the classic and streams protocols to match the first member that joins, and keeps its offsets.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Who is to have which tasks in the group's epoch: when that is computed, from what, and what is stored of it.
+//! The target task assignment for the group epoch: when it is computed, from which inputs, and which records store it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

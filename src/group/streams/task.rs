@@ -1,4 +1,4 @@
-//! Tasks, and the roles in which members have them.
+//! Tasks, and the roles in which a member can hold them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

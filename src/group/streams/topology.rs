@@ -1,4 +1,4 @@
-//! What the coordinator knows of an application's topology: which topics each part reads and writes.
+//! The coordinator's view of an application's topology: the topics that each subtopology reads and writes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

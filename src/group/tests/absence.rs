@@ -1,4 +1,4 @@
-//! What a shard makes of changes that happened while nobody coordinated its groups, and what it forgets.
+//! How a shard handles changes that happened while its groups had no coordinator, and which state it drops.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The commands and events of consumer groups in transcripts: partitions are `topic-0`, topics are known by their names.
+//! Transcript syntax for consumer groups. Partitions are written as `topic-0`, and topics by name.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! Consumers that come, go, die and lose answers at random: nobody ever reads what another one reads.
+//! Consumers join, leave, crash and lose responses at random. No two may ever own the same partition.
 //!
-//! The clients behave as real ones: they give up what is no longer theirs as soon as they are told, say so with their next
-//! heartbeat, and begin anew when they are fenced. Checked after every step: what living clients have is theirs alone,
-//! and they may commit it. In the end everything has an owner.
+//! The clients behave like real ones: they revoke partitions as soon as they are told to, report that in the next heartbeat, and rejoin when
+//! fenced. After every step, each live client must own its partitions exclusively and be able to commit them. At the end, every partition
+//! must have an owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,6 @@
-//! Drives a shard as its runtime does: appends to a log of encoded records, replays, lets replies go.
+//! Drives a shard as the runtime does: appends encoded records to a log, replays them and releases replies.
 //!
-//! Checked after every step: groups are consistent, a token is answered at most once, and the hard state
-//! is what the log rebuilds.
+//! Checked after every step: groups are consistent, each token gets at most one reply, and replaying the log yields the hard state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The shard under test: by transcripts that read like the protocol, and by random groups.
+//! Tests of the shard: protocol transcripts and randomized groups.
 
 mod absence;
 mod consumer;

@@ -1,8 +1,8 @@
-//! Groups left to chance: clients that join, die, come back, commit and are removed at any time, over a
-//! log that fails now and then and a partition that moves.
+//! Randomized classic groups: clients join, crash, return, commit and are removed at any time, while appends sometimes fail and the
+//! coordinator moves.
 //!
-//! The clients follow the protocol as real ones do, so that groups do get Stable. Checked on every step: see
-//! the harness. At the end, everybody stops and time passes: no request may be left waiting.
+//! The clients follow the protocol like real ones, so groups do become Stable. The harness checks every step. At the end, all clients stop
+//! and time advances: no request may remain parked.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

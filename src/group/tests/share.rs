@@ -1,4 +1,4 @@
-//! The commands and events of share groups in transcripts.
+//! Transcript syntax for share groups.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,7 +1,8 @@
-//! The commands and events of streams groups in transcripts.
+//! Transcript syntax for streams groups.
 //!
-//! A topology is `0:in:>over;1:<over:+log`: each subtopology with its id, a source topic, `>` a repartition topic that it writes, `<` one that it reads
-//! (`/3` with so many partitions), `+` a changelog, and `!` where all it reads is joined. A task is `0_1`, after `a`, `s` or `w` for its role.
+//! A topology looks like `0:in:>over;1:<over:+log`. Each subtopology has an id and source topics. `>` marks a repartition topic that it
+//! writes, `<` one that it reads (`/3` sets the partition count), `+` a changelog, and `!` that all its inputs are co-partitioned.
+//! A task is written `0_1`, prefixed with `a`, `s` or `w` for its role.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! Threads of a Streams application that come, go, die and lose answers at random, while coordinators change and appends fail: a task has one owner.
+//! Streams threads join, leave, crash and lose responses at random, while coordinators change and appends fail.
 //!
-//! The clients behave as real ones: they say what they have only when that has changed or an answer was lost, take their time to give tasks up, and
-//! begin anew when they are fenced. Checked after every step: no task is active at two of them, no process has one twice, and each may commit for its
-//! own tasks and for no others. In the end every task has an owner and its standby.
+//! The clients behave like real ones: they report their tasks only after a change or a lost response, take time to revoke tasks, and rejoin
+//! when fenced. Checked after every step: no task is active on two members, no process holds a task twice, and each member can commit for
+//! its own tasks only. At the end, every task must have an owner and its standby.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

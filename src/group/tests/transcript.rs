@@ -1,7 +1,7 @@
-//! Plays the files in `transcripts/`: lines after `>` are commands, the lines below them what came of it.
+//! Runs the files in `transcripts/`. A line starting with `>` is a command, and the lines below it are the expected output.
 //!
-//! With `UPDATE_TRANSCRIPTS=1` the files are rewritten with what really came; read the difference.
-//! `#N` is the N-th request, `log` a record appended; member ids end in `~N` when request N made them.
+//! `UPDATE_TRANSCRIPTS=1` rewrites the files with the actual output; review the diff.
+//! `#N` is the N-th request and `log` is an appended record. A member id ends in `~N` if request N created it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,8 +1,7 @@
-//! One cleaning of one log: the map of its dirty part, then group by group a copy without what is superseded.
+//! One compaction of one log: builds the offset map of the dirty section, then copies each group of segments without superseded records.
 //!
-//! Runs without the log's lock, over files that nobody writes to any more. The host paces it, stops it, and swaps
-//! copies in. Every batch's CRC is checked before anything is decided by it: what is damaged ends the cleaning, and
-//! is not given a new CRC.
+//! It runs without the log's lock, on files that are no longer written. The caller throttles it, cancels it and swaps the copies in. Each
+//! batch's CRC is verified before use, so a corrupt batch fails the compaction instead of getting a new CRC.
 
 use std::io::{self, IoSlice};
 use std::ops::ControlFlow;

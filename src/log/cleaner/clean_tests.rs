@@ -1,4 +1,4 @@
-//! Whole cleanings of small logs.
+//! Complete compactions of small logs.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! A cleaning cut off by a crash at every step it takes, whatever luck does with the unsynced.
+//! Crashes a compaction at every step, with every outcome for unflushed writes.
 //!
-//! What is recovered is the log as it was before a swap, or as it is after it, to the byte; the indexes fit; a
-//! second recovery changes nothing; nothing is left lying.
+//! The recovered log must be byte-identical to the log before or after a swap, its indexes must match, a second recovery must change
+//! nothing, and no temporary files may remain.
 
 use std::cell::RefCell;
 use std::path::Path;

@@ -1,12 +1,12 @@
-//! What compaction keeps of one batch: bytes in, bytes out.
+//! Filters one batch during compaction. Pure: bytes in, bytes out.
 //!
-//! Behaviour is Kafka's `Cleaner` over `MemoryRecords.filterTo`. A record stays when no later one has its key; one
-//! without a value (a tombstone), or the marker of a transaction without data, stays until the batch's delete
-//! horizon, which the first cleaning that meets it writes into the batch (KIP-534: a bit of the attributes, the time
-//! in place of the base timestamp). The last batch of a producer, and one that ends at the high watermark, stay if
-//! only as an empty head: sequence numbers and the log's end hang on them. Whatever stays keeps its offset, and the
-//! batch its first and last offset, sequence, codec and timestamp type; records are copied byte for byte.
-//! Pure: no files, no clock.
+//! The behavior follows Kafka's `Cleaner` and `MemoryRecords.filterTo`. A record is kept if no later record has its key. Tombstones, and
+//! markers of transactions with no remaining data, are kept until the batch's delete horizon. The first compaction to see them writes the
+//! horizon into the batch (KIP-534: an attribute bit, with the time in place of the base timestamp).
+//!
+//! A producer's last batch and a batch that ends at the high watermark are kept, if only as an empty header, because sequence numbers and
+//! the log end depend on them. Kept records are copied byte for byte and keep their offsets. The batch keeps its first and last offset,
+//! sequence, codec and timestamp type.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! What stays of a batch, case by case.
+//! What compaction keeps of a batch, case by case.
 
 use super::*;
 use crate::protocol::record_batch::{BatchBuilder, Batches, Header, Records};

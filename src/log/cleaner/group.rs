@@ -1,7 +1,7 @@
-//! Which segments of a log are cleaned together into one, so that what cleaning leaves does not stay scattered.
+//! Groups the segments that compaction merges into one, so that it does not leave many small segments.
 //!
-//! Kafka's rule: neighbours, as long as their files together are not larger than one segment may be, their indexes
-//! neither, and the offsets fit behind one base.
+//! As in Kafka, adjacent segments are grouped as long as their combined data and indexes fit in one segment and their offsets can be
+//! expressed relative to one base offset.
 
 use std::ops::Range;
 

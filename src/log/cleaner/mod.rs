@@ -1,13 +1,11 @@
-//! Compaction (`cleanup.policy=compact`): of every key the last record stays, in its place.
+//! Log compaction (`cleanup.policy=compact`): keeps the last record for each key, at its original offset.
 //!
-//! A cleaning reads the dirty part of a log into an `offset_map` (key to last offset), then copies all segments
-//! below its end without what has been superseded (`filter`, `transactions`), a few together into one (`group`), and
-//! swaps each copy in (`swap`). What is cleaned when is decided in `select`, who may touch a log meanwhile in
-//! `state`; the threads are the runtime's.
+//! A compaction reads the dirty section of a log into an `offset_map` (key to last offset). It then copies all segments below the end of
+//! that section without superseded records (`filter`, `transactions`), merges small segments (`group`), and swaps each copy in (`swap`).
+//! `select` chooses the logs, and `state` coordinates with other operations on a log. The runtime owns the threads.
 //!
-//! Invariants: offsets, timestamps and the order of what stays do not change; the active segment, and whatever is
-//! not stable or not on disk, is not touched; the last batch of a producer stays, if only as an empty one; after a
-//! crash each swap has happened or has not.
+//! Invariants: kept records retain their offsets, timestamps and order; the active segment and unstable or unflushed data are untouched;
+//! a producer's last batch is kept, even if empty; each swap is atomic across a crash.
 
 mod clean;
 #[cfg(test)]

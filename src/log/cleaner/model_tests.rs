@@ -1,7 +1,7 @@
-//! Cleaning against a model of it: a list of batches of records, cleaned by a map of everything.
+//! Compares compaction with a model: a list of batches, compacted with a map of all keys.
 //!
-//! The model follows Kafka's rules in the plainest way there is. Whatever is done to a log, a reader sees what the
-//! model says, at every offset, hole or not.
+//! The model is the simplest possible implementation of Kafka's rules. After any sequence of operations, a read at any offset, including
+//! gaps, must match the model.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;

@@ -1,12 +1,12 @@
-//! The last offset of each key of a log's dirty part, in memory of a fixed size.
+//! A fixed-size map from each key in the dirty section of a log to its last offset.
 //!
-//! A key is kept as a keyed 128-bit hash (SipHash-1-3, a secret of its own for each map): two keys that share one
-//! would cost the older its record, and with 128 bits nobody meets such a pair by chance or, without the secret, on
-//! purpose. 24 bytes a slot, as Kafka's, so that `log.cleaner.dedupe.buffer.size` means the same.
+//! Keys are stored as keyed 128-bit hashes (SipHash-1-3, with a separate secret per map). A collision would delete the older key's record,
+//! but at 128 bits it does not occur by chance and cannot be constructed without the secret. A slot has 24 bytes, as in Kafka, so
+//! `log.cleaner.dedupe.buffer.size` has the same meaning.
 //!
-//! The table is one array sorted by hash, with gaps: a slot's home is its hash scaled to the array, what is taken
-//! moves its neighbours up. So a look-up is one jump and a short walk through memory in a row, and one that finds
-//! nothing (most of them, in a log that was cleaned before) ends at the first larger hash.
+//! The table is one array with gaps, sorted by hash. An entry's home slot is its hash scaled to the array, and an insertion shifts its
+//! neighbors up. A lookup is one jump and a short sequential scan. A miss, the common case in an already compacted log, stops at the first
+//! larger hash.
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::hash::Hasher;

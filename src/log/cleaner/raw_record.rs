@@ -1,6 +1,6 @@
-//! A record as bytes, with the few fields that compaction looks at.
+//! An encoded record, with only the fields that compaction needs.
 //!
-//! Headers and values are not decoded: what stays is copied byte for byte, repeated header keys and all.
+//! Headers and values are not decoded. Kept records are copied byte for byte, including duplicate header keys.
 
 use crate::protocol::record_batch::BatchError;
 use crate::protocol::varint;

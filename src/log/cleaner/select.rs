@@ -1,10 +1,8 @@
-//! Which logs are worth cleaning, how far, and which of them first.
+//! Chooses which logs to compact, up to which offset, and in which order. Pure.
 //!
-//! Behaviour is Kafka's `LogCleanerManager`. Whole segments are cleaned, never the active one; up to the last stable
-//! offset, to what is on disk, and to the first segment with records younger than `min.compaction.lag.ms`. A log is
-//! cleaned when the dirty part is more than `min.cleanable.dirty.ratio` of what could be clean then, or when
-//! something in it is older than `max.compaction.lag.ms`; the dirtiest first.
-//! Pure: sizes and offsets in, a choice out.
+//! The behavior follows Kafka's `LogCleanerManager`. Only whole, inactive segments are compacted, up to the last stable offset, the flushed
+//! offset, or the first segment with records younger than `min.compaction.lag.ms`, whichever comes first. A log qualifies if its dirty ratio
+//! exceeds `min.cleanable.dirty.ratio` or it has dirty records older than `max.compaction.lag.ms`. The dirtiest log goes first.
 
 use crate::types::{Offset, TimestampMs};
 

@@ -1,7 +1,7 @@
-//! What a log knows of its own compaction: up to where it was cleaned, and whether somebody is at it.
+//! A log's compaction state: the offset up to which it is clean, and whether a compaction is running.
 //!
-//! One cleaning at a time, and no retention meanwhile. Truncation, deletion and a change of directory do not wait:
-//! they end the cleaning, which finds out before its next buffer, or at the latest when it wants to swap.
+//! Only one compaction runs at a time, and retention is paused meanwhile. Truncation, deletion and a move to another directory do not wait.
+//! They cancel the compaction, which notices before its next buffer or, at the latest, before the swap.
 
 use std::collections::HashMap;
 use std::io;

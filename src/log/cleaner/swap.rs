@@ -1,12 +1,12 @@
-//! Puts a cleaned segment in the place of those it was made of, so that a crash leaves the one or the others.
+//! Replaces segments with their compacted copy, so that a crash leaves either the originals or the copy.
 //!
-//! Kafka's names. The copy is written and synced as `.cleaned`; then, under the log's lock, every file of it becomes
-//! `.swap` (the `.log` last: from there on the swap has happened), the old files become `.deleted`, and the suffix is
-//! dropped, from the `.log` first. A copy of several segments has a file more, `.replaces`: where the last of
-//! them ended, which Kafka has to guess from what is left in the copy. Kafka does not mind the file.
+//! The file names are Kafka's. The copy is written and flushed as `.cleaned`. Then, under the log's lock, its files are renamed to `.swap`
+//! (the `.log` file last, which commits the swap), the old files are renamed to `.deleted`, and the `.swap` suffix is removed, from the
+//! `.log` file first. A copy of several segments also has a `.replaces` file with the end offset of the last original. Kafka infers that
+//! offset from the copy's content and ignores the file.
 //!
-//! Leans on a file system that keeps the order of changes to a directory's names, as journaling ones do. When the
-//! log is opened, `recover` undoes a swap of which a `.cleaned` file is left, and completes every other.
+//! This relies on the file system preserving the order of directory operations, as journaling file systems do. When the log is opened,
+//! `recover` rolls back a swap that still has a `.cleaned` file and completes any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};

@@ -1,4 +1,4 @@
-//! Names in a directory, before and after it was opened.
+//! The files in a partition directory before and after swap recovery.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,6 @@
-//! `log.cleaner.io.max.bytes.per.second`: how long a cleaner must pause so that reads and writes together stay
-//! below a rate on average.
+//! `log.cleaner.io.max.bytes.per.second`: computes how long the cleaner must pause to keep its combined read and write rate below the limit.
 //!
-//! Pure: the caller brings the time and does the waiting. Kafka's rule: looked at a few times a second, and a rate
-//! is an average since the last look.
+//! Pure: the caller supplies the time and sleeps. As in Kafka, the rate is checked a few times a second and averaged since the last check.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
-//! Which transactional batches a cleaning meets are aborted, and when a transaction's marker is of no use any more.
+//! Tracks, during compaction, which transactional batches are aborted and which transaction markers are obsolete.
 //!
-//! Behaviour is Kafka's `CleanedTransactionMetadata`: aborted data goes at once. A marker is of no use when no batch
-//! of its transaction was met before it, which is so once an earlier cleaning has removed them all; it goes a delete
-//! horizon later. An aborted transaction of which batches are still in the segments keeps its index entry.
-//! Pure: batches are shown to it in the order of the log.
+//! The behavior follows Kafka's `CleanedTransactionMetadata`. Aborted data is removed immediately. A marker is obsolete if no batch of its
+//! transaction precedes it, which happens once an earlier compaction has removed them all. It is deleted after the delete horizon. An aborted
+//! transaction keeps its index entry while any of its batches remain. Pure: the caller passes batches in log order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

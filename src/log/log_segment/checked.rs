@@ -1,6 +1,6 @@
-//! The parts of a segment that depend on its blocks: walking over verified batches, truncating, and rebuilding indexes around damage.
+//! The segment operations that depend on checksum blocks: iterating over verified batches, truncating, and rebuilding indexes around damage.
 //!
-//! Everything here runs under the partition's lock or before the log is shared, so findings take effect at once.
+//! Everything here runs under the partition's lock or before the log is shared, so detected damage takes effect immediately.
 
 use std::io;
 use std::ops::Range;

@@ -1,13 +1,11 @@
-//! The four offset checkpoints of a log directory, and how a line in them is tied to the log that it is of.
+//! The four offset checkpoints of a log directory, and how each entry is matched to the right log.
 //!
-//! Kafka's files go by a topic's name, and a name can be used again: for another topic, or for a replica of the same one that
-//! has been elsewhere meanwhile. So the checkpoints of a directory are numbered, all kinds by one count, and a log
-//! remembers (`partition.metadata`) how far the count was when it was made or begun anew: what an earlier checkpoint says under its name
-//! is not of it. Nothing has to be written when a log goes. The number is taken before anything is gathered, so that a log
-//! which comes while others are gathered does not believe what was there before it.
+//! Kafka's checkpoints identify partitions by name, but a name can be reused by another topic or by a replica that left and came back. So all
+//! checkpoints in a directory are numbered from one counter, and a log stores the counter's value at its creation or reset in
+//! `partition.metadata`. Entries in earlier checkpoints do not apply to it, so deleting a log needs no checkpoint write. The number is taken
+//! before the offsets are collected, so a log created during collection does not inherit its predecessor's entry.
 //!
-//! A checkpoint without a number is one of Kafka's, or of an earlier release, which knew what it had: it is believed. The
-//! start gives numbers to those that it finds.
+//! A checkpoint without a number was written by Kafka or an earlier release, which kept it accurate. It is trusted, and numbered at startup.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,16 +1,16 @@
-//! Cutting a replica: what its leader does not have goes, or all of it, and it begins at another offset.
+//! Truncates a replica to match its leader, or resets it to start empty at another offset.
 //!
-//! In this order:
+//! The steps, in order:
 //!
-//! 1. Under the log's lock its files are cut (`PartitionLog::cut_to`), or begun anew with a new life, whose earlier checkpoints do not
-//!    count (`begin_anew_at`). From here on nothing may be appended to it.
-//! 2. The cut files of all logs that were cut together are synced: they have all that is left of them.
-//! 3. What the journal has of them is voided, with one sync.
-//! 4. The checkpoints that say more than is left are written anew.
-//! 5. Batches may be appended again.
+//! 1. Under the log's lock, truncate its files (`PartitionLog::cut_to`), or reset the log so that earlier checkpoints no longer apply
+//!    (`begin_anew_at`). Appends are blocked from here on.
+//! 2. Sync the files of all logs that were truncated together, so that they contain all remaining records.
+//! 3. Void their journal entries, with one sync.
+//! 4. Rewrite the checkpoints that point beyond the new end.
+//! 5. Allow appends again.
 //!
-//! A crash before the third step leaves the log as it was before: files that are shorter get their end back from the journal. One
-//! behind it leaves the log cut; a recovery point beyond its end is not believed as long as nothing comes behind that end.
+//! A crash before step 3 restores the original log, because the journal supplies the truncated end. A later crash leaves the log truncated.
+//! A recovery point beyond the log end is ignored, which is safe as long as nothing has been appended since.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
-//! What a folder in a log directory is, and whether it may be deleted: by its name and by what is in it.
+//! Classifies each subdirectory of a log directory by its name and contents, and decides whether it may be deleted.
 //!
-//! People keep other things beside the data, some under names like a log's. Only what cannot be anything but a log of this
-//! kind is opened, renamed or deleted.
+//! Users keep other files next to the data, sometimes with names that look like a partition's. A subdirectory is opened, renamed or deleted
+//! only if it is unmistakably a partition log.
 
 use uuid::Uuid;
 

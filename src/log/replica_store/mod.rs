@@ -1,18 +1,16 @@
-//! All that a log directory remembers of its replicas, and the one place that knows what belongs together.
+//! All the replica state in one log directory. Only this module knows how the parts relate.
 //!
-//! | what | where | goes by |
+//! | state | stored in | keyed by |
 //! | --- | --- | --- |
-//! | segments, epochs, producers, whose topic it is | the replica's folder | its name |
-//! | the last batches | the directory's journal | topic id and partition |
-//! | recovery point, high watermark, log start, how far it is clean | the directory's checkpoints | its name, and since when it has it |
+//! | segments, epochs, producers, topic id | the partition directory | partition name |
+//! | the most recent batches | the journal | topic id and partition |
+//! | recovery point, high watermark, log start, cleaner offset | the checkpoints | partition name and checkpoint number |
 //!
-//! A replica may be cut, begin anew at another offset, be deleted, come back, and move. Each of these is one function here or
-//! in a file below, whose head says in which order its parts become durable; a crash between any two leaves the replica as
-//! before or as after. Names are used again and so are topic ids, by a replica that goes and comes back: nothing that is
-//! remembered of an earlier one is believed of a later one.
+//! A replica can be truncated, reset to another offset, deleted, recreated and moved. Each operation is one function here or in a submodule,
+//! whose head comment gives the order in which its steps become durable. A crash at any point leaves the replica in its old or new state.
+//! Names are reused, and so are topic ids when a replica leaves and returns, but a replica never inherits state from an earlier one.
 //!
-//! One store for each directory, owned by `LogManager`. Logs are the caller's: they come with their locks held, or
-//! before anybody else has them.
+//! `LogManager` owns one store per directory. The caller owns the logs, and passes them in either locked or not yet shared.
 
 mod checkpoints;
 mod cuts;

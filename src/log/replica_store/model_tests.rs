@@ -1,7 +1,7 @@
-//! Any life of a few replicas in two directories, against a simple model of it; and cut off at any moment by a crash.
+//! Compares random operations on a few replicas in two directories with a simple model, with and without a crash at any point.
 //!
-//! Names are used again, for other topics and by replicas that come back. Whatever happened, a start finds of each replica a beginning
-//! of what was appended to it in its present life, with all that was flushed in it, and nothing that was cut.
+//! Names are reused by other topics and by returning replicas. After a restart, each replica must contain a prefix of what was appended since
+//! it was last created or reset, including everything that was flushed and nothing that was truncated.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

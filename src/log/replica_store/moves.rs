@@ -1,13 +1,12 @@
-//! Moving a replica to another directory of the same broker (KIP-113). In this order:
+//! Moves a replica to another log directory of the same broker (KIP-113). The steps, in order:
 //!
-//! 1. The log is on disk under its own name, then there is an empty copy of it, `<topic>-<partition>.<uuid>-future` as in Kafka, in the other
-//!    directory (`create_future`). It is filled, and what is durable of the log is on its disk (`future_log`).
-//! 2. What the other directory's journal has of an earlier life there no longer counts, and the copy gets the log's name (`promote`).
-//! 3. That name is synced, and only then the old log is deleted, and that is synced, too (`finish_promotion`).
+//! 1. Ensure that the log exists on disk, then create an empty copy in the target directory, named `<topic>-<partition>.<uuid>-future` as in
+//!    Kafka (`create_future`). Fill the copy, and flush it up to the log's durable offset (`future_log`).
+//! 2. Void any older entries for the partition in the target's journal, and rename the copy to the log's name (`promote`).
+//! 3. Sync the rename, then delete the old log and sync the deletion (`finish_promotion`).
 //!
-//! A crash before the second step leaves the log and a copy that is gone on with; before the end of the third both under the log's name, of
-//! which the copy has everything that was durable: the start takes the one whose directory is assigned. Whose lock is held when is the
-//! caller's affair.
+//! A crash before step 2 leaves the log and a copy that is resumed. A crash before the end of step 3 leaves two logs with the same name, and
+//! the copy has every durable record. Startup then uses the one in the assigned directory. The caller is responsible for locking.
 
 use std::io;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! What a start finds in a log directory: its logs, each with what is remembered of it.
+//! Loads the logs of a log directory at startup, with their checkpointed state.
 //!
-//! After a clean shutdown logs are not read; after a crash they are recovered, and what the journal has is appended to them.
-//! Then the journal is emptied, for a log's own files have everything. Whatever else lies there is left alone, and said once.
+//! After a clean shutdown, the logs are not scanned. After a crash, they are recovered and the journal is replayed into them. The journal is
+//! then emptied, because the logs' own files have everything. Unrecognized entries are left untouched and logged once.
 
 use std::collections::HashSet;
 use std::io;

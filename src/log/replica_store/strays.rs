@@ -1,4 +1,4 @@
-//! Copies of records that a log is about to truncate although they were committed.
+//! Saves a copy of committed records before a log truncates them.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;

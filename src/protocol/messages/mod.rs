@@ -1,11 +1,10 @@
-//! The messages of every API, by name: what handlers take and give.
+//! The request and response types of every API, as used by the handlers.
 //!
-//! The codec crate's types, except where Kafka 4.4.0 has versions the crate lacks: those come from
-//! `generated`, implement the crate's traits, and shadow its types here. Each message has a module of its
-//! name with the structs inside it.
+//! Most are the codec crate's types. Where Kafka 4.4.0 has versions that the crate lacks, types from `generated` implement the crate's traits
+//! and shadow its types. Each message has a module of the same name for its nested structs.
 //!
-//! Do not decode what the guard has not passed: the crate reserves what counts claim. Of both kinds `encode`
-//! refuses a field that the version lacks and that Kafka does not mark as ignorable.
+//! Decode only bodies that `guard` has validated, because the crate allocates for declared counts. For both kinds of types, `encode` fails
+//! if a field is set that the version lacks and that Kafka does not mark as ignorable.
 
 #[rustfmt::skip]
 #[expect(

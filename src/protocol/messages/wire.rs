@@ -1,7 +1,7 @@
-//! The primitive forms that generated messages are written in and read from.
+//! Reads and writes the primitive types of the generated messages.
 //!
-//! Each has a rigid and a compact (flexible) shape. Readers are safe on any bytes and reserve no more than the
-//! bytes that remain could hold.
+//! Each type has a fixed and a compact (flexible) encoding. The readers are safe on any input and never allocate for more elements than the
+//! remaining bytes could hold.
 
 use anyhow::{Result, bail, ensure};
 use bytes::{BufMut, Bytes};

@@ -1,8 +1,8 @@
-//! The one table of Kafka's messages: every field of every request and response, by version.
+//! The schema table of Kafka's messages: every field of every request and response, by version.
 //!
-//! `messages.txt` holds it in a notation of its own (its head explains it); here it becomes a tree that
-//! others walk: `guard` to bound untrusted bytes, the generator to write the types of `messages`, tests to
-//! make up values. The table is part of the program: that it parses is a test's business, not an error's.
+//! `messages.txt` defines it, in a notation explained at the top of that file. This module parses it into a tree, which `guard` uses to
+//! validate input, the generator to write the types in `messages`, and tests to generate values. The table is compiled in, so a test checks
+//! that it parses and there is no runtime error path.
 
 #[cfg(test)]
 mod generate;

@@ -1,4 +1,4 @@
-//! Reads the notation of `messages.txt`.
+//! Parses `messages.txt`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Makes up valid bodies from the table: every field, nulls, empty and tagged ones, for tests.
+//! Generates valid message bodies from the table for tests, covering every field and null, empty and tagged values.
 
 use super::{Kind, Message, Struct};
 use crate::protocol::varint;

@@ -1,4 +1,4 @@
-//! A shard with a log that commits at once, unless a test says otherwise, and a clock that tests move.
+//! A shard with a manual clock and a log that commits immediately, unless a test delays it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

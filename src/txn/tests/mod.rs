@@ -1,4 +1,4 @@
-//! The transaction coordinator, played step by step.
+//! Step-by-step tests of the transaction coordinator.
 
 mod harness;
 

@@ -1,4 +1,4 @@
-//! An ensemble of one: every phase, without anybody to talk to.
+//! Every phase in an ensemble of one node.
 
 use bytes::Bytes;
 

@@ -1,5 +1,4 @@
-//! Bugs that other implementations of ZAB had, by their names in ZooKeeper's tracker: what each needs in order to
-//! happen, and what happens here.
+//! Known bugs of other ZAB implementations, named by their ZooKeeper issue. Each test sets up the trigger and checks the behavior here.
 
 use super::*;
 use super::{broadcast, reconfiguration, synchronization};

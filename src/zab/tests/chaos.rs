@@ -1,5 +1,5 @@
-//! Anything may happen in any order: a quick look over many seeds for what no transcript thought of.
-//! The simulator does this with real disks, latencies and all of the paper's properties.
+//! Random events in random order, over many seeds, to catch cases that the transcripts miss.
+//! The simulator does the same with realistic disks and latencies, and checks all of the paper's properties.
 
 use bytes::Bytes;
 

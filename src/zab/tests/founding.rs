@@ -1,5 +1,5 @@
-//! Clusters are founded, grown and joined, and disks are lost, exchanged and put back: there is never a second cluster, and no disk
-//! keeps a promise that another one made.
+//! Bootstraps, grows and joins clusters while disks are lost, swapped and restored. A second cluster must never form, and no disk may take
+//! over another disk's promises.
 
 use uuid::Uuid;
 

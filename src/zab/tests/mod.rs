@@ -1,4 +1,4 @@
-//! Transcripts of the machine, phase by phase, and the bugs that others shipped.
+//! Transcripts of each phase of the state machine, and known bugs of other implementations.
 
 use super::testing::*;
 use super::*;

@@ -1,10 +1,10 @@
-//! The share coordinator of one partition of `__share_group_state`, pure (KIP-932): it stores how far share groups are.
+//! The share coordinator for one partition of `__share_group_state` (KIP-932), which stores the progress of share groups. Pure.
 //!
-//! Whoever leads a partition asks it where a group is there, and tells it of each change. It decides nothing about records. What it stores are
-//! updates, and after some of them a snapshot; everything before the oldest snapshot that somebody needs can be deleted.
+//! A partition leader reads a group's state from it and writes every change to it. The coordinator makes no delivery decisions. It stores
+//! updates and periodic snapshots, and everything before the oldest snapshot still in use can be deleted.
 //!
-//! Invariants: of two leaders of a partition only the later one can write; nothing is taken for a share partition that was not initialized, nor
-//! from before its offsets were set anew; no write sets its start back.
+//! Invariants: of two leaders of a partition, only the newer one can write; writes are rejected for an uninitialized share partition and
+//! from before an offset reset; no write decreases the start offset.
 
 mod records;
 mod state;

@@ -1,6 +1,7 @@
-//! The records of `__share_group_state`, byte for byte Kafka's: a snapshot of a share partition, and what has changed since.
+//! The records of `__share_group_state`, byte-compatible with Kafka's: snapshots of a share partition, and later updates.
 //!
-//! Key 0 with a snapshot, whose tombstone ends the share partition; key 1 with an update. An update names what changed: it is put over what is known.
+//! Key version 0 holds a snapshot, and its tombstone deletes the share partition. Key version 1 holds an update, which contains only the
+//! changes and is merged into the existing state.
 
 use std::sync::Arc;
 

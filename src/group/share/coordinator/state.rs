@@ -1,4 +1,4 @@
-//! What the records of a partition of `__share_group_state` say of each share partition.
+//! The state of each share partition, as rebuilt from one partition of `__share_group_state`.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Who gets which records: what of a read a member is given, and for how long.
+//! Decides which of the fetched records a member acquires, and for how long.
 //!
-//! What is to be delivered again comes first, since a read begins there. Records that were delivered in vain several times are given out in
-//! smaller and smaller portions, the last time one by one, so that one that nobody can deal with does not take its neighbours along.
+//! Redeliveries come first, because a fetch starts at them. Records that failed several deliveries are handed out in smaller and smaller
+//! batches, and singly on the last attempt, so that a poison record does not cause its neighbors to be archived with it.
 
 use std::sync::Arc;
 

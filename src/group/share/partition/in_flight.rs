@@ -1,4 +1,4 @@
-//! What is known of a record that a share group has under way.
+//! The delivery state of an in-flight record.
 
 use std::sync::Arc;
 

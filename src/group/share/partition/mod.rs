@@ -1,14 +1,14 @@
-//! A share partition (KIP-932): which records of a partition a share group has been given, who holds them, and what became of them.
+//! A share partition (KIP-932): the delivery state of one partition's records for one share group.
 //!
-//! Owned by the runtime of the partition's leader, under a lock. A record is available, then acquired by one member for a while, then acknowledged,
-//! archived, or available again: because its member gave it back, was silent for too long, or is gone. It is archived when it was delivered
-//! as often as the group lets it be. One that its member gave back may rest first, for longer each time; that is not stored.
+//! The partition leader's runtime owns it, under a lock. A record is available, then acquired by one member for a limited time, and then
+//! acknowledged, archived or available again (because the member released it, the lock expired, or the member left). A record is archived
+//! when it reaches the group's delivery limit. A released record may wait for an increasing redelivery delay, which is not stored.
 //!
-//! What a member says of its records counts when it is stored: until then they are settling, and nobody else gets them. What happens by itself,
-//! the end of a lock, counts at once: all that a crash could take back is how often a record was delivered.
+//! An acknowledgement takes effect once it is stored. Until then the records are *settling* and no other member can acquire them. A lock
+//! expiry takes effect immediately, because a crash could only undo an increment of the delivery count.
 //!
-//! Invariants: a record has one holder; below `start` everything is done with, and nothing that is not; between `start` and `end` every offset
-//! is in one run; a record that was not acknowledged or given up is delivered again.
+//! Invariants: a record has at most one holder; every record below `start` is finished, and `start` advances past all finished records; each
+//! offset between `start` and `end` is in exactly one run; a record that is neither acknowledged nor archived is delivered again.
 
 mod acquire;
 mod in_flight;

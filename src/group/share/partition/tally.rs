@@ -1,4 +1,4 @@
-//! How the deliveries of records have ended, for the metrics. It is counted when it is said or happens, stored or not.
+//! Counts delivery outcomes for the metrics. An outcome is counted when it occurs, whether or not it has been stored.
 
 use super::{AcknowledgeType, DeliveryState};
 

@@ -1,4 +1,4 @@
-//! A field's type, default, test, write and read, as Rust source.
+//! Generates the Rust source for a field: its type, default, presence test, writer and reader.
 
 use super::super::{Field, Kind, Versions};
 

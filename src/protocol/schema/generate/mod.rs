@@ -1,4 +1,4 @@
-//! Writes the types of `messages/generated` from the table, and fails when the files there have drifted.
+//! Generates the types in `messages/generated` from the schema table, and fails if the checked-in files are out of date.
 //!
 //! `DOHLE_BLESS=1 cargo test` rewrites them.
 
