@@ -144,7 +144,7 @@ fn a_path_that_cannot_be_had_is_no_disk_that_has_failed() {
         let error = error.to_string();
         let begins = format!("log.dirs: {}: ", path.display());
         assert!(error.starts_with(&begins), "{error}");
-        let helps = ". A file has that name, or one above it: name a directory in log.dirs";
+        let helps = ". The path or one of its parents is a file: set log.dirs to a directory";
         assert!(error.ends_with(helps), "{error}");
     }
     // One of several takes what lies there with it, and nothing else.
