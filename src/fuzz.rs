@@ -1,6 +1,6 @@
-//! The fuzz targets by name, and their stored corpora as an ordinary test.
+//! The fuzz targets by name, and a regular test that replays their stored corpora.
 //!
-//! `tests/fuzz` builds each into a fuzzer of its own; README.md says how they are run.
+//! `tests/fuzz` builds a separate fuzzer for each target; README.md explains how to run them.
 
 use crate::{log, protocol, security, zab};
 
@@ -30,12 +30,12 @@ pub const TARGETS: &[Target] = &[
 /// Runs one of them.
 #[expect(
     clippy::panic,
-    reason = "a fuzzer for a target that is not there is a mistake"
+    reason = "an unknown fuzz target is a programming error"
 )]
 pub fn run(name: &str, data: &[u8]) {
     match TARGETS.iter().find(|(known, _)| *known == name) {
         Some((_, target)) => target(data),
-        None => panic!("no target {name}"),
+        None => panic!("unknown fuzz target {name}"),
     }
 }
 

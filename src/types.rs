@@ -1,7 +1,7 @@
-//! The words the whole broker is written in: newtypes for offsets, epochs, ids and zxids.
+//! Basic types used throughout the broker: newtypes for offsets, epochs, ids and zxids.
 //!
-//! A newtype is a plain number in a coat: its field is public, arithmetic is written out where it
-//! means something, and nothing here knows about bytes, files or clocks.
+//! Each newtype is a thin wrapper with a public field, and implements arithmetic only where it is meaningful. Nothing here depends on
+//! encodings, files or clocks.
 
 use std::fmt;
 use std::sync::Arc;
@@ -216,7 +216,7 @@ impl<'b, C> minicbor::Decode<'b, C> for TopicId {
         let bytes = d.bytes()?;
         Uuid::from_slice(bytes)
             .map(TopicId)
-            .map_err(|_| minicbor::decode::Error::message("a topic id has 16 bytes"))
+            .map_err(|_| minicbor::decode::Error::message("a topic id must be 16 bytes long"))
     }
 }
 

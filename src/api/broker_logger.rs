@@ -1,5 +1,5 @@
-//! The levels of this node's own log as configs of the resource BROKER_LOGGER (KIP-412): what
-//! DescribeConfigs shows and IncrementalAlterConfigs changes. Words as Kafka's `RuntimeLoggerManager`.
+//! This node's log levels as configs of the BROKER_LOGGER resource (KIP-412), for DescribeConfigs and IncrementalAlterConfigs.
+//! Error messages match Kafka's `RuntimeLoggerManager`.
 
 use std::collections::BTreeMap;
 
@@ -92,11 +92,11 @@ fn apply(levels: &LogLevels, op: &AlterConfigOp) {
     match (op.op, op.value.as_deref()) {
         (OpType::Set, Some(level)) => {
             levels.set(logger, level);
-            tracing::warn!(logger, level, "a log level was changed");
+            tracing::warn!(logger, level, "log level changed");
         }
         (OpType::Delete, _) => {
             levels.unset(logger);
-            tracing::warn!(logger, "a log level was unset");
+            tracing::warn!(logger, "log level reset");
         }
         _ => {}
     }

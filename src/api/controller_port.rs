@@ -1,5 +1,5 @@
-//! What is served at the ensemble's port, to tools that name it as `--bootstrap-controller` (KIP-919): the requests that Kafka's controllers take
-//! from admin clients. Records and groups are not.
+//! The APIs available on the ensemble port, for tools that use `--bootstrap-controller` (KIP-919). These are the admin requests that
+//! Kafka's controllers accept; record and group APIs are excluded.
 
 use super::RequestContext;
 use crate::config::{AuthorizerClass, BrokerConfig};
@@ -56,7 +56,7 @@ pub(super) fn admit(ctx: &RequestContext) -> Result<(), ApiError> {
     if !keeps_out(ctx) {
         return ctx.authorize_cluster(Operation::Alter);
     }
-    let why = "Clients of this cluster have to log in, and a controller's port takes no logins. Name a broker with --bootstrap-server.";
+    let why = "This cluster requires authentication, which the controller port does not support. Connect to a broker with --bootstrap-server.";
     Err(ApiError::new(ErrorCode::ClusterAuthorizationFailed, why))
 }
 

@@ -1,8 +1,7 @@
-//! The ONE table of APIs: what is advertised, who serves it, and how a request reaches its file.
+//! The single table of APIs: the advertised versions, the handlers, and request dispatch.
 //!
-//! `ApiVersions`, dispatch and the labels of metrics all follow from `APIS`. Adding an API is one
-//! file beside this one and one row here. A handler is an async function; whatever it does before
-//! it first waits is done in the order in which its connection's requests came.
+//! `ApiVersions`, dispatch and metric labels are all derived from `APIS`. To add an API, add a file to this directory and a row to the
+//! table. A handler is an async function; the code before its first wait runs in the order in which the connection's requests arrived.
 
 mod acl_codes;
 mod add_offsets_to_txn;
@@ -132,25 +131,25 @@ pub type ServedRequest =
 pub enum RequestError {
     #[error("{0}")]
     Guard(#[from] GuardError),
-    #[error("{api} v{version} cannot be decoded: {reason}")]
+    #[error("the {api} v{version} request cannot be decoded: {reason}")]
     Decode {
         api: &'static str,
         version: i16,
         reason: String,
     },
     /// A bug here: a reply that its version cannot carry.
-    #[error("the reply to {api} v{version} cannot be encoded: {reason}")]
+    #[error("the {api} v{version} response cannot be encoded: {reason}")]
     Encode {
         api: &'static str,
         version: i16,
         reason: String,
     },
     /// `acks=0` wants no reply: closing the connection is the only word there is.
-    #[error("an append with acks=0 was refused: {0}")]
+    #[error("a produce request with acks=0 failed: {0}")]
     UnansweredProduce(ErrorCode),
-    #[error("API key {key} is not served")]
+    #[error("API key {key} is not supported")]
     UnknownApi { key: i16 },
-    #[error("{api} v{version} is not served")]
+    #[error("{api} v{version} is not supported")]
     UnsupportedVersion { api: &'static str, version: i16 },
 }
 

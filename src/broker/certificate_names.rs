@@ -1,5 +1,6 @@
-//! ACLs, quotas and super users that name the owner of a certificate as earlier releases wrote it. They apply to nobody any more,
-//! a denial included: the log names each at the start, and how the client is called now.
+//! Warns about ACLs, quotas and super users that spell a certificate subject the way earlier releases did.
+//!
+//! Such entries, including deny ACLs, no longer match any client. At startup, each one is logged along with its current spelling.
 
 use std::collections::BTreeMap;
 
@@ -55,20 +56,20 @@ pub(super) fn warn(image: &SecurityImage, config: &BrokerConfig) {
     for Outdated { user, now, by } in found.iter().take(NAMED) {
         let by: Vec<String> = by
             .iter()
-            .map(|(what, count)| format!("{count} {what}"))
+            .map(|(what, count)| format!("{what}: {count}"))
             .collect();
         tracing::warn!(
             ?user,
             ?now,
             by = by.join(", "),
-            "names of certificates are written as Apache Kafka writes them now: what is set for this user applies to nobody"
+            "settings for this user no longer match any client: certificate names now use Apache Kafka's format; use the name in the field `now`"
         );
     }
     if found.len() > NAMED {
         let unnamed = found.len() - NAMED;
         tracing::warn!(
             unnamed,
-            "more users are set by names of certificates that apply to nobody"
+            "more users have settings under outdated certificate names that no longer match any client"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! What systemd is told where it started the process (`Type=notify`): that it serves, or why not yet, and that it stops.
+//! Notifies systemd (`Type=notify`) when the node is ready, why it is still waiting, and when it is stopping.
 
 use sd_notify::NotifyState;
 
@@ -14,6 +14,6 @@ pub fn stopping() {
 /// Nobody hears it where no supervisor asked to be told.
 fn tell(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "systemd could not be told of this server's state");
+        tracing::warn!(%error, "cannot notify systemd of this node's state");
     }
 }

@@ -1,4 +1,4 @@
-//! Which part of topics is read: from one moment to another, in all partitions or some.
+//! The part of a set of topics to read: a start and an end position, in all or selected partitions.
 
 use std::collections::BTreeMap;
 
@@ -87,7 +87,7 @@ impl Client {
                 .collect();
             if let Some(missing) = partitions.iter().find(|index| !all.contains_key(index)) {
                 return Err(ClientError::Other(format!(
-                    "{name} has no partition {missing}: it has {count}"
+                    "{name} has no partition {missing} (partition count: {count})"
                 )));
             }
             for (index, leader) in all {

@@ -1,6 +1,7 @@
-//! Reads partitions from any offset on: one Fetch is on its way to each leader, and who answers first is shown first.
+//! Reads partitions from given offsets. One Fetch is in flight per leader, and records are returned as the responses arrive.
 //!
-//! Leaders that change or go are looked for again; a log that begins later by now is read from where it begins.
+//! When a leader changes or disappears, the reader looks it up again. If the log start offset has passed the read position, reading
+//! resumes at the log start.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -214,7 +215,7 @@ impl<'a> Reader<'a> {
         let since = *self.failing.get_or_insert_with(Instant::now);
         match since.elapsed() > GIVE_UP_AFTER {
             true => Err(ClientError::Other(
-                "the end of a log that was there is gone: what is left of it was read".to_owned(),
+                "a partition's log now ends before the expected offset and may have been truncated; all remaining records were read".to_owned(),
             )),
             false => Ok(Vec::new()),
         }
@@ -255,7 +256,7 @@ impl<'a> Reader<'a> {
                 })
             }
             // It is behind the end.
-            _ => Err(refusal.about(format!("{partition} from {} on", position.next))),
+            _ => Err(refusal.about(format!("{partition} at offset {}", position.next))),
         }
     }
 

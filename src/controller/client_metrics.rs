@@ -1,6 +1,6 @@
-//! Client metrics subscriptions (KIP-714): what their configs may be. What clients push for them is in `runtime/client_metrics.rs`.
+//! Validates the configs of client metrics subscriptions (KIP-714). `runtime/client_metrics.rs` handles the metrics that clients push.
 //!
-//! A pattern of `match` is one of Java's regular expressions.
+//! The patterns in `match` use Java's regular expression syntax.
 
 use crate::config::{ConfigOverrides, ConfigText};
 use crate::controller::command::ApiError;
@@ -23,14 +23,9 @@ pub const CONFIGS: [(&str, &str, bool, &str); 3] = [
         MATCH,
         "",
         true,
-        "Which clients it is for: patterns of what they say of themselves",
+        "Patterns that select the clients of this subscription by their attributes, such as client_id",
     ),
-    (
-        METRICS,
-        "",
-        true,
-        "Prefixes of the names of the metrics that are wanted",
-    ),
+    (METRICS, "", true, "Name prefixes of the metrics to collect"),
 ];
 
 const MATCH_PARAMETERS: [&str; 6] = [

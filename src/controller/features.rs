@@ -1,5 +1,5 @@
-//! Finalized features (KIP-584): what this version supports, what a new cluster starts with, and what may be made of
-//! that. Codes and words of refusals are those of Kafka's controller.
+//! Finalized features (KIP-584): the levels that this version supports, the levels of a new cluster, and the allowed upgrades and
+//! downgrades. Error codes and messages follow Kafka's controller.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +72,7 @@ pub fn format(
     if !image.cluster_id().is_empty() {
         return Err(ApiError::new(
             ErrorCode::InvalidRequest,
-            format!("The cluster has an id already: {}", image.cluster_id()),
+            format!("The cluster already has an ID: {}", image.cluster_id()),
         ));
     }
     let mut records = vec![Record::Cluster(ClusterRecord {

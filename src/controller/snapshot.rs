@@ -1,5 +1,5 @@
-//! The image as the records that rebuild it: the body of a metadata snapshot, and the way a
-//! proposal carries its records. Framing, checksums and files are `zab_log`'s.
+//! Encodes an image as the records that rebuild it, for the body of a metadata snapshot. Proposals use the same encoding for their records.
+//! `zab_log` handles framing, checksums and files.
 
 use minicbor::decode::Decoder;
 use minicbor::encode::Encoder;
@@ -13,9 +13,11 @@ use crate::types::{ProducerId, Zxid};
 /// Why bytes are not the records they should be.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordsError {
-    #[error("the records cannot be decoded ({0}): they are damaged, or a newer version wrote them")]
+    #[error(
+        "cannot decode metadata records ({0}): they are corrupt or were written by a newer version"
+    )]
     Decode(#[from] minicbor::decode::Error),
-    #[error("the records contradict each other: {0}")]
+    #[error("inconsistent metadata records: {0}")]
     Replay(#[from] ReplayError),
 }
 

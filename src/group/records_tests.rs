@@ -1,4 +1,4 @@
-//! Records against the bytes of Apache Kafka 4.4.0's own serializers, every version of them.
+//! Compares every record version with the bytes from Apache Kafka 4.4.0's serializers.
 
 use super::*;
 
@@ -227,7 +227,7 @@ fn says_no_to_what_it_cannot_read() {
     assert_eq!(
         Record::decode(Some(&hex(GROUP_KEY)), Some(&[0, 5])),
         Err(RecordError::UnknownVersion {
-            what: "a group",
+            what: "group metadata record",
             version: 5
         })
     );

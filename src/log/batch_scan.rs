@@ -1,4 +1,4 @@
-//! Walks the batch headers of a segment file, reading a few kilobytes at a time.
+//! Iterates over the batch headers of a segment file, reading a few kilobytes at a time.
 
 use std::io;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl BatchScan {
     }
 
     fn header(&mut self) -> io::Result<ScannedBatch> {
-        let cut = || io::Error::new(io::ErrorKind::InvalidData, "a batch is cut off");
+        let cut = || io::Error::new(io::ErrorKind::InvalidData, "truncated record batch");
         let room = self.end - self.position;
         if (room as usize) < HEADER_BYTES {
             return Err(cut());

@@ -1,15 +1,13 @@
-//! One file that many logs of a directory share, so that a flush of all of them is one write and one sync.
+//! A journal shared by the logs of one directory, so that flushing all of them takes one write and one sync.
 //!
-//! Batches that are appended to their segments and not yet synced there are written here once more, in groups; a group
-//! that is synced is safe. Two files take turns: when one is full the other is begun anew, once every log with batches
-//! in it has been flushed by its own files. The directory's flusher writes it and decides when files are changed; who
-//! cuts logs says here that their entries no longer count. Both do so under the lock inside, which is held for one group
-//! at most. Read by `journal_replay`.
+//! Batches that were appended to their segments but not yet synced are also written here, in groups. A group is durable once it is synced.
+//! Two files alternate: when one is full, the other is reused, after every log with batches in it has flushed its own files. The directory's
+//! flusher writes the groups and switches files. Truncating a log voids its entries. Both happen under an internal lock that is held for
+//! at most one group. `journal_replay` reads the files.
 //!
-//! A group: magic, CRC32C of what follows the CRC, length of what follows the length, generation of the file,
-//! number of the group in it, number of entries; then the entries. All numbers are big-endian. A file is read
-//! from its start for as long as groups are whole and follow each other: what an earlier generation left
-//! behind them does not count. Kafka passes over the files: they are not directories.
+//! A group consists of: magic, CRC32C of the rest, length of the rest, file generation, sequence number in the file, entry count, and the
+//! entries. All numbers are big-endian. A file is read from the start while groups are intact and consecutive, so leftovers from an earlier
+//! generation are ignored. Kafka ignores the files because they are not directories.
 
 use std::collections::HashMap;
 use std::io;
@@ -66,10 +64,10 @@ pub(super) fn exists(storage: &dyn Storage, dir: &Path) -> bool {
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
     /// Nothing was promised and nothing is known to be lost: the logs' own files may still take it.
-    #[error("the journal cannot be written: {0}")]
+    #[error("cannot write the journal: {0}")]
     Write(io::Error),
     /// Nobody knows what the disk has: the directory cannot be trusted any more.
-    #[error("the journal cannot be synced: {0}")]
+    #[error("cannot flush the journal: {0}")]
     Sync(io::Error),
 }
 
@@ -207,7 +205,7 @@ impl Journal {
         writing: &'a mut Writing,
     ) -> Result<&'a mut BlockWriter, JournalError> {
         if writing.failed {
-            let before = io::Error::other("an earlier sync of it failed");
+            let before = io::Error::other("an earlier flush failed");
             return Err(JournalError::Sync(before));
         }
         let writer = match writing.writer.take() {
@@ -271,7 +269,11 @@ impl Journal {
 
 impl Writing {
     fn finish_group(&mut self, entries: usize) -> Result<(), JournalError> {
-        let too_long = || JournalError::Write(io::Error::other("a group is too long"));
+        let too_long = || {
+            JournalError::Write(io::Error::other(
+                "the group of journal entries is too large",
+            ))
+        };
         let begun = self.writer.as_mut();
         let writer = begun.ok_or_else(|| JournalError::Write(io::ErrorKind::NotFound.into()))?;
         let group = writer.pushed();

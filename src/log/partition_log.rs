@@ -1,8 +1,9 @@
-//! One partition's log: segments, epochs, producers, and the offsets that bound them.
+//! One partition's log: its segments, leader epochs, producer state and boundary offsets.
 //!
-//! Owned by its partition, under that partition's lock. Invariants: log_start ≤ log_end; flushed ≤ durable ≤ log_end; the
-//! segments follow each other without overlap, the last one is active; a failed write changes nothing
-//! that is seen. It is told of the high watermark and keeps nothing of it: the caller bounds what is read.
+//! The partition owns it, under the partition's lock. The log does not store the high watermark: the caller passes it in and limits reads.
+//!
+//! Invariants: log_start ≤ log_end; flushed ≤ durable ≤ log_end; segments are ordered and do not overlap, and the last one is active;
+//! a failed write has no visible effect.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -56,13 +57,13 @@ pub struct FetchedSlice {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    #[error("offset {offset} is not between {log_start} and {log_end}")]
+    #[error("offset {offset} is outside the log's range of {log_start} to {log_end}")]
     OffsetOutOfRange {
         offset: Offset,
         log_start: Offset,
         log_end: Offset,
     },
-    #[error("the disk: {0}")]
+    #[error("disk error: {0}")]
     Io(#[from] io::Error),
     /// Only where it was not to be waited for.
     #[error(transparent)]
@@ -349,13 +350,13 @@ impl PartitionLog {
     pub(super) fn active(&self) -> io::Result<&LogSegment> {
         self.segments
             .last()
-            .ok_or_else(|| io::Error::other("a log without a segment"))
+            .ok_or_else(|| io::Error::other("the log has no segments"))
     }
 
     pub(super) fn active_mut(&mut self) -> io::Result<&mut LogSegment> {
         self.segments
             .last_mut()
-            .ok_or_else(|| io::Error::other("a log without a segment"))
+            .ok_or_else(|| io::Error::other("the log has no segments"))
     }
 
     /// Whether a batch goes into a new segment. Kafka's rule: the active one is full, too old, its indexes
@@ -517,7 +518,9 @@ impl PartitionLog {
 
     fn write_for_next_start(&mut self) -> io::Result<()> {
         if self.flushed < self.log_end {
-            return Err(io::Error::other("a log is closed that is not flushed"));
+            return Err(io::Error::other(
+                "cannot close a log that has unflushed records",
+            ));
         }
         if self.unmade {
             return Ok(());

@@ -1,8 +1,8 @@
 //! Opens a partition's log.
 //!
-//! After a clean shutdown only the end of the last segment is read; after a crash, or if that end is not as expected, `recovery_scan` runs.
-//! The result is a prefix of what was appended, and includes everything below the recovery point. Missing or damaged batches below that
-//! point are marked as damaged, and index files are rebuilt. Opening twice gives the same log.
+//! After a clean shutdown, only the end of the last segment is read. After a crash, or if that end is not as expected, `recovery_scan` runs.
+//! The result is a prefix of the appended batches that includes everything below the recovery point. Missing or corrupt batches below that
+//! point are marked as damaged, and index files are rebuilt. Recovery is idempotent.
 
 use std::io;
 use std::path::Path;
@@ -302,7 +302,7 @@ impl<'a> Opening<'a> {
     /// The log ends before its start: nothing of it counts, and its offsets are not assigned again.
     fn start_over(&mut self) -> io::Result<()> {
         let log_start = self.open.log_start;
-        tracing::warn!(dir = %self.dir.display(), %log_start, "a log ends before it starts: it starts over empty");
+        tracing::warn!(dir = %self.dir.display(), %log_start, "log end offset is below the log start offset; resetting to an empty log");
         let mut empty = LogSegment::new(Arc::clone(self.dir), log_start, 0);
         empty.start_empty();
         for segment in std::mem::replace(&mut self.contents.segments, vec![empty]) {

@@ -1,5 +1,5 @@
-//! Whose certificates a listener believes (`ssl.client.auth`): those that Java believes by the same trust store
-//! (`security/certification_path.rs`).
+//! Verifies client certificates (`ssl.client.auth`). A listener accepts the same certificates as Java does with the same trust
+//! store; see `security/certification_path.rs`.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -26,7 +26,8 @@ impl ClientCertificates {
     ) -> Result<Self, String> {
         let names = trusted.iter().map(|one| {
             let parsed = certificate::parse(one);
-            let parsed = parsed.ok_or("one of its certificates cannot be read")?;
+            let parsed =
+                parsed.ok_or("the trust store contains a certificate that cannot be parsed")?;
             Ok(parsed.subject().as_raw().to_vec().into())
         });
         Ok(Self {

@@ -1,7 +1,11 @@
-//! `/links`: links to other clusters, as `dohle link` uses them. Who may change something is said by `http_access`.
+//! `/links`: the cluster link routes that `dohle link` uses. `http_access` authorizes changes.
 //!
-//! `GET /links`; `PUT /links/<name>?from=&topics=&command_config=&access=false`; `DELETE /links/<name>`; `PUT /links/<name>/promotion?topics=a,b&group=g&as_it_is=true&cancel=true`;
-//! `PUT /links/<name>/reverse?on=true` (or `false`, or `finish`); `PUT /links/<name>/access?apply=true`.
+//! * `GET /links`
+//! * `PUT /links/<name>?from=&topics=&command_config=&access=false`
+//! * `DELETE /links/<name>`
+//! * `PUT /links/<name>/promotion?topics=a,b&group=g&as_it_is=true&cancel=true`
+//! * `PUT /links/<name>/reverse?on=true` (or `false`, or `finish`)
+//! * `PUT /links/<name>/access?apply=true`
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -108,11 +112,18 @@ async fn promote(
             "as_it_is" => promote.as_it_is = value == "true",
             "cancel" => promote.cancels = value == "true",
             // A word that is mistyped must not promote everything.
-            _ => return (StatusCode::BAD_REQUEST, format!("{key}: not known\n")).into_response(),
+            _ => {
+                return (
+                    StatusCode::BAD_REQUEST,
+                    format!("unknown parameter {key}\n"),
+                )
+                    .into_response();
+            }
         }
     }
     let checked = tokio::time::timeout(ANSWER_WITHIN, promotion::check(node, &promote)).await;
-    let silent = "the other cluster does not answer. If it is gone for good, use --as-it-is";
+    let silent =
+        "the source cluster is not responding. If it is permanently unavailable, use --as-it-is";
     match checked.unwrap_or_else(|_| Err(silent.to_owned())) {
         Ok(()) => submit(&state, LinkCommand::Promote(promote)).await,
         Err(why) => (StatusCode::CONFLICT, format!("{why}\n")).into_response(),
@@ -129,7 +140,7 @@ async fn reverse(
         Some("finish") => Returns::Finishing,
         Some("false") => Returns::Stopped,
         _ => {
-            let expected = "expected ?on= true, finish or false\n";
+            let expected = "expected ?on=true, ?on=finish or ?on=false\n";
             return (StatusCode::BAD_REQUEST, expected).into_response();
         }
     };

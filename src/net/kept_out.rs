@@ -1,4 +1,4 @@
-//! Who was kept out, for the log. Clients say of themselves what they want, at any length: only the beginning of it is kept.
+//! Describes a failed authentication for the log. Client-supplied names can be arbitrarily long, so they are truncated.
 
 use std::fmt;
 
@@ -27,12 +27,10 @@ impl fmt::Display for KeptOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.user, &self.certificate) {
             (Some(user), _) => write!(f, "user {user}")?,
-            (None, Some(certificate)) => {
-                write!(f, "the client with the certificate {certificate}")?
-            }
+            (None, Some(certificate)) => write!(f, "the client with certificate {certificate}")?,
             (None, None) => f.write_str("the client")?,
         }
-        write!(f, " could not log in: {}", self.why)
+        write!(f, " failed to authenticate: {}", self.why)
     }
 }
 

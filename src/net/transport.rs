@@ -1,6 +1,6 @@
-//! One client's socket: reads into a buffer, sends what is in the outbox.
+//! A client's socket: reads into a buffer and sends the contents of the outbox.
 //!
-//! The ranges of log files go out by `sendfile`, unless rustls has to encrypt them: then the outbox has none.
+//! Ranges of log files are sent with `sendfile`. When rustls has to encrypt the data, the outbox holds no file ranges.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -145,7 +145,9 @@ fn send_some(stream: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {
 fn send_file(stream: &TcpStream, sending: &mut Sending) -> io::Result<usize> {
     let range = sending.range();
     let Some(fd) = range.file.fd() else {
-        return Err(io::Error::other("a file without a descriptor was queued"));
+        return Err(io::Error::other(
+            "cannot send a queued file: it has no file descriptor",
+        ));
     };
     let mut position = range.position;
     let sent = rustix::fs::sendfile(stream, fd, Some(&mut position), sending.ready_len())

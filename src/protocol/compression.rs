@@ -1,7 +1,7 @@
-//! The four codecs of record batches, gzip, snappy, lz4 and zstd, over whole payloads.
+//! Compresses and decompresses whole payloads with the four record batch codecs: gzip, snappy, lz4 and zstd.
 //!
-//! What comes out is bounded by the caller's limit, and no size that the input claims is reserved for:
-//! memory grows with bytes really produced. Steps and framings are in `decompressor.rs` and `compressor.rs`.
+//! The caller's limit bounds the output. Memory grows with the bytes actually produced, never with a size declared in the input.
+//! Streaming and framing are in `decompressor.rs` and `compressor.rs`.
 
 use std::io;
 
@@ -66,9 +66,9 @@ impl From<Compression> for CodecLevel {
 /// Why a payload could not be decompressed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecompressError {
-    #[error("decompressed to more than the limit of {limit} bytes")]
+    #[error("decompressed size exceeds the limit of {limit} bytes")]
     TooLarge { limit: usize },
-    #[error("not valid {codec}: {reason}")]
+    #[error("invalid {codec} data: {reason}")]
     Invalid { codec: &'static str, reason: String },
 }
 
@@ -187,7 +187,7 @@ mod tests {
         let error = decompress(Compression::Lz4, &frame, NO_LIMIT).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "not valid lz4: blocks depend on one another"
+            "invalid lz4 data: dependent blocks are not supported"
         );
     }
 

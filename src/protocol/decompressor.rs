@@ -1,10 +1,9 @@
-//! Decompression in steps, so that a batch can be looked through without ever being whole in memory.
+//! Streaming decompression, so that a batch can be validated without holding all of it in memory.
 //!
-//! A step makes one block of the codec's own (a chunk of snappy, a block of lz4) or as much as fits in
-//! [`STEP_BYTES`]. Reading takes every framing that clients write: snappy raw (librdkafka) and in xerial's chunks
-//! (Java), lz4 frames of independent blocks. What is accepted is what Apache Kafka 4.4.0 accepts, down to what may
-//! follow the end: anything after an lz4 frame, rubbish after gzip, further frames of gzip, snappy and zstd.
-//! No size that the input claims is reserved for beyond what its bytes can make.
+//! Each step produces one codec block (a snappy chunk or an lz4 block) or up to [`STEP_BYTES`]. All client framings are supported: raw snappy
+//! (librdkafka), xerial snappy (Java), and lz4 frames with independent blocks. The accepted input matches Apache Kafka 4.4.0, including
+//! trailing data: anything after an lz4 frame, garbage after gzip, and further gzip, snappy or zstd frames. A declared size never causes
+//! an allocation larger than the input could produce.
 
 use std::io::Read;
 
@@ -208,7 +207,7 @@ enum Snappy<'a> {
 impl<'a> Snappy<'a> {
     fn new(input: &'a [u8]) -> Result<Self, DecompressError> {
         if input.is_empty() {
-            return Err(DecompressError::invalid("snappy", "nothing at all"));
+            return Err(DecompressError::invalid("snappy", "the input is empty"));
         }
         Ok(if input.starts_with(&XERIAL_MAGIC) {
             Self::Framed(input)
@@ -229,14 +228,13 @@ impl<'a> Snappy<'a> {
                 // Streams may be joined: a head may stand wherever a chunk may.
                 while rest.starts_with(&XERIAL_MAGIC) {
                     *rest = rest.get(XERIAL_HEAD..).ok_or_else(|| {
-                        DecompressError::invalid("snappy", "the frame ends inside its head")
+                        DecompressError::invalid("snappy", "truncated frame header")
                     })?;
                 }
                 if rest.is_empty() {
                     return Ok(false);
                 }
-                let ends_early =
-                    || DecompressError::invalid("snappy", "the frame ends inside a chunk");
+                let ends_early = || DecompressError::invalid("snappy", "truncated chunk");
                 let (size, tail) = rest.split_first_chunk::<4>().ok_or_else(ends_early)?;
                 let size = u32::from_be_bytes(*size) as usize;
                 let (chunk, tail) = tail.split_at_checked(size).ok_or_else(ends_early)?;
@@ -258,7 +256,7 @@ fn snappy_block(block: &[u8], room: &mut Room<'_>) -> Result<(), DecompressError
     if claimed > block.len().saturating_mul(22) {
         return Err(DecompressError::invalid(
             "snappy",
-            "claims more than its bytes can hold",
+            "the declared uncompressed size is too large for the input",
         ));
     }
     let written = snap::raw::Decoder::new()
@@ -295,7 +293,7 @@ impl<'a> Lz4<'a> {
     }
 
     fn ends_early() -> DecompressError {
-        Self::invalid("the frame ends early")
+        Self::invalid("truncated frame")
     }
 
     fn new(input: &'a [u8]) -> Result<Self, DecompressError> {
@@ -303,22 +301,22 @@ impl<'a> Lz4<'a> {
             .split_first_chunk::<4>()
             .ok_or_else(Self::ends_early)?;
         if *magic != LZ4_MAGIC {
-            return Err(Self::invalid("no lz4 frame"));
+            return Err(Self::invalid("wrong magic number"));
         }
         let (&[flags, descriptor], _) =
             rest.split_first_chunk::<2>().ok_or_else(Self::ends_early)?;
         if flags & 0b1100_0000 != LZ4_VERSION || flags & 0b11 != 0 {
-            return Err(Self::invalid("an unknown frame version, or a dictionary"));
+            return Err(Self::invalid("unsupported frame version or dictionary"));
         }
         if flags & LZ4_INDEPENDENT == 0 {
-            return Err(Self::invalid("blocks depend on one another"));
+            return Err(Self::invalid("dependent blocks are not supported"));
         }
         if descriptor & 0b1000_1111 != 0 {
             return Err(Self::invalid("reserved bits are set"));
         }
         let max_block = match descriptor >> 4 {
             size @ 4..=7 => 1usize << (8 + 2 * size),
-            _ => return Err(Self::invalid("an unknown block size")),
+            _ => return Err(Self::invalid("unknown block size")),
         };
         let described = if flags & LZ4_CONTENT_SIZE != 0 { 10 } else { 2 };
         let (description, rest) = rest
@@ -326,7 +324,7 @@ impl<'a> Lz4<'a> {
             .ok_or_else(Self::ends_early)?;
         let (checksum, rest) = rest.split_first().ok_or_else(Self::ends_early)?;
         if *checksum != lz4_head_checksum(description) {
-            return Err(Self::invalid("the head's checksum is wrong"));
+            return Err(Self::invalid("header checksum mismatch"));
         }
         Ok(Self {
             flags,
@@ -372,7 +370,7 @@ impl<'a> Lz4<'a> {
             self.block(block, room)?;
         }
         if self.flags & LZ4_BLOCK_CHECKSUM != 0 && self.word()? != XxHash32::oneshot(0, block) {
-            return Err(Self::invalid("a block's checksum is wrong"));
+            return Err(Self::invalid("block checksum mismatch"));
         }
         Ok(true)
     }

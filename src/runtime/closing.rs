@@ -1,7 +1,7 @@
-//! Closing all logs for a clean stop, in the time that a stop has.
+//! Closes all logs within the time allowed for a clean shutdown.
 //!
-//! A few are synced by their own files, many at a time: one commit of the file system is that of all who wait for it. That costs four syncs each. So where many
-//! logs of a directory were written to, their files are only written, and the file system is synced.
+//! A small number of logs are flushed file by file, many in parallel so that they share file system commits. That costs four syncs per log,
+//! so if a directory has many modified logs, their files are only written and the whole file system is synced instead.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -46,7 +46,7 @@ fn close_dir(store: &ReplicaStore, logs: Vec<Arc<Partition>>) -> bool {
     }
     let are_closed = close_each(logs, PartitionLog::close_unsynced);
     let synced = file_system.sync().inspect_err(|error| {
-        tracing::error!(dir = %store.dir().path().display(), %error, "the closed logs could not be synced");
+        tracing::error!(dir = %store.dir().path().display(), %error, "failed to flush closed logs");
     });
     are_closed && synced.is_ok()
 }
@@ -73,7 +73,7 @@ fn close_each(
         if let Err(error) = partition.close_by(close)
             && partition.dir().is_online()
         {
-            tracing::error!(%partition, %error, "a log could not be closed");
+            tracing::error!(%partition, %error, "failed to close log");
             are_closed.store(false, Ordering::Relaxed);
         }
     });

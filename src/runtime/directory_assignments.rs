@@ -1,9 +1,8 @@
-//! Tells the controller in which of its log directories this node keeps each replica, and which of them have failed
-//! or are cordoned (KIP-858's AssignReplicasToDirs and the `OfflineLogDirs` of a broker's heartbeat, KIP-1066).
+//! Reports to the controller which log directory holds each replica, and which directories have failed or are cordoned
+//! (AssignReplicasToDirs and the heartbeat's `OfflineLogDirs` from KIP-858, and KIP-1066).
 //!
-//! What is to be told is gathered here and sent in batches by one task, behind the creation of a log and before
-//! the swap of one that moved; a failure goes before everything else. Nothing is told by a node with one directory:
-//! there is nothing to tell.
+//! One task sends the updates in batches: after a log is created, and before a moved log is swapped in. Failures are reported first. A node
+//! with a single log directory has nothing to report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -157,7 +156,7 @@ async fn submit(
         Ok(Reply::AssignReplicasToDirs(Err(error)) | Reply::ChangeBroker(Err(error))) => {
             Err(NotAssigned(error.to_string()))
         }
-        Ok(_) => Err(NotAssigned("an answer of another kind".into())),
+        Ok(_) => Err(NotAssigned("unexpected response type".into())),
         Err(error) => Err(NotAssigned(error.to_string())),
     }
 }
@@ -168,7 +167,7 @@ pub async fn run(node: std::sync::Arc<Node>, mut shutdown: watch::Receiver<bool>
         let assignments = node.partitions.assignments();
         loop {
             if let Err(error) = tell_news(&node).await {
-                tracing::warn!(%error, "the controller could not be told that log directories have failed: it is tried again");
+                tracing::warn!(%error, "cannot report failed log directories to the controller; retrying");
                 tokio::time::sleep(BACKOFF).await;
                 continue;
             }
@@ -176,7 +175,7 @@ pub async fn run(node: std::sync::Arc<Node>, mut shutdown: watch::Receiver<bool>
             if batch.is_empty() {
                 assignments.added.notified().await;
             } else if let Err(error) = assign(&node, batch.clone()).await {
-                tracing::warn!(%error, "the controller could not be told which log directories hold which replicas: it is tried again");
+                tracing::warn!(%error, "cannot report the log directories of replicas to the controller; retrying");
                 assignments.put_back(batch);
                 tokio::time::sleep(BACKOFF).await;
             }

@@ -1,11 +1,12 @@
-//! Group commit for record logs: one thread for each log directory, one round of flushes in flight.
+//! Group commit for partition logs: one thread per log directory, with one round of flushes in flight.
 //!
-//! Partitions with records that are not on disk queue here; whatever is appended while a round runs joins the next one.
-//! In a round, small pieces of many partitions go through the directory's journal with one sync; large ones,
-//! and logs that must, are flushed by their own files. A sync that failed is never tried again as if it could
-//! succeed: its partitions are told, and stop serving. A full journal file is given free by settling: the logs
-//! with batches in it are flushed by their own files on a thread beside, while the other file is written. That is
-//! no faster than it must be, for the disk has more urgent things to do: see `settling`. The first flushes of many logs are done beside, too: see `newcomers`.
+//! Partitions with unflushed records queue here; records appended during a round join the next one. In each round, small writes from many
+//! partitions go through the directory's journal and share one sync. Large writes, and logs that cannot use the journal, are flushed
+//! through their own files. A failed sync is never retried: the affected partitions are notified and stop serving.
+//!
+//! When a journal file is full, a background thread flushes the logs that have batches in it, while the other journal file takes new
+//! writes. This work is paced so that it does not delay more urgent I/O; see `settling`. The first flushes of many logs also run in the
+//! background; see `newcomers`.
 
 #[cfg(test)]
 pub(crate) mod by_hand;
@@ -240,7 +241,7 @@ pub(super) fn flush_files(
                 return;
             }
             // Not of these files, perhaps: each knows of its own.
-            Err(error) => tracing::debug!(%error, "the file system could not be synced"),
+            Err(error) => tracing::debug!(%error, "failed to sync the file system"),
         }
     }
     parallel::for_each(files, SYNC_THREADS, |(partition, work)| {
@@ -324,9 +325,9 @@ impl Journaling {
             match handle.join() {
                 Ok(Ok(())) => *file = JournalFile::Ready,
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "a journal cannot be made: logs are flushed one by one");
+                    tracing::warn!(%error, "failed to create the journal; flushing each log separately");
                 }
-                Err(_) => tracing::error!("making a journal ended by a panic"),
+                Err(_) => tracing::error!("journal creation panicked"),
             }
         }
         matches!(file, JournalFile::Ready)
@@ -374,7 +375,7 @@ impl Journaling {
                 Files::new()
             }
             Err(JournalError::Write(error)) => {
-                tracing::warn!(%error, "the journal cannot be written: logs are flushed one by one");
+                tracing::warn!(%error, "failed to write the journal; flushing each log separately");
                 files_instead(group)
             }
             Err(JournalError::Sync(error)) => {

@@ -1,7 +1,7 @@
-//! The group coordinators of this node: a shard for each partition of `__consumer_offsets` it leads.
+//! This node's group coordinators: one shard for each `__consumer_offsets` partition that it leads.
 //!
-//! What shards are and how they come and go is in [`coordinator`](super::coordinator); here is what groups ask of
-//! them, and what deleted topics mean to them.
+//! [`coordinator`](super::coordinator) implements shards and their lifecycle. This module handles group requests and the effects of topic
+//! deletion.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -124,9 +124,9 @@ impl ShardMachine for GroupCoordinator {
                 Some(value) => tracing::info!(
                     group = &**group,
                     epoch = value.epoch,
-                    "a group has changed: its partitions are assigned anew"
+                    "group changed; reassigning its partitions"
                 ),
-                None => tracing::info!(group = &**group, "a group is deleted"),
+                None => tracing::info!(group = &**group, "group deleted"),
             }
         }
         if let Record::Share {
@@ -135,8 +135,10 @@ impl ShardMachine for GroupCoordinator {
         } = record
         {
             match value {
-                Some(value) => tracing::info!(group = &**group, epoch = value.epoch, "new epoch"),
-                None => tracing::info!(group = &**group, "group gone"),
+                Some(value) => {
+                    tracing::info!(group = &**group, epoch = value.epoch, "new group epoch")
+                }
+                None => tracing::info!(group = &**group, "group deleted"),
             }
         }
         if let Record::Streams {
@@ -148,9 +150,9 @@ impl ShardMachine for GroupCoordinator {
                 Some(value) => tracing::info!(
                     group = &**group,
                     epoch = value.epoch,
-                    "a group has changed: its tasks are assigned anew"
+                    "group changed; reassigning its tasks"
                 ),
-                None => tracing::info!(group = &**group, "a group is deleted"),
+                None => tracing::info!(group = &**group, "group deleted"),
             }
         }
         if let Record::GroupMetadata { group, value } = record {
@@ -160,9 +162,9 @@ impl ShardMachine for GroupCoordinator {
                     generation = value.generation,
                     protocol = value.protocol.as_deref(),
                     members = value.members.len(),
-                    "a group has rebalanced"
+                    "group rebalanced"
                 ),
-                None => tracing::info!(group = &**group, "a group is deleted"),
+                None => tracing::info!(group = &**group, "group deleted"),
             }
         }
     }

@@ -1,7 +1,7 @@
-//! The topics of coordinators as they are made when somebody first looks for one: their sizes, copies and options.
+//! Creates the coordinators' internal topics on first use, with their partition counts, replication factors and configs.
 //!
-//! Kafka refuses to make them with fewer brokers than their replication factor asks for; here they take as many as there
-//! are, so that one node works as it is.
+//! Kafka refuses to create these topics if there are fewer brokers than the replication factor. dohle uses the available brokers instead,
+//! so a single node works without configuration.
 
 use super::node::Node;
 use crate::config::BrokerConfig;
@@ -130,17 +130,17 @@ impl Node {
         // Made, or somebody else was faster: the image tells.
         match self.submit_soon(command).await {
             Ok(Reply::CreateTopics(made)) if made.iter().all(Result::is_ok) => {
-                tracing::info!("topics created by this broker itself: {name}");
+                tracing::info!("created internal topic {name}");
                 Ok(())
             }
             Ok(_) if self.metadata().topic(name).is_some() => Ok(()),
             Ok(reply) => {
                 let error = why_not_made(reply);
-                tracing::warn!(%error, "{name} could not be made");
+                tracing::warn!(%error, "failed to create internal topic {name}");
                 Err(error)
             }
             Err(error) => {
-                tracing::warn!(%error, "{name} could not be made");
+                tracing::warn!(%error, "failed to create internal topic {name}");
                 Err(unavailable(Some(error.to_string())))
             }
         }

@@ -1,8 +1,7 @@
-//! Asks the controller for other ISRs where this node leads (KIP-497's AlterPartition).
+//! Sends ISR changes to the controller for the partitions that this node leads (AlterPartition, KIP-497).
 //!
-//! A partition adds itself when a follower has caught up; who has fallen behind is looked for every half
-//! `replica.lag.time.max.ms`. All that is wanted at one time goes in one command, and comes back as committed metadata before
-//! its reply.
+//! A partition queues itself when a follower catches up. Lagging followers are checked for at half the `replica.lag.time.max.ms` interval.
+//! All pending changes are sent in one command, and they arrive as committed metadata before the response does.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -264,12 +263,12 @@ async fn change(node: &Node, batch: &[Arc<Partition>]) -> bool {
     let results = match node.submit(command).await {
         Ok(Reply::AlterPartition(Ok(results))) => results,
         Ok(Reply::AlterPartition(Err(error))) => {
-            tracing::warn!(%error, "the controller does not let this broker change who is in sync with its partitions");
+            tracing::warn!(%error, "the controller rejected this broker's ISR changes");
             Vec::new()
         }
         Ok(_) => Vec::new(),
         Err(error) => {
-            tracing::warn!(%error, "the controller could not be told who is in sync with this broker's partitions: it is told again");
+            tracing::warn!(%error, "failed to send ISR changes to the controller; retrying");
             for partition in asking {
                 partition.isr_unanswered();
                 node.partitions.isr_changes().add(partition);
@@ -285,7 +284,7 @@ async fn change(node: &Node, batch: &[Arc<Partition>]) -> bool {
             Some(Ok(_)) => continue,
             // Metadata that says why has come here.
             Some(Err(error)) if error.error == ErrorCode::FencedLeaderEpoch => {}
-            Some(Err(error)) => tracing::debug!(%partition, %error, "the ISR stays as it is"),
+            Some(Err(error)) => tracing::debug!(%partition, %error, "ISR change rejected"),
             None => {}
         }
         all_changed = false;

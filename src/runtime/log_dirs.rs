@@ -1,8 +1,8 @@
-//! The log directories of a running node: each with its flusher, and what follows when one fails.
+//! The log directories of a running node, their flushers, and the handling of directory failures.
 //!
-//! A partition that meets a failed directory answers so at once, by the directory's own flag. The one thread
-//! here then takes every other partition of it offline, wakes who waits, and has the controller told; when the metadata's directory or
-//! the last one is gone, the node is told to stop. Owns no file.
+//! A partition in a failed directory returns an error immediately, based on the directory's flag. This module's thread then takes the
+//! directory's other partitions offline, wakes their waiters, and notifies the controller. If the metadata directory or the last online
+//! directory fails, the node is told to stop. This module owns no files.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -129,7 +129,7 @@ impl LogDirs {
 
     fn on_failure(&self, dir: &LogDir, partitions: usize) {
         let dir_path = dir.path().display();
-        tracing::error!(dir = %dir_path, count = partitions, "the partitions of a failed log directory are offline");
+        tracing::error!(dir = %dir_path, count = partitions, "partitions are offline because their log directory failed");
         let why = dir.failure().unwrap_or_default();
         let first = self.places.first();
         let fatal = if first.is_some_and(|place| !place.dir.is_online()) {
@@ -137,7 +137,7 @@ impl LogDirs {
                 "the log directory {dir_path}, which holds the cluster's metadata, has failed ({why})"
             )
         } else if self.offline() == self.places.len() {
-            format!("all log directories have failed, the last one {dir_path} ({why})")
+            format!("all log directories have failed; the last to fail was {dir_path} ({why})")
         } else {
             return;
         };

@@ -1,4 +1,4 @@
-//! A node with several directories, of which some fail.
+//! Tests a node with several log directories, some of which fail.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -523,7 +523,7 @@ fn logged(action: impl FnOnce()) -> String {
 
 #[test]
 fn partitions_that_begin_anew_are_named_where_they_lead() {
-    const WORDS: &str = "these partitions begin anew";
+    const WORDS: &str = "partitions restart with an empty log";
     // The only directory is another one.
     let node = filled(&["/a"]);
     let image = node.image.clone();
@@ -642,7 +642,7 @@ fn without_the_first_directory_nothing_starts_and_another_clusters_disk_stops_it
     crate::disk::storage::write_atomically(&node.disk, path, foreign.as_bytes()).unwrap();
     assert_eq!(
         refused(&node),
-        "log.dirs: /b holds the data of node 2, not of 1"
+        "log.dirs: /b belongs to node 2, not to node 1"
     );
     // A copy of the first directory.
     let path = Path::new("/a/meta.properties");

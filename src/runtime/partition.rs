@@ -1,9 +1,7 @@
-//! One partition on this node: its log behind a short lock, who may write, how far it may be read,
-//! and who waits for that.
+//! One partition on this node: its log behind a briefly held lock, who may write to it, how far it may be read, and its waiters.
 //!
-//! Invariants: the lock is never held across an await or a flush; log_start ≤ last_stable ≤ high_watermark ≤
-//! log_end; the high watermark never goes back; a waiter for an offset is answered exactly once.
-//! Decides nothing about leadership: that comes with the committed metadata.
+//! Invariants: the lock is never held across an await or a flush; log_start ≤ last_stable ≤ high_watermark ≤ log_end; the high watermark
+//! never decreases; a waiter for an offset is completed exactly once. Leadership is not decided here; it comes from committed metadata.
 
 mod admission;
 pub(crate) mod damage;
@@ -495,7 +493,7 @@ impl Partition {
         }
         if let Err(error) = state.log.ensure_made() {
             // Its first append tries again, and says so to whoever sent it.
-            tracing::error!(partition = %self, %error, "the directory of a new log cannot be made");
+            tracing::error!(partition = %self, %error, "failed to create the partition directory");
         }
     }
 
@@ -655,7 +653,7 @@ impl State {
     fn on_failed_write(&mut self, partition: &Partition, error: &io::Error) {
         if is_disk_full(error) {
             self.place.flusher.monitor().on_no_space();
-            tracing::warn!(%partition, %error, "a write failed: the producer tries again");
+            tracing::warn!(%partition, %error, "disk is full; the producer gets a retriable error");
         } else if error.kind() == io::ErrorKind::NotFound
             && self.closed.is_none()
             && self.log.restore_folder().unwrap_or(false)
@@ -663,7 +661,7 @@ impl State {
             partition.note_damage(self);
         } else if !tell_of_limit(error) {
             if self.place.dir.is_online() {
-                tracing::error!(%partition, %error, "the log cannot be written: the partition goes offline");
+                tracing::error!(%partition, %error, "failed to write to the log; taking the partition offline");
             }
             self.close(ErrorCode::KafkaStorageError);
         }

@@ -1,9 +1,8 @@
-//! Moves logs between the directories of this broker: what Kafka's `ReplicaAlterLogDirsManager` and its threads do.
+//! Moves logs between this broker's log directories, like Kafka's `ReplicaAlterLogDirsManager` and its threads.
 //!
-//! One queue, `num.replica.alter.log.dirs.threads` threads; each takes the next partition, makes one step of its move
-//! and puts it back behind the others. The copying of all together is slowed down to
-//! `replica.alter.log.dirs.io.max.bytes.per.second`. A move that has caught up is told to the controller before it is
-//! done (KIP-858): from then on the new directory is where the log is missed if it is not there.
+//! `num.replica.alter.log.dirs.threads` threads share one queue. Each takes the next partition, performs one step of its move, and requeues
+//! it. Their combined rate is limited to `replica.alter.log.dirs.io.max.bytes.per.second`. A move that has caught up is reported to the
+//! controller before the swap (KIP-858); from then on, the log is expected in the new directory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -135,7 +134,7 @@ impl ReplicaMover {
             }
             Err(MoveError::Io(error)) => {
                 // A directory that has failed in it says so itself.
-                tracing::error!(partition = %next.partition, %error, "a log cannot be moved");
+                tracing::error!(partition = %next.partition, %error, "failed to move replica to another log directory");
                 next.partition.cancel_move();
                 context.partitions.note_where_it_is(&next.partition);
                 return;
@@ -169,7 +168,7 @@ impl ReplicaMover {
                 directory: DirectoryId(directory.0),
             };
             if let Err(error) = (context.assign)(assignment) {
-                tracing::warn!(%partition, %error, "where a log moves to could not be told to the controller");
+                tracing::warn!(%partition, %error, "failed to report a replica's new log directory to the controller");
                 return Ok(Next::Again(BACKOFF));
             }
             next.assigned = true;
@@ -180,7 +179,7 @@ impl ReplicaMover {
                 for kind in CheckpointKind::ALL {
                     context.partitions.checkpoint_dir(kind, dir.path());
                 }
-                tracing::info!(%partition, dir = %dir.path().display(), "a log has been moved");
+                tracing::info!(%partition, dir = %dir.path().display(), "moved replica to another log directory");
                 Ok(Next::Over)
             }
             Swap::InUse => Ok(Next::Again(IN_USE_WAIT)),

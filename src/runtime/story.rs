@@ -1,7 +1,7 @@
-//! Tells the log what becomes of the cluster: what `controller::story` makes of two looks at the metadata, a second apart.
+//! Logs cluster events, which `controller::story` derives by comparing metadata images taken one second apart.
 //!
-//! Every server has the same metadata, so only the one that leads the ensemble tells of it. What a server knows of itself alone (that it has lost the quorum, that
-//! it cuts a log) it tells itself, elsewhere.
+//! All nodes have the same metadata, so only the ensemble leader logs these events. Each node logs its local events, such as losing the
+//! quorum or truncating a log, elsewhere.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         let unclean = node.partitions.isr_changes().take_unclean();
         if !unclean.is_empty() {
             tracing::warn!(
-                "this server leads {unclean} after an unclean election: records that only the leader before had are lost"
+                "this broker leads {unclean} after an unclean election; records that only the previous leader had are lost"
             );
         }
         let after = node.metadata();

@@ -1,4 +1,4 @@
-//! What must hold of anything that is sent before a login is over: the bodies of two fuzz targets, which fail by panicking.
+//! Two fuzz targets for the input that a client can send before it has authenticated. They panic when an invariant is violated.
 
 use std::sync::Arc;
 
@@ -126,7 +126,10 @@ pub fn tokens(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     if let Ok(token) = Token::parse(&text) {
         let signed = token.check(Some(&KeySet::default()), &rules(), 0);
-        assert!(signed.is_err(), "nobody signed it");
+        assert!(
+            signed.is_err(),
+            "accepted a token that no trusted key signed"
+        );
         // Unsecured ones may be good.
         let _ = token.check(None, &rules(), 0);
     }

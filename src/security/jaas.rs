@@ -1,4 +1,4 @@
-//! Who may log in by PLAIN: `user_alice="…"` in `sasl.jaas.config`. An error never has a password in it.
+//! The PLAIN users defined in `sasl.jaas.config`, such as `user_alice="…"`. Errors never include a password.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ impl PlainUsers {
         let module = LoginModule::parse(text)?;
         if module.class != PLAIN_MODULE {
             return Err(
-                "it must begin with org.apache.kafka.common.security.plain.PlainLoginModule",
+                "the value must begin with org.apache.kafka.common.security.plain.PlainLoginModule",
             );
         }
         let users = module.options.into_iter().filter_map(|(name, password)| {

@@ -1,7 +1,7 @@
-//! SCRAM-SHA-256 and SCRAM-SHA-512 (RFC 5802, RFC 7677) as a server speaks them, and the credentials that are kept for it.
+//! The server side of SCRAM-SHA-256 and SCRAM-SHA-512 (RFC 5802, RFC 7677), and the stored credentials.
 //!
-//! What is kept does not let anybody log in: neither the password nor what a client proves is in it. Limits as in Kafka:
-//! no channel binding, extensions are read over.
+//! A stored credential cannot be used to log in: it contains neither the password nor the client key. As in Kafka, channel binding is
+//! not supported and extensions are ignored.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -237,9 +237,9 @@ pub struct AwaitedProof {
 /// Why a client's last message is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProofError {
-    #[error("the client's last message is none of SCRAM's")]
+    #[error("malformed SCRAM client-final message")]
     Malformed,
-    #[error("the client's nonce is not the one it began with")]
+    #[error("the SCRAM nonce does not match the first message")]
     Nonce,
     #[error("the password is wrong")]
     Wrong,

@@ -1,4 +1,4 @@
-//! A leader's part in Broadcast: proposals, commits, pings and sessions.
+//! The leader's side of the Broadcast phase: proposals, commits, pings and sessions.
 
 use bytes::Bytes;
 
@@ -199,7 +199,7 @@ impl Peer {
             return;
         }
         if zxid > last {
-            let what = "an acknowledgement of what was never proposed";
+            let what = "ACK for a zxid that was never proposed";
             self.ready.events.push(Event::Violation { by: from, what });
             self.on_learner_left(from);
             return;

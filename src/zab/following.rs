@@ -1,12 +1,10 @@
-//! A learner's part in Discovery, Synchronization and Broadcast.
+//! The learner's side of Discovery, Synchronization and Broadcast.
 //!
-//! Each word of the leader has one write that must be durable before the answer may go: acceptedEpoch
-//! before ACKEPOCH; the history and then currentEpoch before the ACK of NEWLEADER; a proposal before
-//! its ACK. A crash between two of them leaves a beginning of the leader's history under an older
-//! currentEpoch: such a server is never better than one that has the epoch's whole initial history.
+//! Each response to the leader waits for a durable write: acceptedEpoch before ACKEPOCH; the history and then currentEpoch before the ACK of
+//! NEWLEADER; a proposal before its ACK. A crash in between leaves a prefix of the leader's history with an older currentEpoch, so that node
+//! never outranks one that has the epoch's complete initial history.
 //!
-//! What does not fit the stage is of an attempt that is over, or a bug of the other side's: it is
-//! never acted upon.
+//! A message that does not match the current phase belongs to an earlier attempt or indicates a bug in the peer. It is never acted on.
 
 use crate::state_machine::Tick;
 use crate::types::{NodeId, Zxid};
@@ -164,7 +162,7 @@ impl Peer {
             ) => {
                 let is_too_old = zxid <= self.history.last() && !has_diverged;
                 if is_too_old || length > self.settings.max_snapshot_bytes {
-                    return Err(Violation("a snapshot that is too old or too large"));
+                    return Err(Violation("snapshot is too old or too large"));
                 }
                 let receiver = Receiver::new(zxid, voters, length, checksum);
                 if self.ends_overruled() {
@@ -175,7 +173,9 @@ impl Peer {
             }
             (Stage::Snapshot(receiver), Message::SnapChunk { position, bytes }) => {
                 if !receiver.on_chunk(position, &bytes) {
-                    return Err(Violation("a piece of a snapshot that does not fit"));
+                    return Err(Violation(
+                        "snapshot chunk has an unexpected position or size",
+                    ));
                 }
                 self.on_snapshot_progress()
             }
@@ -219,7 +219,9 @@ impl Peer {
             }
             // It has been told by FOLLOWERINFO that this server begins anew.
             (_, Message::LeaderInfo { .. }) => Ok(()),
-            _ => Err(Violation("a message that has no place in this stage")),
+            _ => Err(Violation(
+                "unexpected message for the current protocol phase",
+            )),
         }
     }
 
@@ -324,11 +326,11 @@ impl Peer {
             return Ok(());
         }
         let wrong = if to < self.history.delivered() {
-            Some("TRUNC of what was committed")
+            Some("TRUNC would remove committed proposals")
         } else if self.history.synchronization(to) != Synchronization::Diff
             || to > self.history.last()
         {
-            Some("TRUNC to what is not in the history")
+            Some("TRUNC to a zxid that is not in this node's log")
         } else {
             None
         };
@@ -365,7 +367,7 @@ impl Peer {
             return Ok(());
         }
         let Some((zxid, voters, body)) = receiver.finish() else {
-            return Err(Violation("a snapshot whose checksum is wrong"));
+            return Err(Violation("snapshot checksum mismatch"));
         };
         self.set_stage(FollowingStage::Synchronization);
         if has_diverged {
@@ -422,10 +424,10 @@ impl Peer {
             return Ok(false);
         }
         if !follows(self.history.last(), proposal.zxid) {
-            return Err(Violation("a proposal that leaves a hole"));
+            return Err(Violation("proposal would leave a gap in the log"));
         }
         self.append(proposal, is_written)
-            .map_err(|_| Violation("a configuration that cannot be read"))?;
+            .map_err(|_| Violation("proposal contains an invalid voter configuration"))?;
         Ok(true)
     }
 
@@ -435,7 +437,7 @@ impl Peer {
             return Ok(());
         };
         if epoch != following.epoch {
-            return Err(Violation("NEWLEADER of another epoch"));
+            return Err(Violation("NEWLEADER for a different epoch"));
         }
         following.stage = FollowingStage::NewLeader;
         let leader = following.leader;
@@ -464,7 +466,9 @@ impl Peer {
     /// Everything that is committed was sent before.
     fn commit_to(&mut self, zxid: Zxid) -> Step {
         if zxid > self.history.last() {
-            return Err(Violation("a commit of what was never proposed here"));
+            return Err(Violation(
+                "COMMIT for a proposal that this node never received",
+            ));
         }
         self.committed = self.committed.max(zxid);
         self.deliver();

@@ -1,7 +1,6 @@
-//! JoinGroup: who is let in, under which id, and whether that unsettles the group.
+//! JoinGroup: admits a member, assigns its member id, and decides whether the group must rebalance.
 //!
-//! Session timeout bounds and the empty group id are the API's to refuse. Parked joins are answered by
-//! `rebalance.rs`.
+//! The API layer rejects invalid session timeouts and empty group ids. `rebalance.rs` responds to parked joins.
 
 use std::sync::Arc;
 
@@ -129,9 +128,9 @@ fn join_existing_member(
         State::PreparingRebalance | State::CompletingRebalance | State::Stable => {
             let who = group.member(&member_id).map(ClassicGroupMember::shown);
             let what = if unchanged {
-                "joined again"
+                "rejoined"
             } else {
-                "reads other topics now"
+                "changed its subscription"
             };
             group.note_change(turn.now.wall, format!("{} {what}", who.unwrap_or_default()));
             group.update_member(

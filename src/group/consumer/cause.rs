@@ -1,4 +1,5 @@
-//! Why a group is being assigned anew, for `dohle explain`. Kept in memory alone: the next coordinator knows only whom it waits for.
+//! Records why a consumer group is rebalancing, for `dohle explain`. The cause is kept only in memory, so after a coordinator change only
+//! the members that the group is waiting for are known.
 
 use super::group::ConsumerGroup;
 use super::records::{ConsumerRecord, MemberMetadata, MemberState};
@@ -17,7 +18,7 @@ pub(in crate::group) struct Cause {
 impl Cause {
     /// `by_member`: what `of_record` said last. Without it the cause is in the cluster.
     pub(super) fn new(at: TimestampMs, by_member: Option<String>) -> Self {
-        let what = by_member.unwrap_or_else(|| "its topics have changed".to_owned());
+        let what = by_member.unwrap_or_else(|| "its subscribed topics changed".to_owned());
         Self { at, what }
     }
 }

@@ -1,7 +1,7 @@
-//! StreamsGroupHeartbeat: a member comes, says what has changed, and learns which tasks it is to have.
+//! StreamsGroupHeartbeat: a member joins or reports changes, and receives its tasks.
 //!
-//! In this order: the member is let in or fenced, and what it says is stored. The topology is held against the topics. The group gets a new epoch if
-//! anything has changed, a target is computed for it, and the member moves as far towards it as it can.
+//! The steps, in order: admit or fence the member, store its changes, check the topology against the topics, bump the group epoch if
+//! anything changed, compute the target assignment, and move the member as close to its target as possible.
 
 use std::sync::Arc;
 
@@ -220,13 +220,13 @@ fn update_metadata(
     }
     if size_of_member(&metadata) + before.member_id.len() > MAX_MEMBER_BYTES {
         return Err(invalid(format!(
-            "The member's ids, endpoint and tags take more than {MAX_MEMBER_BYTES} bytes."
+            "The member's IDs, endpoint and tags exceed the limit of {MAX_MEMBER_BYTES} bytes."
         )));
     }
     let has_moved = metadata.process_id != known.process_id;
     // Only who joins is known to have no tasks.
     if has_moved && request.member_epoch != 0 {
-        let why = "The process id of a member changes only when it rejoins.";
+        let why = "A member must rejoin the group to change its process ID.";
         return Err(Refusal::new(ErrorCode::FencedMemberEpoch, why));
     }
     // A static member that is back from another host, or under another client id, keeps what it had.

@@ -1,6 +1,6 @@
-//! The part of a shard of the group coordinator that looks after streams groups: requests and deadlines in, drafts out into records.
+//! The streams group part of a group coordinator shard: turns requests and expired timers into drafts, and drafts into records.
 //!
-//! A group without members changes between the classic protocol and this one with whoever comes first, and keeps its offsets.
+//! An empty group switches between the classic and streams protocols to match the first member that joins, and keeps its offsets.
 
 use std::sync::Arc;
 
@@ -176,7 +176,7 @@ impl GroupCoordinatorShard {
         let others = self.streams_seen.iter().filter(|(id, _)| **id != group_id);
         let others = others.filter_map(|(_, seen)| Some(seen.description.as_ref()?.size()));
         if size > description::MAX_BYTES || size + others.sum::<usize>() > MAX_DESCRIPTIONS_BYTES {
-            let why = "The coordinator has no room for a description of this size.";
+            let why = "The topology description is too large for the coordinator to store.";
             let error = ErrorCode::StreamsTopologyDescriptionUpdateFailed;
             return Err(Refusal::new(error, why));
         }

@@ -1,4 +1,4 @@
-//! What the coordinator knows of an application's topology: which topics each part reads and writes.
+//! The coordinator's view of an application's topology: the topics that each subtopology reads and writes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -150,14 +150,16 @@ impl Topology {
         }
         if super::records::size_of_topology(self) > MAX_BYTES {
             return Err(invalid(format!(
-                "The topology takes more than {MAX_BYTES} bytes."
+                "The topology exceeds the size limit of {MAX_BYTES} bytes."
             )));
         }
         let mut ids = BTreeSet::new();
         for subtopology in &self.subtopologies {
             let id = &subtopology.id;
             if !ids.insert(id) {
-                return Err(invalid(format!("Subtopology {id} is there twice.")));
+                return Err(invalid(format!(
+                    "Subtopology {id} is defined more than once."
+                )));
             }
             subtopology.check()?;
         }

@@ -1,18 +1,16 @@
-//! All that a log directory remembers of its replicas, and the one place that knows what belongs together.
+//! All the replica state in one log directory. Only this module knows how the parts relate.
 //!
-//! | what | where | goes by |
+//! | state | stored in | keyed by |
 //! | --- | --- | --- |
-//! | segments, epochs, producers, whose topic it is | the replica's folder | its name |
-//! | the last batches | the directory's journal | topic id and partition |
-//! | recovery point, high watermark, log start, how far it is clean | the directory's checkpoints | its name, and since when it has it |
+//! | segments, epochs, producers, topic id | the partition directory | partition name |
+//! | the most recent batches | the journal | topic id and partition |
+//! | recovery point, high watermark, log start, cleaner offset | the checkpoints | partition name and checkpoint number |
 //!
-//! A replica may be cut, begin anew at another offset, be deleted, come back, and move. Each of these is one function here or
-//! in a file below, whose head says in which order its parts become durable; a crash between any two leaves the replica as
-//! before or as after. Names are used again and so are topic ids, by a replica that goes and comes back: nothing that is
-//! remembered of an earlier one is believed of a later one.
+//! A replica can be truncated, reset to another offset, deleted, recreated and moved. Each operation is one function here or in a submodule,
+//! whose head comment gives the order in which its steps become durable. A crash at any point leaves the replica in its old or new state.
+//! Names are reused, and so are topic ids when a replica leaves and returns, but a replica never inherits state from an earlier one.
 //!
-//! One store for each directory, owned by `LogManager`. Logs are the caller's: they come with their locks held, or
-//! before anybody else has them.
+//! `LogManager` owns one store per directory. The caller owns the logs, and passes them in either locked or not yet shared.
 
 mod checkpoints;
 mod cuts;
@@ -145,14 +143,15 @@ impl ReplicaStore {
         let is_known = entries.iter().any(|entry| entry.name == PARTITION_METADATA);
         if !is_known && !holds_only_a_log(&entries) {
             return Err(io::Error::other(format!(
-                "{} is not this server's and is left alone: move it elsewhere, and restart this server",
+                "{} already exists and is not a partition directory of this broker; it was left untouched. \
+                 Move it elsewhere and restart the broker",
                 path.display()
             )));
         }
         if entries.is_empty() {
             return Ok(());
         }
-        self.rename_aside(path, name, "a new one is to be in its place")
+        self.rename_aside(path, name, "a new log needs the same directory name")
     }
 
     /// Deletes a replica. Its folder gets another name; its files go after the delay, when nobody reads them any more. Nothing
@@ -197,7 +196,7 @@ impl ReplicaStore {
         tracing::error!(
             log = %path.display(),
             to = %stray.display(),
-            "a log is put aside, and its records are kept there: {why}"
+            "renamed a stray log and kept its records: {why}"
         );
         self.dir.strays_added(1);
         Ok(())
@@ -236,17 +235,17 @@ impl ReplicaStore {
         }
         for files in files.into_iter().take_while(|_| goes_on()) {
             if let Err(error) = files.remove(&*self.storage) {
-                tracing::warn!(%error, "deleted segments could not be removed");
+                tracing::warn!(%error, "cannot remove the files of deleted segments");
             }
         }
         for folder in folders.into_iter().take_while(|_| goes_on()) {
             match self.remove_log(&folder) {
                 Ok(true) => {}
                 Ok(false) => {
-                    tracing::warn!(dir = %folder.display(), "a deleted log has files in it that are none of a log: it stays");
+                    tracing::warn!(dir = %folder.display(), "keeping the directory of a deleted log because it contains unrecognized files");
                 }
                 Err(error) => {
-                    tracing::warn!(dir = %folder.display(), %error, "a deleted log could not be removed");
+                    tracing::warn!(dir = %folder.display(), %error, "cannot remove the directory of a deleted log");
                 }
             }
         }

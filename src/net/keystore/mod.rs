@@ -1,7 +1,6 @@
-//! Keys and certificates out of what Kafka's brokers are given: PEM, PKCS#12, and Java's own JKS.
+//! Reads keys and certificates from the store formats that Kafka brokers accept: PEM, PKCS#12 and JKS.
 //!
-//! What a store is, its bytes say; its option is not believed, as Java does not believe it either. An error never has a password
-//! in it.
+//! As in Java, the format is detected from the contents, regardless of the configured store type. Errors never include a password.
 
 mod java_maps;
 mod jks;
@@ -92,9 +91,9 @@ fn is_pkcs12(bytes: &[u8]) -> bool {
 fn read_pkcs12(bytes: &[u8], password: &str) -> Result<Contents, String> {
     let bags = Pkcs12Archive::from_pkcs12(bytes, password).map_err(|error| {
         let why = match is_pkcs12(bytes) {
-            false => "it is none of PEM, PKCS#12 and JKS",
-            true if password.is_empty() => "it needs its password",
-            true => "its password is wrong, or it is damaged",
+            false => "not a PEM, PKCS#12 or JKS file",
+            true if password.is_empty() => "the store password is required",
+            true => "the store password is wrong, or the file is damaged",
         };
         format!("{why} ({error})")
     })?;

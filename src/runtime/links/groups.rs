@@ -1,7 +1,8 @@
-//! Takes over where groups of the source are, for those that this node coordinates: their offsets are set as an administrator would set them, also those of share groups.
-//! What is seen to be deleted at the source goes here, too.
+//! Copies the offsets of source cluster groups that this node coordinates, including share groups, in the same way that an administrator
+//! would set them. Deletions observed on the source cluster are applied here too.
 //!
-//! A group that somebody else moves here, or that has members here, is noted in metadata: from then on it is never set back. `replication::mirrored_offsets` decides the rest.
+//! A group that has local members, or whose local offsets another client changes, is marked in the metadata and is never rewound after
+//! that. `replication::mirrored_offsets` decides the rest.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::slice;
@@ -78,7 +79,7 @@ fn is_promoted(image: &MetadataImage, partition: &TopicPartition) -> bool {
 
 /// What goes away by itself is not worth a word.
 fn not_taken(group: &str, error: &ClientError) -> Option<Note> {
-    let why = format!("the offsets of group {group} are not taken over: {error}");
+    let why = format!("cannot copy the offsets of group {group}: {error}");
     (!error.is_retriable()).then_some(Note::Fails(why))
 }
 
@@ -267,7 +268,7 @@ impl Groups {
             validate_only: false,
         });
         let failed = self.node.submit(create).await.err().into_iter();
-        let note = |error| Note::Fails(format!("{CONSUMER_OFFSETS} cannot be made: {error}"));
+        let note = |error| Note::Fails(format!("cannot create {CONSUMER_OFFSETS}: {error}"));
         failed.map(note).collect()
     }
 
@@ -522,7 +523,7 @@ impl Groups {
             Some(ErrorCode::UnknownMemberId) => self.read.extend([Arc::clone(group)]),
             Some(error) if error.is_retriable() => {}
             Some(error) => {
-                let why = format!("the offsets of group {group} are not taken over: {error}");
+                let why = format!("cannot copy the offsets of group {group}: {error}");
                 return Some(Note::Fails(why));
             }
         }

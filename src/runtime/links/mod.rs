@@ -1,8 +1,8 @@
-//! What this node does for links to other clusters (`controller/links.rs`): a task for each part of each link, as long as metadata knows it.
+//! Runs this node's share of the cluster links (`controller/links.rs`): one task for each part of each link in the metadata.
 //!
-//! Who leads a mirrored partition copies it, and who coordinates a group takes over its offsets, so that the work is spread as leaders are. What is to be done once
-//! for the cluster, the first broker that is there does (`is_first`). Two of them at once do no harm: the controller decides. How far a partition is says its log.
-//! A part that fails begins again, and the others go on meanwhile.
+//! A mirrored partition is copied by its leader, and a group's offsets by its coordinator, so the work is distributed like leadership.
+//! Cluster-wide work runs on the first live broker (`is_first`). Two brokers can safely do it at once, because the controller decides. A
+//! partition's progress is read from its log. A part that fails is restarted while the others continue.
 
 pub mod access;
 mod copying;
@@ -166,12 +166,12 @@ impl Links {
     fn say(&self, link: &Link, part: Part, mut notes: Vec<Note>) {
         if notes.len() > MOST_NOTES {
             let more = notes.split_off(MOST_NOTES).len();
-            notes.push(Note::Lacks(format!("and {more} more of this kind")));
+            notes.push(Note::Lacks(format!("and {more} more")));
         }
         let before = self.notes_of(&link.name);
         for note in notes.iter().filter(|note| !before.contains(note)) {
             if let Note::Fails(error) = note {
-                tracing::warn!(link = link.name, %error, "a link does not get on: it is tried again");
+                tracing::warn!(link = link.name, %error, "cluster link failed; retrying");
             }
         }
         let mut all = self.notes.lock();
@@ -215,7 +215,7 @@ fn is_first(image: &MetadataImage, me: NodeId) -> bool {
 /// The tasks of one link. Dropped, they end.
 struct Running {
     link: Arc<Link>,
-    #[expect(dead_code, reason = "it is kept to be dropped")]
+    #[expect(dead_code, reason = "held only for its Drop")]
     tasks: JoinSet<()>,
 }
 
@@ -304,7 +304,7 @@ async fn tell(node: Arc<Node>, link: String) {
                 notes,
             };
             if let Err(error) = submit(&node, LinkCommand::Tell(notes)).await {
-                tracing::debug!(link, %error, "what there is to say of a link is not stored");
+                tracing::debug!(link, %error, "failed to store cluster link status");
             }
         }
     }

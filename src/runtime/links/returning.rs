@@ -1,8 +1,9 @@
-//! Writes what promoted topics have got here back to the cluster that they came from, so that one can return (`dohle link reverse`).
+//! The reverse link (`dohle link reverse`): copies new records of promoted topics back to the source cluster, to allow failback.
 //!
-//! Who leads a partition writes it back, as a producer writes. How far it is stands with the other cluster, as the offsets of a group: `replication::returning` says how it goes on from that.
-//! Two leaders may write at once for a moment: that cluster takes each record from one of them.
-//! A partition to which somebody else has written there stops by name, and the others go on.
+//! Each partition's leader writes them as a producer. Progress is stored on the source cluster as group offsets, and
+//! `replication::returning` determines how to resume from them. Two leaders may briefly write at the same time; the source cluster accepts
+//! each record from only one. If another producer has written to a source partition, that partition is stopped and reported while the
+//! others continue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -212,10 +213,11 @@ impl<'a> Writing<'a> {
 
     fn say(&self) {
         let stopped = self.stopped.iter();
-        let stopped =
-            stopped.map(|(partition, why)| format!("{partition} is not written back: {why}"));
+        let stopped = stopped.map(|(partition, why)| {
+            format!("cannot copy {partition} back to the source cluster: {why}")
+        });
         let lost = self.lost.iter().map(|(partition, before)| {
-            format!("{partition}: records before offset {before} were deleted here before they were written back")
+            format!("{partition}: records before offset {before} were deleted before they could be copied back to the source cluster")
         });
         let notes = stopped.map(Note::Fails).chain(lost.map(Note::Lacks));
         let notes = notes.collect();
@@ -238,7 +240,10 @@ impl<'a> Writing<'a> {
                     resumed.ok_or_else(|| foreign(known, end.offset))
                 }
                 (Some(Err(refusal)), _) => Err(refusal.to_string()),
-                _ => Err("the other cluster has no such partition: add it there".to_owned()),
+                _ => Err(
+                    "the partition does not exist on the source cluster; create it there"
+                        .to_owned(),
+                ),
             };
             match resumed {
                 Ok(written) => self.written.extend([(partition.clone(), written)]),
@@ -303,7 +308,7 @@ impl<'a> Writing<'a> {
         let topic = partition.topic.to_string();
         let report = LinkCommand::Report(Report { topic, trouble });
         if let Err(why) = submit(self.node, report).await {
-            tracing::warn!(%partition, why, "that cannot be noted for dohle link status");
+            tracing::warn!(%partition, why, "failed to record the problem for dohle link status");
         }
     }
 
@@ -481,9 +486,11 @@ fn end_of(placed: &[Placed], partition: i32, there: i64) -> Option<i64> {
 fn foreign(known: Written, end: i64) -> String {
     let at = known.there;
     match end < at {
-        true => format!("the other cluster has lost its records from offset {end} on"),
+        true => format!("the source cluster has lost the records from offset {end} onward"),
         false => {
-            format!("the other cluster has records from offset {at} on that are not from here")
+            format!(
+                "the source cluster has records from offset {at} onward that did not come from this cluster"
+            )
         }
     }
 }

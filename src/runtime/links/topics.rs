@@ -1,6 +1,7 @@
-//! Brings the topics of a link here, and keeps their partitions and options as they are at the source. One node does it.
+//! Creates a link's mirror topics and keeps their partition counts and configs in sync with the source cluster. Runs on one node.
 //!
-//! `controller::links::source` says what a look at the source asks for. A topic that cannot come is named, and keeps no other one waiting.
+//! `controller::links::source` derives the commands from the source's metadata. A topic that cannot be mirrored is reported and does not
+//! block the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -157,7 +158,7 @@ async fn bring(node: &Node, client: &Client, link: &Link) -> Result<Vec<Note>, C
                 continue;
             };
             topic.configs = options.entries();
-            about = format!("{} cannot be made here: ", topic.name);
+            about = format!("cannot create mirror topic {}: ", topic.name);
         }
         asked.push(async move {
             let refused = submit(node, command).await.err()?;
@@ -182,7 +183,9 @@ pub(super) async fn follow_options(
     for (name, options) in described {
         if !options.left_out.is_empty() {
             let left_out = options.left_out.join(", ");
-            notes.push(Note::Lacks(format!("{name} cannot have {left_out} here")));
+            notes.push(Note::Lacks(format!(
+                "{name}: unsupported topic configs were not copied: {left_out}"
+            )));
         }
         let ops = options.changes(image.configs(ConfigResourceType::Topic, &name));
         let linked = image.links().topic(&name);
@@ -208,7 +211,7 @@ pub(super) async fn follow_options(
         Ok(_) => None,
         Err(error) => Some(error.to_string()),
     };
-    notes.extend(refused.map(|why| Note::Fails(format!("options are not taken over: {why}"))));
+    notes.extend(refused.map(|why| Note::Fails(format!("cannot copy topic configs: {why}"))));
     Ok(notes)
 }
 
@@ -236,7 +239,7 @@ async fn describe(
                 // It is deleted, or not known everywhere yet.
                 Some(refusal) if refusal.code.is_retriable() => {}
                 Some(refusal) => {
-                    let error = refusal.about(format!("the options of topic {name}"));
+                    let error = refusal.about(format!("the configs of topic {name}"));
                     notes.push(Note::Fails(error.to_string()));
                 }
             }

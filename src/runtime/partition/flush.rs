@@ -1,6 +1,6 @@
-//! A partition's way to disk: what its flusher takes up, and what comes of it.
+//! The partition's side of flushing: hands unflushed data to the flusher and applies the result.
 //!
-//! Owned by the partition; called by its directory's flusher without the partition's lock.
+//! Owned by the partition. The log directory's flusher calls it without holding the partition's lock.
 
 use std::io;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl Partition {
             Err(error) if is_disk_full(&error) || is_process_limit(&error) => {
                 if !tell_of_limit(&error) {
                     state.place.flusher.monitor().on_no_space();
-                    tracing::warn!(partition = %self, %error, "a flush cannot begin and is tried again");
+                    tracing::warn!(partition = %self, %error, "failed to start a flush; retrying");
                 }
                 if let Some(due) = Instant::now().checked_add(FLUSH_RETRY) {
                     state.queued_to_flush = true;

@@ -1,7 +1,7 @@
-//! A partition that another cluster writes (`controller/links.rs`), where it is led here: what the source sends is appended as it is, as a follower would, and
-//! then committed as whatever a leader has appended.
+//! The leader of a mirror topic's partition (`controller/links.rs`): appends the source cluster's batches unchanged, like a follower, then
+//! commits them like any other append on a leader.
 //!
-//! Owned by the partition, under its lock. Everything here names the leader epoch, of this cluster, under which the source was asked.
+//! Owned by the partition and protected by its lock. Every operation carries the local leader epoch under which the fetch was sent.
 
 use std::sync::Arc;
 
@@ -27,13 +27,13 @@ pub struct FromSource<'a> {
 #[derive(Debug, thiserror::Error)]
 pub enum MirrorError {
     /// It is led elsewhere by now, or promoted.
-    #[error("the partition is not mirrored here any more")]
+    #[error("this broker no longer mirrors the partition")]
     Stale,
     /// Batches keep their epochs, and replicas take none that is ahead of the partition's own.
-    #[error("the source has a leader epoch that is not known here yet: {0}")]
+    #[error("the source cluster's leader epoch {0} is not yet known to this cluster")]
     NewEpoch(LeaderEpoch),
     /// The source's log begins within a batch, from this offset on. A log that begins again there takes it.
-    #[error("the source's log begins within a batch")]
+    #[error("the source cluster's log starts in the middle of a batch")]
     BeginsWithin(Offset),
     #[error("the log directory is too full")]
     DiskFull,
@@ -141,7 +141,7 @@ impl Partition {
                 transaction_version: 0,
             };
             self.append(&marker, origin, false, now).ok()?;
-            tracing::warn!(partition = %self, "a transaction that the other cluster had left open is aborted");
+            tracing::warn!(partition = %self, "aborted a transaction that the source cluster left open");
         }
         Some(own_from)
     }

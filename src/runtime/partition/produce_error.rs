@@ -1,4 +1,4 @@
-//! Why an append was refused, and by which code of Kafka's a producer learns of it.
+//! The reasons for rejecting an append, and the Kafka error code for each.
 
 use crate::error::ErrorCode;
 use crate::log::AppendError;
@@ -10,12 +10,12 @@ pub enum ProduceError {
     Unavailable(ErrorCode),
     /// Its log directory keeps what room is left: retriable.
     #[error(
-        "The log directory of this partition is too full: {free} bytes are free, and {floor} are kept free."
+        "The log directory of this partition is too full: {free} bytes are free, and the required minimum is {floor}."
     )]
     DiskFull { free: u64, floor: u64 },
     /// Retriable: who has moved here already waits for the promotion.
     #[error(
-        "This topic is copied from another cluster, and takes records when it is promoted (dohle link promote)."
+        "This topic is a mirror of a topic on another cluster and is read-only until it is promoted (dohle link promote)."
     )]
     Mirrored,
     #[error(transparent)]

@@ -1,7 +1,7 @@
-//! Carries out a share fetch: gives a member records of the partitions that it reads, and waits where there are none.
+//! Executes a share fetch: acquires records for a member from its partitions, and waits if none are available.
 //!
-//! A member waits in two lists of each partition: that of its log, for records that are new, and that of the share partition, for those that somebody gives back. Unlike a
-//! fetch, this one looks into what it reads: whole batches are given out, and only those that the member got something of are sent.
+//! A member waits on two lists per partition: the log's, for new records, and the share partition's, for released records. Unlike a regular
+//! fetch, a share fetch inspects the data: it sends whole batches, and only those in which the member acquired records.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -333,7 +333,7 @@ pub(super) async fn bytes_of(slice: &FetchedSlice) -> Result<Bytes, ErrorCode> {
     match read.await {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(error)) => {
-            tracing::error!(%error, "the log cannot be read");
+            tracing::error!(%error, "failed to read the log for a share fetch");
             Err(ErrorCode::KafkaStorageError)
         }
         Err(_) => Err(ErrorCode::UnknownServerError),

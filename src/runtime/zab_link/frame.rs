@@ -1,7 +1,7 @@
-//! Frames between two servers: a length and that many bytes. Pure.
+//! Length-prefixed framing for peer connections. Pure.
 //!
-//! Nothing is reserved because a length says so: a reader asks here first whether it may be that long, and then lets
-//! its buffer grow with what really comes.
+//! Memory is never allocated on the basis of a declared length. A reader first checks the length against the limit, then grows its buffer
+//! as data arrives.
 
 use bytes::{BufMut, BytesMut};
 
@@ -14,11 +14,11 @@ pub const HANDSHAKE_LIMIT: usize = 4 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("a frame of {len} bytes, and {limit} are allowed")]
+    #[error("frame of {len} bytes exceeds the limit of {limit} bytes")]
     TooLong { len: usize, limit: usize },
-    #[error("an empty frame")]
+    #[error("empty frame")]
     Empty,
-    #[error("what came is TLS, and ensemble.tls.* is not set here")]
+    #[error("the peer uses TLS, but ensemble.tls.* is not set on this node")]
     Tls,
 }
 

@@ -1,5 +1,5 @@
-//! Whom the certificates of the ensemble let in: gathers what this server knows of the others and of their rights, for
-//! `security::server_certificate` to judge by.
+//! Certificate-based admission to the ensemble. Collects what this node knows about its peers and their permissions, so that
+//! `security::server_certificate` can decide.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -138,9 +138,9 @@ impl Gate {
         match server_certificate::check(&shown, right, &self.hosts, &servers) {
             Ok(()) | Err(NoServer::Unknown | NoServer::NotSeenThere) => None,
             Err(why) if right == Right::Refused => Some(format!(
-                "it {why}, and so needs a user who may do ClusterAction"
+                "the certificate {why}, so its principal needs the ClusterAction permission"
             )),
-            Err(why) => Some(format!("it {why}")),
+            Err(why) => Some(format!("the certificate {why}")),
         }
     }
 

@@ -1,6 +1,7 @@
-//! What this node decides as the leader, and what it asks of another that leads.
+//! Handles requests when this node is the ensemble leader, and forwards them when it is not.
 //!
-//! The controller and the peer decide; here is who is asked, in which order, and what becomes of the answer.
+//! The controller and the ZAB peer make the decisions. This module determines which of them is consulted, in what order, and what happens
+//! to the result.
 
 use std::time::Instant;
 
@@ -62,7 +63,7 @@ impl Driver {
         let (from, seq) = (request.from, request.seq);
         let Some((incarnation, asked)) = decode_request(&request.payload) else {
             tracing::warn!(
-                "a request of node {from} cannot be read: that server runs another release"
+                "cannot decode a request from node {from}: that node runs a different release"
             );
             return Ok(());
         };
@@ -205,7 +206,7 @@ impl Driver {
         let Some(mark) = founding_mark::decide(&self.speculative, directories) else {
             return Ok(false);
         };
-        tracing::info!("all nodes are upgraded; adding the cluster's founding mark");
+        tracing::info!("all nodes are upgraded; adding the cluster mark");
         self.propose_records(vec![mark])?;
         Ok(true)
     }

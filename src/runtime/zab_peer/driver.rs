@@ -1,13 +1,11 @@
-//! The thread of the metadata: feeds the peer, does what it wants done, decides commands while this node leads.
+//! The metadata thread: drives the ZAB peer, executes its actions, and decides commands while this node is the leader.
 //!
-//! A command is decided against the speculative image (everything proposed so far), so commands do not wait for each
-//! other's flush or quorum. What is committed is replayed into the committed image, handed to the listener (the broker's
-//! partitions), published, and only then answered. A reply without records of its own still waits for everything it
-//! was decided upon. The numbers of commands are part of what is replayed, so one that is asked again of a new leader
-//! is known and not decided twice.
+//! A command is decided against the speculative image (everything proposed so far), so commands do not wait for each other's flush or
+//! quorum. A committed change is replayed into the committed image, passed to the listener (the broker's partitions), published, and only
+//! then acknowledged. A response without records of its own still waits until everything that it was based on is committed. Command
+//! sequence numbers are replayed too, so a command that is resent to a new leader is recognized and not decided twice.
 //!
-//! The driver decides nothing about the ensemble. When the disk fails or a record contradicts the image it stops for
-//! good.
+//! The driver makes no decisions about the ensemble. It stops permanently if the disk fails or a record contradicts the image.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -374,9 +372,9 @@ impl Driver {
         for answer in ready.answers {
             match minicbor::decode(&answer.payload) {
                 Ok(reply) => self.requests.on_answer(answer.seq, answer.after, reply),
-                Err(error) => tracing::warn!(
-                    "an answer of the leader of the ensemble cannot be read: {error}"
-                ),
+                Err(error) => {
+                    tracing::warn!("cannot decode a response from the ensemble leader: {error}")
+                }
             }
         }
         if ready.wants_snapshot {
@@ -396,7 +394,7 @@ impl Driver {
                 self.sessions.on_led_by_another();
             }
             Event::Leading { epoch } => {
-                tracing::info!(epoch, "this server leads the cluster now");
+                tracing::info!(epoch, "this node is now the ensemble leader");
                 self.leader = Some(self.options.node);
                 self.on_elected();
                 // All of the epoch's initial history was applied before.
@@ -412,7 +410,7 @@ impl Driver {
                 tracing::info!(
                     leader = leader.0,
                     epoch,
-                    "this server follows the leader of the cluster"
+                    "this node is now following the ensemble leader"
                 );
                 self.leader = Some(leader);
                 self.on_elected();
@@ -429,7 +427,7 @@ impl Driver {
             Event::LearnerSilent(node) => {
                 tracing::warn!(
                     node = node.0,
-                    "nothing was heard of a server for broker.session.timeout.ms: it is taken for gone"
+                    "node session expired: no contact for broker.session.timeout.ms"
                 );
                 let left_ms = self.patience_ms() - self.session_timeout_ms();
                 self.sessions.on_closed(node, now.plus_ms(left_ms));
@@ -443,7 +441,11 @@ impl Driver {
             Event::Violation { by, what } => {
                 if let Some(unlogged) = self.violations.admit(Instant::now()) {
                     let node = by.0;
-                    tracing::error!(node, unlogged, "another server broke the protocol: {what}");
+                    tracing::error!(
+                        node,
+                        unlogged,
+                        "a peer violated the ensemble protocol: {what}"
+                    );
                 }
             }
         }
@@ -532,7 +534,7 @@ impl Driver {
     fn restore(&mut self, zxid: Zxid, body: &[u8]) -> Result<(), ZabPeerError> {
         if self.diverged_from.take().is_some() && self.has_ever_joined {
             // Partitions and coordinators have acted on the other history, and their epochs cannot go back.
-            let why = "its history differed from the leader's and was replaced. Restart this node";
+            let why = "this node's metadata history differed from the leader's and was replaced. Restart this node";
             let (path, source) = (self.options.dir.clone(), std::io::Error::other(why));
             return Err(ZabLogError::Io { path, source }.into());
         }

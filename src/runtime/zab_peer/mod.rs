@@ -1,15 +1,13 @@
-//! The node's part in the ensemble: one thread owns the ZAB peer, its links and the images, and takes commands from
-//! everybody.
+//! This node's membership in the ensemble. One thread owns the ZAB peer, the peer connections and the metadata images, and accepts commands
+//! from the rest of the node.
 //!
-//! The links to the other servers are tasks of the same thread: what comes is dealt with, and what it leads to is sent, without
-//! another thread being woken for it.
+//! The peer connections run as tasks on the same thread, so handling a message and sending the result wakes no other thread.
 //!
-//! Any node takes any command: the thread asks the leader, itself perhaps, and answers when this node has applied what
-//! was decided, so a client reads its own writes. `driver` is the thread, `decisions` what it does as the leader,
-//! `requests` what waits for the leader, `log_writer` what is on its way to disk, `snapshots` what bounds the log.
+//! Any node accepts any command. The thread sends it to the leader, which may be this node, and responds once the decision has been applied
+//! locally, so clients read their own writes. `driver` is the thread, `decisions` is its leader role, `requests` holds the commands
+//! awaiting the leader, `log_writer` persists the log, and `snapshots` bounds its size.
 //!
-//! When the disk fails or a record contradicts the image the thread stops for good, and `MetadataHandle::stopped` says
-//! why.
+//! If the disk fails or a record contradicts the image, the thread stops permanently, and `MetadataHandle::stopped` returns the reason.
 
 mod asked;
 mod decisions;
@@ -145,28 +143,28 @@ pub enum ZabPeerError {
     /// The log is whole but cannot be what it should be.
     #[error("the metadata at zxid {0:#x} cannot be applied: {1}")]
     Records(Zxid, RecordsError),
-    #[error("the thread of the metadata cannot be started: {0}")]
+    #[error("cannot start the metadata thread: {0}")]
     Thread(std::io::Error),
 }
 
 /// Why a command has no reply. What became of it is not known.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SubmitError {
-    #[error("the server is shutting down")]
+    #[error("the node is shutting down")]
     Closed,
-    #[error("no leader of the ensemble has answered in time")]
+    #[error("timed out waiting for the ensemble leader")]
     TimedOut,
-    #[error("the leader of the ensemble is of another version")]
+    #[error("the ensemble leader runs an incompatible release")]
     Misunderstood,
     /// Nothing of it was done.
     #[error("Unable to perform excessively large batch operation.")]
     TooLarge,
     /// Nothing of it was done.
     #[error(
-        "Server {0} runs an older release that cannot do this, or did when it was last here: upgrade it, or unregister it."
+        "Node {0} was last seen running an older release that does not support this operation. Upgrade or unregister the node."
     )]
     TooOld(NodeId),
-    #[error("the metadata cannot be changed any more: {0}")]
+    #[error("the metadata can no longer be changed: {0}")]
     Failed(Arc<str>),
 }
 
@@ -454,9 +452,9 @@ fn compare_voters(peer: &Peer, options: &ZabPeerOptions) -> Result<(), Conflict>
         .all(|(_, named)| !named.host.is_empty());
     if names_places && founding::are_strangers(&options.voters, voters) {
         tracing::warn!(
-            "ensemble.voters names {}, and this server's disk belongs to a cluster{} with the voters {voters}: it goes on in that one, unless they say that they have another. If the disk \
-             is not this server's, stop the server and give it its own (with cluster.id set it refuses any other). If the voters have changed, correct \
-             ensemble.voters",
+            "ensemble.voters lists {}, but this node's disk belongs to a cluster{} with the voters {voters}. The node stays in that \
+             cluster unless the listed voters report a different one. If this is the wrong disk, stop the node and attach the right one \
+             (set cluster.id to reject disks from other clusters). If the voters have changed, update ensemble.voters",
             options.voters,
             peer.cluster_id()
                 .map(|id| format!(" ({id})"))
@@ -622,7 +620,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
             let ended = match ended {
                 Ok(()) => State::Closed,
                 Err(error) => {
-                    tracing::error!("the metadata stops: {error}");
+                    tracing::error!("metadata thread failed: {error}");
                     State::Failed(error.to_string().into())
                 }
             };
