@@ -33,6 +33,8 @@ pub(super) struct FolderContents<'a> {
     /// The manifest is damaged, or does not list every closed segment as it is.
     pub(super) is_manifest_stale: bool,
     pub(super) log_start: Offset,
+    /// The log is not known to be compacted, so a gap between offsets is suspicious.
+    pub(super) is_dense: bool,
     pub(super) checkpointed_epochs: Vec<(LeaderEpoch, Offset)>,
 }
 
@@ -42,6 +44,7 @@ impl<'a> FolderContents<'a> {
         storage: &'a dyn Storage,
         dir: &'a Arc<Path>,
         open: &OpenLog,
+        is_dense: bool,
     ) -> io::Result<Self> {
         let entries = cleaner::swap::recover(storage, dir)?;
         let (mut segments, mut leftovers, mut has_manifest_file) = (Vec::new(), Vec::new(), false);
@@ -72,6 +75,7 @@ impl<'a> FolderContents<'a> {
             has_manifest_file,
             is_manifest_stale: has_manifest_file,
             log_start: open.log_start,
+            is_dense,
             checkpointed_epochs: checkpoint::read_epochs(
                 storage,
                 &dir.join(checkpoint::LEADER_EPOCHS),

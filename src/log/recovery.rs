@@ -41,11 +41,23 @@ pub struct OpenLog {
 pub fn open(
     storage: Arc<dyn Storage>,
     dir: &Path,
-    mut open: OpenLog,
+    open: OpenLog,
     progress: &dyn Fn(u64),
 ) -> io::Result<PartitionLog> {
+    open_cleaned(storage, dir, open, false, progress)
+}
+
+/// The same for a log that the cleaner may have compacted under an earlier `cleanup.policy`.
+pub(super) fn open_cleaned(
+    storage: Arc<dyn Storage>,
+    dir: &Path,
+    mut open: OpenLog,
+    was_compacted: bool,
+    progress: &dyn Fn(u64),
+) -> io::Result<PartitionLog> {
+    let is_dense = !was_compacted && !open.config.cleanup_policy.compact;
     let dir: Arc<Path> = dir.into();
-    let contents = FolderContents::find(&*storage, &dir, &open)?;
+    let contents = FolderContents::find(&*storage, &dir, &open, is_dense)?;
     let listed_end = contents
         .manifest
         .as_ref()
@@ -211,7 +223,7 @@ impl<'a> Opening<'a> {
             producers: Replayed::default(),
             last_epoch: None,
             last_end: None,
-            is_dense: !self.open.config.cleanup_policy.compact,
+            is_dense: self.contents.is_dense,
             progress,
         };
         let end = recovery.run(

@@ -38,7 +38,7 @@ pub(super) struct Recovery<'a> {
     pub(super) last_epoch: Option<LeaderEpoch>,
     /// The end of the last batch. `None` at the start and after damage.
     pub(super) last_end: Option<Offset>,
-    /// The topic is not compacted, and no batch has followed a gap so far.
+    /// The log is not known to be compacted, and no batch has followed a gap so far.
     pub(super) is_dense: bool,
     pub(super) progress: &'a dyn Fn(u64),
 }
@@ -132,7 +132,7 @@ impl Recovery<'_> {
             next_base.filter(|next| end < *next && *next <= self.open.recovery_point)
             && is_whole
             && is_unlisted
-            && !self.open.config.cleanup_policy.compact
+            && self.is_dense
         {
             segment.suspect_gap_until(next);
             self.on_damage(end);
@@ -174,7 +174,9 @@ impl Recovery<'_> {
                 previous_epoch: self.last_epoch,
                 epochs: self.recorded_epochs,
                 epochs_known_below: recovery_point,
-                is_dense_tail: self.is_dense && start.offset >= self.open.log_start,
+                is_dense_tail: self.is_dense
+                    && next_base.is_none()
+                    && start.offset >= self.open.log_start,
             };
             let scanned =
                 scan_unchecked(Some(&*file), &stretch, Depth::HeadersBelow(recovery_point))?;

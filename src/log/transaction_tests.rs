@@ -138,7 +138,7 @@ fn a_restart_finds_them_again() {
 
 #[test]
 fn recovery_makes_the_indexes_of_what_it_reads_anew() {
-    for (recovery_point, believed) in [(0, false), (3, false), (6, true)] {
+    for (recovery_point, is_rebuilt) in [(0, true), (3, true), (6, false)] {
         let storage = memory();
         drop(three_transactions(&storage));
         for name in [FIRST, SECOND] {
@@ -150,8 +150,9 @@ fn recovery_makes_the_indexes_of_what_it_reads_anew() {
         }
         let log = reopen(&storage, false, recovery_point);
         let all = [txn(2, 1, 2, 0), txn(1, 0, 5, 4)];
-        let skipped = usize::from(believed);
-        assert_eq!(aborted(&log, 0, 4), all[skipped..], "{recovery_point}");
+        // Below the recovery point, the index is found incomplete and waits for a repair.
+        let found = log.collect_aborted(Offset(0), Offset(4)).ok();
+        assert_eq!(found, is_rebuilt.then(|| all.to_vec()), "{recovery_point}");
     }
 }
 

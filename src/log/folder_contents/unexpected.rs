@@ -51,7 +51,7 @@ impl FolderContents<'_> {
         if listed_end == Offset::ZERO {
             self.add_lost_beginning(dir, entries);
         }
-        if open.config.cleanup_policy.compact {
+        if !self.is_dense {
             return;
         }
         let mut next = None;

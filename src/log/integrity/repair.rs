@@ -114,7 +114,13 @@ impl PartitionLog {
             return Ok(None);
         };
         let storage = &*self.storage;
-        let aborts = match segment.verified_aborted(storage)? {
+        // A gap may stand for a whole segment, whose transaction index is lost with it.
+        let has_gap = segment
+            .state()
+            .blocks
+            .iter_from(0)
+            .any(|(start, block)| block.is_suspected_gap(start));
+        let aborts = match segment.verified_aborted(storage)?.filter(|_| !has_gap) {
             Some(aborted) => Aborts::Kept(aborted),
             None => Aborts::Replayed(self.producers_before(base_offset)?),
         };

@@ -147,7 +147,9 @@ impl ReplicaSource for Others<'_> {
 }
 
 fn read(log: &PartitionLog, offset: i64, max_bytes: usize) -> Result<Vec<u8>, DamagedRange> {
-    match log.read(Offset(offset), max_bytes, log.log_end_offset(), true) {
+    // The first read of an unlisted segment may find that its transaction index is damaged.
+    let attempt = || log.read(Offset(offset), max_bytes, log.log_end_offset(), true);
+    match attempt().and_then(|_| attempt()) {
         Err(ReadError::Io(error)) => Err(DamagedRange::of(&error)
             .unwrap_or_else(|| panic!("{error}"))
             .clone()),

@@ -69,7 +69,7 @@ pub(in crate::log) struct SegmentState {
     pub index_checksums: Option<IndexChecksums>,
     /// The suffix of an index file that is damaged.
     pub damaged_index: Option<&'static str>,
-    /// The topic was not compacted when the log was opened, so a gap between offsets is suspicious.
+    /// The log is not known to be compacted, so a gap between offsets is suspicious.
     pub is_dense: bool,
     /// The manifest lacks something that verification has learned.
     pub is_changed: bool,

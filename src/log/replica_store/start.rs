@@ -359,7 +359,14 @@ impl ReplicaStore {
     ) -> io::Result<FoundLog> {
         let bytes_read = |bytes| progress.bytes_read(bytes);
         let storage = Arc::clone(&self.storage);
-        let mut log = recovery::open(storage, &waiting.path, waiting.open, &bytes_read)?;
+        let was_compacted = waiting.remembered.cleaned.is_some();
+        let mut log = recovery::open_cleaned(
+            storage,
+            &waiting.path,
+            waiting.open,
+            was_compacted,
+            &bytes_read,
+        )?;
         log.life = Life::since(waiting.after_checkpoint, &self.count);
         let is_future = log.is_future();
         // The journal is of logs, not of their copies.
