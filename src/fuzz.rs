@@ -1,6 +1,6 @@
 //! The fuzz targets by name, and a regular test that replays their stored corpora.
 //!
-//! `tests/fuzz` builds a separate fuzzer for each target; README.md explains how to run them.
+//! `tests/fuzz` builds a separate fuzzer for each target; `src/sim/README.md` explains how to run them.
 
 use crate::{log, protocol, security, zab};
 
@@ -40,5 +40,4 @@ pub fn run(name: &str, data: &[u8]) {
 }
 
 #[cfg(test)]
-#[path = "fuzz_tests.rs"]
 mod tests;

@@ -4,8 +4,6 @@
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-mod cli;
-
 fn main() -> std::process::ExitCode {
-    cli::run()
+    dohle_cli::run()
 }

@@ -1,4 +1,5 @@
-//! Checks the project's source rules: layers, file length, head comments, dead files and calls that pure code must not make.
+//! Checks the project's source rules: file length, head comments, dead files, the test layout, and calls that code must not make.
+//! The dependencies between the crates enforce the layers.
 //!
 //! The checks read the sources as text. Every exception to a rule is listed here, by name and with a reason.
 
@@ -11,41 +12,17 @@ use crate::config::{BROKER_OPTIONS, TOPIC_OPTIONS};
 /// The maximum length of a file, not counting its inline test modules.
 const MAX_FILE_LINES: usize = 700;
 
-/// Modules by layer. A module may import from its own layer or from one with a lower number.
-const LAYERS: &[(usize, &[&str])] = &[
-    (
-        0,
-        &[
-            "types", "error", "config", "metrics", "logging", "parallel", "disk",
-        ],
-    ),
-    (
-        1,
-        &[
-            "protocol",
-            "state_machine",
-            "zab",
-            "controller",
-            "group",
-            "replication",
-            "security",
-            "txn",
-            "explain",
-        ],
-    ),
-    (2, &["log", "zab_log", "client"]),
-    (3, &["runtime", "facts"]),
-    (4, &["api"]),
-    (
-        5,
-        &[
-            "net", "console", "broker", "main", "cli", "lib", "tidy", "fuzz", "sim",
-        ],
-    ),
+/// The crates that contain only pure state machines and formats.
+const PURE_CRATES: &[&str] = &[
+    "protocol",
+    "explain",
+    "security",
+    "zab",
+    "controller",
+    "replication",
+    "group",
+    "txn",
 ];
-
-/// The modules of this layer must not import each other. Code that both logs need belongs in `disk`.
-const APART: usize = 2;
 
 /// A pure state machine must not use these: it receives time, randomness and I/O results as inputs.
 const FORBIDDEN_IN_MACHINES: &[&str] = &[
@@ -60,6 +37,8 @@ const FORBIDDEN_IN_MACHINES: &[&str] = &[
     "HashMap",
     "HashSet",
 ];
+
+const LEVELS: [&str; 5] = ["trace", "debug", "info", "warn", "error"];
 
 struct Source {
     /// Relative to `src/`.
@@ -83,7 +62,7 @@ impl Source {
         self.path.starts_with("protocol/messages/generated")
     }
 
-    /// The top-level module, which determines the file's layer.
+    /// The crate's directory, or the name of a module of the root crate.
     fn module(&self) -> String {
         let first = self.path.iter().next().unwrap().to_string_lossy();
         first.trim_end_matches(".rs").to_owned()
@@ -155,59 +134,80 @@ fn sources() -> Vec<Source> {
     found
 }
 
-fn layer_of(module: &str) -> Option<usize> {
-    LAYERS
-        .iter()
-        .find(|(_, modules)| modules.contains(&module))
-        .map(|(layer, _)| *layer)
-}
-
-/// The modules that a line names after `crate::`.
-fn imports(line: &str) -> Vec<String> {
-    line.match_indices("crate::")
-        // This also matches `$crate::` in a macro, to which the same rule applies.
-        .map(|(at, found)| {
-            line[at + found.len()..]
-                .chars()
-                .take_while(|c| c.is_alphanumeric() || *c == '_')
-                .collect()
-        })
-        .filter(|name: &String| layer_of(name).is_some())
-        .collect()
-}
-
 fn report(rule: &str, broken: Vec<String>) {
     assert!(broken.is_empty(), "{rule}:\n{}", broken.join("\n"));
 }
 
 #[test]
-fn imports_point_upward_only() {
+fn tests_have_one_layout() {
+    let is_misplaced = |source: &&Source| {
+        let names_a_path = source.text.lines().any(|line| line.starts_with("#[path"));
+        names_a_path || source.path.to_string_lossy().ends_with("_tests.rs")
+    };
+    let broken = sources()
+        .iter()
+        .filter(is_misplaced)
+        .map(|source| format!("src/{}", source.path.display()))
+        .collect();
+    report(
+        "the tests of a module belong in its submodule `tests`",
+        broken,
+    );
+}
+
+/// `tracing`'s own macros would log under the name of the crate.
+#[test]
+fn log_lines_have_stable_logger_names() {
     let mut broken = Vec::new();
-    for source in sources().iter().filter(|source| !source.is_test()) {
-        let module = source.module();
-        let Some(layer) = layer_of(&module) else {
-            broken.push(format!(
-                "src/{module} has no layer: add it to LAYERS in tidy.rs"
-            ));
-            continue;
-        };
-        for (line, text) in source.code_lines() {
-            for import in imports(text) {
-                let named = layer_of(&import).unwrap();
-                let is_beside = (layer, named) == (APART, APART) && import != module;
-                if named > layer || is_beside {
-                    let path = source.path.display();
-                    broken.push(format!(
-                        "src/{path}:{line} (L{layer}) imports crate::{import}"
-                    ));
-                }
+    for source in sources()
+        .iter()
+        .filter(|source| !source.is_test() && source.module() != "tidy")
+    {
+        let code = source.code();
+        for level in LEVELS {
+            let call = format!("tracing::{level}!(");
+            let mut arguments = code.split(&call).skip(1);
+            if arguments.any(|rest| !rest.trim_start().starts_with("target:")) {
+                broken.push(format!("src/{}: {call}", source.path.display()));
             }
         }
     }
     report(
-        "a module must not import from a layer with a higher number",
+        "log with the macros of `dohle_base`, or name a target",
         broken,
     );
+}
+
+/// Cargo enables the features of dev-dependencies only when it builds tests.
+#[test]
+fn only_tests_enable_test_hooks() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let crates = fs::read_dir(root.join("src"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let others = ["", "compat-tests", "conformance"].map(|name| root.join(name));
+    let (mut broken, mut uses) = (Vec::new(), 0);
+    for path in crates
+        .chain(others)
+        .map(|dir| dir.join("Cargo.toml"))
+        .filter(|path| path.exists())
+    {
+        let (text, mut table) = (fs::read_to_string(&path).unwrap(), "");
+        let mut is_own_feature = false;
+        for line in text.lines() {
+            table = if line.starts_with('[') { line } else { table };
+            is_own_feature = table == "[features]"
+                && (line.starts_with("test-hooks =") || is_own_feature && line.starts_with(' '));
+            if line.contains("test-hooks\"") {
+                uses += 1;
+                if table != "[dev-dependencies]" && !is_own_feature {
+                    broken.push(format!("{}: {line}", path.display()));
+                }
+            }
+        }
+    }
+    assert!(uses > 10, "the manifests were not found");
+    report("only dev-dependencies may enable `test-hooks`", broken);
 }
 
 #[test]
@@ -239,9 +239,9 @@ fn every_file_says_what_it_is_for() {
 #[test]
 fn machines_are_pure() {
     let mut broken = Vec::new();
-    let machines = LAYERS.iter().find(|(layer, _)| *layer == 1).unwrap().1;
     for source in sources() {
-        let pure = machines.contains(&source.module().as_str());
+        let pure = PURE_CRATES.contains(&source.module().as_str())
+            || source.path.ends_with("base/state_machine.rs");
         if !pure || source.is_test() {
             continue;
         }
@@ -277,31 +277,11 @@ fn no_file_is_dead() {
             "mod" | "lib" | "main" => dir.to_owned(),
             _ => dir.join(&stem),
         };
-        let mut path_attribute = None;
-        for line in source.text.lines().map(str::trim) {
-            if let Some(rest) = line.strip_prefix("#[path = \"") {
-                path_attribute = rest.strip_suffix("\"]").map(str::to_owned);
-            } else if let Some(name) = module_name(line) {
-                match path_attribute.take() {
-                    Some(file) => {
-                        let stem = file.trim_end_matches(".rs").to_owned();
-                        declared.entry(dir.to_owned()).or_default().insert(stem);
-                    }
-                    None => {
-                        declared.entry(home.clone()).or_default().insert(name);
-                    }
-                }
-            }
-        }
-        if source.path == Path::new("api/mod.rs") {
-            // The API table declares one module per row.
-            let rows = source.text.lines().filter_map(|line| {
-                let (row, _) = line.trim().split_once(": ")?;
-                row.contains("..=")
-                    .then(|| row.rsplit(' ').next().unwrap().to_owned())
-            });
-            declared.entry(dir.to_owned()).or_default().extend(rows);
-        }
+        let names = source
+            .text
+            .lines()
+            .filter_map(|line| module_name(line.trim()));
+        declared.entry(home).or_default().extend(names);
     }
     let dead = sources
         .iter()
@@ -344,7 +324,9 @@ fn is_read(sources: &[Source], field: &str) -> bool {
     sources
         .iter()
         // Validation does not count as a use, except in `load.rs`: some options take effect only there.
-        .filter(|source| !source.path.starts_with("config") || source.path.ends_with("load.rs"))
+        .filter(|source| {
+            !source.path.starts_with("base/config") || source.path.ends_with("load.rs")
+        })
         .filter(|source| !source.is_test())
         .flat_map(Source::code_lines)
         .any(|(_, line)| {
@@ -384,8 +366,8 @@ const TEXTS: &[&str] = &["listener", "path", "reason", "topic", "user"];
 /// The fields of every logging call in the code, and whether each is formatted as a string.
 fn log_fields(code: &str) -> Vec<(String, bool)> {
     let mut fields = Vec::new();
-    for level in ["debug", "info", "warn", "error"] {
-        let call = format!("tracing::{level}!(");
+    for level in LEVELS {
+        let call = format!("::{level}!(");
         for (at, _) in code.match_indices(&call) {
             let (mut depth, mut arguments) = (0, vec![String::new()]);
             for c in code[at + call.len()..].chars() {
@@ -433,19 +415,12 @@ fn a_field_of_the_log_has_one_type() {
 
 #[test]
 fn the_rules_see_what_they_look_for() {
-    let line = "tracing::warn!(%a, b = c.d(1, 2), e = ?f, \"{} g\", h = %i);";
+    let line = "dohle_base::warn!(%a, b = c.d(1, 2), e = ?f, \"{} g\", h = %i);";
     let fields = [("a", true), ("b", false), ("e", true)];
     assert_eq!(
         log_fields(line),
         fields.map(|(name, is_text)| (name.to_owned(), is_text))
     );
-    assert_eq!(imports("use crate::api::{self, Api};"), ["api"]);
-    assert_eq!(
-        imports("let x = crate::log::open(crate::types::Offset(1));"),
-        ["log", "types"]
-    );
-    assert!(imports("use std::io;").is_empty());
-    assert_eq!(layer_of("protocol"), Some(1));
     assert_eq!(module_name("pub(crate) mod http;").as_deref(), Some("http"));
     assert_eq!(module_name("mod tests {"), None);
 }

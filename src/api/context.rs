@@ -6,18 +6,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use super::broker_hosts::BrokerHosts;
-use super::refused_batches::RefusedBatches;
-use crate::controller::command::ApiError;
-use crate::error::ErrorCode;
-use crate::replication::pace::Pace;
-use crate::runtime::client_activity::Activity;
-use crate::runtime::client_quotas::Used;
-use crate::runtime::share_partitions::ShareConnection;
-use crate::runtime::{Node, monotonic_clock};
-use crate::security::authorizer::{Asker, CLUSTER};
-use crate::security::quota::QuotaKey;
-use crate::security::{Operation, Principal, ResourceType};
+use crate::cluster::broker_hosts::BrokerHosts;
+use crate::records::refused_batches::RefusedBatches;
+use dohle_base::error::ErrorCode;
+use dohle_controller::command::ApiError;
+use dohle_replication::pace::Pace;
+use dohle_runtime::clients::client_activity::Activity;
+use dohle_runtime::clients::client_quotas::Used;
+use dohle_runtime::coordinators::share_partitions::ShareConnection;
+use dohle_runtime::{Node, monotonic_clock};
+use dohle_security::authorizer::{Asker, CLUSTER};
+use dohle_security::quota::QuotaKey;
+use dohle_security::{Operation, Principal, ResourceType};
 
 /// Requests of one connection that wait and have not had their effects yet: nothing behind them may start, whatever
 /// their API says of its own.

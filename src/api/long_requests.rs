@@ -9,8 +9,8 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::{Api, RequestContext, ServedRequest};
-use crate::runtime::long_work;
-use crate::security::quota::QuotaKey;
+use dohle_runtime::long_work;
+use dohle_security::quota::QuotaKey;
 
 /// From how many bytes of its body on a request may take long.
 fn long_from(api: &str) -> usize {
@@ -41,7 +41,7 @@ fn long_from(api: &str) -> usize {
     }
 }
 
-pub(super) fn serve(api: &Api, ctx: RequestContext, body: Bytes) -> ServedRequest {
+pub(crate) fn serve(api: &Api, ctx: RequestContext, body: Bytes) -> ServedRequest {
     if body.len() < long_from(api.name) {
         return (api.serve)(ctx, body);
     }
@@ -66,10 +66,10 @@ mod tests {
     use std::sync::mpsc::channel;
     use std::time::Duration;
 
-    use super::super::testing::{context, node};
-    use super::super::{Response, find};
     use super::*;
-    use crate::config::BrokerConfig;
+    use crate::testing::{context, node};
+    use crate::{Response, find};
+    use dohle_base::config::BrokerConfig;
 
     /// Is answered only if another task can run while it keeps its thread.
     fn keeps_its_thread(_: RequestContext, _: Bytes) -> ServedRequest {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::disk::storage::File;
+use dohle_base::disk::storage::File;
 
 /// A range of a log file. The file stays readable when its name is gone.
 #[derive(Debug, Clone)]

@@ -5,13 +5,13 @@ use std::time::Duration;
 use kafka_protocol::protocol::StrBytes;
 
 use super::RequestContext;
-use crate::controller::command::{ApiError, Command, Paid, Reply};
-use crate::error::ErrorCode;
-use crate::security::quota::QuotaKey;
-use crate::security::token_bucket::Payer;
+use dohle_base::error::ErrorCode;
+use dohle_controller::command::{ApiError, Command, Paid, Reply};
+use dohle_security::quota::QuotaKey;
+use dohle_security::token_bucket::Payer;
 
 /// The controller's reply, for at most the time that the client gave; if it gave none, for as long as there is a leader.
-pub(super) async fn submit(
+pub(crate) async fn submit(
     ctx: &RequestContext,
     command: Command,
     timeout_ms: Option<i32>,
@@ -28,7 +28,7 @@ pub(super) async fn submit(
 }
 
 /// A change of partitions, to be taken from the quota of who asks for it where there is one (KIP-599).
-pub(super) fn paid(ctx: &RequestContext, command: Command, is_refused: bool) -> Command {
+pub(crate) fn paid(ctx: &RequestContext, command: Command, is_refused: bool) -> Command {
     let image = ctx.node.metadata();
     let (user, client_id) = (ctx.principal.name(), ctx.client_id());
     let quotas = image.security().quotas();
@@ -47,7 +47,7 @@ pub(super) fn paid(ctx: &RequestContext, command: Command, is_refused: bool) -> 
 }
 
 /// What became of the change itself, and how long the client has to wait, in milliseconds.
-pub(super) fn received(reply: Reply) -> (Reply, i32) {
+pub(crate) fn received(reply: Reply) -> (Reply, i32) {
     match reply {
         Reply::Paid(paid) => {
             let throttle_ms = i32::try_from(paid.throttle_ms).unwrap_or(i32::MAX);
@@ -59,7 +59,7 @@ pub(super) fn received(reply: Reply) -> (Reply, i32) {
 
 /// Such a change for at most the time that the client gave. Since version `refused_since` a client understands that it is
 /// refused.
-pub(super) async fn submit_paid(
+pub(crate) async fn submit_paid(
     ctx: &RequestContext,
     command: Command,
     timeout_ms: i32,
@@ -79,7 +79,7 @@ pub(super) async fn submit_paid(
 const NAMED: usize = 20;
 
 /// A line of the log for topics that somebody has created or deleted. Everybody who misses one wants to know who it was.
-pub(super) fn tell_of_topics(ctx: &RequestContext, what: &str, topics: &[String]) {
+pub(crate) fn tell_of_topics(ctx: &RequestContext, what: &str, topics: &[String]) {
     let Some(named) = topics
         .get(..topics.len().min(NAMED))
         .filter(|named| !named.is_empty())
@@ -91,15 +91,15 @@ pub(super) fn tell_of_topics(ctx: &RequestContext, what: &str, topics: &[String]
         more => format!(" and {more} more"),
     };
     let named = named.join(", ");
-    tracing::info!(principal = %ctx.principal, client = %ctx.client, "{what}: {named}{more}");
+    dohle_base::info!(principal = %ctx.principal, client = %ctx.client, "{what}: {named}{more}");
 }
 
 /// A reply of another command's kind: a bug, told as Kafka tells of one.
-pub(super) fn unexpected() -> ApiError {
+pub(crate) fn unexpected() -> ApiError {
     ErrorCode::UnknownServerError.into()
 }
 
 /// A message as the wire takes it.
-pub(super) fn message(error: ApiError) -> Option<StrBytes> {
+pub(crate) fn message(error: ApiError) -> Option<StrBytes> {
     error.message.map(StrBytes::from_string)
 }

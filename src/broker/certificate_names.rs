@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::BrokerConfig;
-use crate::controller::security_image::SecurityImage;
-use crate::security::quota::EntityName;
-use crate::security::subject;
+use dohle_base::config::BrokerConfig;
+use dohle_controller::security_image::SecurityImage;
+use dohle_security::quota::EntityName;
+use dohle_security::subject;
 
 /// More are counted.
 const NAMED: usize = 50;
@@ -51,14 +51,14 @@ fn outdated(image: &SecurityImage, super_users: &str) -> Vec<Outdated> {
     found.collect()
 }
 
-pub(super) fn warn(image: &SecurityImage, config: &BrokerConfig) {
+pub(crate) fn warn(image: &SecurityImage, config: &BrokerConfig) {
     let found = outdated(image, &config.super_users);
     for Outdated { user, now, by } in found.iter().take(NAMED) {
         let by: Vec<String> = by
             .iter()
             .map(|(what, count)| format!("{what}: {count}"))
             .collect();
-        tracing::warn!(
+        dohle_base::warn!(
             ?user,
             ?now,
             by = by.join(", "),
@@ -67,7 +67,7 @@ pub(super) fn warn(image: &SecurityImage, config: &BrokerConfig) {
     }
     if found.len() > NAMED {
         let unnamed = found.len() - NAMED;
-        tracing::warn!(
+        dohle_base::warn!(
             unnamed,
             "more users have settings under outdated certificate names that no longer match any client"
         );
@@ -77,11 +77,11 @@ pub(super) fn warn(image: &SecurityImage, config: &BrokerConfig) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::command::Command;
-    use crate::controller::security_changes::SecurityCommand;
-    use crate::controller::testing::{cluster_of, run};
-    use crate::security::acl::{Acl, PatternType, Permission};
-    use crate::security::{Operation, ResourceType};
+    use dohle_controller::command::Command;
+    use dohle_controller::security_changes::SecurityCommand;
+    use dohle_controller::testing::{cluster_of, run};
+    use dohle_security::acl::{Acl, PatternType, Permission};
+    use dohle_security::{Operation, ResourceType};
 
     #[test]
     fn each_user_of_an_old_name_is_found_once() {

@@ -6,21 +6,21 @@
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
-use super::doubts::doubts;
-use super::listeners::registered_host;
 use super::security;
 use super::{BrokerError, ZabPeerError};
-use crate::config::broker::absolute;
-use crate::config::{BrokerConfig, PAGES, SecurityProtocol};
-use crate::log::ZAB_DIR;
-use crate::net::tls;
-use crate::runtime::wall_clock;
-use crate::runtime::zab_link::{LinkError, LinkOptions};
-use crate::runtime::zab_settings;
-use crate::security::{certificate, names};
-use crate::types::NodeId;
-use crate::zab::founding::{are_strangers, can_be_alone};
-use crate::zab_log::newest_voters;
+use crate::access_warnings::doubts;
+use crate::listeners::registered_host;
+use dohle_base::config::broker::absolute;
+use dohle_base::config::{BrokerConfig, PAGES, SecurityProtocol};
+use dohle_base::types::NodeId;
+use dohle_log::ZAB_DIR;
+use dohle_net::tls;
+use dohle_runtime::ensemble::zab_link::{LinkError, LinkOptions};
+use dohle_runtime::ensemble::zab_settings;
+use dohle_runtime::wall_clock;
+use dohle_security::{certificate, names};
+use dohle_zab::founding::{are_strangers, can_be_alone};
+use dohle_zab_log::newest_voters;
 
 const STORE: &str = "ssl.keystore.location";
 
@@ -169,7 +169,7 @@ fn add(lines: &mut Vec<String>, line: String) {
 }
 
 /// All that keeps a node with these options from starting.
-pub(super) fn faults(config: &BrokerConfig) -> Vec<BrokerError> {
+pub(crate) fn faults(config: &BrokerConfig) -> Vec<BrokerError> {
     let mut faults: Vec<BrokerError> = security::faults(config)
         .into_iter()
         .map(BrokerError::from)
@@ -257,11 +257,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::config::{Origin, load};
-    use crate::disk::storage::RealStorage;
-    use crate::types::Zxid;
-    use crate::zab::{Proposal, ProposalKind, Voter, Voters, Write};
-    use crate::zab_log::ZabLog;
+    use dohle_base::config::{Origin, load};
+    use dohle_base::disk::storage::RealStorage;
+    use dohle_base::types::Zxid;
+    use dohle_zab::{Proposal, ProposalKind, Voter, Voters, Write};
+    use dohle_zab_log::ZabLog;
 
     #[test]
     fn the_voters_on_the_disk_are_compared_with_the_option_while_the_server_runs() {

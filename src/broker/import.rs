@@ -10,8 +10,8 @@ mod kafka_indexes;
 mod kafka_log;
 mod kraft_image;
 mod kraft_log;
+mod log_adoption;
 mod metadata;
-mod taking;
 #[cfg(test)]
 mod tests;
 
@@ -22,11 +22,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kafka_dirs::KafkaDirs;
-pub use taking::Taken;
+pub use log_adoption::Taken;
 
-use crate::config::{BrokerConfig, Origin};
-use crate::disk::log_dir::{IMPORTING, META_PROPERTIES};
-use crate::logging::LogLevels;
+use dohle_base::config::{BrokerConfig, Origin};
+use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
+use dohle_base::logging::LogLevels;
 
 type Result<T> = std::result::Result<T, String>;
 
@@ -53,7 +53,7 @@ fn name_of(path: &Path) -> &str {
 fn side_by_side<T: Send>(items: Vec<T>, work: impl Fn(T) -> Result<()> + Sync) -> Result<()> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from) * 2;
     let failed = std::sync::OnceLock::new();
-    crate::parallel::for_each(items, threads, |item| {
+    dohle_base::parallel::for_each(items, threads, |item| {
         if failed.get().is_none()
             && let Err(error) = work(item)
         {
@@ -113,7 +113,7 @@ impl Import {
         for dir in &config.log_dirs {
             found.check_outside(dir)?;
         }
-        let too_old = metadata::too_old(found, config, crate::runtime::wall_clock());
+        let too_old = metadata::too_old(found, config, dohle_runtime::wall_clock());
         let too_old = too_old.iter().map(|topic| {
             format!("{topic} has records that dohle would delete immediately: set log.retention.ms before starting dohle")
         });
@@ -141,7 +141,7 @@ pub fn check_target(config: &BrokerConfig) -> Result<()> {
     }
     let voters = &config.ensemble_voters;
     let votes = voters.is_empty() || voters.iter().any(|voter| voter.node == config.node_id);
-    match votes && super::registration::is_broker(config) {
+    match votes && crate::registration::is_broker(config) {
         true => Ok(()),
         false => Err(format!(
             "node.id: node {} is not both a broker and a voter. Run the import on a node that is, then let the other nodes join it",
@@ -189,7 +189,7 @@ pub async fn import(
     made?;
     // A replica is cut when its leader has gone another way, and would cut Kafka's file with it.
     let links = links && config.ensemble_voters.len() <= 1;
-    let taken = taking::take(&dirs, &found.logs, links)?;
+    let taken = log_adoption::take(&dirs, &found.logs, links)?;
     found.check_stopped()?;
     // The first one has the metadata: without it nothing starts.
     for (unfinished, dir) in dirs.iter().zip(&config.log_dirs).rev() {

@@ -5,12 +5,12 @@
 
 use std::path::Path;
 
-use crate::client::{Client, ClientOptions, servers};
-use crate::config;
-use crate::controller::links::Link;
-use crate::net::server_certificates;
+use dohle_base::config;
+use dohle_client::{Client, ClientOptions, servers};
+use dohle_controller::links::Link;
+use dohle_net::server_certificates;
 
-pub(super) fn connect(link: &Link) -> Result<Client, String> {
+pub(crate) fn connect(link: &Link) -> Result<Client, String> {
     let wanted = servers(&link.bootstrap)?;
     let mut options = ClientOptions::default();
     if let Some(file) = &link.command_config {

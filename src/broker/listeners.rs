@@ -14,38 +14,39 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::registration::{endpoints, tell_endpoints};
-use super::security::SecurityError;
 use super::{BoundListener, BrokerError, reason};
-use crate::api::{controller_port, told};
-use crate::config::{BrokerConfig, Listener as ListenerConfig, SecurityProtocol};
-use crate::net::listener::{ConnectionCounts, Entrance, Listener, OwnConnections};
-use crate::net::listener_security::{ListenerSecurity, Secured};
-use crate::runtime::Node;
-use crate::runtime::file_shares::FileShares;
-use crate::runtime::listen::{listen, resolve};
-use crate::runtime::zab_peer::MetadataHandle;
+use crate::registration::{endpoints, tell_endpoints};
+use crate::security::SecurityError;
+use dohle_api::cluster::controller_port;
+use dohle_api::told;
+use dohle_base::config::{BrokerConfig, Listener as ListenerConfig, SecurityProtocol};
+use dohle_net::listener::{ConnectionCounts, Entrance, Listener, OwnConnections};
+use dohle_net::listener_security::{ListenerSecurity, Secured};
+use dohle_runtime::Node;
+use dohle_runtime::clients::listen::{listen, resolve};
+use dohle_runtime::ensemble::zab_peer::MetadataHandle;
+use dohle_runtime::storage::descriptor_budget::FileShares;
 
 /// How soon a listener that could not be opened is tried again: first, and at most.
 const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
 
 /// A listener whose socket is taken.
-pub(super) struct Open {
+pub(crate) struct Open {
     option: ListenerConfig,
-    pub(super) bound: BoundListener,
+    pub(crate) bound: BoundListener,
     socket: TcpListener,
-    pub(super) security: Arc<ListenerSecurity>,
+    pub(crate) security: Arc<ListenerSecurity>,
 }
 
 impl Open {
     /// With its name.
-    pub(super) fn secured(&self) -> (String, Arc<ListenerSecurity>) {
+    pub(crate) fn secured(&self) -> (String, Arc<ListenerSecurity>) {
         (self.bound.name.clone(), Arc::clone(&self.security))
     }
 }
 
 /// All of them, before anything else is touched.
-pub(super) async fn open_all(config: &BrokerConfig) -> Result<Vec<Open>, BrokerError> {
+pub(crate) async fn open_all(config: &BrokerConfig) -> Result<Vec<Open>, BrokerError> {
     let mut secured = Vec::new();
     for listener in &config.listeners {
         secured.push((listener, secure(listener, config)?));
@@ -64,7 +65,7 @@ fn secure(
     let security = ListenerSecurity::new(config, &listener.name)?;
     if let Some((tls, _)) = &security.tls {
         for note in tls.notes() {
-            tracing::warn!(listener = %listener.name, "{note}");
+            dohle_base::warn!(listener = %listener.name, "{note}");
         }
     }
     Ok(Arc::new(security))
@@ -136,7 +137,7 @@ fn advertised(
 }
 
 /// By which host other brokers, and clients who are told nothing else, look for a listener of this one.
-pub(super) fn registered_host(config: &BrokerConfig, listener: &str) -> String {
+pub(crate) fn registered_host(config: &BrokerConfig, listener: &str) -> String {
     if let Some(named) = told(config, listener).filter(|told| told.names_a_host()) {
         return named.host.clone();
     }
@@ -179,7 +180,7 @@ fn changes(open: &[Spoken], wanted: &[Spoken]) -> (Vec<usize>, Vec<ListenerConfi
 }
 
 /// What was opened by the file, as it has to be by what was changed while earlier processes ran: before the first client comes.
-pub(super) fn settle(open: Vec<Open>, file: &BrokerConfig, config: &BrokerConfig) -> Vec<Open> {
+pub(crate) fn settle(open: Vec<Open>, file: &BrokerConfig, config: &BrokerConfig) -> Vec<Open> {
     if !file.differs_in_listeners(config) {
         return open;
     }
@@ -188,14 +189,14 @@ pub(super) fn settle(open: Vec<Open>, file: &BrokerConfig, config: &BrokerConfig
     for mut open in open {
         let spoken = (open.option.clone(), open.security.protocol);
         if !wanted.contains(&spoken) {
-            tracing::info!(listener = %open.option, "not opening a listener from the configuration file: it was removed by a \
+            dohle_base::info!(listener = %open.option, "not opening a listener from the configuration file: it was removed by a \
                 dynamic config change");
             continue;
         }
         match secure(&open.option, config) {
             Ok(security) => open.security = security,
             Err(error) => {
-                tracing::error!(listener = %open.option, %error, "cannot apply dynamic configs to listener; using the options \
+                dohle_base::error!(listener = %open.option, %error, "cannot apply dynamic configs to listener; using the options \
                     from the configuration file")
             }
         }
@@ -213,7 +214,7 @@ struct Running {
 }
 
 /// All listeners of a node that serves.
-pub(super) struct Listeners {
+pub(crate) struct Listeners {
     node: Arc<Node>,
     metadata: MetadataHandle,
     counts: Arc<ConnectionCounts>,
@@ -227,7 +228,7 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    pub(super) fn new(
+    pub(crate) fn new(
         node: Arc<Node>,
         metadata: MetadataHandle,
         open: Vec<Open>,
@@ -249,7 +250,7 @@ impl Listeners {
     }
 
     /// Until the node stops, and then until no connection is left. `options` says that some have changed.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         mut self,
         mut options: watch::Receiver<()>,
         mut shutdown: watch::Receiver<bool>,
@@ -281,7 +282,7 @@ impl Listeners {
         }
         while let Some(ended) = self.tasks.join_next().await {
             if ended.is_err() {
-                tracing::error!("listener task panicked");
+                dohle_base::error!("listener task panicked");
             }
         }
     }
@@ -294,7 +295,7 @@ impl Listeners {
         let mut is_settled = true;
         for at in ended.into_iter().rev() {
             let listener = self.running.remove(at);
-            tracing::info!(listener = %listener.spoken.0, "closed listener that is no longer configured");
+            dohle_base::info!(listener = %listener.spoken.0, "closed listener that is no longer configured");
             listener.stop.send_replace(true);
         }
         for listener in begun {
@@ -304,11 +305,11 @@ impl Listeners {
             };
             match opened {
                 Ok(open) => {
-                    tracing::info!(%listener, "opened new listener");
+                    dohle_base::info!(%listener, "opened new listener");
                     self.begin(open);
                 }
                 Err(error) => {
-                    tracing::warn!(%listener, %error, "cannot open new listener; retrying");
+                    dohle_base::warn!(%listener, %error, "cannot open new listener; retrying");
                     is_settled = false;
                 }
             }
@@ -321,7 +322,7 @@ impl Listeners {
         match tell_endpoints(&self.metadata, &config, &self.node.own_keys, endpoints).await {
             Ok(()) => is_settled,
             Err(error) => {
-                tracing::warn!(%error, "cannot register the new listeners with the controller; retrying");
+                dohle_base::warn!(%error, "cannot register the new listeners with the controller; retrying");
                 false
             }
         }
@@ -335,7 +336,7 @@ impl Listeners {
         {
             if security.has_other_mechanisms(config, &bound.name) {
                 let listener = &bound.name;
-                tracing::warn!(%listener, "sasl.enabled.mechanisms changed for listener; the change takes effect after a restart");
+                dohle_base::warn!(%listener, "sasl.enabled.mechanisms changed for listener; the change takes effect after a restart");
             }
         }
     }
@@ -345,7 +346,7 @@ impl Listeners {
         let unheard: BTreeSet<String> = config.unheard_changes().map(str::to_owned).collect();
         for option in unheard.difference(&self.unheard) {
             let meant = option.to_ascii_lowercase();
-            tracing::warn!(%option, %meant, "option ignored: listener and mechanism names in option names must be lowercase");
+            dohle_base::warn!(%option, %meant, "option ignored: listener and mechanism names in option names must be lowercase");
         }
         self.unheard = unheard;
     }
@@ -371,7 +372,7 @@ impl Listeners {
                 self.accept(name, socket, Arc::new(security), stopping);
             }
             Err(error) => {
-                tracing::warn!(%error, "admin tools cannot connect to the ensemble port (--bootstrap-controller)")
+                dohle_base::warn!(%error, "admin tools cannot connect to the ensemble port (--bootstrap-controller)")
             }
         }
     }
@@ -400,7 +401,7 @@ impl Listeners {
         let before = self.looked_after.load();
         let others = before
             .iter()
-            .filter(|(name, _)| name == crate::config::PAGES);
+            .filter(|(name, _)| name == dohle_base::config::PAGES);
         let own = self.running.iter();
         let own = own.map(|l| (l.bound.name.clone(), Arc::clone(&l.security)));
         self.looked_after

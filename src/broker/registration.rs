@@ -7,33 +7,33 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::{BoundListener, BrokerError, security};
-use crate::config::BrokerConfig;
-use crate::controller::command::{Command, RegisterBroker, Reply};
-use crate::controller::features;
-use crate::controller::image::BrokerRegistration;
-use crate::controller::records::{BrokerEndpoint, DirectoryId};
-use crate::controller::{lease, releases};
-use crate::runtime::Node;
-use crate::runtime::broker_connection::OwnKeys;
-use crate::runtime::zab_peer::MetadataHandle;
-use crate::types::{NodeId, Zxid};
+use dohle_base::config::BrokerConfig;
+use dohle_base::types::{NodeId, Zxid};
+use dohle_controller::command::{Command, RegisterBroker, Reply};
+use dohle_controller::features;
+use dohle_controller::image::BrokerRegistration;
+use dohle_controller::records::{BrokerEndpoint, DirectoryId};
+use dohle_controller::{lease, releases};
+use dohle_runtime::Node;
+use dohle_runtime::ensemble::zab_peer::MetadataHandle;
+use dohle_runtime::peers::broker_connection::OwnKeys;
 
 /// What the controller is told of log directories at the start.
-pub(super) struct Directories {
-    pub(super) online: Vec<DirectoryId>,
+pub(crate) struct Directories {
+    pub(crate) online: Vec<DirectoryId>,
     /// `None`: those that it knows of.
-    pub(super) cordoned: Option<Vec<DirectoryId>>,
+    pub(crate) cordoned: Option<Vec<DirectoryId>>,
     /// The broker epoch that they were left with by a clean stop.
-    pub(super) ended_cleanly: Option<Zxid>,
+    pub(crate) ended_cleanly: Option<Zxid>,
 }
 
 /// A controller alone keeps no partitions.
-pub(super) fn is_broker(config: &BrokerConfig) -> bool {
+pub(crate) fn is_broker(config: &BrokerConfig) -> bool {
     config.process_roles != ["controller"]
 }
 
 /// What clients are told of listeners.
-pub(super) fn endpoints<'a>(
+pub(crate) fn endpoints<'a>(
     config: &BrokerConfig,
     listeners: impl Iterator<Item = &'a BoundListener>,
 ) -> Vec<BrokerEndpoint> {
@@ -46,7 +46,7 @@ pub(super) fn endpoints<'a>(
     endpoints.collect()
 }
 
-pub(super) async fn register(
+pub(crate) async fn register(
     metadata: &MetadataHandle,
     config: &BrokerConfig,
     keys: &OwnKeys,
@@ -84,7 +84,7 @@ pub(super) async fn register(
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// For as long as the process runs.
-pub(super) async fn keep(
+pub(crate) async fn keep(
     metadata: MetadataHandle,
     node: Arc<Node>,
     shutdown: watch::Receiver<bool>,
@@ -101,7 +101,7 @@ async fn come_back(metadata: MetadataHandle, node: Arc<Node>, mut shutdown: watc
         let image = metadata.image();
         let replaced = replaced(&mut own, image.broker(node.id), metadata.incarnation());
         if let Some(own) = replaced.filter(|_| metadata.leader().is_some()) {
-            tracing::warn!(
+            dohle_base::warn!(
                 "another process registered as node {}, possibly using a copy of this node's disk; registering again",
                 node.id
             );
@@ -114,7 +114,7 @@ async fn come_back(metadata: MetadataHandle, node: Arc<Node>, mut shutdown: watc
             let registered =
                 register(&metadata, &config, &node.own_keys, endpoints, directories).await;
             if let Err(error) = registered {
-                tracing::warn!("broker registration has not succeeded yet: {error}");
+                dohle_base::warn!("broker registration has not succeeded yet: {error}");
             }
         }
         tokio::select! {
@@ -173,7 +173,7 @@ async fn tell_release(
             match register(&metadata, &config, keys, endpoints, directories).await {
                 Ok(()) => (told, heard) = (epoch, unheard),
                 Err(error) => {
-                    tracing::debug!(%error, "cannot update this broker's registration with the controller; retrying")
+                    dohle_base::debug!(%error, "cannot update this broker's registration with the controller; retrying")
                 }
             }
         }
@@ -185,7 +185,7 @@ async fn tell_release(
 }
 
 /// Nothing where the controller knows of them.
-pub(super) async fn tell_endpoints(
+pub(crate) async fn tell_endpoints(
     metadata: &MetadataHandle,
     config: &BrokerConfig,
     keys: &OwnKeys,
@@ -211,8 +211,8 @@ pub(super) async fn tell_endpoints(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::MetadataImage;
-    use crate::controller::testing::{registration, run};
+    use dohle_controller::MetadataImage;
+    use dohle_controller::testing::{registration, run};
 
     #[test]
     fn who_was_replaced_comes_back_as_it_was() {

@@ -11,19 +11,19 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tokio::sync::watch;
 
-use crate::config::{self, BrokerConfig, PAGES};
-use crate::controller::command::{Command, Reply};
-use crate::controller::records::SecurityProtocol;
-use crate::controller::security_changes::{BeginSecurity, SecurityCommand, SecurityReply};
-use crate::controller::security_image::{ScramRecord, ServerKeyRecord};
-use crate::log::ZAB_DIR;
-use crate::metrics::{Collect, Samples, table};
-use crate::net::bearers::Authority;
-use crate::net::listener_security::{self, ListenerSecurity, ListenerSecurityError, Secured};
-use crate::runtime::Node;
-use crate::runtime::broker_connection::OwnKeys;
-use crate::runtime::zab_peer::{MetadataHandle, SubmitError};
-use crate::security::{certificate, first_users};
+use dohle_base::config::{self, BrokerConfig, PAGES};
+use dohle_base::metrics::{Collect, Samples, table};
+use dohle_controller::command::{Command, Reply};
+use dohle_controller::records::SecurityProtocol;
+use dohle_controller::security_changes::{BeginSecurity, SecurityCommand, SecurityReply};
+use dohle_controller::security_image::{ScramRecord, ServerKeyRecord};
+use dohle_log::ZAB_DIR;
+use dohle_net::listener_security::{self, ListenerSecurity, ListenerSecurityError, Secured};
+use dohle_net::oauth_keys::Authority;
+use dohle_runtime::Node;
+use dohle_runtime::ensemble::zab_peer::{MetadataHandle, SubmitError};
+use dohle_runtime::peers::broker_connection::OwnKeys;
+use dohle_security::{certificate, first_users};
 
 /// How often it is looked whether all servers are of this release.
 const LOOK_FOR_OLDER: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ pub enum SecurityError {
 }
 
 /// Of the listeners that are there whenever one is asked for.
-pub(super) fn own_keys(listeners: &Arc<ArcSwap<Secured>>) -> OwnKeys {
+pub(crate) fn own_keys(listeners: &Arc<ArcSwap<Secured>>) -> OwnKeys {
     let listeners = Arc::clone(listeners);
     OwnKeys::new(move |name| {
         let listeners = listeners.load();
@@ -56,7 +56,7 @@ pub(super) fn own_keys(listeners: &Arc<ArcSwap<Secured>>) -> OwnKeys {
 }
 
 /// Whether every listener can be had as other options say than those by which they are served.
-pub(super) fn check_listeners(
+pub(crate) fn check_listeners(
     served: &Secured,
     wanted: &BrokerConfig,
 ) -> Result<(), ListenerSecurityError> {
@@ -66,7 +66,7 @@ pub(super) fn check_listeners(
 }
 
 /// Of the pages, where they are under TLS.
-pub(super) fn pages(config: &BrokerConfig) -> Result<Option<Arc<ListenerSecurity>>, SecurityError> {
+pub(crate) fn pages(config: &BrokerConfig) -> Result<Option<Arc<ListenerSecurity>>, SecurityError> {
     if !config.http_tls || config.http_listen.is_empty() {
         return Ok(None);
     }
@@ -75,7 +75,7 @@ pub(super) fn pages(config: &BrokerConfig) -> Result<Option<Arc<ListenerSecurity
 }
 
 /// All that keeps listeners, pages and users from being as the options say.
-pub(super) fn faults(config: &BrokerConfig) -> Vec<SecurityError> {
+pub(crate) fn faults(config: &BrokerConfig) -> Vec<SecurityError> {
     let listeners = config.listeners.iter().filter_map(|listener| {
         let protocol = config.listener_security_protocol_map.get(&listener.name)?;
         Some((listener.name.as_str(), protocol))
@@ -94,13 +94,13 @@ pub(super) fn faults(config: &BrokerConfig) -> Vec<SecurityError> {
 }
 
 /// Whether this server has yet to hear of its cluster.
-pub(super) fn is_new(config: &BrokerConfig) -> bool {
+pub(crate) fn is_new(config: &BrokerConfig) -> bool {
     let mut dirs = config.log_dirs.iter();
     !dirs.next().is_some_and(|dir| dir.join(ZAB_DIR).exists())
 }
 
 /// Of a cluster that is there they are of no meaning, right or wrong.
-pub(super) fn check_first_users(config: &BrokerConfig) -> Result<(), SecurityError> {
+pub(crate) fn check_first_users(config: &BrokerConfig) -> Result<(), SecurityError> {
     let users = config.scram_first_users.as_ref();
     let users = users.filter(|_| is_new(config));
     let users = users.map_or("", config::Password::text);
@@ -109,7 +109,7 @@ pub(super) fn check_first_users(config: &BrokerConfig) -> Result<(), SecurityErr
 }
 
 /// As metadata names it.
-pub(super) fn protocol(config: &BrokerConfig, listener: &str) -> SecurityProtocol {
+pub(crate) fn protocol(config: &BrokerConfig, listener: &str) -> SecurityProtocol {
     match config.listener_security_protocol_map.get(listener) {
         Some(config::SecurityProtocol::Ssl) => SecurityProtocol::Ssl,
         Some(config::SecurityProtocol::SaslPlaintext) => SecurityProtocol::SaslPlaintext,
@@ -128,7 +128,7 @@ fn random(len: usize) -> Result<Vec<u8>, SecurityError> {
 }
 
 /// A cluster without a key gets one, and its first users with it.
-pub(super) async fn begin(
+pub(crate) async fn begin(
     metadata: &MetadataHandle,
     config: &BrokerConfig,
 ) -> Result<(), SecurityError> {
@@ -149,7 +149,7 @@ pub(super) async fn begin(
         users: users.collect(),
     }));
     if let Some(older) = metadata.image().too_old_for(&command) {
-        tracing::info!(
+        dohle_base::info!(
             node = older.0,
             "the cluster's internal authentication key will be created once the older node is upgraded or unregistered"
         );
@@ -175,7 +175,7 @@ async fn begin_later(metadata: MetadataHandle, command: Command) {
         match metadata.submit(command.clone()).await {
             Err(SubmitError::Closed) => return,
             Err(error) => {
-                tracing::warn!(%error, "cannot create the cluster's internal authentication key; retrying")
+                dohle_base::warn!(%error, "cannot create the cluster's internal authentication key; retrying")
             }
             Ok(_) => {}
         }
@@ -183,7 +183,7 @@ async fn begin_later(metadata: MetadataHandle, command: Command) {
 }
 
 /// Takes up keys and certificates that have changed, and warns of what ends soon.
-pub(super) async fn refresh(
+pub(crate) async fn refresh(
     node: Arc<Node>,
     listeners: Arc<ArcSwap<Secured>>,
     (mut options, mut shutdown): (watch::Receiver<()>, watch::Receiver<bool>),
@@ -205,7 +205,7 @@ pub(super) async fn refresh(
             };
             match tokio::task::spawn_blocking(look).await {
                 Ok(until_now) => warned = until_now,
-                Err(_) => tracing::error!(
+                Err(_) => dohle_base::error!(
                     "certificate reloading panicked (this is a bug); restart the node if certificates are no longer reloaded"
                 ),
             }
@@ -265,7 +265,7 @@ async fn keep_keys(listener: String, authority: Weak<Authority>) {
             (warned, bearers.wait())
         });
         let Ok((until_now, wait)) = asked.await else {
-            tracing::error!(%listener, "OAUTHBEARER key refresh panicked");
+            dohle_base::error!(%listener, "OAUTHBEARER key refresh panicked");
             return;
         };
         warned = until_now;
@@ -275,21 +275,21 @@ async fn keep_keys(listener: String, authority: Weak<Authority>) {
 
 fn ask_for_keys(listener: &str, bearers: &Authority, warned: &mut Warned) {
     if bearers.is_nobody() && warned.is_due(listener, None, Instant::now()) {
-        tracing::warn!(%listener, "listener accepts unsecured OAUTHBEARER tokens: anyone who can reach it can log in as any user");
+        dohle_base::warn!(%listener, "listener accepts unsecured OAUTHBEARER tokens: anyone who can reach it can log in as any user");
     }
     match bearers.refresh() {
         Ok(true) if bearers.has_key() => {
-            tracing::info!(%listener, "loaded new OAUTHBEARER verification keys")
+            dohle_base::info!(%listener, "loaded new OAUTHBEARER verification keys")
         }
         Ok(true) => {
-            tracing::warn!(%listener, "no OAUTHBEARER verification keys remain; all tokens will be rejected");
+            dohle_base::warn!(%listener, "no OAUTHBEARER verification keys remain; all tokens will be rejected");
         }
         Ok(false) => {}
         Err(error) if bearers.has_key() => {
-            tracing::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; keeping the previous keys");
+            dohle_base::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; keeping the previous keys");
         }
         Err(error) => {
-            tracing::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; all tokens will be rejected");
+            dohle_base::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; all tokens will be rejected");
         }
     }
 }
@@ -304,10 +304,10 @@ fn ensemble_certificate_ends(path: &Option<PathBuf>) -> Option<i64> {
 }
 
 /// When certificates end.
-pub(super) struct Certificates {
-    pub(super) listeners: Arc<ArcSwap<Secured>>,
+pub(crate) struct Certificates {
+    pub(crate) listeners: Arc<ArcSwap<Secured>>,
     /// `ensemble.tls.certificate.file`
-    pub(super) of_ensemble: Option<PathBuf>,
+    pub(crate) of_ensemble: Option<PathBuf>,
 }
 
 impl Collect for Certificates {
@@ -328,10 +328,10 @@ fn look_after(node: &Node, listeners: &Secured, warned: &mut Warned) {
     let config = node.config();
     for (listener, security) in listeners {
         match security.refresh_users(&config, listener) {
-            Ok(true) => tracing::info!(%listener, "reloaded PLAIN users for listener"),
+            Ok(true) => dohle_base::info!(%listener, "reloaded PLAIN users for listener"),
             Ok(false) => {}
             Err(error) if warned.is_due(listener, Some(0), Instant::now()) => {
-                tracing::error!(%listener, %error, "cannot reload PLAIN users for listener; keeping the previous users");
+                dohle_base::error!(%listener, %error, "cannot reload PLAIN users for listener; keeping the previous users");
             }
             Err(_) => {}
         }
@@ -340,15 +340,15 @@ fn look_after(node: &Node, listeners: &Secured, warned: &mut Warned) {
         };
         match tls.refresh(config.for_listener(listener, None)) {
             Ok(true) => {
-                tracing::info!(%listener, "reloaded TLS certificate for listener");
+                dohle_base::info!(%listener, "reloaded TLS certificate for listener");
                 for note in tls.notes() {
-                    tracing::warn!(%listener, "{note}");
+                    dohle_base::warn!(%listener, "{note}");
                 }
             }
             Ok(false) => {}
             Err(error) => {
                 let error = listener_security::named(&config, listener, error);
-                tracing::error!(%listener, %error, "cannot use the new TLS certificate for listener; keeping the previous certificate");
+                dohle_base::error!(%listener, %error, "cannot use the new TLS certificate for listener; keeping the previous certificate");
             }
         }
         warn_of_end(listener, tls.expires(), node, warned);
@@ -367,10 +367,10 @@ fn warn_of_end(listener: &str, ends: i64, node: &Node, warned: &mut Warned) {
     match left > 0 {
         true => {
             let days = left / (24 * 3600);
-            tracing::warn!(%listener, days, "the TLS certificate of {listener} expires in {days} days; clients will reject it after that");
+            dohle_base::warn!(%listener, days, "the TLS certificate of {listener} expires in {days} days; clients will reject it after that");
         }
         false => {
-            tracing::warn!(%listener, "the TLS certificate of {listener} has expired; clients will reject it")
+            dohle_base::warn!(%listener, "the TLS certificate of {listener} has expired; clients will reject it")
         }
     }
 }

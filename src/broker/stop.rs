@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use super::Broker;
-use crate::controller::command::{ChangeBroker, Command, Reply};
-use crate::controller::image::MetadataImage;
-use crate::log::CheckpointKind;
-use crate::runtime::partitions::Partitions;
-use crate::types::{NodeId, Zxid};
+use dohle_base::types::{NodeId, Zxid};
+use dohle_controller::command::{ChangeBroker, Command, Reply};
+use dohle_controller::image::MetadataImage;
+use dohle_log::CheckpointKind;
+use dohle_runtime::replicas::partitions::Partitions;
 
 impl Broker {
     /// A clean stop. Blocks on the disk.
@@ -28,7 +28,7 @@ impl Broker {
             self.metadata.close().await;
         }
         if self.accepting.await.is_err() {
-            tracing::error!("listener manager task panicked");
+            dohle_base::error!("listener manager task panicked");
         }
         self.fetchers.stop();
         self.maintenance.stop();
@@ -42,7 +42,7 @@ impl Broker {
         self.node.partitions.mover().stop();
         for thread in self.threads {
             if thread.join().is_err() {
-                tracing::error!("background thread panicked");
+                dohle_base::error!("background thread panicked");
             }
         }
         let image = self.node.metadata();
@@ -76,13 +76,13 @@ impl Broker {
         let within = Duration::from_millis(u64::try_from(within_ms).unwrap_or(0));
         match tokio::time::timeout(within, self.node.submit(leaving)).await {
             Ok(Ok(Reply::ChangeBroker(Ok(())))) => {
-                tracing::info!("leadership handover is complete");
+                dohle_base::info!("leadership handover is complete");
             }
-            Ok(outcome) => tracing::warn!(
+            Ok(outcome) => dohle_base::warn!(
                 ?outcome,
                 "leadership handover is incomplete; other brokers will take over after this broker stops"
             ),
-            Err(_) => tracing::warn!(
+            Err(_) => dohle_base::warn!(
                 "leadership handover is incomplete: the controller did not respond in time"
             ),
         }
@@ -90,7 +90,7 @@ impl Broker {
 }
 
 /// Whether there is a partition that this node and another one have in full: that one leads, or takes over.
-pub(crate) fn others_go_on(image: &MetadataImage, me: NodeId) -> bool {
+pub fn others_go_on(image: &MetadataImage, me: NodeId) -> bool {
     let partitions = image.topics().flat_map(|topic| topic.partitions());
     let mut shared = partitions.filter(|(_, state)| state.isr.contains(&me));
     shared.any(|(_, state)| {
@@ -101,7 +101,7 @@ pub(crate) fn others_go_on(image: &MetadataImage, me: NodeId) -> bool {
 
 /// Every log flushed and closed, every checkpoint written, and only then the marks that say so: of each directory
 /// on its own. `epoch` is the broker's, if it was registered.
-pub(crate) fn close_logs(partitions: &Partitions, epoch: Option<Zxid>) {
+pub fn close_logs(partitions: &Partitions, epoch: Option<Zxid>) {
     let checkpoint = |kind| partitions.checkpoint(kind);
     for kind in [
         CheckpointKind::LogStartOffset,
@@ -117,7 +117,7 @@ pub(crate) fn close_logs(partitions: &Partitions, epoch: Option<Zxid>) {
             && !unclean.contains(dir.path())
             && let Err(error) = partitions.logs().mark_clean(dir, epoch)
         {
-            tracing::error!(dir = %dir.path().display(), %error, "cannot write the clean shutdown marker");
+            dohle_base::error!(dir = %dir.path().display(), %error, "cannot write the clean shutdown marker");
         }
     }
 }
@@ -125,7 +125,7 @@ pub(crate) fn close_logs(partitions: &Partitions, epoch: Option<Zxid>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::testing::{cluster_of, fence, partition_of};
+    use dohle_controller::testing::{cluster_of, fence, partition_of};
 
     #[test]
     fn a_node_takes_its_leave_where_somebody_goes_on_without_it() {

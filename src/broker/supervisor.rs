@@ -14,6 +14,6 @@ pub fn stopping() {
 /// Nobody hears it where no supervisor asked to be told.
 fn tell(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "cannot notify systemd of this node's state");
+        dohle_base::warn!(%error, "cannot notify systemd of this node's state");
     }
 }

@@ -6,19 +6,19 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{BrokerError, ZabPeerError, supervisor};
-use crate::config::broker::absolute;
-use crate::config::{BrokerConfig, Origin};
-use crate::log::ZAB_DIR;
-use crate::runtime::zab_link::{Address, LinkOptions, voters};
-use crate::types::NodeId;
-use crate::zab::{Hello, PROTOCOL_VERSION, Voters};
-use crate::zab_log::newest_voters;
+use dohle_base::config::broker::absolute;
+use dohle_base::config::{BrokerConfig, Origin};
+use dohle_base::types::NodeId;
+use dohle_log::ZAB_DIR;
+use dohle_runtime::ensemble::zab_link::{Address, LinkOptions, voters};
+use dohle_zab::{Hello, PROTOCOL_VERSION, Voters};
+use dohle_zab_log::newest_voters;
 
 const OPTION: &str = "ensemble.bootstrap.servers";
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// Asks until somebody answers. A server that has been there before goes on with those that it knows.
-pub(super) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, BrokerError> {
+pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, BrokerError> {
     let servers = config.ensemble_bootstrap_servers.clone();
     if servers.is_empty() || !config.ensemble_voters.is_empty() {
         return Ok(config);
@@ -44,7 +44,7 @@ pub(super) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, Broke
         }
         let refusals = refusals.join("; ");
         if told != refusals {
-            tracing::warn!(
+            dohle_base::warn!(
                 "waiting to join the cluster: no node in {OPTION} returned a usable list of voters ({refusals})"
             );
             // Who starts servers one after the other would wait for ever.
@@ -96,7 +96,7 @@ fn on_disk(config: &BrokerConfig) -> Option<Voters> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::zab::Voter;
+    use dohle_zab::Voter;
 
     #[test]
     fn a_server_that_asks_becomes_neither_a_voter_nor_one_that_is_alone() {

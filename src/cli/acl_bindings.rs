@@ -1,9 +1,9 @@
 //! ACL requests shared by `dohle acls` and `kafka-acls`. The numeric codes are Kafka's.
 
-use dohle::client::{Client, ClientError, Refusal, To};
-use dohle::protocol::messages::create_acls_request::AclCreation;
-use dohle::protocol::messages::delete_acls_request::DeleteAclsFilter;
-use dohle::protocol::messages::{
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_protocol::messages::create_acls_request::AclCreation;
+use dohle_protocol::messages::delete_acls_request::DeleteAclsFilter;
+use dohle_protocol::messages::{
     CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest, StrBytes,
 };
 

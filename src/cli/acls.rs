@@ -3,15 +3,16 @@
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use dohle::client::Client;
-use dohle::security::authorizer::CLUSTER;
-use dohle::security::{Operation, ResourceType};
+use dohle_client::Client;
+use dohle_security::authorizer::CLUSTER;
+use dohle_security::{Operation, ResourceType};
 use serde_json::json;
 
-use super::acl_bindings::{self, ALLOW, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED};
-use super::connect::{ConnectArgs, Failure, all_well};
-use super::output::{OutputArgs, Rows};
+use super::acl_bindings::{self};
 use super::println_line;
+use crate::acl_bindings::{ALLOW, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED};
+use crate::connect::{ConnectArgs, Failure, all_well};
+use crate::output::{OutputArgs, Rows};
 
 #[derive(Debug, Args)]
 pub struct Acls {

@@ -3,23 +3,23 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use dohle::config::BrokerConfig;
-use dohle::runtime::zab_peer::spread::{BrokerShare, Named, Spread};
+use dohle_base::config::BrokerConfig;
+use dohle_runtime::ensemble::zab_peer::balance_status::{BrokerShare, Named, Spread};
 
-use super::{ask, print_text, println_line};
+use super::{admin_http, print_text, println_line};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A partition that has lost its leader may have another one in a moment.
 const LOOKS: usize = 3;
 
 /// The plan, its progress, and its switch.
-pub(super) fn balance(
+pub(crate) fn balance(
     config: &BrokerConfig,
     pause: Option<bool>,
     user: Option<&str>,
 ) -> Result<(), String> {
     if let Some(paused) = pause {
-        ask::changed(config, &format!("PUT /balance?paused={paused}"), user)?;
+        admin_http::changed(config, &format!("PUT /balance?paused={paused}"), user)?;
     }
     print_text(&text(&fetch(config)?));
     Ok(())
@@ -27,14 +27,14 @@ pub(super) fn balance(
 
 /// Comes back when nothing is left on the broker; ended before, it goes on all the same. Where the broker cannot become empty it says so, and leaves it as
 /// it was.
-pub(super) fn drain(
+pub(crate) fn drain(
     config: &BrokerConfig,
     (node, cancel): (i32, bool),
     user: Option<&str>,
 ) -> Result<(), String> {
     let path = format!("/balance/draining/{node}");
     if cancel {
-        ask::changed(config, &format!("DELETE {path}"), user)?;
+        admin_http::changed(config, &format!("DELETE {path}"), user)?;
         println_line(&format!(
             "drain canceled; node {node} accepts replicas again"
         ));
@@ -42,7 +42,7 @@ pub(super) fn drain(
     }
     let find = |shown: Spread| shown.brokers.into_iter().find(|broker| broker.id == node);
     let was_draining = find(fetch(config)?).is_some_and(|broker| broker.draining);
-    ask::changed(config, &format!("PUT {path}"), user)?;
+    admin_http::changed(config, &format!("PUT {path}"), user)?;
     let (mut told, mut stays) = (None, 0);
     loop {
         let broker = find(fetch(config)?);
@@ -63,7 +63,7 @@ pub(super) fn drain(
                     "{why}\nThe other replicas continue to move off node {node}. It accepts no new replicas until you run `dohle drain {node} --cancel`"
                 ));
             }
-            ask::changed(config, &format!("DELETE {path}"), user)?;
+            admin_http::changed(config, &format!("DELETE {path}"), user)?;
             return Err(format!(
                 "{why}\nThe drain of node {node} was canceled. Add another node first, or reduce the replication factor of these topics (kafka-reassign-partitions.sh)"
             ));
@@ -112,7 +112,7 @@ fn names(named: &Named) -> String {
 
 fn fetch(config: &BrokerConfig) -> Result<Spread, String> {
     let http = &config.http_listen;
-    let answer = ask::page(config, "/balance")?;
+    let answer = admin_http::page(config, "/balance")?;
     if answer.status != 200 {
         return Err(format!("{http}: the node is not part of a cluster yet"));
     }

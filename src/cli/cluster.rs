@@ -19,10 +19,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
-use dohle::config;
-use dohle::disk::private;
+use dohle_base::config;
+use dohle_base::disk::private;
 
-use super::{ask, output, print_text, println_line, status};
+use super::{admin_http, output, print_text, println_line, status};
 
 const NODES: u16 = 3;
 const PORT: u16 = 9092;
@@ -35,7 +35,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Args)]
-pub(super) struct ClusterArgs {
+pub(crate) struct ClusterArgs {
     /// The directory for the cluster's data. A cluster that already exists there is resumed
     #[arg(
         long,
@@ -55,7 +55,7 @@ pub(super) struct ClusterArgs {
     port: Option<u16>,
     /// Set an option on every node. The options are saved until a later run specifies different ones. May be repeated
     #[arg(long, value_name = "KEY=VALUE", visible_alias = "override")]
-    pub(super) set: Vec<String>,
+    pub(crate) set: Vec<String>,
     #[command(subcommand)]
     action: Option<Action>,
 }
@@ -111,7 +111,7 @@ impl Layout {
     }
 }
 
-pub(super) fn run(args: ClusterArgs, set: &[String]) -> Result<(), String> {
+pub(crate) fn run(args: ClusterArgs, set: &[String]) -> Result<(), String> {
     let dir = std::path::absolute(&args.dir).map_err(|error| at(&args.dir, &error))?;
     match args.action {
         None => start(&dir, &args, set),
@@ -487,7 +487,7 @@ impl Node {
     }
 
     fn is_ready(&self) -> bool {
-        ask::get(&self.http, "/health/ready").is_ok_and(|answer| answer.status == 200)
+        admin_http::get(&self.http, "/health/ready").is_ok_and(|answer| answer.status == 200)
     }
 
     fn last_words(&self) -> String {
@@ -582,7 +582,7 @@ fn serve(dir: &Path, nodes: &[Node], children: &mut Vec<Child>) -> Result<(), St
             tokio::select! {
                 _ = term.recv() => {}
                 _ = int.recv() => {}
-                () = super::signals::hangup() => {}
+                () = crate::signals::hangup() => {}
             }
         });
         let started = Instant::now();

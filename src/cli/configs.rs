@@ -3,18 +3,18 @@
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use dohle::client::configs::{BROKER, TOPIC};
-use dohle::client::{Client, ClientError, Refusal, To};
-use dohle::protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
-use dohle::protocol::messages::incremental_alter_configs_request::{
+use dohle_client::configs::{BROKER, TOPIC};
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+use dohle_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
-use dohle::protocol::messages::{IncrementalAlterConfigsRequest, StrBytes};
+use dohle_protocol::messages::{IncrementalAlterConfigsRequest, StrBytes};
 use serde_json::{Value, json};
 
-use super::connect::ConnectArgs;
-use super::output::{OutputArgs, Rows};
 use super::println_line;
+use crate::connect::ConnectArgs;
+use crate::output::{OutputArgs, Rows};
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;

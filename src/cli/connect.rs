@@ -4,9 +4,9 @@ use std::future::Future;
 use std::path::PathBuf;
 
 use clap::Args;
-use dohle::client::{Client, ClientError, ClientOptions, servers};
-use dohle::config;
-use dohle::net::server_certificates;
+use dohle_base::config;
+use dohle_client::{Client, ClientError, ClientOptions, servers};
+use dohle_net::server_certificates;
 
 const DEFAULT_SERVER: &str = "localhost:9092";
 

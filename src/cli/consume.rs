@@ -4,16 +4,16 @@ use std::io::{self, BufWriter, StdoutLock, Write};
 use std::ops::ControlFlow;
 
 use clap::Args;
-use dohle::client::moment::{self, Moment};
-use dohle::client::{Client, Range, Read, Reader, each_record, record_json};
-use dohle::protocol::record::Record;
-use dohle::types::TopicPartition;
+use dohle_base::types::TopicPartition;
+use dohle_client::log_position::{self, Moment};
+use dohle_client::{Client, Range, Read, Reader, each_record, record_json};
+use dohle_protocol::record::Record;
 use regex::bytes::Regex;
 
 use super::complain;
-use super::connect::{ConnectArgs, Failure};
-use super::output::plain;
-use super::progress::{Progress, records};
+use crate::connect::{ConnectArgs, Failure};
+use crate::output::plain;
+use crate::progress::{Progress, records};
 
 #[derive(Debug, Args)]
 pub struct Consume {
@@ -219,7 +219,7 @@ impl Output<'_> {
         let columns = [
             place,
             record.offset.0.to_string(),
-            moment::show(record.timestamp.0),
+            log_position::show(record.timestamp.0),
             shown(record.key),
         ];
         let mut value = shown(record.value);

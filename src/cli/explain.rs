@@ -4,17 +4,17 @@
 use std::io::IsTerminal as _;
 
 use clap::{Args, Subcommand};
-use dohle::client::Client;
-use dohle::explain::inside::ClientActivity;
-use dohle::explain::{
+use dohle_client::Client;
+use dohle_client::facts;
+use dohle_explain::diagnostics::ClientActivity;
+use dohle_explain::{
     Answer, Finding, broker, client, cluster, damage, disk, group, partition, retention,
 };
-use dohle::facts;
 use serde_json::json;
 
-use super::connect::{ConnectArgs, Failure};
-use super::output::{OutputArgs, Rows};
 use super::{complain, print_text, println_line};
+use crate::connect::{ConnectArgs, Failure};
+use crate::output::{OutputArgs, Rows};
 
 /// Topics with trouble that are looked into.
 const TOPICS: usize = 100;
@@ -147,8 +147,8 @@ fn run_one(what: What) -> Result<(), String> {
             };
             let (found, reads) = facts::any_group(client, &group, waits).await?;
             let findings = match reads {
-                dohle::client::Reads::Partitions => group::explain(&found),
-                dohle::client::Reads::Records => group::explain_shared(&found),
+                dohle_client::Reads::Partitions => group::explain(&found),
+                dohle_client::Reads::Records => group::explain_shared(&found),
             };
             Ok(behind_quorum(client, findings, group::well(&found)).await)
         }),
@@ -300,7 +300,7 @@ fn rows(clients: &[ClientActivity]) -> Rows {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
-    use dohle::explain::inside::TopicActivity;
+    use dohle_explain::diagnostics::TopicActivity;
 
     use super::*;
 

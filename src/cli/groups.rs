@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
-use dohle::client::moment::Moment;
-use dohle::client::{Client, Group, GroupMember, Range, Reads, When};
-use dohle::types::TopicPartition;
+use dohle_base::types::TopicPartition;
+use dohle_client::log_position::Moment;
+use dohle_client::{Client, Group, GroupMember, Range, Reads, When};
 use regex::Regex;
 use serde_json::{Value, json};
 
-use super::connect::{ConnectArgs, Failure, all_well};
-use super::output::{OutputArgs, Rows};
 use super::{print_text, println_line};
+use crate::connect::{ConnectArgs, Failure, all_well};
+use crate::output::{OutputArgs, Rows};
 
 #[derive(Debug, Args)]
 pub struct Groups {

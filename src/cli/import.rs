@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use dohle::broker::import::{check_target, examine, import};
-use dohle::config::BrokerConfig;
+use dohle_base::config::BrokerConfig;
+use dohle_broker::import::{check_target, examine, import};
 
 use super::{NodeArgs, print_text, println_line};
 
@@ -23,7 +23,7 @@ pub struct ImportArgs {
     #[arg(long)]
     only_here: bool,
     #[command(flatten)]
-    pub(super) options: NodeArgs,
+    pub options: NodeArgs,
 }
 
 /// Each import makes a cluster of its own. So of the servers that are given the same command, one obeys.
@@ -36,7 +36,7 @@ fn check_first(node: i32, voters: impl Iterator<Item = i32>) -> Result<(), Strin
     }
 }
 
-pub(super) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String> {
+pub(crate) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String> {
     check_target(&config)?;
     if !args.only_here {
         let voters = config.ensemble_voters.iter();
@@ -56,10 +56,10 @@ pub(super) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
         .map(|dir| dir.display().to_string())
         .collect();
     // What the server has to say that makes the metadata interests nobody but in trouble.
-    let log_levels = dohle::logging::init("warn", config.log_format);
+    let log_levels = dohle_base::logging::init("warn", config.log_format);
     let log_levels = log_levels.map_err(|error| format!("log.level: {error}"))?;
     let threads = usize::try_from(config.worker_threads).unwrap_or(0);
-    let runtime = dohle::runtime::build(threads).map_err(|error| error.to_string())?;
+    let runtime = dohle_runtime::build(threads).map_err(|error| error.to_string())?;
     let taken = runtime.block_on(import(config, (found, !args.copy), log_levels))?;
     println_line(&taken.to_string());
     println_line(&format!(

@@ -4,15 +4,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use dohle::client::servers;
-use dohle::config::BrokerConfig;
-use dohle::controller::links::Returns;
-use dohle::runtime::links::access::Access;
-use dohle::runtime::links::status::{LinkStatus, TopicStatus};
+use dohle_base::config::BrokerConfig;
+use dohle_client::servers;
+use dohle_controller::links::Returns;
+use dohle_runtime::links::access::Access;
+use dohle_runtime::links::status::{LinkStatus, TopicStatus};
 use serde_json::json;
 
-use super::output::{OutputArgs, Rows};
-use super::{NodeArgs, ask, print_text, println_line};
+use super::{NodeArgs, admin_http, print_text, println_line};
+use crate::output::{OutputArgs, Rows};
 
 const LOOK_EVERY: Duration = Duration::from_millis(150);
 const SAY_NEWS_AFTER: Duration = Duration::from_secs(1);
@@ -22,14 +22,14 @@ const SAY_AGAIN_AFTER: Duration = Duration::from_secs(10);
 #[derive(Debug, Args)]
 pub struct LinkArgs {
     #[command(subcommand)]
-    pub(super) action: Action,
+    pub(crate) action: Action,
     /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
     #[arg(long, value_name = "NAME", global = true)]
     user: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Action {
+pub(crate) enum Action {
     /// Create a cluster link that mirrors a source cluster's topics, preserving offsets, and its consumer group offsets
     Create {
         /// The name of the cluster link
@@ -100,7 +100,7 @@ pub(super) enum Action {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Promotion {
+pub(crate) struct Promotion {
     /// Promote this topic. May be repeated [default: all topics and groups]
     #[arg(long, value_name = "TOPIC", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     topic: Vec<String>,
@@ -122,7 +122,7 @@ impl Promotion {
 }
 
 impl Action {
-    pub(super) fn node(&mut self) -> &mut NodeArgs {
+    pub(crate) fn node(&mut self) -> &mut NodeArgs {
         match self {
             Self::Create { options, .. }
             | Self::Status { options, .. }
@@ -134,7 +134,7 @@ impl Action {
     }
 }
 
-pub(super) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
+pub(crate) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
     let user = link.user.as_deref();
     match link.action {
         Action::Create {
@@ -156,7 +156,7 @@ pub(super) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
                 quoted(&name),
                 !without_access
             );
-            ask::changed(config, &path, user)?;
+            admin_http::changed(config, &path, user)?;
             println_line(&made(&status_of(config, &name), &name));
             Ok(())
         }
@@ -175,7 +175,7 @@ pub(super) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
         Action::Access { name, apply, .. } => access(config, &name, apply, user),
         Action::Delete { name, .. } => {
             let last = status_of(config, &name);
-            ask::changed(config, &format!("DELETE /links/{}", quoted(&name)), user)?;
+            admin_http::changed(config, &format!("DELETE /links/{}", quoted(&name)), user)?;
             let troubles = last.topics.iter().flat_map(|topic| &topic.troubles);
             troubles.for_each(|trouble| println_line(trouble));
             println_line(&format!("deleted link {name}; the data it copied is kept"));
@@ -191,7 +191,7 @@ fn access(
     user: Option<&str>,
 ) -> Result<(), String> {
     let path = format!("PUT /links/{}/access?apply={apply}", quoted(name));
-    let answer = ask::change(config, &path, user)?;
+    let answer = admin_http::change(config, &path, user)?;
     if answer.status != 200 {
         return Err(answer.body.trim().to_owned());
     }
@@ -217,7 +217,7 @@ fn absolute(file: &Path) -> Result<String, String> {
 }
 
 /// As a part of a URL.
-pub(super) fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
@@ -232,7 +232,7 @@ pub(super) fn quoted(text: &str) -> String {
 
 fn fetch(config: &BrokerConfig) -> Result<Vec<LinkStatus>, String> {
     let http = &config.http_listen;
-    let answer = ask::page(config, "/links")?;
+    let answer = admin_http::page(config, "/links")?;
     if answer.status != 200 {
         return Err(format!("{http}: the node is not ready yet"));
     }
@@ -377,7 +377,7 @@ fn promote(
     for group in &what.group {
         path += &format!("&group={}", quoted(group));
     }
-    ask::changed(config, &path, user)?;
+    admin_http::changed(config, &path, user)?;
     if what.cancel {
         println_line(
             "promotion canceled; topics and groups that were not yet promoted are still mirrored",
@@ -480,7 +480,7 @@ fn reverse(
         ),
     };
     let path = format!("PUT /links/{}/reverse?on={on}", quoted(name));
-    ask::changed(config, &path, user)?;
+    admin_http::changed(config, &path, user)?;
     if finish {
         wait(config, name, returning)?;
     }

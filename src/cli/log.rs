@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use dohle::client::moment::Moment;
-use dohle::client::{Client, ClientError, Range, Refusal, To};
-use dohle::error::ErrorCode;
-use dohle::protocol::messages::delete_records_request::{
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_client::log_position::Moment;
+use dohle_client::{Client, ClientError, Range, Refusal, To};
+use dohle_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
-use dohle::protocol::messages::{DeleteRecordsRequest, StrBytes, TopicName};
-use dohle::types::TopicPartition;
+use dohle_protocol::messages::{DeleteRecordsRequest, StrBytes, TopicName};
 use serde_json::json;
 
-use super::connect::{ConnectArgs, Failure, all_well};
-use super::output::{OutputArgs, Rows};
 use super::{NodeArgs, log_damage};
+use crate::connect::{ConnectArgs, Failure, all_well};
+use crate::output::{OutputArgs, Rows};
 
 const WITHIN_MS: i32 = 30_000;
 
@@ -68,7 +68,7 @@ enum Action {
 
 impl Log {
     /// The options of a command that works on one node.
-    pub(super) fn node(&mut self) -> Option<&mut NodeArgs> {
+    pub fn node(&mut self) -> Option<&mut NodeArgs> {
         match &mut self.action {
             Action::Verify(verify) => Some(&mut verify.node),
             Action::Skip(skip) => Some(&mut skip.node),

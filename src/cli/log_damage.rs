@@ -6,25 +6,25 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use dohle::config::{self, BrokerConfig, Origin};
-use dohle::disk::storage::RealStorage;
-use dohle::explain::damage::{
+use dohle_base::config::{self, BrokerConfig, Origin};
+use dohle_base::disk::storage::RealStorage;
+use dohle_explain::damage::{
     DamagedFile, DamagedReplica, JobReport, OffsetRange, RepairState, Scope,
 };
 use serde_json::json;
 
-use super::ask::Session;
-use super::link::quoted;
-use super::output::{OutputArgs, Rows};
-use super::progress::Progress;
 use super::{NodeArgs, complain, lines, println_line, variables};
+use crate::admin_http::Session;
+use crate::link::quoted;
+use crate::output::{OutputArgs, Rows};
+use crate::progress::Progress;
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// How long a command waits for repairs in progress, after the last one has ended.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
-pub(super) struct Verify {
+pub(crate) struct Verify {
     /// Verify only this topic
     #[arg(long)]
     topic: Option<String>,
@@ -40,11 +40,11 @@ pub(super) struct Verify {
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
-    pub(super) node: NodeArgs,
+    pub(crate) node: NodeArgs,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Skip {
+pub(crate) struct Skip {
     /// The topic of the damaged partition
     #[arg(long)]
     topic: String,
@@ -61,7 +61,7 @@ pub(super) struct Skip {
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     #[command(flatten)]
-    pub(super) node: NodeArgs,
+    pub(crate) node: NodeArgs,
 }
 
 fn load(node: &mut NodeArgs) -> Result<BrokerConfig, String> {
@@ -162,7 +162,7 @@ fn remaining_damage(session: &Session<'_>, scope: &Scope) -> Result<Vec<DamagedR
     }
 }
 
-pub(super) fn verify(mut args: Verify) -> Result<(), String> {
+pub(crate) fn verify(mut args: Verify) -> Result<(), String> {
     let config = load(&mut args.node)?;
     let scope = Scope {
         topic: args.topic,
@@ -244,7 +244,7 @@ fn verify_files(
         None => Ok(()),
     };
     check_stopped()?;
-    let report = dohle::log::verify_stopped(&RealStorage, &config.log_dirs, scope, &mut |report| {
+    let report = dohle_log::verify_stopped(&RealStorage, &config.log_dirs, scope, &mut |report| {
         show_progress(progress, report)
     });
     check_stopped()?;
@@ -299,7 +299,7 @@ fn rows(report: &JobReport, remaining: Option<&[DamagedReplica]>) -> Rows {
     rows
 }
 
-pub(super) fn skip(mut args: Skip) -> Result<(), String> {
+pub(crate) fn skip(mut args: Skip) -> Result<(), String> {
     let config = load(&mut args.node)?;
     let scope = Scope {
         topic: Some(args.topic),

@@ -1,7 +1,7 @@
 //! Prints the rows that a command produces, as a table or as one JSON object per line.
 
 use clap::Args;
-use dohle::client::record_json::object;
+use dohle_client::record_json::object;
 use serde_json::Value;
 
 use super::print_text;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read as _};
 
 use clap::{Args, ValueEnum};
-use dohle::client::record_json::{self, OwnedRecord};
-use dohle::client::{Acks, Client, NewRecord, Placed, Producer, ProducerOptions};
-use dohle::protocol::compression::Compression;
+use dohle_client::record_json::{self, OwnedRecord};
+use dohle_client::{Acks, Client, NewRecord, Placed, Producer, ProducerOptions};
+use dohle_protocol::compression::Compression;
 use tokio::sync::mpsc;
 
-use super::connect::{ConnectArgs, Failure};
 use super::println_line;
-use super::progress::{Progress, records};
+use crate::connect::{ConnectArgs, Failure};
+use crate::progress::{Progress, records};
 
 /// Nobody means a record that is longer.
 const LONGEST_LINE: u64 = 256 << 20;
@@ -169,7 +169,7 @@ impl Summary {
     }
 }
 
-pub fn waits(why: &dohle::client::ClientError) {
+pub fn waits(why: &dohle_client::ClientError) {
     super::complain(&format!("{why}; retrying for up to two minutes"));
 }
 

@@ -3,14 +3,14 @@
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use dohle::client::{Client, ClientError, Refusal, To};
-use dohle::protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
-use dohle::protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest, StrBytes};
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
+use dohle_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest, StrBytes};
 use serde_json::{Value, json};
 
-use super::connect::{ConnectArgs, Failure};
-use super::output::{OutputArgs, Rows};
 use super::println_line;
+use crate::connect::{ConnectArgs, Failure};
+use crate::output::{OutputArgs, Rows};
 
 #[derive(Debug, Args)]
 pub struct Quotas {

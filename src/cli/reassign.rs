@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use dohle::client::{Client, ClientError, Refusal, To};
-use dohle::protocol::messages::alter_partition_reassignments_request::{
+use dohle_base::types::TopicPartition;
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
-use dohle::protocol::messages::{
+use dohle_protocol::messages::{
     AlterPartitionReassignmentsRequest, BrokerId, ListPartitionReassignmentsRequest, StrBytes,
     TopicName,
 };
-use dohle::types::TopicPartition;
 use serde_json::json;
 
-use super::connect::{ConnectArgs, Failure, all_well};
-use super::output::{OutputArgs, Rows};
 use super::println_line;
+use crate::connect::{ConnectArgs, Failure, all_well};
+use crate::output::{OutputArgs, Rows};
 
 const WITHIN_MS: i32 = 30_000;
 

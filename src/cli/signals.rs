@@ -56,7 +56,7 @@ pub async fn ending<T>(start: impl Future<Output = T>) -> Result<(T, StopSignals
             biased;
             _ = has_started => {}
             () = signals.next() => {
-                tracing::info!("stopped during startup");
+                dohle_base::info!("stopped during startup");
                 std::process::exit(0);
             }
         }

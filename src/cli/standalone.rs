@@ -3,13 +3,13 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
-use dohle::config::BrokerConfig;
-use dohle::runtime::standalone::Survivor;
+use dohle_base::config::BrokerConfig;
+use dohle_runtime::ensemble::standalone::Survivor;
 
 use super::{as_owner, print_text, println_line};
 
 /// Nothing is written before it is confirmed.
-pub(super) fn run(config: &BrokerConfig, confirmed: bool) -> Result<(), String> {
+pub(crate) fn run(config: &BrokerConfig, confirmed: bool) -> Result<(), String> {
     // Files that root wrote would keep the server's own user out.
     let of_another = |dir: &&PathBuf| dir.metadata().is_ok_and(|found| found.uid() != 0);
     if let Some(dir) = config.log_dirs.first().filter(of_another)

@@ -2,14 +2,14 @@
 
 use std::fmt::Write as _;
 
-use dohle::config::BrokerConfig;
+use dohle_base::config::BrokerConfig;
 use serde_json::Value;
 
-use super::output::table;
-use super::{ask, print_text};
+use super::{admin_http, print_text};
+use crate::output::table;
 
-pub(super) fn show(config: &BrokerConfig) -> Result<(), String> {
-    let shown = read(&config.http_listen, ask::page(config, "/ensemble")?)?;
+pub(crate) fn show(config: &BrokerConfig) -> Result<(), String> {
+    let shown = read(&config.http_listen, admin_http::page(config, "/ensemble")?)?;
     print_text(&text(&shown));
     match shown.get("quorum").is_none_or(Value::is_null) {
         true => Err("no ensemble leader is responding".to_owned()),
@@ -18,11 +18,11 @@ pub(super) fn show(config: &BrokerConfig) -> Result<(), String> {
 }
 
 /// What a node says of the ensemble.
-pub(super) fn fetch(http: &str) -> Result<Value, String> {
-    read(http, ask::get(http, "/ensemble")?)
+pub(crate) fn fetch(http: &str) -> Result<Value, String> {
+    read(http, admin_http::get(http, "/ensemble")?)
 }
 
-fn read(http: &str, answer: ask::Answer) -> Result<Value, String> {
+fn read(http: &str, answer: admin_http::Answer) -> Result<Value, String> {
     if answer.status != 200 {
         return Err(format!("{http}: the node is not part of an ensemble yet"));
     }

@@ -3,26 +3,27 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use dohle::client::{Client, FoundOffsets, Refusal, To, When};
-use dohle::protocol::messages::create_partitions_request::CreatePartitionsTopic;
-use dohle::protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use dohle::protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
-use dohle::protocol::messages::incremental_alter_configs_request::AlterableConfig;
-use dohle::protocol::messages::metadata_response::{
+use dohle_base::types::{TopicId, TopicPartition};
+use dohle_client::{Client, FoundOffsets, Refusal, To, When};
+use dohle_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use dohle_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+use dohle_protocol::messages::incremental_alter_configs_request::AlterableConfig;
+use dohle_protocol::messages::metadata_response::{
     MetadataResponsePartition, MetadataResponseTopic,
 };
-use dohle::protocol::messages::{
+use dohle_protocol::messages::{
     BrokerId, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, StrBytes,
     TopicName,
 };
-use dohle::types::{TopicId, TopicPartition};
 use regex::Regex;
 use serde_json::{Value, json};
 
-use super::configs::{self, Resource};
-use super::connect::{ConnectArgs, Failure, all_well};
-use super::output::{OutputArgs, Rows};
+use super::configs::{self};
 use super::{print_text, println_line};
+use crate::configs::Resource;
+use crate::connect::{ConnectArgs, Failure, all_well};
+use crate::output::{OutputArgs, Rows};
 
 /// How long the brokers may take to make or delete topics.
 const WITHIN_MS: i32 = 30_000;
@@ -332,7 +333,7 @@ async fn create(
     let mut rows = Rows::new(&["created", "partitions", "replicas"]);
     let mut failed = Vec::new();
     for topic in answer.topics {
-        use dohle::error::ErrorCode::TopicAlreadyExists;
+        use dohle_base::error::ErrorCode::TopicAlreadyExists;
         match Refusal::of(topic.error_code, topic.error_message.as_deref()) {
             Some(refusal) if if_not_exists && refusal.code == TopicAlreadyExists => {}
             Some(refusal) => failed.push(
@@ -368,7 +369,7 @@ async fn delete(client: &Client, topics: &[String], if_exists: bool) -> Result<(
     let answer = client.ask(To::Controller, &request).await?;
     let mut failed = Vec::new();
     for topic in answer.responses {
-        use dohle::error::ErrorCode::UnknownTopicOrPartition;
+        use dohle_base::error::ErrorCode::UnknownTopicOrPartition;
         let name = topic.name.as_ref().map_or("", |name| name.as_str());
         match Refusal::of(topic.error_code, topic.error_message.as_deref()) {
             Some(refusal) if if_exists && refusal.code == UnknownTopicOrPartition => {}

@@ -1,14 +1,14 @@
 //! `dohle transactions`: lists transactional ids and describes their current transactions.
 
 use clap::{Args, Subcommand};
-use dohle::client::Client;
-use dohle::client::moment;
-use dohle::protocol::messages::ListTransactionsRequest;
-use dohle::protocol::messages::describe_transactions_response::TransactionState as Described;
+use dohle_client::Client;
+use dohle_client::log_position;
+use dohle_protocol::messages::ListTransactionsRequest;
+use dohle_protocol::messages::describe_transactions_response::TransactionState as Described;
 use serde_json::json;
 
-use super::connect::{ConnectArgs, Failure};
-use super::output::{OutputArgs, Rows};
+use crate::connect::{ConnectArgs, Failure};
+use crate::output::{OutputArgs, Rows};
 
 #[derive(Debug, Args)]
 pub struct Transactions {
@@ -86,7 +86,7 @@ async fn describe(client: &Client, id: &str, output: OutputArgs) -> Result<(), F
         json!(state.transaction_state.as_str()),
         json!(state.producer_id.0),
         json!(state.producer_epoch),
-        json!(moment::show(state.transaction_start_time_ms)),
+        json!(log_position::show(state.transaction_start_time_ms)),
         json!(state.transaction_timeout_ms),
         json!(partitions_of(&state)),
     ]);

@@ -3,20 +3,20 @@
 use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand, ValueEnum};
-use dohle::client::{Client, ClientError, Refusal, To};
-use dohle::protocol::messages::alter_user_scram_credentials_request::{
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_protocol::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use dohle::protocol::messages::{
+use dohle_protocol::messages::{
     AlterUserScramCredentialsRequest, DescribeUserScramCredentialsRequest, StrBytes,
 };
-use dohle::security::scram::{MAX_ITERATIONS, MIN_ITERATIONS, ScramMechanism};
+use dohle_security::scram::{MAX_ITERATIONS, MIN_ITERATIONS, ScramMechanism};
 use serde_json::json;
 
-use super::ask::read_password;
-use super::connect::ConnectArgs;
-use super::output::{OutputArgs, Rows};
 use super::println_line;
+use crate::admin_http::read_password;
+use crate::connect::ConnectArgs;
+use crate::output::{OutputArgs, Rows};
 
 #[derive(Debug, Args)]
 pub struct Users {
@@ -161,8 +161,8 @@ pub async fn credentials(
     client: &Client,
     user: Option<&str>,
 ) -> Result<Vec<(String, ScramMechanism, i32)>, ClientError> {
-    use dohle::error::ErrorCode::ResourceNotFound;
-    use dohle::protocol::messages::describe_user_scram_credentials_request::UserName;
+    use dohle_base::error::ErrorCode::ResourceNotFound;
+    use dohle_protocol::messages::describe_user_scram_credentials_request::UserName;
     // No names are all, too. Without a list Kafka fails to refuse it, and never answers.
     let named = user.map(|user| vec![UserName::default().with_name(text(user))]);
     let request =

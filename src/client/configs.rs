@@ -1,9 +1,9 @@
 //! Reads the current configs of topics, brokers and groups.
 
 use super::{Client, ClientError, Refusal, To};
-use crate::protocol::messages::describe_configs_request::DescribeConfigsResource;
-use crate::protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
-use crate::protocol::messages::{DescribeConfigsRequest, StrBytes};
+use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+use dohle_protocol::messages::{DescribeConfigsRequest, StrBytes};
 
 /// Kafka's numbers of what has options.
 pub const TOPIC: i8 = 2;

@@ -17,9 +17,9 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::protocol::frame::{self, LENGTH_BYTES};
-use crate::protocol::guard::{self, GuardError};
-use crate::protocol::schema;
+use dohle_protocol::frame::{self, LENGTH_BYTES};
+use dohle_protocol::guard::{self, GuardError};
+use dohle_protocol::schema;
 
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
 
@@ -42,7 +42,7 @@ pub enum ConnectionError {
 }
 
 impl ConnectionError {
-    pub(crate) fn message(text: impl ToString) -> Self {
+    pub fn message(text: impl ToString) -> Self {
         Self::Message(text.to_string())
     }
 }
@@ -109,14 +109,14 @@ impl Connection {
     }
 
     /// The broker has said for how long a login holds; 0: for ever.
-    pub(super) fn logged_in_for(&mut self, lifetime_ms: i64) {
+    pub(crate) fn logged_in_for(&mut self, lifetime_ms: i64) {
         let lifetime = u64::try_from(lifetime_ms).ok().filter(|ms| *ms > 0);
         let lasts = lifetime.map(|ms| Duration::from_millis(ms / 2));
         self.usable_until = lasts.and_then(|lasts| Instant::now().checked_add(lasts));
     }
 
     /// Of one that has waited for the next request: the broker has not closed it meanwhile, and is not about to.
-    pub(super) fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         let socket = match &self.stream {
             Stream::Plain(stream) => stream,
             Stream::Tls(stream) => stream.get_ref().0,
@@ -238,10 +238,10 @@ fn api_of<R: Request>() -> Result<&'static schema::Api, ConnectionError> {
 }
 
 /// What servers of dohle speak among each other.
-pub(super) const ENSEMBLE: &str = "the ensemble protocol";
+pub(crate) const ENSEMBLE: &str = "the ensemble protocol";
 
 /// A tag, a code, and words that begin with who refuses.
-fn is_refusal_of_ensemble(frame: &[u8]) -> bool {
+pub fn is_refusal_of_ensemble(frame: &[u8]) -> bool {
     matches!(frame, [5, _, words @ ..] if words.starts_with(b"node "))
 }
 
@@ -264,10 +264,6 @@ mod tests {
         assert_eq!(stranger([0x15, 0x03, 0x03, 0]), Some("TLS"));
         assert_eq!(stranger(*b"HTTP"), Some("HTTP"));
         assert_eq!(stranger([0, 0, 1, 0]), None);
-        let refusal = crate::runtime::zab_link::handshake::Refusal::OtherAccount(7);
-        assert!(is_refusal_of_ensemble(
-            &refusal.frame(crate::types::NodeId(1))
-        ));
         assert!(!is_refusal_of_ensemble(&[0, 0, 0, 5, 0, 0, 0, 0]));
     }
 }

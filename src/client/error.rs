@@ -3,10 +3,10 @@
 use std::fmt;
 use std::io::ErrorKind;
 
-use super::connection::{ConnectionError, ENSEMBLE};
-use super::login::LoginError;
-use super::versions::Unsupported;
-use crate::error::ErrorCode;
+use crate::connection::{ConnectionError, ENSEMBLE};
+use crate::login::LoginError;
+use crate::versions::Unsupported;
+use dohle_base::error::ErrorCode;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -40,7 +40,7 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    pub(super) fn of_login(address: &str, who: impl ToString, error: LoginError) -> Self {
+    pub(crate) fn of_login(address: &str, who: impl ToString, error: LoginError) -> Self {
         let address = address.to_owned();
         match error {
             LoginError::Connection(error) => Self::Connection { address, error },
@@ -53,7 +53,7 @@ impl ClientError {
     }
 
     /// The address of this one is the cluster's own word, and no slip of whoever asks.
-    pub(super) fn of_broker(self, broker: i32) -> Self {
+    pub fn of_broker(self, broker: i32) -> Self {
         match self {
             Self::Connection {
                 address,

@@ -8,21 +8,21 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ClientError, Patience, Refusal, To};
-use crate::error::ErrorCode;
-use crate::group::consumer_protocol::{PROTOCOL_TYPE, decode_assignment};
-use crate::protocol::messages::consumer_group_describe_response::{
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_protocol::consumer_protocol::{PROTOCOL_TYPE, decode_assignment};
+use dohle_protocol::messages::consumer_group_describe_response::{
     Assignment, Member as ConsumerMember,
 };
-use crate::protocol::messages::describe_groups_response::DescribedGroupMember;
-use crate::protocol::messages::offset_commit_request::{
+use dohle_protocol::messages::describe_groups_response::DescribedGroupMember;
+use dohle_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use crate::protocol::messages::{
+use dohle_protocol::messages::{
     ConsumerGroupDescribeRequest, DeleteGroupsRequest, DescribeGroupsRequest,
     FindCoordinatorRequest, GroupId, ListGroupsRequest, OffsetCommitRequest, OffsetFetchRequest,
     StrBytes, StreamsGroupDescribeRequest, TopicName, streams_group_describe_response as streams,
 };
-use crate::types::TopicPartition;
 
 /// A coordinator that is loading, or is being chosen, is there after a moment.
 const COORDINATOR_WITHIN: Duration = Duration::from_secs(15);
@@ -374,7 +374,7 @@ impl Client {
     }
 
     /// As a member of a generation; an empty id and -1 stand for somebody outside.
-    pub(super) async fn commit_as(
+    pub(crate) async fn commit_as(
         &self,
         group: &str,
         (member_id, generation): (StrBytes, i32),

@@ -1,9 +1,9 @@
 //! Describes the log directories of a broker.
 
 use super::{Client, ClientError, Refusal, To};
-use crate::protocol::messages::DescribeLogDirsRequest;
-use crate::protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
-use crate::protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
+use dohle_protocol::messages::DescribeLogDirsRequest;
+use dohle_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
+use dohle_protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
 
 impl Client {
     /// By partition. Brokers before 3.3 do not tell how large the disks are.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 
-use super::connection::{Connection, ConnectionError};
-use crate::protocol::messages::StrBytes;
-use crate::security::scram_client::{ScramUser, is_proven};
+use crate::connection::{Connection, ConnectionError};
+use dohle_protocol::messages::StrBytes;
+use dohle_security::scram_client::{ScramUser, is_proven};
 
 /// Whoever logs in by other means: the servers of a cluster among themselves.
 pub trait Enter: fmt::Debug + Send + Sync {
@@ -66,7 +66,7 @@ fn refused(why: impl ToString) -> LoginError {
 }
 
 impl Login {
-    pub(super) async fn log_in(
+    pub async fn log_in(
         &self,
         connection: &mut Connection,
         address: &(String, u16),

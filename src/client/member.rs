@@ -9,18 +9,18 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ClientError, Committed, Refusal, To};
-use crate::error::ErrorCode;
-use crate::group::consumer_protocol::{
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_protocol::consumer_protocol::{
     NamedPartitions, PROTOCOL_TYPE, Subscription, decode_assignment, encode_assignment,
     subscription,
 };
-use crate::protocol::messages::join_group_request::JoinGroupRequestProtocol;
-use crate::protocol::messages::join_group_response::JoinGroupResponseMember;
-use crate::protocol::messages::sync_group_request::SyncGroupRequestAssignment;
-use crate::protocol::messages::{
+use dohle_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use dohle_protocol::messages::join_group_response::JoinGroupResponseMember;
+use dohle_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use dohle_protocol::messages::{
     GroupId, HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, StrBytes, SyncGroupRequest,
 };
-use crate::types::TopicPartition;
 
 /// Kafka's defaults of `session.timeout.ms` and `max.poll.interval.ms`.
 const SESSION_MS: i32 = 45_000;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use super::{Client, ClientError, Refusal, To};
-use crate::error::ErrorCode;
-use crate::protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use crate::protocol::messages::{BrokerId, ListOffsetsRequest, StrBytes, TopicName};
-use crate::types::TopicPartition;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use dohle_protocol::messages::{BrokerId, ListOffsetsRequest, StrBytes, TopicName};
 
 /// What is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,10 +5,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::login::Login;
-use crate::config::{BrokerConfig, LoginModule, Origin, SecurityProtocol};
-use crate::security::scram::ScramMechanism;
-use crate::security::scram_client::ScramUser;
+use crate::login::Login;
+use dohle_base::config::{BrokerConfig, LoginModule, Origin, SecurityProtocol};
+use dohle_security::scram::ScramMechanism;
+use dohle_security::scram_client::ScramUser;
 
 /// Kafka's own, but for a connection that is not there after a while: nobody waits for that at a prompt.
 const REQUEST_WITHIN: Duration = Duration::from_secs(30);
@@ -123,7 +123,7 @@ impl ClientOptions {
 
     /// What Java alone knows of its TLS is passed over.
     fn set_tls(&mut self, name: &str, value: &str) -> Result<(), InvalidOption> {
-        match crate::config::broker::spec(name) {
+        match dohle_base::config::broker::spec(name) {
             None => Ok(()),
             Some(_) => {
                 let set = self.tls.set_static(name, value, Origin::File);

@@ -7,15 +7,15 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ClientError, Refusal, To};
-use crate::protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-use crate::protocol::messages::{
+use dohle_base::types::{ProducerEpoch, ProducerId};
+use dohle_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use dohle_protocol::messages::{
     AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, StrBytes, TopicName,
     TransactionalId,
 };
-use crate::types::{ProducerEpoch, ProducerId};
 
 /// The last versions of that protocol.
-pub(super) const PRODUCE_VERSION: i16 = 11;
+pub(crate) const PRODUCE_VERSION: i16 = 11;
 const ADD_VERSION: i16 = 3;
 const END_VERSION: i16 = 4;
 /// Kafka's `transaction.timeout.ms`.
@@ -24,9 +24,9 @@ const TIMEOUT_MS: i32 = 60_000;
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 
-pub(super) struct Transactions {
-    pub(super) id: TransactionalId,
-    pub(super) producer: (ProducerId, ProducerEpoch),
+pub(crate) struct Transactions {
+    pub(crate) id: TransactionalId,
+    pub(crate) producer: (ProducerId, ProducerEpoch),
     /// Of the one that is open.
     partitions: BTreeSet<i32>,
 }
@@ -58,7 +58,7 @@ async fn settled<R: kafka_protocol::protocol::Request>(
 
 impl Transactions {
     /// Whoever had this id before is fenced.
-    pub(super) async fn of(client: &Client, name: &str) -> Result<Self, ClientError> {
+    pub(crate) async fn of(client: &Client, name: &str) -> Result<Self, ClientError> {
         let id = TransactionalId(StrBytes::from_string(name.to_owned()));
         let request = InitProducerIdRequest::default()
             .with_transactional_id(Some(id.clone()))
@@ -78,7 +78,7 @@ impl Transactions {
     }
 
     /// The first partition begins a transaction.
-    pub(super) async fn add(
+    pub(crate) async fn add(
         &mut self,
         client: &Client,
         topic: &str,
@@ -114,7 +114,7 @@ impl Transactions {
         Ok(())
     }
 
-    pub(super) async fn commit(&mut self, client: &Client) -> Result<(), ClientError> {
+    pub(crate) async fn commit(&mut self, client: &Client) -> Result<(), ClientError> {
         if std::mem::take(&mut self.partitions).is_empty() {
             return Ok(());
         }

@@ -9,21 +9,21 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::own_transaction::{PRODUCE_VERSION, Transactions};
-use super::partitioner::partition_of_key;
 use super::{Client, ClientError, Refusal, To};
-use crate::error::ErrorCode;
-use crate::protocol::batch_builder::BatchBuilder;
-use crate::protocol::compression::Compression;
-use crate::protocol::messages::metadata_response::MetadataResponseTopic;
-use crate::protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use crate::protocol::messages::produce_response::PartitionProduceResponse;
-use crate::protocol::messages::{
+use crate::own_transaction::{PRODUCE_VERSION, Transactions};
+use crate::partitioner::partition_of_key;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_protocol::batch_builder::BatchBuilder;
+use dohle_protocol::compression::Compression;
+use dohle_protocol::messages::metadata_response::MetadataResponseTopic;
+use dohle_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use dohle_protocol::messages::produce_response::PartitionProduceResponse;
+use dohle_protocol::messages::{
     InitProducerIdRequest, ProduceRequest, ProduceResponse, StrBytes, TopicName,
 };
-use crate::protocol::record::{Header, Records};
-use crate::protocol::record_batch::increment_sequence;
-use crate::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_protocol::record::{Header, Records};
+use dohle_protocol::record_batch::increment_sequence;
 
 /// A batch of so many bytes is worth sending.
 const ENOUGH_BYTES: usize = 128 << 10;
@@ -108,7 +108,7 @@ impl<'a> Producer<'a> {
     }
 
     /// The same for who writes once, and does not mind a record twice: brokers keep each id for a day.
-    pub(crate) async fn without_id(
+    pub async fn without_id(
         client: &'a Client,
         topic: &str,
         options: ProducerOptions,

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::moment::{self, Moment};
+use super::log_position::{self};
 use super::{Client, ClientError, FoundOffsets, Position, Refusal, When};
-use crate::types::TopicPartition;
+use crate::log_position::Moment;
+use dohle_base::types::TopicPartition;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Range {
@@ -27,7 +28,7 @@ impl Client {
         let leaders = self.leaders(topics, &range.partitions).await?;
         let to = range.to.unwrap_or(Moment::End);
         let wanted = [range.from, to].map(|moment| match moment {
-            Moment::Ago(ms) => Moment::Time(moment::before_now(ms)),
+            Moment::Ago(ms) => Moment::Time(log_position::before_now(ms)),
             moment => moment,
         });
         let committed = range.committed;

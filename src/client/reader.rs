@@ -12,11 +12,11 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ClientError, Fetched, Refusal, To, When};
-use crate::error::ErrorCode;
-use crate::protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use crate::protocol::messages::fetch_response::PartitionData;
-use crate::protocol::messages::{FetchRequest, FetchResponse, StrBytes, TopicName};
-use crate::types::TopicPartition;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use dohle_protocol::messages::fetch_response::PartitionData;
+use dohle_protocol::messages::{FetchRequest, FetchResponse, StrBytes, TopicName};
 
 /// Kafka's own defaults.
 const MAX_WAIT_MS: i32 = 500;

@@ -9,8 +9,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
-use super::json_text::laid_out;
-use crate::protocol::record::{Header, Record};
+use crate::json_text::laid_out;
+use dohle_protocol::record::{Header, Record};
 
 /// One JSON object in one line, its fields in this order.
 pub fn object<'a>(fields: impl IntoIterator<Item = (&'a str, Value)>) -> String {
@@ -171,10 +171,10 @@ pub fn read(line: &[u8]) -> Result<OwnedRecord, String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::protocol::batch_builder::BatchBuilder;
-    use crate::protocol::compression::Compression;
-    use crate::protocol::record::Records;
-    use crate::types::{Offset, TimestampMs};
+    use dohle_base::types::{Offset, TimestampMs};
+    use dohle_protocol::batch_builder::BatchBuilder;
+    use dohle_protocol::compression::Compression;
+    use dohle_protocol::record::Records;
 
     use super::*;
 

@@ -6,11 +6,11 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::protocol::end_txn_marker::EndTxnMarker;
-use crate::protocol::messages::fetch_response::AbortedTransaction;
-use crate::protocol::record::{Record, Records};
-use crate::protocol::record_batch::{BatchError, BatchHeader, ensure_crc, next_batch};
-use crate::types::TopicPartition;
+use dohle_base::types::TopicPartition;
+use dohle_protocol::end_txn_marker::EndTxnMarker;
+use dohle_protocol::messages::fetch_response::AbortedTransaction;
+use dohle_protocol::record::{Record, Records};
+use dohle_protocol::record_batch::{BatchError, BatchHeader, ensure_crc, next_batch};
 
 /// A batch that decompresses to more is taken for a mistake, or for an attack.
 const LARGEST_BATCH: usize = 1 << 30;
@@ -119,9 +119,9 @@ impl Aborted {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::batch_builder::BatchBuilder;
-    use crate::protocol::compression::Compression;
-    use crate::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+    use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+    use dohle_protocol::batch_builder::BatchBuilder;
+    use dohle_protocol::compression::Compression;
 
     fn batch(first: i64, count: i64, producer: Option<i64>) -> Vec<u8> {
         let mut builder = BatchBuilder::new(Offset(first), Compression::Lz4);

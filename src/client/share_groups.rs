@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Client, ClientError, Group, GroupMember, Refusal, To, When};
-use crate::error::ErrorCode;
-use crate::protocol::messages::alter_share_group_offsets_request::{
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
-use crate::protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
-use crate::protocol::messages::share_group_describe_response::Member;
-use crate::protocol::messages::{
+use dohle_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use dohle_protocol::messages::share_group_describe_response::Member;
+use dohle_protocol::messages::{
     AlterShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, GroupId,
     ShareGroupDescribeRequest, StrBytes, TopicName,
 };
-use crate::types::TopicPartition;
 
 /// How the members of a group read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::{Client, ClientError, Refusal, To};
-use crate::protocol::messages::describe_topic_partitions_request::{Cursor, TopicRequest};
-use crate::protocol::messages::describe_topic_partitions_response::DescribeTopicPartitionsResponsePartition;
-use crate::protocol::messages::{DescribeTopicPartitionsRequest, StrBytes, TopicName};
-use crate::types::TopicId;
+use dohle_base::types::TopicId;
+use dohle_protocol::messages::describe_topic_partitions_request::{Cursor, TopicRequest};
+use dohle_protocol::messages::describe_topic_partitions_response::DescribeTopicPartitionsResponsePartition;
+use dohle_protocol::messages::{DescribeTopicPartitionsRequest, StrBytes, TopicName};
 
 /// Of one answer; the next page follows.
 const PAGE: i32 = 2000;

@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::own_transaction::Transactions;
 use super::{Client, ClientError, Patience, Refusal, To};
-use crate::error::ErrorCode;
-use crate::protocol::messages::describe_producers_request::TopicRequest;
-use crate::protocol::messages::describe_producers_response::ProducerState;
-use crate::protocol::messages::describe_transactions_response::TransactionState as DescribedTransaction;
-use crate::protocol::messages::list_transactions_response::TransactionState as ListedTransaction;
-use crate::protocol::messages::{
+use crate::own_transaction::Transactions;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_protocol::messages::describe_producers_request::TopicRequest;
+use dohle_protocol::messages::describe_producers_response::ProducerState;
+use dohle_protocol::messages::describe_transactions_response::TransactionState as DescribedTransaction;
+use dohle_protocol::messages::list_transactions_response::TransactionState as ListedTransaction;
+use dohle_protocol::messages::{
     DescribeProducersRequest, DescribeTransactionsRequest, FindCoordinatorRequest,
     ListTransactionsRequest, StrBytes, TopicName, TransactionalId,
 };
-use crate::types::TopicPartition;
 
 /// The kind of a coordinator.
 const TRANSACTION: i8 = 1;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::messages::ApiVersionsResponse;
-use crate::protocol::schema::{self, Versions};
+use dohle_protocol::messages::ApiVersionsResponse;
+use dohle_protocol::schema::{self, Versions};
 
 /// Of these no newer version is spoken: it would take topics by their ids, or several groups at once. Every broker from 2.8 to 4.4 knows the older one.
 const AT_MOST: [(i16, i16); 6] = [
@@ -25,7 +25,7 @@ pub struct BrokerVersions(BTreeMap<i16, Versions>);
     "the broker and this client have no version of {api} in common (the broker supports {theirs})"
 )]
 pub struct Unsupported {
-    pub(super) api: &'static str,
+    pub api: &'static str,
     theirs: String,
 }
 
@@ -68,7 +68,7 @@ impl BrokerVersions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::messages::api_versions_response::ApiVersion;
+    use dohle_protocol::messages::api_versions_response::ApiVersion;
 
     /// A broker with one API.
     fn of(key: i16, min: i16, max: i16) -> BrokerVersions {

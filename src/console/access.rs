@@ -8,13 +8,13 @@ use axum::response::Response;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::layout::{Section, Tone, badge, empty, finder, page};
-use super::state::ConsoleState;
-use super::viewer::Viewer;
 use super::{NoPage, answer, json};
-use crate::controller::security_image::SecurityImage;
-use crate::security::acl::{PatternType, Permission};
-use crate::security::quota::{EntityName, QuotaEntity};
+use crate::layout::{Section, Tone, badge, empty, finder, page};
+use crate::state::ConsoleState;
+use crate::viewer::Viewer;
+use dohle_controller::security_image::SecurityImage;
+use dohle_security::acl::{PatternType, Permission};
+use dohle_security::quota::{EntityName, QuotaEntity};
 
 /// ACLs that one page shows.
 const MOST: usize = 500;
@@ -125,7 +125,7 @@ fn find(state: &ConsoleState, viewer: &Viewer, asked: &Asked) -> Result<Rights, 
     Ok(found)
 }
 
-pub(super) async fn as_json(
+pub(crate) async fn as_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     asked: Asked,
@@ -133,7 +133,7 @@ pub(super) async fn as_json(
     json(find(&state, &viewer, &asked))
 }
 
-pub(super) async fn show(
+pub(crate) async fn show(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     asked: Asked,

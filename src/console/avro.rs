@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use crate::client::moment;
+use dohle_client::log_position;
 
 /// A record within a record within …
 const DEEPEST: usize = 64;
@@ -44,14 +44,14 @@ enum Logical {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Schema {
+pub(crate) struct Schema {
     root: Type,
     names: BTreeMap<String, Type>,
 }
 
 impl Schema {
     /// `others`: texts of the schemas that this one refers to, what they refer to first.
-    pub(super) fn parse(text: &str, others: &[String]) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str, others: &[String]) -> Result<Self, String> {
         let mut names = BTreeMap::new();
         for other in others {
             read_schema(other, &mut names)?;
@@ -61,7 +61,7 @@ impl Schema {
     }
 
     /// A whole value; what is left behind it is a fault, too.
-    pub(super) fn decode(&self, bytes: &[u8]) -> Result<Value, String> {
+    pub(crate) fn decode(&self, bytes: &[u8]) -> Result<Value, String> {
         let mut reader = Reader {
             rest: bytes,
             names: &self.names,
@@ -328,11 +328,11 @@ impl<'a> Reader<'a> {
         const DAY_MS: i64 = 86_400_000;
         Ok(match (logical, of) {
             (Logical::Date, Type::Int) => {
-                let time = moment::show(self.long()?.saturating_mul(DAY_MS));
+                let time = log_position::show(self.long()?.saturating_mul(DAY_MS));
                 Value::from(time.split('T').next().unwrap_or_default())
             }
             (Logical::Timestamp(ticks), Type::Long) => {
-                Value::from(moment::show(self.long()? / ticks))
+                Value::from(log_position::show(self.long()? / ticks))
             }
             (Logical::Decimal(scale), Type::Bytes) => decimal(self.bytes()?, scale),
             (Logical::Decimal(scale), Type::Fixed(size)) => decimal(self.take(*size)?, scale),

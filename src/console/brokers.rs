@@ -8,16 +8,16 @@ use maud::{Markup, html};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::layout::{Section, Tone, badge, bytes, empty, grouped, page, tile, trouble};
-use super::state::ConsoleState;
-use super::viewer::Viewer;
 use super::{NoPage, answer, configs, findings, json};
-use crate::client::{Client, To};
-use crate::controller::image::MetadataImage;
-use crate::facts::soon;
-use crate::runtime::zab_peer::spread::{self, Spread};
-use crate::runtime::zab_peer::view;
-use crate::types::NodeId;
+use crate::layout::{Section, Tone, badge, bytes, empty, grouped, page, tile, trouble};
+use crate::state::ConsoleState;
+use crate::viewer::Viewer;
+use dohle_base::types::NodeId;
+use dohle_client::facts::soon;
+use dohle_client::{Client, To};
+use dohle_controller::image::MetadataImage;
+use dohle_runtime::ensemble::zab_peer::balance_status::{self, Spread};
+use dohle_runtime::ensemble::zab_peer::view;
 
 #[derive(Debug, Serialize, PartialEq)]
 struct Disk {
@@ -109,14 +109,14 @@ async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Vec<Broker>, NoPa
     Ok(found)
 }
 
-pub(super) async fn all_json(
+pub(crate) async fn all_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
 ) -> Response {
     json(find(&state, &viewer).await)
 }
 
-pub(super) async fn all(
+pub(crate) async fn all(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
 ) -> Response {
@@ -134,7 +134,7 @@ async fn show_all(
 ) -> Result<Markup, NoPage> {
     let (metadata, by_file) = (state.ensemble()?.clone(), state.spreads);
     let ensemble = view::of(&metadata).await.unwrap_or_default();
-    let spread = tokio::task::spawn_blocking(move || spread::of(&metadata, by_file)).await;
+    let spread = tokio::task::spawn_blocking(move || balance_status::of(&metadata, by_file)).await;
     let spread = spread.map_err(|_| NoPage::Broken)?;
     Ok(template(viewer, &found, (&ensemble, &spread)))
 }
@@ -225,7 +225,7 @@ fn quorum(ensemble: &Value) -> Markup {
     } } }
 }
 
-pub(super) async fn options(
+pub(crate) async fn options(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(id): Path<i32>,
@@ -255,7 +255,7 @@ pub(super) async fn options(
     answer(&viewer, Section::Brokers, made)
 }
 
-pub(super) async fn options_json(
+pub(crate) async fn options_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(id): Path<i32>,
@@ -281,7 +281,7 @@ async fn find_options(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::testing::{cluster_of, fence, partition_of};
+    use dohle_controller::testing::{cluster_of, fence, partition_of};
 
     #[test]
     fn a_broker_has_what_the_metadata_gives_it() {

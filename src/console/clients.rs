@@ -5,13 +5,13 @@ use axum::extract::State;
 use axum::response::Response;
 use maud::{Markup, html};
 
-use super::layout::{Section, bytes, empty, grouped, page, segment};
-use super::state::ConsoleState;
-use super::viewer::Viewer;
 use super::{Asked, NoPage, answer, findings, json};
-use crate::explain::client;
-use crate::explain::inside::{ClientActivity, TopicActivity};
-use crate::facts;
+use crate::layout::{Section, bytes, empty, grouped, page, segment};
+use crate::state::ConsoleState;
+use crate::viewer::Viewer;
+use dohle_client::facts;
+use dohle_explain::client;
+use dohle_explain::diagnostics::{ClientActivity, TopicActivity};
 
 /// Clients of one page, the busiest ones, and topics of each.
 const PAGE: usize = 200;
@@ -22,7 +22,7 @@ fn traffic(topic: &TopicActivity) -> u64 {
 }
 
 /// The busiest first; with a `topic` only those that write or read there.
-pub(super) async fn find(
+pub(crate) async fn find(
     state: &ConsoleState,
     viewer: &Viewer,
     topic: &str,
@@ -45,7 +45,7 @@ fn topic(asked: &Asked) -> &str {
     asked.get("topic").map_or("", |topic| topic.trim())
 }
 
-pub(super) async fn as_json(
+pub(crate) async fn as_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     asked: Asked,
@@ -53,7 +53,7 @@ pub(super) async fn as_json(
     json(find(&state, &viewer, topic(&asked)).await)
 }
 
-pub(super) async fn show(
+pub(crate) async fn show(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     asked: Asked,

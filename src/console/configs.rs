@@ -3,13 +3,13 @@
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::layout::{Tone, badge, empty};
-use crate::client::{Client, ClientError, Refusal, To};
-use crate::protocol::messages::describe_configs_request::DescribeConfigsResource;
-use crate::protocol::messages::{DescribeConfigsRequest, StrBytes};
+use crate::layout::{Tone, badge, empty};
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use dohle_protocol::messages::{DescribeConfigsRequest, StrBytes};
 
-pub(super) const TOPIC: i8 = 2;
-pub(super) const BROKER: i8 = 4;
+pub(crate) const TOPIC: i8 = 2;
+pub(crate) const BROKER: i8 = 4;
 
 /// Kafka's numbers of where a value comes from.
 const SOURCES: [(i8, &str); 6] = [
@@ -23,17 +23,17 @@ const SOURCES: [(i8, &str); 6] = [
 const DEFAULT: i8 = 5;
 
 #[derive(Debug, Clone, Serialize, PartialEq, Eq)]
-pub(super) struct Opt {
-    pub(super) name: String,
+pub(crate) struct Opt {
+    pub(crate) name: String,
     /// `None`: a secret, or nothing.
-    pub(super) value: Option<String>,
-    pub(super) source: &'static str,
-    pub(super) is_set: bool,
-    pub(super) documentation: String,
+    pub(crate) value: Option<String>,
+    pub(crate) source: &'static str,
+    pub(crate) is_set: bool,
+    pub(crate) documentation: String,
 }
 
 /// Those that were set first.
-pub(super) async fn of(
+pub(crate) async fn of(
     client: &Client,
     (kind, name): (i8, &str),
     to: To,
@@ -71,7 +71,7 @@ pub(super) async fn of(
 }
 
 /// Those that were set, and the others folded.
-pub(super) fn tables(options: &[Opt], how: &str) -> Markup {
+pub(crate) fn tables(options: &[Opt], how: &str) -> Markup {
     let at = options
         .iter()
         .position(|option| !option.is_set)

@@ -9,19 +9,19 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use maud::{Markup, html};
 
-use super::layout::{Section, page, segment};
-use super::state::ConsoleState;
-use super::viewer::Viewer;
 use super::{NoPage, answer, clients, json, seen};
-use crate::controller::image::MetadataImage;
-use crate::controller::topic_image::PartitionState;
-use crate::explain::broker::{self, BrokerFacts};
-use crate::explain::damage::DamagedReplica;
-use crate::explain::partition::{self, PartitionFacts};
-use crate::explain::{Answer, Finding, client, cluster, damage, disk, group, retention};
-use crate::facts;
-use crate::security::{Operation, ResourceType};
-use crate::types::{NodeId, TopicPartition};
+use crate::layout::{Section, page, segment};
+use crate::state::ConsoleState;
+use crate::viewer::Viewer;
+use dohle_base::types::{NodeId, TopicPartition};
+use dohle_client::facts;
+use dohle_controller::image::MetadataImage;
+use dohle_controller::topic_image::PartitionState;
+use dohle_explain::broker::{self, BrokerFacts};
+use dohle_explain::damage::DamagedReplica;
+use dohle_explain::partition::{self, PartitionFacts};
+use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention};
+use dohle_security::{Operation, ResourceType};
 
 /// Topics with trouble that are looked into.
 const TOPICS: usize = 100;
@@ -98,7 +98,7 @@ async fn of_metadata(
 }
 
 /// The part of the first page; nothing for who may not describe the cluster.
-pub(super) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup {
+pub(crate) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup {
     let (Ok((mut brokers, partitions)), Ok(node)) =
         (of_metadata(state, viewer).await, state.node())
     else {
@@ -112,7 +112,7 @@ pub(super) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup 
 }
 
 /// A part of a page: what is known already, and the way to the whole answer.
-pub(super) fn part(words: &[&str], link: &str, known: &[Finding]) -> Markup {
+pub(crate) fn part(words: &[&str], link: &str, known: &[Finding]) -> Markup {
     let path: String = words
         .iter()
         .map(|word| format!("/{}", segment(word)))
@@ -126,7 +126,7 @@ pub(super) fn part(words: &[&str], link: &str, known: &[Finding]) -> Markup {
 }
 
 /// The same as `live.js` makes.
-pub(super) fn shown(findings: &[Finding]) -> Markup {
+pub(crate) fn shown(findings: &[Finding]) -> Markup {
     html! { @for finding in findings { div.finding {
         strong { (finding.cause) }
         ul { @for line in &finding.evidence { li { (line) } } }
@@ -257,14 +257,14 @@ async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<A
             holder.filter(|id| viewer.may(Operation::Describe, ResourceType::TransactionalId, id));
     }
     let findings = match reads {
-        crate::client::Reads::Partitions => group::explain(&found),
-        crate::client::Reads::Records => group::explain_shared(&found),
+        dohle_client::Reads::Partitions => group::explain(&found),
+        dohle_client::Reads::Records => group::explain_shared(&found),
     };
     let findings = behind_quorum(state, viewer, findings);
     Ok(Answer::of(findings, group::well(&found)))
 }
 
-pub(super) async fn as_json(
+pub(crate) async fn as_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(words): Words,
@@ -272,7 +272,7 @@ pub(super) async fn as_json(
     json(explain(&state, &viewer, &words).await)
 }
 
-pub(super) async fn show(
+pub(crate) async fn show(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(words): Words,

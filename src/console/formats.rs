@@ -4,8 +4,8 @@ use maud::{Markup, html};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::layout::grouped;
-use crate::client::json_text::laid_out;
+use crate::layout::grouped;
+use dohle_client::json_text::laid_out;
 
 /// What is shown before somebody opens it.
 const BRIEF: usize = 200;
@@ -14,7 +14,7 @@ const MOST: usize = 256 << 10;
 
 /// What the viewer has chosen.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Format {
+pub(crate) enum Format {
     /// What it looks like.
     #[default]
     Auto,
@@ -24,7 +24,7 @@ pub(super) enum Format {
 }
 
 impl Format {
-    pub(super) const ALL: [(Self, &str, &str); 4] = [
+    pub(crate) const ALL: [(Self, &str, &str); 4] = [
         (Self::Auto, "auto", "Auto"),
         (Self::Text, "text", "Text"),
         (Self::Json, "json", "JSON"),
@@ -32,7 +32,7 @@ impl Format {
     ];
 
     /// Nothing that is known is `Auto`.
-    pub(super) fn named(name: &str) -> Self {
+    pub(crate) fn named(name: &str) -> Self {
         let mut all = Self::ALL.into_iter();
         let found = all.find(|(_, known, _)| *known == name);
         found.map_or(Self::Auto, |(format, ..)| format)
@@ -119,7 +119,7 @@ fn visible(text: &str) -> String {
 }
 
 /// A key or value. `decoded` is what a schema makes of it, or why it makes nothing of it.
-pub(super) fn show(
+pub(crate) fn show(
     bytes: Option<&[u8]>,
     format: Format,
     decoded: Option<&Result<Value, String>>,

@@ -10,28 +10,22 @@ use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::layout::{
+use super::{NoPage, answer, json};
+use crate::layout::{
     Section, Tone, badge, empty, finder, grouped, more, or_dash, page, segment, tile,
 };
-use super::plots::{Unit, plot};
-use super::state::ConsoleState;
-use super::viewer::Viewer;
-use super::{NoPage, answer, json};
-use crate::client::{Client, ListedGroup, When};
-use crate::facts::soon;
-use crate::protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
-use crate::protocol::messages::{GroupId, OffsetFetchRequest, StrBytes};
-use crate::runtime::Node;
-use crate::runtime::broker_connection::Asks;
-use crate::types::{NodeId, PartitionId, TopicPartition};
+use crate::plots::{Unit, plot};
+use crate::state::ConsoleState;
+use crate::viewer::Viewer;
+use dohle_base::types::{NodeId, PartitionId, TopicPartition};
+use dohle_client::facts::soon;
+use dohle_client::{Client, ListedGroup, When};
+use dohle_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
+use dohle_protocol::messages::{GroupId, OffsetFetchRequest, StrBytes};
+use dohle_runtime::Node;
 
 /// Rows of one page.
 const PAGE: usize = 100;
-
-/// The newest one that has topics by their names.
-impl Asks for OffsetFetchRequest {
-    const VERSION: i16 = 9;
-}
 
 #[derive(Debug, Serialize, PartialEq, Eq)]
 struct Row {
@@ -175,7 +169,7 @@ async fn ends(
     ends
 }
 
-pub(super) async fn all_json(
+pub(crate) async fn all_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     asked: Asked,
@@ -183,7 +177,7 @@ pub(super) async fn all_json(
     json(list(&state, &viewer, &asked).await)
 }
 
-pub(super) async fn all(
+pub(crate) async fn all(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     asked: Asked,
@@ -334,7 +328,7 @@ async fn describe(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<G
     })
 }
 
-pub(super) async fn one_json(
+pub(crate) async fn one_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(group): Path<String>,
@@ -342,7 +336,7 @@ pub(super) async fn one_json(
     json(describe(&state, &viewer, &group).await)
 }
 
-pub(super) async fn one(
+pub(crate) async fn one(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(group): Path<String>,
@@ -351,7 +345,7 @@ pub(super) async fn one(
         Ok(found) => {
             let here = state.node().map_or(0, |node| node.id.0);
             let findings =
-                super::findings::part(&["group", &group], "Explain this group's lag", &[]);
+                crate::findings::part(&["group", &group], "Explain this group's lag", &[]);
             Ok(template(&viewer, &found, here, findings))
         }
         Err(why) => Err(why),

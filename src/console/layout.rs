@@ -2,7 +2,7 @@
 
 use maud::{DOCTYPE, Markup, html};
 
-use super::viewer::Viewer;
+use crate::viewer::Viewer;
 
 /// A part of the console, as its navigation has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

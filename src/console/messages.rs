@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::client::moment::Moment;
-use crate::client::record_json;
-use crate::client::{Client, ClientError, Range, Read, Reader, each_record};
-use crate::protocol::record::Record;
+use dohle_client::log_position::Moment;
+use dohle_client::record_json;
+use dohle_client::{Client, ClientError, Range, Read, Reader, each_record};
+use dohle_protocol::record::Record;
 
 const DEFAULT_COUNT: usize = 50;
 const MOST_COUNT: usize = 500;
@@ -20,21 +20,21 @@ const LOOK_FOR: Duration = Duration::from_secs(3);
 
 /// What somebody wants to see.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(crate) struct Wanted {
     /// None named: all.
     partitions: Vec<i32>,
     /// Those that are left out, since they have no leader.
     leaderless: Vec<i32>,
     /// `None`: the newest ones.
     from: Option<Moment>,
-    pub(super) count: usize,
+    pub(crate) count: usize,
     /// Texts that the key and the value contain.
     key: String,
     value: String,
 }
 
 impl Wanted {
-    pub(super) fn parse(asked: &BTreeMap<String, String>) -> Result<Self, String> {
+    pub(crate) fn parse(asked: &BTreeMap<String, String>) -> Result<Self, String> {
         let word = |name: &str| asked.get(name).map_or("", |word| word.trim());
         fn number<T: std::str::FromStr>(name: &str, word: &str) -> Result<Option<T>, String> {
             match word {
@@ -66,7 +66,7 @@ impl Wanted {
     }
 
     /// Of all partitions, each with whether it has a leader: one without does not hide the others.
-    pub(super) fn pass_over_leaderless(&mut self, all: impl Iterator<Item = (i32, bool)>) {
+    pub(crate) fn pass_over_leaderless(&mut self, all: impl Iterator<Item = (i32, bool)>) {
         let (led, leaderless): (Vec<_>, Vec<_>) = all.partition(|(_, is_led)| *is_led);
         if self.partitions.is_empty() && !leaderless.is_empty() {
             self.partitions = led.into_iter().map(|(index, _)| index).collect();
@@ -89,14 +89,14 @@ impl Wanted {
     }
 
     /// For a search that takes as long as it takes: all there is, from the moment on that was named.
-    pub(super) fn whole_range(&self) -> Range {
+    pub(crate) fn whole_range(&self) -> Range {
         Range {
             from: self.from.unwrap_or(Moment::Start),
             ..self.range()
         }
     }
 
-    pub(super) fn fits(&self, record: &Record<'_>) -> bool {
+    pub(crate) fn fits(&self, record: &Record<'_>) -> bool {
         let contains = |wanted: &str, found: Option<&[u8]>| {
             let wanted = wanted.as_bytes();
             let mut places = found.unwrap_or_default().windows(wanted.len().max(1));
@@ -107,17 +107,17 @@ impl Wanted {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Message {
-    pub(super) partition: i32,
-    pub(super) offset: i64,
-    pub(super) timestamp: i64,
-    pub(super) key: Option<Vec<u8>>,
-    pub(super) value: Option<Vec<u8>>,
-    pub(super) headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+pub(crate) struct Message {
+    pub(crate) partition: i32,
+    pub(crate) offset: i64,
+    pub(crate) timestamp: i64,
+    pub(crate) key: Option<Vec<u8>>,
+    pub(crate) value: Option<Vec<u8>>,
+    pub(crate) headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
 impl Message {
-    pub(super) fn of(partition: i32, record: &Record<'_>) -> Self {
+    pub(crate) fn of(partition: i32, record: &Record<'_>) -> Self {
         let owned = |bytes: Option<&[u8]>| bytes.map(<[u8]>::to_vec);
         Self {
             partition,
@@ -139,7 +139,7 @@ impl Message {
         len(&self.key) + len(&self.value) + headers
     }
 
-    pub(super) fn to_json(&self, topic: &str) -> String {
+    pub(crate) fn to_json(&self, topic: &str) -> String {
         let headers = self.headers.iter();
         let headers = headers.map(|(name, value)| (name.as_slice(), value.as_deref()));
         let place = (topic, self.partition, self.offset, self.timestamp);
@@ -150,17 +150,17 @@ impl Message {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Messages {
+pub(crate) struct Messages {
     /// The newest first, or in their order from a moment on.
-    pub(super) messages: Vec<Message>,
+    pub(crate) messages: Vec<Message>,
     /// Not everything was looked at: it took too long, or was too much.
-    pub(super) is_cut: bool,
+    pub(crate) is_cut: bool,
     /// As many were found as were asked for: there may be more.
-    pub(super) is_full: bool,
-    pub(super) leaderless: Vec<i32>,
+    pub(crate) is_full: bool,
+    pub(crate) leaderless: Vec<i32>,
 }
 
-pub(super) async fn read(
+pub(crate) async fn read(
     client: &Client,
     topic: &str,
     wanted: &Wanted,

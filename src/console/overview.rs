@@ -6,14 +6,14 @@ use axum::response::Response;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::layout::{Section, Tone, grouped, page, tile, trouble_tile};
-use super::plots::{Unit, plot};
-use super::state::ConsoleState;
-use super::viewer::Viewer;
 use super::{NoPage, answer, json};
-use crate::controller::image::MetadataImage;
-use crate::runtime::rates::Past;
-use crate::types::NodeId;
+use crate::layout::{Section, Tone, grouped, page, tile, trouble_tile};
+use crate::plots::{Unit, plot};
+use crate::state::ConsoleState;
+use crate::viewer::Viewer;
+use dohle_base::types::NodeId;
+use dohle_controller::image::MetadataImage;
+use dohle_runtime::monitoring::rates::Past;
 
 #[derive(Debug, Serialize, PartialEq, Eq)]
 struct Overview {
@@ -74,7 +74,7 @@ async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Overview, NoPage>
     found.await.map_err(|_| NoPage::Broken)
 }
 
-pub(super) async fn as_json(
+pub(crate) async fn as_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
 ) -> Response {
@@ -82,7 +82,7 @@ pub(super) async fn as_json(
 }
 
 /// What has gone through this broker in the last hour.
-pub(super) async fn rates_json(
+pub(crate) async fn rates_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
 ) -> Response {
@@ -94,14 +94,14 @@ fn rates(state: &ConsoleState, viewer: &Viewer) -> Result<Past, NoPage> {
     Ok(state.node()?.rates.past())
 }
 
-pub(super) async fn show(
+pub(crate) async fn show(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
 ) -> Response {
     let made = match find(&state, &viewer).await {
         Ok(found) => {
             let here = state.node().map_or(0, |node| node.id.0);
-            let findings = super::findings::of_cluster(&state, &viewer).await;
+            let findings = crate::findings::of_cluster(&state, &viewer).await;
             Ok(template(
                 &viewer,
                 &found,

@@ -2,14 +2,14 @@
 
 use maud::{Markup, html};
 
-use super::layout::{bytes, grouped};
+use crate::layout::{bytes, grouped};
 
 const WIDTH: f64 = 600.0;
 const HEIGHT: f64 = 100.0;
 
 /// What is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unit {
+pub(crate) enum Unit {
     Count,
     PerSecond,
     BytesPerSecond,
@@ -27,7 +27,7 @@ impl Unit {
         }
     }
 
-    pub(super) fn show(self, value: f64) -> String {
+    pub(crate) fn show(self, value: f64) -> String {
         match self {
             Self::Count => grouped(value.round()),
             Self::PerSecond if value > 0.0 && value < 10.0 => format!("{value:.1}/s"),
@@ -59,7 +59,7 @@ fn line(points: &[f64]) -> String {
 }
 
 /// `series` is the field of the JSON that the live module goes on with.
-pub(super) fn plot(title: &str, unit: Unit, series: &str, points: &[f64]) -> Markup {
+pub(crate) fn plot(title: &str, unit: Unit, series: &str, points: &[f64]) -> Markup {
     let most = points.iter().copied().fold(0.0, f64::max);
     let latest = points.last().copied();
     let view = format!("0 0 {WIDTH} {HEIGHT}");

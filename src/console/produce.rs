@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::client::record_json::OwnedRecord;
-use crate::client::{Client, ClientError, NewRecord, Placed, Producer, ProducerOptions};
+use dohle_client::record_json::OwnedRecord;
+use dohle_client::{Client, ClientError, NewRecord, Placed, Producer, ProducerOptions};
 
 /// A form as browsers send it: `name=value&…`, with `+` for a blank and `%` before the codes of other bytes.
-pub(super) fn fields(body: &[u8]) -> BTreeMap<String, String> {
+pub(crate) fn fields(body: &[u8]) -> BTreeMap<String, String> {
     let decode = |text: &[u8]| {
         let (mut bytes, mut rest) = (Vec::new(), text);
         while let Some((first, behind)) = rest.split_first() {
@@ -39,7 +39,7 @@ pub(super) fn fields(body: &[u8]) -> BTreeMap<String, String> {
 }
 
 /// What a form has, or what is wrong with it. An empty key is none; a value is there, though it may be empty.
-pub(super) fn of_form(form: &BTreeMap<String, String>) -> Result<OwnedRecord, String> {
+pub(crate) fn of_form(form: &BTreeMap<String, String>) -> Result<OwnedRecord, String> {
     let word = |name: &str| form.get(name).map_or("", String::as_str);
     let partition = match word("partition").trim() {
         "" => None,
@@ -69,7 +69,7 @@ pub(super) fn of_form(form: &BTreeMap<String, String>) -> Result<OwnedRecord, St
 }
 
 /// Comes back when all in-sync replicas have it.
-pub(super) async fn write(
+pub(crate) async fn write(
     client: &Client,
     topic: &str,
     records: &[OwnedRecord],

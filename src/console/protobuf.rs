@@ -27,7 +27,7 @@ struct Message {
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Schema {
+pub(crate) struct Schema {
     /// By their full names: `shop.Order.Line`.
     messages: BTreeMap<String, Message>,
     enums: BTreeMap<String, BTreeMap<i64, String>>,
@@ -217,7 +217,7 @@ fn join(scope: &str, name: &str) -> String {
 
 impl Schema {
     /// `others`: texts of the files that this one imports.
-    pub(super) fn parse(text: &str, others: &[String]) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str, others: &[String]) -> Result<Self, String> {
         let mut all = Self::default();
         for text in others.iter().map(String::as_str).chain([text]) {
             let tokens = tokens(text);
@@ -241,7 +241,7 @@ impl Schema {
     }
 
     /// As a registry's clients write it: which message it is, then the message.
-    pub(super) fn decode(&self, bytes: &[u8]) -> Result<Value, String> {
+    pub(crate) fn decode(&self, bytes: &[u8]) -> Result<Value, String> {
         let mut reader = Reader {
             rest: bytes,
             schema: self,

@@ -11,16 +11,16 @@ use axum::middleware::Next;
 use axum::response::Response;
 use futures_util::StreamExt as _;
 
-use super::state::ConsoleState;
-use super::viewer::Viewer;
-use crate::runtime::client_quotas::Used;
-use crate::runtime::{Node, monotonic_clock};
-use crate::security::Principal;
-use crate::security::quota::QuotaKey;
+use crate::state::ConsoleState;
+use crate::viewer::Viewer;
+use dohle_runtime::clients::client_quotas::Used;
+use dohle_runtime::{Node, monotonic_clock};
+use dohle_security::Principal;
+use dohle_security::quota::QuotaKey;
 
 const CLIENT_ID: &str = "console";
 
-pub(super) async fn meter(
+pub(crate) async fn meter(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     request: Request,

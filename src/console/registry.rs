@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use ureq::tls::{RootCerts, TlsConfig};
 
-use super::messages::Message;
 use super::{avro, protobuf};
-use crate::config::BrokerConfig;
+use crate::messages::Message;
+use dohle_base::config::BrokerConfig;
 
 /// The first byte of what has a schema; its number has four more.
 const MAGIC: u8 = 0;
@@ -37,15 +37,15 @@ enum Schema {
 type Found = Result<Arc<Schema>, String>;
 
 #[derive(Debug, Default)]
-pub(super) struct Registry(Mutex<BTreeMap<u32, (Found, Instant)>>);
+pub(crate) struct Registry(Mutex<BTreeMap<u32, (Found, Instant)>>);
 
 /// What is known of the schemas that a page's messages name.
 #[derive(Debug, Default)]
-pub(super) struct Decoded(BTreeMap<u32, Found>);
+pub(crate) struct Decoded(BTreeMap<u32, Found>);
 
 impl Decoded {
     /// `None`: there is no schema to it, for all that is known.
-    pub(super) fn of(&self, bytes: Option<&[u8]>) -> Option<Result<Value, String>> {
+    pub(crate) fn of(&self, bytes: Option<&[u8]>) -> Option<Result<Value, String>> {
         let (id, rest) = split(bytes?)?;
         let found = self.0.get(&id)?;
         Some(match found {
@@ -149,7 +149,7 @@ impl Server {
             if seen.len() > MOST_REFERENCES {
                 return Err("too many schema references".to_owned());
             }
-            let subject = super::layout::segment(subject);
+            let subject = crate::layout::segment(subject);
             let found = self.get(&format!("/subjects/{subject}/versions/{version}"))?;
             self.references(&found, others, seen)?;
             others.extend(
@@ -165,7 +165,7 @@ impl Server {
 
 impl Registry {
     /// What there is to know of these messages' schemas.
-    pub(super) async fn learn(
+    pub(crate) async fn learn(
         self: &Arc<Self>,
         config: &BrokerConfig,
         messages: &[Message],
@@ -276,7 +276,7 @@ mod tests {
             format!("schema.registry.url={url}"),
             "schema.registry.basic.auth.user.info=a:b".to_owned(),
         ];
-        let config = crate::config::load(None, &set).unwrap();
+        let config = dohle_base::config::load(None, &set).unwrap();
         type Read = Option<Result<Value, &'static str>>;
         let table: [(&[u8], Read); 7] = [
             (&[0, 0, 0, 0, 1, 0x02, 0x58], Some(Ok(json!({"city": "X"})))),
@@ -313,7 +313,7 @@ mod tests {
                 (found, expected) => assert_eq!(found, expected.map(|e| e.map_err(str::to_owned))),
             }
         }
-        let without = crate::config::load(None, &[]).unwrap();
+        let without = dohle_base::config::load(None, &[]).unwrap();
         assert!(
             registry
                 .learn(&without, &messages)

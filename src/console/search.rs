@@ -15,8 +15,8 @@ use futures_util::stream;
 use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use super::messages::{Message, Wanted};
-use crate::client::{Client, ClientError, Read, Reader, each_record};
+use crate::messages::{Message, Wanted};
+use dohle_client::{Client, ClientError, Read, Reader, each_record};
 
 const TELL_EVERY: Duration = Duration::from_millis(250);
 const ANSWER_BYTES: i32 = 4 << 20;
@@ -38,7 +38,7 @@ struct Search {
 }
 
 /// `place` is given back when the search ends.
-pub(super) fn run(
+pub(crate) fn run(
     client: Arc<Client>,
     (topic, wanted): (String, Wanted),
     place: OwnedSemaphorePermit,

@@ -1,7 +1,7 @@
 //! Exports records as CSV, escaped so that a spreadsheet never evaluates record contents as a formula.
 
-use super::messages::Message;
-use crate::client::moment;
+use crate::messages::Message;
+use dohle_client::log_position;
 
 /// In quotes, and behind an apostrophe where a spreadsheet would compute it.
 fn cell(text: &str) -> String {
@@ -17,7 +17,7 @@ fn text(bytes: &[u8]) -> String {
     text.map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
 }
 
-pub(super) fn of(messages: &[Message]) -> String {
+pub(crate) fn of(messages: &[Message]) -> String {
     // By this mark spreadsheets know that it is UTF-8.
     let mut all = "\u{feff}time,partition,offset,key,value,headers\r\n".to_owned();
     for message in messages {
@@ -35,7 +35,7 @@ pub(super) fn of(messages: &[Message]) -> String {
         });
         let headers = cell(&headers.collect::<Vec<_>>().join("\n"));
         let (time, partition, offset) = (
-            moment::show(message.timestamp),
+            log_position::show(message.timestamp),
             message.partition,
             message.offset,
         );

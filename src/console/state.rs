@@ -7,13 +7,13 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::NoPage;
-use super::registry::Registry;
-use crate::client::{Client, ClientError};
-use crate::controller::image::MetadataImage;
-use crate::net::http_access::Access;
-use crate::runtime::Node;
-use crate::runtime::zab_peer::MetadataHandle;
-use crate::types::{NodeId, Zxid};
+use crate::registry::Registry;
+use dohle_base::types::{NodeId, Zxid};
+use dohle_client::{Client, ClientError};
+use dohle_controller::image::MetadataImage;
+use dohle_net::http_access::Access;
+use dohle_runtime::Node;
+use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 
 /// Whoever reads messages holds some of them in memory: further ones wait.
 const READERS: usize = 4;
@@ -25,11 +25,11 @@ pub(crate) struct ConsoleState {
     pub(crate) access: Arc<Access>,
     /// From when this node serves clients.
     pub(crate) node: Arc<OnceLock<Arc<Node>>>,
-    pub(super) ensemble: Arc<OnceLock<MetadataHandle>>,
+    pub(crate) ensemble: Arc<OnceLock<MetadataHandle>>,
     /// `auto.rebalance.enable` of this node's file.
-    pub(super) spreads: bool,
-    pub(super) readers: Arc<Semaphore>,
-    pub(super) registry: Arc<Registry>,
+    pub(crate) spreads: bool,
+    pub(crate) readers: Arc<Semaphore>,
+    pub(crate) registry: Arc<Registry>,
     client: Arc<Mutex<Option<Kept>>>,
 }
 
@@ -62,15 +62,15 @@ impl ConsoleState {
         }
     }
 
-    pub(super) fn node(&self) -> Result<&Arc<Node>, NoPage> {
+    pub(crate) fn node(&self) -> Result<&Arc<Node>, NoPage> {
         self.node.get().ok_or(NoPage::TooSoon)
     }
 
-    pub(super) fn ensemble(&self) -> Result<&MetadataHandle, NoPage> {
+    pub(crate) fn ensemble(&self) -> Result<&MetadataHandle, NoPage> {
         self.ensemble.get().ok_or(NoPage::TooSoon)
     }
 
-    pub(super) fn client(&self) -> Result<Arc<Client>, NoPage> {
+    pub(crate) fn client(&self) -> Result<Arc<Client>, NoPage> {
         let node = self.node()?;
         let of = processes(&node.metadata());
         let mut kept = self.client.lock();

@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 
-use super::configs::Opt;
 use super::findings;
-use super::formats::{self, Format};
-use super::layout::{
+use super::formats::{self};
+use crate::configs::Opt;
+use crate::formats::Format;
+use crate::layout::{
     Section, Tone, badge, empty, finder, grouped, more, or_dash, page, segment, tile, trouble,
 };
-use super::messages::{Message, Messages};
-use super::registry::Decoded;
-use super::topics::{Partition, Topic, TopicList};
-use super::viewer::Viewer;
-use crate::client::moment;
+use crate::messages::{Message, Messages};
+use crate::registry::Decoded;
+use crate::topics::{Partition, Topic, TopicList};
+use crate::viewer::Viewer;
+use dohle_client::log_position;
 
 type Asked = BTreeMap<String, String>;
 
-pub(super) fn all(viewer: &Viewer, listed: &TopicList, find: &str) -> Markup {
+pub(crate) fn all(viewer: &Viewer, listed: &TopicList, find: &str) -> Markup {
     let body = html! {
         (finder("Name contains", find))
         @if listed.topics.is_empty() {
@@ -49,7 +50,7 @@ fn path(topic: &str, tab: &str) -> String {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Tab {
+pub(crate) enum Tab {
     Messages,
     Partitions,
     Options,
@@ -88,7 +89,7 @@ fn records(partitions: &[Partition]) -> i64 {
     counts.sum()
 }
 
-pub(super) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
+pub(crate) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
     let all = &described.partitions;
     let behind = all
         .iter()
@@ -128,8 +129,8 @@ pub(super) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
     of_topic(viewer, &described.topic, Tab::Partitions, body)
 }
 
-pub(super) fn options(viewer: &Viewer, topic: &str, options: &[Opt]) -> Markup {
-    let body = super::configs::tables(
+pub(crate) fn options(viewer: &Viewer, topic: &str, options: &[Opt]) -> Markup {
+    let body = crate::configs::tables(
         options,
         "Set options with: dohle configs set topic/NAME OPTION=VALUE",
     );
@@ -137,7 +138,7 @@ pub(super) fn options(viewer: &Viewer, topic: &str, options: &[Opt]) -> Markup {
 }
 
 /// `read` says why there are none where there are none.
-pub(super) fn messages(
+pub(crate) fn messages(
     viewer: &Viewer,
     (topic, asked): (&str, &Asked),
     read: Result<(Messages, Decoded), String>,
@@ -189,7 +190,7 @@ fn table(messages: &[Message], format: Format, decoded: &Decoded) -> Markup {
                 th { "Time" } th.number { "Partition" } th.number { "Offset" } th { "Key" } th { "Value" }
             } }
             tbody { @for message in messages { tr {
-                td { time { (moment::show(message.timestamp)) } }
+                td { time { (log_position::show(message.timestamp)) } }
                 td.number { (message.partition) }
                 td.number { (message.offset) }
                 td { (show(message.key.as_deref())) }
@@ -205,7 +206,7 @@ fn table(messages: &[Message], format: Format, decoded: &Decoded) -> Markup {
 }
 
 /// The form, with what was written before and what became of it.
-pub(super) fn produce(
+pub(crate) fn produce(
     viewer: &Viewer,
     (topic, written): (&str, &Asked),
     outcome: Option<Result<(i32, i64), String>>,

@@ -4,34 +4,34 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::client::{Client, ClientError, FoundOffsets, When};
-use crate::controller::image::MetadataImage;
-use crate::controller::topic_image::{PartitionState, TopicImage};
-use crate::controller::topics::is_internal;
-use crate::types::{NodeId, TopicPartition};
+use dohle_base::types::{NodeId, TopicPartition};
+use dohle_client::{Client, ClientError, FoundOffsets, When};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::topic_image::{PartitionState, TopicImage};
+use dohle_controller::topics::is_internal;
 
 /// Rows of one page.
 const PAGE: usize = 200;
 
 #[derive(Debug, Serialize, PartialEq, Eq)]
-pub(super) struct TopicRow {
-    pub(super) topic: String,
-    pub(super) partitions: usize,
-    pub(super) replicas: usize,
-    pub(super) under_replicated: usize,
-    pub(super) without_leader: usize,
-    pub(super) internal: bool,
+pub(crate) struct TopicRow {
+    pub(crate) topic: String,
+    pub(crate) partitions: usize,
+    pub(crate) replicas: usize,
+    pub(crate) under_replicated: usize,
+    pub(crate) without_leader: usize,
+    pub(crate) internal: bool,
 }
 
 #[derive(Debug, Serialize, PartialEq, Eq)]
-pub(super) struct TopicList {
-    pub(super) topics: Vec<TopicRow>,
+pub(crate) struct TopicList {
+    pub(crate) topics: Vec<TopicRow>,
     /// The name that the next page begins with.
-    pub(super) next: Option<String>,
+    pub(crate) next: Option<String>,
 }
 
 /// Topics whose names contain a text, from a name on.
-pub(super) fn list(
+pub(crate) fn list(
     image: &MetadataImage,
     (find, from): (&str, &str),
     may_see: impl Fn(&str) -> bool,
@@ -60,25 +60,25 @@ pub(super) fn list(
 }
 
 #[derive(Debug, Serialize, PartialEq, Eq)]
-pub(super) struct Partition {
-    pub(super) partition: i32,
+pub(crate) struct Partition {
+    pub(crate) partition: i32,
     /// `None`: nobody leads it.
-    pub(super) leader: Option<i32>,
-    pub(super) replicas: Vec<i32>,
-    pub(super) in_sync: Vec<i32>,
+    pub(crate) leader: Option<i32>,
+    pub(crate) replicas: Vec<i32>,
+    pub(crate) in_sync: Vec<i32>,
     /// The first offset and that behind the last one; `None` where the leader does not answer.
-    pub(super) start: Option<i64>,
-    pub(super) end: Option<i64>,
+    pub(crate) start: Option<i64>,
+    pub(crate) end: Option<i64>,
 }
 
 #[derive(Debug, Serialize, PartialEq, Eq)]
-pub(super) struct Topic {
-    pub(super) topic: String,
-    pub(super) id: String,
-    pub(super) partitions: Vec<Partition>,
+pub(crate) struct Topic {
+    pub(crate) topic: String,
+    pub(crate) id: String,
+    pub(crate) partitions: Vec<Partition>,
 }
 
-pub(super) async fn describe(client: &Client, topic: &TopicImage) -> Result<Topic, ClientError> {
+pub(crate) async fn describe(client: &Client, topic: &TopicImage) -> Result<Topic, ClientError> {
     let name = |index: i32| TopicPartition::new(topic.name.clone(), index);
     let leaders: BTreeMap<TopicPartition, i32> = topic
         .partitions()

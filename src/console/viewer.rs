@@ -10,12 +10,13 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
 use super::{ConsoleState, NoPage};
-use crate::controller::image::MetadataImage;
-use crate::net::http::Peer;
-use crate::net::http_access::{Access, Visitor};
-use crate::security::authorizer::{Asker, CLUSTER};
-use crate::security::http_login::Shown;
-use crate::security::{Operation, Principal, ResourceType};
+use dohle_controller::image::MetadataImage;
+use dohle_net::http::Peer;
+use dohle_net::http_access::{Access, Visitor};
+use dohle_net::same_site::{is_of_own_page, is_own_name};
+use dohle_security::authorizer::{Asker, CLUSTER};
+use dohle_security::http_login::Shown;
+use dohle_security::{Operation, Principal, ResourceType};
 
 #[derive(Clone)]
 pub(crate) struct Viewer {
@@ -26,7 +27,7 @@ pub(crate) struct Viewer {
 
 impl Viewer {
     /// For the head of the page; nothing where nobody is asked.
-    pub(super) fn name(&self) -> Option<&str> {
+    pub(crate) fn name(&self) -> Option<&str> {
         match &self.visitor {
             Visitor::Anybody => None,
             Visitor::Owner => Some("data directory owner"),
@@ -35,14 +36,14 @@ impl Viewer {
     }
 
     /// Who has logged in. Everybody else may see all there is.
-    pub(super) fn user(&self) -> Option<&Principal> {
+    pub(crate) fn user(&self) -> Option<&Principal> {
         match &self.visitor {
             Visitor::Anybody | Visitor::Owner => None,
             Visitor::User(principal) => Some(principal),
         }
     }
 
-    pub(super) fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+    pub(crate) fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
         match &self.visitor {
             Visitor::Anybody | Visitor::Owner => true,
             Visitor::User(principal) => {
@@ -53,42 +54,42 @@ impl Viewer {
         }
     }
 
-    pub(super) fn may_describe(&self, topic: &str) -> bool {
+    pub(crate) fn may_describe(&self, topic: &str) -> bool {
         self.may(Operation::Describe, ResourceType::Topic, topic)
     }
 
-    pub(super) fn may_describe_configs(&self, topic: &str) -> bool {
+    pub(crate) fn may_describe_configs(&self, topic: &str) -> bool {
         self.may(Operation::DescribeConfigs, ResourceType::Topic, topic)
     }
 
-    pub(super) fn may_read(&self, topic: &str) -> bool {
+    pub(crate) fn may_read(&self, topic: &str) -> bool {
         self.may(Operation::Read, ResourceType::Topic, topic)
     }
 
-    pub(super) fn may_write(&self, topic: &str) -> bool {
+    pub(crate) fn may_write(&self, topic: &str) -> bool {
         self.may(Operation::Write, ResourceType::Topic, topic)
     }
 
-    pub(super) fn may_describe_group(&self, group: &str) -> bool {
+    pub(crate) fn may_describe_group(&self, group: &str) -> bool {
         self.may(Operation::Describe, ResourceType::Group, group)
     }
 
-    pub(super) fn may_describe_cluster(&self) -> bool {
+    pub(crate) fn may_describe_cluster(&self) -> bool {
         self.may(Operation::Describe, ResourceType::Cluster, CLUSTER)
     }
 
-    pub(super) fn needs_cluster(&self) -> Result<(), NoPage> {
+    pub(crate) fn needs_cluster(&self) -> Result<(), NoPage> {
         let may = self.may_describe_cluster().then_some(());
         may.ok_or(NoPage::MayNot("Describe on the cluster"))
     }
 
-    pub(super) fn may_describe_configs_of_cluster(&self) -> bool {
+    pub(crate) fn may_describe_configs_of_cluster(&self) -> bool {
         self.may(Operation::DescribeConfigs, ResourceType::Cluster, CLUSTER)
     }
 }
 
 /// Lets in whom a listener would let in, and nobody whose browser was sent here under a foreign name.
-pub(super) async fn admit(
+pub(crate) async fn admit(
     State(state): State<ConsoleState>,
     ConnectInfo(Peer { from, .. }): ConnectInfo<Peer>,
     mut request: Request,
@@ -114,7 +115,7 @@ pub(super) async fn admit(
                 .admit(&from.ip().to_string(), Instant::now())
             {
                 let (path, reason) = (request.uri().path(), refused.why());
-                tracing::warn!(client = %from, path, reason, unlogged, "console request rejected");
+                dohle_base::warn!(client = %from, path, reason, unlogged, "console request rejected");
             }
             return state.access.refuse(refused, guesses).await;
         }
@@ -135,41 +136,6 @@ pub(super) async fn admit(
         access: state.access,
     });
     next.run(request).await
-}
-
-/// Whether a browser sends this for a page of another site, which may have had its own name lead here.
-pub(crate) fn is_of_another_site(headers: &HeaderMap, image: Option<&MetadataImage>) -> bool {
-    let host = headers.get(header::HOST);
-    let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
-    headers.contains_key(header::ORIGIN) && !(is_of_own_page(headers) && is_own_name(host, image))
-}
-
-/// A browser adds the login of whoever uses it to what any page sends here, and says which site the page is of. Programs say nothing.
-fn is_of_own_page(headers: &HeaderMap) -> bool {
-    let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let own = text("host").unwrap_or_default();
-    let origin = text("origin").map(|origin| {
-        let (_, host) = origin.split_once("://").unwrap_or_default();
-        host.eq_ignore_ascii_case(own)
-    });
-    let site = text("sec-fetch-site").map(|site| site == "same-origin");
-    origin.unwrap_or(true) && site.unwrap_or(true)
-}
-
-/// Whether a browser that asks for `host` can mean this node. A page from elsewhere may have its own name lead here, and would read along
-/// where nobody is asked who he is.
-fn is_own_name(host: &str, image: Option<&MetadataImage>) -> bool {
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
-        _ => host,
-    };
-    let name = name.trim_matches(['[', ']']).trim_end_matches('.');
-    let is_advertised = || {
-        let brokers = image.into_iter().flat_map(MetadataImage::brokers);
-        let mut endpoints = brokers.flat_map(|broker| broker.endpoints.iter());
-        endpoints.any(|endpoint| endpoint.host.eq_ignore_ascii_case(name))
-    };
-    name.parse::<IpAddr>().is_ok() || !name.contains('.') || is_advertised()
 }
 
 #[cfg(test)]
@@ -204,7 +170,7 @@ mod tests {
             assert_eq!(is_of_own_page(&headers), expected, "{sent:?}");
         }
     }
-    use crate::controller::testing::cluster_of;
+    use dohle_controller::testing::cluster_of;
 
     #[test]
     fn a_foreign_name_that_leads_here_is_not_taken() {

@@ -3,18 +3,18 @@
 
 use std::collections::BTreeMap;
 
-use crate::controller::brokers::check_epoch;
-use crate::controller::command::{
+use crate::brokers::check_epoch;
+use crate::command::{
     AlterPartition, AlteredPartition, ApiError, InSyncReplica, Lack, PartitionIsr,
 };
-use crate::controller::decide::Settings;
-use crate::controller::disk_health;
-use crate::controller::image::MetadataImage;
-use crate::controller::partition_change::{PartitionChange, Rules};
-use crate::controller::records::Record;
-use crate::controller::topic_image::PartitionState;
-use crate::error::ErrorCode;
-use crate::types::{NodeId, PartitionId, TopicId};
+use crate::decide::Settings;
+use crate::disk_health;
+use crate::image::MetadataImage;
+use crate::partition_change::{PartitionChange, Rules};
+use crate::records::Record;
+use crate::topic_image::PartitionState;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 type Results = Vec<Result<AlteredPartition, ApiError>>;
 

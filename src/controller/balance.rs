@@ -6,16 +6,16 @@
 //! balanced. Partitions without a leader are skipped until they have one.
 
 pub mod coordinators;
-pub(crate) mod elections;
+pub mod drain_blockers;
+pub mod elections;
 mod leaders;
-pub mod staying;
 pub mod steps;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::controller::image::MetadataImage;
-use crate::types::{NodeId, PartitionId, TopicId};
+use crate::image::MetadataImage;
+use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 /// What is to be made even.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

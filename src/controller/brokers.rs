@@ -4,19 +4,19 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::controller::command::{ApiError, ChangeBroker, MarkBrokers, RegisterBroker};
-use crate::controller::decide::Settings;
-use crate::controller::disk_health;
-use crate::controller::elections::{Event, on_event};
-use crate::controller::features::METADATA_VERSION;
-use crate::controller::image::{BrokerRegistration, MetadataImage};
-use crate::controller::partitions::replay_on_scratch;
-use crate::controller::promises::PastLife;
-use crate::controller::records::{
+use crate::command::{ApiError, ChangeBroker, MarkBrokers, RegisterBroker};
+use crate::decide::Settings;
+use crate::disk_health;
+use crate::durability::PastLife;
+use crate::elections::{Event, on_event};
+use crate::features::METADATA_VERSION;
+use crate::image::{BrokerRegistration, MetadataImage};
+use crate::partitions::replay_on_scratch;
+use crate::records::{
     BrokerChangeRecord, DirectoryId, Record, RegisterBrokerRecord, UnregisterBrokerRecord,
 };
-use crate::error::ErrorCode;
-use crate::types::{NodeId, Zxid};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{NodeId, Zxid};
 
 /// A start of a broker's process, or the same process with something new to tell.
 pub fn register(
@@ -112,7 +112,7 @@ fn check_registration(image: &MetadataImage, command: &RegisterBroker) -> Result
     if let Some((broker, directory)) = taken {
         return invalid(format!(
             "Broker {broker} is already registered with directory {}",
-            crate::types::TopicId(directory)
+            dohle_base::types::TopicId(directory)
         ));
     }
     check_features(image, command)
@@ -266,7 +266,7 @@ pub fn unregister(
 }
 
 /// The registration, when it is of this incarnation.
-pub(super) fn check_epoch(
+pub(crate) fn check_epoch(
     image: &MetadataImage,
     id: NodeId,
     epoch: Zxid,

@@ -2,10 +2,10 @@
 //!
 //! The patterns in `match` use Java's regular expression syntax.
 
-use crate::config::{ConfigOverrides, ConfigText};
-use crate::controller::command::ApiError;
-use crate::error::ErrorCode;
-use crate::security::java_regex::JavaRegex;
+use crate::command::ApiError;
+use dohle_base::config::{ConfigOverrides, ConfigText};
+use dohle_base::error::ErrorCode;
+use dohle_security::java_regex::JavaRegex;
 
 pub const INTERVAL_MS: &str = "interval.ms";
 pub const MATCH: &str = "match";

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use core::net::IpAddr;
 use minicbor::{Decode, Encode};
 
-use crate::controller::command::ApiError;
-use crate::controller::security_image::{SecurityImage, SecurityRecord};
-use crate::error::ErrorCode;
-use crate::security::quota::{EntityName, Limit, QuotaEntity, QuotaKey};
+use crate::command::ApiError;
+use crate::security_image::{SecurityImage, SecurityRecord};
+use dohle_base::error::ErrorCode;
+use dohle_security::quota::{EntityName, Limit, QuotaEntity, QuotaKey};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AlterClientQuotas {
@@ -46,7 +46,7 @@ fn invalid<T>(why: impl Into<String>) -> Result<T, ApiError> {
 }
 
 /// Results are in the order of the command.
-pub(super) fn alter(
+pub fn alter(
     image: &SecurityImage,
     command: &AlterClientQuotas,
 ) -> (Vec<SecurityRecord>, Vec<Result<(), ApiError>>) {

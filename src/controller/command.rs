@@ -7,16 +7,16 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
-use crate::config::ConfigText;
-use crate::controller::delta::ConfigResource;
-use crate::controller::links::LinkCommand;
-use crate::controller::records::{
+use crate::delta::ConfigResource;
+use crate::links::LinkCommand;
+use crate::records::{
     BrokerEndpoint, DirectoryId, FeatureLevelRecord, SupportedFeature, uuid_bytes,
 };
-use crate::controller::security_changes::{SecurityCommand, SecurityReply};
-use crate::error::ErrorCode;
-use crate::security::token_bucket::Payer;
-use crate::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId, Zxid};
+use crate::security_changes::{SecurityCommand, SecurityReply};
+use dohle_base::config::ConfigText;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId, Zxid};
+use dohle_security::token_bucket::Payer;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Command {
@@ -603,7 +603,7 @@ mod error_code {
     use minicbor::decode::{Decoder, Error as DecodeError};
     use minicbor::encode::{Encoder, Error as EncodeError, Write};
 
-    use crate::error::ErrorCode;
+    use dohle_base::error::ErrorCode;
 
     pub fn encode<C, W: Write>(
         error: &ErrorCode,

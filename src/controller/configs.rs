@@ -4,20 +4,20 @@
 //! The options table defines the valid values (`ConfigSchema`). As in Kafka, a broker validates its own per-broker configs before it sends
 //! the command. Log level changes never reach the controller.
 
-use crate::config::{ConfigOverrides, ConfigText};
-use crate::controller::command::{
+use crate::command::{
     AlterConfigOp, AlterResourceConfigs, ApiError, IncrementalAlterConfigs, OpType, ReplaceConfigs,
     ReplaceResourceConfigs,
 };
-use crate::controller::decide::ConfigSchema;
-use crate::controller::delta::ConfigResource;
-use crate::controller::features;
-use crate::controller::image::MetadataImage;
-use crate::controller::partitions::replay_on_scratch;
-use crate::controller::records::{ConfigRecord, ConfigResourceType, Record};
-use crate::controller::topics;
-use crate::error::ErrorCode;
-use crate::types::NodeId;
+use crate::decide::ConfigSchema;
+use crate::delta::ConfigResource;
+use crate::features;
+use crate::image::MetadataImage;
+use crate::partitions::replay_on_scratch;
+use crate::records::{ConfigRecord, ConfigResourceType, Record};
+use crate::topics;
+use dohle_base::config::{ConfigOverrides, ConfigText};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::NodeId;
 
 const MAX_VALUE_LENGTH: usize = 32767;
 const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
@@ -224,7 +224,7 @@ fn check_min_insync_replicas(
     Err(ApiError::new(ErrorCode::InvalidConfig, why))
 }
 
-pub(super) fn check_value_sizes(overrides: &ConfigOverrides) -> Result<(), ApiError> {
+pub(crate) fn check_value_sizes(overrides: &ConfigOverrides) -> Result<(), ApiError> {
     // What has no more bytes has no more characters either.
     let too_long = |value: &ConfigText| {
         value.len() > MAX_VALUE_LENGTH && value.encode_utf16().count() > MAX_VALUE_LENGTH

@@ -2,19 +2,19 @@
 
 use uuid::Uuid;
 
-use crate::config::ConfigOverrides;
-use crate::controller::command::{ApiError, Command, PaidReply, Reply};
-use crate::controller::delta::ConfigResource;
-use crate::controller::image::MetadataImage;
-use crate::controller::records::{ConfigResourceType, Record};
-use crate::controller::{
+use crate::command::{ApiError, Command, PaidReply, Reply};
+use crate::delta::ConfigResource;
+use crate::image::MetadataImage;
+use crate::records::{ConfigResourceType, Record};
+use crate::{
     alter_partition, brokers, configs, directories, elect_leaders, elections, features, links,
     partitions, producer_ids, reassignment, security_changes, topics,
 };
-use crate::error::ErrorCode;
-use crate::security::token_bucket::{Buckets, Payer};
-use crate::state_machine::Tick;
-use crate::types::NodeId;
+use dohle_base::config::ConfigOverrides;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::NodeId;
+use dohle_security::token_bucket::{Buckets, Payer};
 
 /// What a decision may know besides the image.
 pub struct Environment<'a> {
@@ -45,7 +45,7 @@ impl<'a> Mutations<'a> {
     }
 
     /// So many partitions are to be made or removed.
-    pub(super) fn charge(
+    pub(crate) fn charge(
         &mut self,
         image: &MetadataImage,
         partitions: usize,

@@ -3,10 +3,10 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::controller::command::ApiError;
-use crate::controller::security_image::{SecurityImage, SecurityRecord};
-use crate::error::ErrorCode;
-use crate::security::delegation_token::DelegationToken;
+use crate::command::ApiError;
+use crate::security_image::{SecurityImage, SecurityRecord};
+use dohle_base::error::ErrorCode;
+use dohle_security::delegation_token::DelegationToken;
 
 /// Under the rules of `command`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -28,7 +28,7 @@ pub struct NewExpiry {
     pub expires_ms: i64,
 }
 
-pub(super) fn decide(
+pub fn decide(
     image: &SecurityImage,
     command: &TokenCommand,
 ) -> Result<Vec<SecurityRecord>, ApiError> {
@@ -55,12 +55,12 @@ pub(super) fn decide(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::command::{Command, Reply};
-    use crate::controller::image::MetadataImage;
-    use crate::controller::security_changes::{SecurityCommand, SecurityReply};
-    use crate::controller::testing::{cluster_of, run};
-    use crate::security::Principal;
-    use crate::security::delegation_token::TokenUser;
+    use crate::command::{Command, Reply};
+    use crate::image::MetadataImage;
+    use crate::security_changes::{SecurityCommand, SecurityReply};
+    use crate::testing::{cluster_of, run};
+    use dohle_security::Principal;
+    use dohle_security::delegation_token::TokenUser;
 
     fn token(id: &str, issued_ms: i64) -> DelegationToken {
         let user = TokenUser::from(&Principal::user("a"));

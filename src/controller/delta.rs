@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::controller::image::MetadataImage;
-use crate::controller::records::ConfigResourceType;
-use crate::controller::topic_image::TopicImage;
-use crate::types::{NodeId, PartitionId, TopicId};
+use crate::image::MetadataImage;
+use crate::records::ConfigResourceType;
+use crate::topic_image::TopicImage;
+use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 /// A thing with configs: a topic, a broker by its id, all brokers (the empty name), a group, a
 /// client metrics subscription.
@@ -118,11 +118,11 @@ impl MetadataDelta {
         topics.is_empty() && configs.is_empty() && brokers.is_empty() && !features
     }
 
-    pub(super) fn on_topic_created(&mut self, id: TopicId) {
+    pub(crate) fn on_topic_created(&mut self, id: TopicId) {
         self.topics.insert(id, TopicDelta::Created);
     }
 
-    pub(super) fn on_partition(&mut self, id: TopicId, partition: PartitionId) {
+    pub(crate) fn on_partition(&mut self, id: TopicId, partition: PartitionId) {
         let changed = || TopicDelta::Changed(BTreeSet::new());
         if let TopicDelta::Changed(partitions) = self.topics.entry(id).or_insert_with(changed) {
             partitions.insert(partition);
@@ -130,7 +130,7 @@ impl MetadataDelta {
     }
 
     /// A topic that came and went within one delta was never there.
-    pub(super) fn on_topic_deleted(&mut self, before: Arc<TopicImage>) {
+    pub(crate) fn on_topic_deleted(&mut self, before: Arc<TopicImage>) {
         let id = before.id;
         if self.topics.get(&id) == Some(&TopicDelta::Created) {
             self.topics.remove(&id);

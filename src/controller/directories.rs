@@ -3,13 +3,13 @@
 //! A partition that was deleted or moved off the broker is skipped, because the assignment was valid when the broker sent it. A replica
 //! assigned to an offline directory loses leadership. A replica that was reported lost and is found again may lead again.
 
-use crate::controller::brokers::check_epoch;
-use crate::controller::command::{ApiError, AssignReplicasToDirs, DirectoryAssignment};
-use crate::controller::decide::Settings;
-use crate::controller::elections::{Event, on_partition};
-use crate::controller::image::MetadataImage;
-use crate::controller::records::{DirectoryId, PartitionChangeRecord, Record};
-use crate::types::NodeId;
+use crate::brokers::check_epoch;
+use crate::command::{ApiError, AssignReplicasToDirs, DirectoryAssignment};
+use crate::decide::Settings;
+use crate::elections::{Event, on_partition};
+use crate::image::MetadataImage;
+use crate::records::{DirectoryId, PartitionChangeRecord, Record};
+use dohle_base::types::NodeId;
 
 pub fn assign(
     image: &MetadataImage,

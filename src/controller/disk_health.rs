@@ -8,13 +8,13 @@
 
 use uuid::Uuid;
 
-use crate::controller::command::{ChangeBroker, Command};
-use crate::controller::decide::Settings;
-use crate::controller::image::{BrokerRegistration, MetadataImage};
-use crate::controller::partition_change::{Election, PartitionChange, Rules};
-use crate::controller::records::{DirectoryId, PartitionChangeRecord, Record};
-use crate::controller::topic_image::{PartitionState, TopicImage};
-use crate::types::{NodeId, PartitionId};
+use crate::command::{ChangeBroker, Command};
+use crate::decide::Settings;
+use crate::image::{BrokerRegistration, MetadataImage};
+use crate::partition_change::{Election, PartitionChange, Rules};
+use crate::records::{DirectoryId, PartitionChangeRecord, Record};
+use crate::topic_image::{PartitionState, TopicImage};
+use dohle_base::types::{NodeId, PartitionId};
 
 /// "dohle.diskstat" in ASCII. The low 16 bits hold the code.
 const MARK: u128 = 0x646f_686c_652e_6469_736b_7374_6174_0000;
@@ -22,7 +22,7 @@ const MARK: u128 = 0x646f_686c_652e_6469_736b_7374_6174_0000;
 const FAR_SLOWER_LEVELS: u8 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) enum Speed {
+pub enum Speed {
     #[default]
     Normal = 0,
     /// Reported early, so that a stalled peer with an equally slow disk does not look worse.
@@ -34,7 +34,7 @@ pub(crate) enum Speed {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) enum Room {
+pub enum Room {
     #[default]
     Enough = 0,
     /// Producers are refused. A follower still replicates.
@@ -45,11 +45,11 @@ pub(crate) enum Room {
 
 /// The default is a healthy directory, which is not reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) struct DiskHealth {
-    pub(crate) speed: Speed,
+pub struct DiskHealth {
+    pub speed: Speed,
     /// A flush takes at least 2^level ms. 0 while the speed is normal.
-    pub(crate) level: u8,
-    pub(crate) room: Room,
+    pub level: u8,
+    pub room: Room,
 }
 
 impl DiskHealth {
@@ -95,7 +95,7 @@ impl DiskHealth {
     }
 
     /// With the other directory's speed, if that is worse.
-    pub(crate) fn no_faster_than(self, other: Self) -> Self {
+    pub fn no_faster_than(self, other: Self) -> Self {
         let (speed, level) = (self.speed, self.level).max((other.speed, other.level));
         Self {
             speed,
@@ -115,7 +115,7 @@ impl DiskHealth {
     }
 
     /// Whether a replica on the other disk would be the better leader.
-    pub(super) fn is_worse_than(self, other: Self) -> bool {
+    pub(crate) fn is_worse_than(self, other: Self) -> bool {
         other.room == Room::Enough
             && (self.is_far_slower_than(other)
                 || self.room > Room::Enough && !other.is_far_slower_than(self))
@@ -150,7 +150,7 @@ fn decode(entry: DirectoryId, directory: DirectoryId) -> Option<DiskHealth> {
 }
 
 /// The entries of `cordoned_directories` that report these directories.
-pub(crate) fn encode(all: impl IntoIterator<Item = (DirectoryId, DiskHealth)>) -> Vec<DirectoryId> {
+pub fn encode(all: impl IntoIterator<Item = (DirectoryId, DiskHealth)>) -> Vec<DirectoryId> {
     let unhealthy = all
         .into_iter()
         .filter(|(_, health)| *health != DiskHealth::default());
@@ -160,7 +160,7 @@ pub(crate) fn encode(all: impl IntoIterator<Item = (DirectoryId, DiskHealth)>) -
 }
 
 /// The command that replaces a broker's cordoned directories and reports.
-pub(crate) fn report(broker: &BrokerRegistration, entries: Vec<DirectoryId>) -> Command {
+pub fn report(broker: &BrokerRegistration, entries: Vec<DirectoryId>) -> Command {
     Command::ChangeBroker(ChangeBroker {
         id: broker.id,
         epoch: broker.epoch,
@@ -178,14 +178,14 @@ fn directories(broker: &BrokerRegistration) -> impl Iterator<Item = DiskHealth> 
 }
 
 /// Whether a report can affect any partition. Does not look at partitions.
-pub(crate) fn any_impaired(image: &MetadataImage) -> bool {
+pub fn any_impaired(image: &MetadataImage) -> bool {
     let active = image.brokers().filter(|broker| broker.is_active());
     let mut reported = active.filter(|broker| !broker.cordoned_directories.is_empty());
     reported.any(|broker| directories(broker).any(DiskHealth::is_impaired))
 }
 
 /// Whether the directory is far slower than every directory of some other active broker.
-pub(crate) fn has_faster_peer(image: &MetadataImage, node: NodeId, directory: DirectoryId) -> bool {
+pub fn has_faster_peer(image: &MetadataImage, node: NodeId, directory: DirectoryId) -> bool {
     let Some(broker) = image.broker(node) else {
         return false;
     };
@@ -195,14 +195,14 @@ pub(crate) fn has_faster_peer(image: &MetadataImage, node: NodeId, directory: Di
 }
 
 /// Whether waiting for this replica's flushes is pointless.
-pub(super) fn is_stalled(image: &MetadataImage, state: &PartitionState, node: NodeId) -> bool {
+pub(crate) fn is_stalled(image: &MetadataImage, state: &PartitionState, node: NodeId) -> bool {
     let own = DiskHealth::of_replica(image, state, node).for_eviction();
     let mut others = state.isr.iter().filter(|other| **other != node);
     others.any(|other| own.is_far_slower_than(DiskHealth::of_replica(image, state, *other)))
 }
 
 /// The replicas that have reported anything; usually none.
-pub(super) fn of_replicas(
+pub(crate) fn of_replicas(
     image: &MetadataImage,
     state: &PartitionState,
 ) -> Vec<(NodeId, DiskHealth)> {
@@ -213,7 +213,7 @@ pub(super) fn of_replicas(
 }
 
 /// Whether a replica outside the ISR must stay there because of its disk. A replica that `min_isr` needs may always join.
-pub(crate) fn is_sidelined(
+pub fn is_sidelined(
     image: &MetadataImage,
     state: &PartitionState,
     node: NodeId,
@@ -226,7 +226,7 @@ pub(crate) fn is_sidelined(
 }
 
 /// Moves leadership and ISR membership away from impaired disks, wherever the other replicas allow it.
-pub(crate) fn reroute(image: &MetadataImage, settings: &Settings) -> Vec<Record> {
+pub fn reroute(image: &MetadataImage, settings: &Settings) -> Vec<Record> {
     let mut records = Vec::new();
     if !any_impaired(image) {
         return records;

@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::controller::command::{ApiError, ElectLeaders, ElectedPartition, ElectionType};
-use crate::controller::decide::Settings;
-use crate::controller::disk_health;
-use crate::controller::image::MetadataImage;
-use crate::controller::partition_change::{Election, PartitionChange, Rules};
-use crate::controller::records::{DirectoryId, PartitionChangeRecord, Record};
-use crate::controller::topic_image::{PartitionState, TopicImage};
-use crate::error::ErrorCode;
-use crate::types::{NodeId, PartitionId, TopicId};
+use crate::command::{ApiError, ElectLeaders, ElectedPartition, ElectionType};
+use crate::decide::Settings;
+use crate::disk_health;
+use crate::image::MetadataImage;
+use crate::partition_change::{Election, PartitionChange, Rules};
+use crate::records::{DirectoryId, PartitionChangeRecord, Record};
+use crate::topic_image::{PartitionState, TopicImage};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 /// Results are in the order of the command; of all partitions, when none are named, those that needed an election.
 pub fn elect(
@@ -190,7 +190,7 @@ pub fn rebalance(image: &MetadataImage, settings: &Settings, most: usize) -> Vec
 }
 
 /// Those without a leader.
-pub(super) fn elect_uncleanly(image: &MetadataImage, settings: &Settings) -> Vec<Record> {
+pub(crate) fn elect_uncleanly(image: &MetadataImage, settings: &Settings) -> Vec<Record> {
     let is_leaderless = |state: &PartitionState| state.leader == NodeId::NONE;
     let by_rules = |rules: Rules| match rules.unclean {
         true => Election::Unclean,

@@ -1,23 +1,23 @@
 //! Updates the affected partitions when a broker joins or leaves, or when an option that governs elections changes.
 //! The rules for each partition are in `partition_change`.
 
-use crate::controller::decide::Settings;
-use crate::controller::elect_leaders;
-use crate::controller::image::MetadataImage;
-use crate::controller::node_list::NodeList;
-use crate::controller::partition_change::{PartitionChange, Rules};
-use crate::controller::partitions::replay_on_scratch;
-use crate::controller::promises::{self, PastLife};
-use crate::controller::records::{ConfigRecord, DirectoryId, PartitionChangeRecord, Record};
-use crate::controller::topic_image::{PartitionState, TopicImage};
-use crate::types::{NodeId, PartitionId};
+use crate::decide::Settings;
+use crate::durability::{self, PastLife};
+use crate::elect_leaders;
+use crate::image::MetadataImage;
+use crate::node_list::NodeList;
+use crate::partition_change::{PartitionChange, Rules};
+use crate::partitions::replay_on_scratch;
+use crate::records::{ConfigRecord, DirectoryId, PartitionChangeRecord, Record};
+use crate::topic_image::{PartitionState, TopicImage};
+use dohle_base::types::{NodeId, PartitionId};
 
 const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 const UNCLEAN: &str = "unclean.leader.election.enable";
 
 /// What happened to a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Event<'a> {
+pub(crate) enum Event<'a> {
     /// It serves no more: fenced, shutting down or removed. These others are taken to be gone in the same moment.
     Left(NodeId, &'a [NodeId]),
     /// The same of what lies in some of its directories.
@@ -31,7 +31,7 @@ pub(super) enum Event<'a> {
 }
 
 /// The changes of all partitions that an event touches. In the image the broker is as the event leaves it.
-pub(super) fn on_event(
+pub(crate) fn on_event(
     image: &MetadataImage,
     event: Event<'_>,
     settings: &Settings,
@@ -96,7 +96,7 @@ fn concerns(event: Event<'_>, state: &PartitionState) -> bool {
 }
 
 /// The same of one partition.
-pub(super) fn on_partition(
+pub(crate) fn on_partition(
     image: &MetadataImage,
     partition: (&TopicImage, PartitionId, &PartitionState),
     event: Event<'_>,
@@ -108,7 +108,7 @@ pub(super) fn on_partition(
 }
 
 /// What these changes of options mean for partitions.
-pub(super) fn on_configs(
+pub(crate) fn on_configs(
     image: &MetadataImage,
     changes: &[Record],
     settings: &Settings,
@@ -119,7 +119,7 @@ pub(super) fn on_configs(
         changes.iter().any(is_concerned)
     };
     let is_least = is_changed(&|config| config.key.as_str() == MIN_INSYNC_REPLICAS);
-    let is_promise = is_changed(&promises::is_concerned);
+    let is_promise = is_changed(&durability::is_concerned);
     let is_unclean = is_changed(&|config| config.key.as_str() == UNCLEAN);
     if !is_least && !is_promise && !is_unclean {
         return Vec::new();
@@ -136,7 +136,7 @@ pub(super) fn on_configs(
         add(&mut after, new);
     }
     if is_promise {
-        let new = promises::on_configs(image, &after, settings);
+        let new = durability::on_configs(image, &after, settings);
         add(&mut after, new);
     }
     if is_unclean {

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::controller::Settings;
-use crate::controller::command::{ApiError, FeatureUpdate, FormatCluster, UpdateFeatures};
-use crate::controller::delta::ConfigResource;
-use crate::controller::image::MetadataImage;
-use crate::controller::records::{
+use crate::Settings;
+use crate::command::{ApiError, FeatureUpdate, FormatCluster, UpdateFeatures};
+use crate::delta::ConfigResource;
+use crate::image::MetadataImage;
+use crate::records::{
     ClusterRecord, ConfigRecord, ConfigResourceType, FeatureLevelRecord, Record, SupportedFeature,
 };
-use crate::error::ErrorCode;
+use dohle_base::error::ErrorCode;
 
 const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
@@ -257,10 +257,10 @@ fn missing_dependency(name: &str, level: i16, proposed: &BTreeMap<&str, i16>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::command::{Command, Reply};
-    use crate::controller::delta::MetadataDelta;
-    use crate::controller::testing::{SETTINGS, cluster_of, commit, registration, run};
-    use crate::types::Zxid;
+    use crate::command::{Command, Reply};
+    use crate::delta::MetadataDelta;
+    use crate::testing::{SETTINGS, cluster_of, commit, registration, run};
+    use dohle_base::types::Zxid;
 
     #[test]
     fn a_cluster_is_formatted_once() {

@@ -5,12 +5,12 @@
 
 use uuid::Uuid;
 
-use crate::controller::image::MetadataImage;
-use crate::controller::records::{ClusterRecord, Record};
-use crate::controller::releases;
+use crate::image::MetadataImage;
+use crate::records::{ClusterRecord, Record};
+use crate::releases;
 
 /// `None` if the cluster has a mark, a broker runs an earlier release, or a voter's directory is not known.
-pub(crate) fn decide(
+pub fn decide(
     image: &MetadataImage,
     voters_directories: impl Iterator<Item = Option<Uuid>>,
 ) -> Option<Record> {
@@ -36,10 +36,10 @@ pub(crate) fn decide(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::command::{Command, RegisterBroker};
-    use crate::controller::delta::MetadataDelta;
-    use crate::controller::testing::{cluster_of, registration, run};
-    use crate::types::Zxid;
+    use crate::command::{Command, RegisterBroker};
+    use crate::delta::MetadataDelta;
+    use crate::testing::{cluster_of, registration, run};
+    use dohle_base::types::Zxid;
 
     #[test]
     fn the_mark_is_set_once_after_the_last_upgrade() {

@@ -6,26 +6,26 @@ use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 
-use crate::controller::command::Command;
-use crate::controller::decide::Settings;
-use crate::controller::image::MetadataImage;
-use crate::controller::records::Record;
-use crate::controller::{alter_partition, brokers, disk_health, elect_leaders, reassignment};
-use crate::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
+use crate::command::Command;
+use crate::decide::Settings;
+use crate::image::MetadataImage;
+use crate::records::Record;
+use crate::{alter_partition, brokers, disk_health, elect_leaders, reassignment};
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 
 /// One leader's reign over one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct Reign {
+pub struct Reign {
     #[n(0)]
-    pub(crate) topic: TopicId,
+    pub topic: TopicId,
     #[n(1)]
-    pub(crate) partition: PartitionId,
+    pub partition: PartitionId,
     #[n(2)]
-    pub(crate) since: LeaderEpoch,
+    pub since: LeaderEpoch,
 }
 
 impl Reign {
-    pub(crate) fn continues_in(&self, image: &MetadataImage) -> bool {
+    pub fn continues_in(&self, image: &MetadataImage) -> bool {
         let topic = image.topic_by_id(self.topic);
         let state = topic.and_then(|topic| topic.partition(self.partition));
         state.is_some_and(|state| state.reign() == self.since)
@@ -33,7 +33,7 @@ impl Reign {
 }
 
 /// Whether the command is of a kind that can replace a running leader. Cheap.
-pub(crate) fn may_replace_leaders(image: &MetadataImage, command: &Command) -> bool {
+pub fn may_replace_leaders(image: &MetadataImage, command: &Command) -> bool {
     match command {
         Command::ElectLeaders(_)
         | Command::AlterReassignments(_)
@@ -52,7 +52,7 @@ pub(crate) fn may_replace_leaders(image: &MetadataImage, command: &Command) -> b
 }
 
 /// By current leader. Leaves out leaders that cannot finish their waiting produces.
-pub(crate) fn ending_reigns(
+pub fn ending_reigns(
     image: &MetadataImage,
     command: &Command,
     settings: &Settings,
@@ -105,8 +105,8 @@ fn records(image: &MetadataImage, command: &Command, settings: &Settings) -> Vec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::command::{AlterReassignments, Reassignment};
-    use crate::controller::testing::{SETTINGS, cluster_of, partition_of};
+    use crate::command::{AlterReassignments, Reassignment};
+    use crate::testing::{SETTINGS, cluster_of, partition_of};
 
     #[test]
     fn only_a_leader_that_is_replaced_is_drained() {

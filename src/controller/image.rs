@@ -9,38 +9,36 @@ use imbl::{OrdMap, OrdSet};
 use minicbor::bytes::ByteVec;
 use uuid::Uuid;
 
-use crate::config::ConfigOverrides;
-use crate::controller::delta::ConfigResource;
-use crate::controller::links::LinksImage;
-use crate::controller::records::{
-    BrokerEndpoint, ConfigResourceType, DirectoryId, SupportedFeature,
-};
-use crate::controller::security_image::SecurityImage;
-use crate::controller::topic_image::{PartitionState, TopicImage};
-use crate::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
+use crate::delta::ConfigResource;
+use crate::links::LinksImage;
+use crate::records::{BrokerEndpoint, ConfigResourceType, DirectoryId, SupportedFeature};
+use crate::security_image::SecurityImage;
+use crate::topic_image::{PartitionState, TopicImage};
+use dohle_base::config::ConfigOverrides;
+use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
 
 static NO_OVERRIDES: ConfigOverrides = ConfigOverrides::new();
 
 /// See the file's head.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MetadataImage {
-    pub(super) cluster_id: Option<Arc<str>>,
-    pub(super) founding: Option<u64>,
-    pub(super) applied: Zxid,
-    pub(super) topics: OrdMap<TopicId, Arc<TopicImage>>,
-    pub(super) topic_ids: OrdMap<Arc<str>, TopicId>,
+    pub cluster_id: Option<Arc<str>>,
+    pub founding: Option<u64>,
+    pub applied: Zxid,
+    pub topics: OrdMap<TopicId, Arc<TopicImage>>,
+    pub(crate) topic_ids: OrdMap<Arc<str>, TopicId>,
     /// Names with '.' or '_', under the form in which metrics cannot tell them apart.
-    pub(super) unified_names: OrdMap<Arc<str>, OrdSet<Arc<str>>>,
-    pub(super) configs: OrdMap<ConfigResourceType, OrdMap<Arc<str>, Arc<ConfigOverrides>>>,
-    pub(super) brokers: OrdMap<NodeId, Arc<BrokerRegistration>>,
-    pub(super) features: OrdMap<Arc<str>, i16>,
-    pub(super) next_producer_id: ProducerId,
+    pub(crate) unified_names: OrdMap<Arc<str>, OrdSet<Arc<str>>>,
+    pub configs: OrdMap<ConfigResourceType, OrdMap<Arc<str>, Arc<ConfigOverrides>>>,
+    pub brokers: OrdMap<NodeId, Arc<BrokerRegistration>>,
+    pub features: OrdMap<Arc<str>, i16>,
+    pub next_producer_id: ProducerId,
     /// The last command of each node that became part of this image.
-    pub(super) requests: OrdMap<NodeId, AppliedRequest>,
-    pub(super) loads: OrdMap<NodeId, BrokerLoad>,
-    pub(super) partition_count: usize,
-    pub(super) security: SecurityImage,
-    pub(super) links: LinksImage,
+    pub requests: OrdMap<NodeId, AppliedRequest>,
+    pub loads: OrdMap<NodeId, BrokerLoad>,
+    pub partition_count: usize,
+    pub security: SecurityImage,
+    pub links: LinksImage,
 }
 
 /// A broker that the cluster knows, living or not.
@@ -311,14 +309,14 @@ impl MetadataImage {
 }
 
 /// Metric names turn '.' into '_'.
-pub(super) fn unified(name: &str) -> String {
+pub(crate) fn unified(name: &str) -> String {
     name.replace('.', "_")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::testing::{cluster_of, partition_of};
+    use crate::testing::{cluster_of, partition_of};
 
     #[test]
     fn a_broker_is_behind_where_its_replica_is_not_in_sync() {

@@ -10,9 +10,9 @@
 
 use std::collections::VecDeque;
 
-use crate::controller::image::MetadataImage;
-use crate::state_machine::Tick;
-use crate::types::Zxid;
+use crate::image::MetadataImage;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::Zxid;
 
 /// So often in the time that an answer is good for.
 const QUESTIONS: i64 = 4;
@@ -96,7 +96,7 @@ impl Lease {
     }
 
     /// Until when the lease would last if everything committed were applied.
-    pub(crate) fn heard_until(&self) -> Tick {
+    pub fn heard_until(&self) -> Tick {
         self.heard_until
     }
 
@@ -121,8 +121,8 @@ impl Lease {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::command::Command;
-    use crate::controller::testing::{cluster_of, fence, registration, run};
+    use crate::command::Command;
+    use crate::testing::{cluster_of, fence, registration, run};
 
     #[derive(Debug)]
     enum Step {

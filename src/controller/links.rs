@@ -22,15 +22,15 @@ pub use self::image::{
     Notes, PartitionTrouble, Returns, Trouble,
 };
 pub use self::promotion::{GroupNews, OwnFrom, Promote, Promoted};
-use crate::config::TopicPattern;
-use crate::controller::command::{ApiError, ConfigEntry, CreatableTopic, CreatePartitionsTopic};
-use crate::controller::decide::{Environment, Mutations};
-use crate::controller::image::MetadataImage;
-use crate::controller::records::{PartitionChangeRecord, PartitionRecord, Record};
-use crate::controller::topic_image::TopicImage;
-use crate::controller::{partitions, producer_ids, topics};
-use crate::error::ErrorCode;
-use crate::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId};
+use crate::command::{ApiError, ConfigEntry, CreatableTopic, CreatePartitionsTopic};
+use crate::decide::{Environment, Mutations};
+use crate::image::MetadataImage;
+use crate::records::{PartitionChangeRecord, PartitionRecord, Record};
+use crate::topic_image::TopicImage;
+use crate::{partitions, producer_ids, topics};
+use dohle_base::config::TopicPattern;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId};
 
 const MAX_NAME_LENGTH: usize = 100;
 
@@ -148,7 +148,7 @@ fn known<'a>(image: &'a MetadataImage, link: &str) -> Result<&'a Arc<Link>, ApiE
     }
 }
 
-pub(super) fn decide(
+pub fn decide(
     image: &MetadataImage,
     command: &LinkCommand,
     env: &mut Environment<'_>,
@@ -223,7 +223,7 @@ fn delete(image: &MetadataImage, name: &str) -> Result<Vec<Record>, ApiError> {
 }
 
 /// Goes with the deletion of a topic. One that was promoted is this cluster's to delete: its old records must not come back.
-pub(super) fn deleted(image: &MetadataImage, topic: &str) -> Option<Record> {
+pub(crate) fn deleted(image: &MetadataImage, topic: &str) -> Option<Record> {
     let linked = image.links().topic(topic)?;
     (linked.state == MirrorState::Own && image.notes_deleted_of_links()).then(|| {
         Record::Link(LinkRecord::Deleted(Deleted {

@@ -7,7 +7,7 @@ use std::ops::Deref;
 use minicbor::decode::{Decoder, Error as DecodeError};
 use minicbor::encode::{Encoder, Error as EncodeError, Write};
 
-use crate::types::NodeId;
+use dohle_base::types::NodeId;
 
 const INLINE: usize = 3;
 

@@ -5,19 +5,19 @@
 //! every committed record. A restarted broker keeps its ISR or ELR membership only if everything it acknowledged is still on its disk
 //! (`promises.rs`). If no replica is eligible, the last known leader may be elected uncleanly.
 
-use crate::controller::decide::Settings;
-use crate::controller::disk_health::{self, DiskHealth};
-use crate::controller::features::ELIGIBLE_LEADER_REPLICAS;
-use crate::controller::image::MetadataImage;
-use crate::controller::node_list::NodeList;
-use crate::controller::reassignment;
-use crate::controller::records::{ConfigResourceType, DirectoryId, PartitionChangeRecord};
-use crate::controller::topic_image::{PartitionState, TopicImage};
-use crate::types::{NodeId, PartitionId, TopicId};
+use crate::decide::Settings;
+use crate::disk_health::{self, DiskHealth};
+use crate::features::ELIGIBLE_LEADER_REPLICAS;
+use crate::image::MetadataImage;
+use crate::node_list::NodeList;
+use crate::reassignment;
+use crate::records::{ConfigResourceType, DirectoryId, PartitionChangeRecord};
+use crate::topic_image::{PartitionState, TopicImage};
+use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 /// What the options say of the partitions of one topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Rules {
+pub(crate) struct Rules {
     /// Never more than the topic has replicas.
     pub min_isr: usize,
     /// Whether eligible leaders are known (`eligible.leader.replicas.version`).
@@ -51,7 +51,7 @@ impl Rules {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Election {
+pub(crate) enum Election {
     /// Only when the leader cannot go on, and among those who have everything.
     Online,
     /// The first replica, when it may lead; else as `Online`.
@@ -62,7 +62,7 @@ pub(super) enum Election {
 
 /// What is wanted of a partition. Everything is as it was until it is set.
 #[derive(Debug, Clone)]
-pub(super) struct PartitionChange<'a> {
+pub(crate) struct PartitionChange<'a> {
     state: &'a PartitionState,
     rules: Rules,
     pub election: Election,

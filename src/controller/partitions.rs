@@ -3,16 +3,16 @@
 
 use std::collections::BTreeSet;
 
-use crate::controller::command::{ApiError, CreatePartitions, CreatePartitionsTopic};
-use crate::controller::decide::Environment;
-use crate::controller::delta::MetadataDelta;
-use crate::controller::image::MetadataImage;
-use crate::controller::node_list::NodeList;
-use crate::controller::placement::{self, PlacementError};
-use crate::controller::records::{PartitionRecord, Record};
-use crate::controller::topics::is_internal;
-use crate::error::ErrorCode;
-use crate::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
+use crate::command::{ApiError, CreatePartitions, CreatePartitionsTopic};
+use crate::decide::Environment;
+use crate::delta::MetadataDelta;
+use crate::image::MetadataImage;
+use crate::node_list::NodeList;
+use crate::placement::{self, PlacementError};
+use crate::records::{PartitionRecord, Record};
+use crate::topics::is_internal;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 
 /// How many partitions one request may make (Kafka's own bound).
 pub const MAX_PARTITIONS_PER_REQUEST: i64 = 10_000;
@@ -59,7 +59,7 @@ pub fn create(
 }
 
 /// The image as it will be: decisions within one command build on each other.
-pub(super) fn replay_on_scratch(image: &mut MetadataImage, records: &[Record]) {
+pub(crate) fn replay_on_scratch(image: &mut MetadataImage, records: &[Record]) {
     let mut delta = MetadataDelta::default();
     for record in records {
         let replayed = image.replay(image.applied(), record, &mut delta);
@@ -79,7 +79,7 @@ fn additional_partitions(image: &MetadataImage, command: &CreatePartitions) -> i
     additional.sum()
 }
 
-pub(super) fn add_to_topic(
+pub(crate) fn add_to_topic(
     image: &MetadataImage,
     request: &CreatePartitionsTopic,
     env: &mut Environment<'_>,
@@ -166,16 +166,16 @@ pub(super) fn add_to_topic(
 }
 
 /// Replicas and those of them that are in sync from the start.
-pub(super) type Placed = (NodeList, NodeList);
+pub(crate) type Placed = (NodeList, NodeList);
 
-pub(super) enum EvenlyError {
+pub(crate) enum EvenlyError {
     Placement(PlacementError),
     NoActiveBroker(ApiError),
 }
 
-pub(super) fn place_evenly(
+pub(crate) fn place_evenly(
     image: &MetadataImage,
-    existing: Option<&crate::controller::topic_image::TopicImage>,
+    existing: Option<&crate::topic_image::TopicImage>,
     count: usize,
     replication_factor: i16,
     seed: TopicId,
@@ -200,7 +200,7 @@ pub(super) fn place_evenly(
 }
 
 /// The in-sync replicas of a new partition: those whose broker is active.
-pub(super) fn with_isr(
+pub(crate) fn with_isr(
     image: &MetadataImage,
     replicas: NodeList,
     none_active: impl FnOnce() -> ApiError,
@@ -213,7 +213,7 @@ pub(super) fn with_isr(
     Ok((replicas, isr))
 }
 
-pub(super) fn no_active_replica(partition: i32) -> ApiError {
+pub(crate) fn no_active_replica(partition: i32) -> ApiError {
     ApiError::new(
         ErrorCode::InvalidReplicaAssignment,
         format!(
@@ -222,7 +222,7 @@ pub(super) fn no_active_replica(partition: i32) -> ApiError {
     )
 }
 
-pub(super) fn check_manual_assignment(
+pub(crate) fn check_manual_assignment(
     image: &MetadataImage,
     replicas: &[NodeId],
     replication_factor: Option<usize>,
@@ -267,7 +267,7 @@ pub(super) fn check_manual_assignment(
 }
 
 /// The records of new partitions, numbered from `first`.
-pub(super) fn records(
+pub fn records(
     topic_id: TopicId,
     first: usize,
     placed: impl IntoIterator<Item = Placed>,

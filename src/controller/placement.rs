@@ -7,10 +7,10 @@
 //! As in Kafka, inactive brokers are used only as followers, and only if there are too few active ones. Brokers whose log directories are
 //! all cordoned are never used.
 
-use crate::controller::image::{BrokerRegistration, MetadataImage};
-use crate::controller::node_list::NodeList;
-use crate::controller::topic_image::TopicImage;
-use crate::types::NodeId;
+use crate::image::{BrokerRegistration, MetadataImage};
+use crate::node_list::NodeList;
+use crate::topic_image::TopicImage;
+use dohle_base::types::NodeId;
 
 /// Why replicas cannot be placed; the text is Kafka's, with what only dohle has behind it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,12 +1,12 @@
 //! Allocates blocks of producer ids to brokers (KIP-730), which hand out the ids themselves. An id is never issued twice.
 //! The unused part of a block is lost when its broker stops.
 
-use crate::controller::brokers;
-use crate::controller::command::{AllocateProducerIds, ApiError, ProducerIdBlock};
-use crate::controller::image::MetadataImage;
-use crate::controller::records::{ProducerIdsRecord, Record};
-use crate::error::ErrorCode;
-use crate::types::ProducerId;
+use crate::brokers;
+use crate::command::{AllocateProducerIds, ApiError, ProducerIdBlock};
+use crate::image::MetadataImage;
+use crate::records::{ProducerIdsRecord, Record};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::ProducerId;
 
 pub const BLOCK_SIZE: i32 = 1000;
 
@@ -16,7 +16,7 @@ const BITS_OF_RANGE: u32 = 40;
 const RANGES: u128 = (1 << 20) - 1;
 
 /// Ids that other clusters may have given are given here no more. Nothing, where that is so already.
-pub(super) fn leave_to_others(image: &MetadataImage, chance: uuid::Uuid) -> Option<Record> {
+pub(crate) fn leave_to_others(image: &MetadataImage, chance: uuid::Uuid) -> Option<Record> {
     let is_common = image.next_producer_id().0 >> BITS_OF_RANGE == 0;
     let range = i64::try_from(chance.as_u128() % RANGES).unwrap_or(0) + 1;
     let next = ProducerId(range << BITS_OF_RANGE);
@@ -30,7 +30,7 @@ const BITS_OF_SKIP: u32 = 36;
 /// Precedes the first block of every leader but the founder. The metadata may have been restored from a backup, which
 /// nothing in it shows, and producers may still use ids that were issued after the backup. The skip is random, because the
 /// leaders after the backup have skipped from the same id.
-pub(crate) fn skip_ahead(image: &MetadataImage, chance: u64) -> Option<Record> {
+pub fn skip_ahead(image: &MetadataImage, chance: u64) -> Option<Record> {
     let blocks = (chance % (1 << BITS_OF_SKIP)) as i64 / i64::from(BLOCK_SIZE);
     let skipped = (MIN_SKIPPED / i64::from(BLOCK_SIZE) + blocks) * i64::from(BLOCK_SIZE);
     let next = image.next_producer_id().0.checked_add(skipped)?;
@@ -38,10 +38,10 @@ pub(crate) fn skip_ahead(image: &MetadataImage, chance: u64) -> Option<Record> {
 }
 
 /// All ids below are taken. Nothing, where they are here, too.
-pub(super) fn go_on_from(image: &MetadataImage, next: ProducerId) -> Option<Record> {
+pub(crate) fn go_on_from(image: &MetadataImage, next: ProducerId) -> Option<Record> {
     (next > image.next_producer_id()).then_some(Record::ProducerIds(ProducerIdsRecord {
-        broker: crate::types::NodeId::NONE,
-        broker_epoch: crate::types::Zxid::ZERO,
+        broker: dohle_base::types::NodeId::NONE,
+        broker_epoch: dohle_base::types::Zxid::ZERO,
         next_producer_id: next,
     }))
 }
@@ -75,9 +75,9 @@ pub fn allocate(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::delta::MetadataDelta;
-    use crate::controller::testing::cluster_of;
-    use crate::types::{NodeId, Zxid};
+    use crate::delta::MetadataDelta;
+    use crate::testing::cluster_of;
+    use dohle_base::types::{NodeId, Zxid};
 
     #[test]
     fn blocks_follow_each_other() {

@@ -4,15 +4,15 @@
 
 use std::collections::BTreeSet;
 
-use crate::controller::command::{AlterReassignments, ApiError, Reassignment};
-use crate::controller::decide::Settings;
-use crate::controller::image::MetadataImage;
-use crate::controller::partition_change::{Election, PartitionChange, Rules};
-use crate::controller::partitions::{check_manual_assignment, replay_on_scratch};
-use crate::controller::records::Record;
-use crate::controller::topic_image::PartitionState;
-use crate::error::ErrorCode;
-use crate::types::NodeId;
+use crate::command::{AlterReassignments, ApiError, Reassignment};
+use crate::decide::Settings;
+use crate::image::MetadataImage;
+use crate::partition_change::{Election, PartitionChange, Rules};
+use crate::partitions::{check_manual_assignment, replay_on_scratch};
+use crate::records::Record;
+use crate::topic_image::PartitionState;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::NodeId;
 
 /// Results are in the order of the command.
 pub fn alter(
@@ -112,7 +112,7 @@ fn revert(change: &mut PartitionChange<'_>) -> bool {
 
 /// Replicas and ISR as they are afterwards, when a reassignment is under way and these are in sync. When fewer are added
 /// than removed, all that stay have to be in sync: the ISR does not shrink by the end of a reassignment more than it must.
-pub(super) fn completed(
+pub(crate) fn completed(
     replicas: &[NodeId],
     adding: &[NodeId],
     removing: &[NodeId],

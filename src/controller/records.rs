@@ -8,12 +8,12 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
-use crate::config::ConfigText;
-use crate::controller::command::Reply;
-use crate::controller::links::LinkRecord;
-use crate::controller::node_list::NodeList;
-use crate::controller::security_image::SecurityRecord;
-use crate::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId, Zxid};
+use crate::command::Reply;
+use crate::links::LinkRecord;
+use crate::node_list::NodeList;
+use crate::security_image::SecurityRecord;
+use dohle_base::config::ConfigText;
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId, Zxid};
 
 /// One change of metadata. A proposal carries a list of them, replayed all or none.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -313,7 +313,7 @@ impl PartitionChangeRecord {
     }
 
     /// The same leader goes on under a new epoch.
-    pub(super) fn begin_epoch(&mut self, leader: NodeId) {
+    pub fn begin_epoch(&mut self, leader: NodeId) {
         self.leader = Some(leader);
         self.reign_goes_on = Some(true);
     }
@@ -443,7 +443,7 @@ impl DirectoryId {
 }
 
 /// A uuid as 16 bytes.
-pub(crate) mod uuid_bytes {
+pub mod uuid_bytes {
     use minicbor::decode::{Decoder, Error as DecodeError};
     use minicbor::encode::{Encoder, Error as EncodeError, Write};
     use uuid::Uuid;

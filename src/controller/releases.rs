@@ -3,10 +3,10 @@
 //! A node skips unknown fields but cannot read unknown kinds of commands or records. Each node therefore registers the newest kinds that
 //! it can read, and a new kind is used only when every node supports it.
 
-use crate::controller::command::Command;
-use crate::controller::image::MetadataImage;
-use crate::controller::links::{LinkCommand, Trouble};
-use crate::types::NodeId;
+use crate::command::Command;
+use crate::image::MetadataImage;
+use crate::links::{LinkCommand, Trouble};
+use dohle_base::types::NodeId;
 
 /// Replicas, elections, reassignments, logins, ACLs and quotas. Before it servers said nothing.
 const REPLICAS: u32 = 2;
@@ -81,7 +81,7 @@ impl MetadataImage {
     }
 
     /// Whether every server reads `LinkRecord::Deleted`.
-    pub(super) fn notes_deleted_of_links(&self) -> bool {
+    pub(crate) fn notes_deleted_of_links(&self) -> bool {
         self.brokers()
             .all(|broker| broker.reads >= DELETED_OF_LINKS)
     }
@@ -90,14 +90,14 @@ impl MetadataImage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::command::RegisterBroker;
-    use crate::controller::testing::{cluster_of, registration, run, topic};
+    use crate::command::RegisterBroker;
+    use crate::testing::{cluster_of, registration, run, topic};
 
     #[test]
     fn new_kinds_wait_for_the_last_server_that_is_older() {
         let mut image = cluster_of(&[(1, None), (2, None)]);
         let create = |factor| {
-            Command::CreateTopics(crate::controller::command::CreateTopics {
+            Command::CreateTopics(crate::command::CreateTopics {
                 topics: vec![topic("t", 1, factor)],
                 validate_only: false,
             })

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use imbl::ordmap::Entry;
 
-use crate::config::ConfigOverrides;
-use crate::controller::delta::{ConfigResource, MetadataDelta};
-use crate::controller::image::{AppliedRequest, BrokerRegistration, MetadataImage, unified};
-use crate::controller::records::*;
-use crate::controller::topic_image::{PartitionState, TopicImage};
-use crate::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
+use crate::delta::{ConfigResource, MetadataDelta};
+use crate::image::{AppliedRequest, BrokerRegistration, MetadataImage, unified};
+use crate::records::*;
+use crate::topic_image::{PartitionState, TopicImage};
+use dohle_base::config::ConfigOverrides;
+use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
 
 /// Why a record does not fit the image.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -3,15 +3,15 @@
 //! Clients remember the highest leader epoch that they have seen and ignore metadata with a lower one. Consumers also need a new epoch
 //! to detect that a log was truncated. Every partition therefore continues with an epoch far above the one in the backup.
 
-use crate::controller::image::MetadataImage;
-use crate::controller::records::{PartitionChangeRecord, Record};
-use crate::types::LeaderEpoch;
+use crate::image::MetadataImage;
+use crate::records::{PartitionChangeRecord, Record};
+use dohle_base::types::LeaderEpoch;
 
 /// More leader changes than a partition sees between two backups.
 const SKIPPED_LEADER_EPOCHS: i32 = 1 << 16;
 
 /// `chance` keeps two restores of the same backup apart. Mirrored partitions keep the epochs of their source.
-pub(crate) fn skip_leader_epochs(image: &MetadataImage, chance: u16) -> Vec<Record> {
+pub fn skip_leader_epochs(image: &MetadataImage, chance: u16) -> Vec<Record> {
     let skipped = SKIPPED_LEADER_EPOCHS + i32::from(chance);
     let mut records = Vec::new();
     for topic in image.topics() {
@@ -29,10 +29,10 @@ pub(crate) fn skip_leader_epochs(image: &MetadataImage, chance: u16) -> Vec<Reco
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::command::{Command, CreateTopics};
-    use crate::controller::delta::MetadataDelta;
-    use crate::controller::testing::{cluster_of, run, topic};
-    use crate::types::{PartitionId, Zxid};
+    use crate::command::{Command, CreateTopics};
+    use crate::delta::MetadataDelta;
+    use crate::testing::{cluster_of, run, topic};
+    use dohle_base::types::{PartitionId, Zxid};
 
     #[test]
     fn leader_epochs_rise_and_leaders_stay() {

@@ -1,12 +1,12 @@
 //! The controller's view of the options tables: which configs each resource type has, and their valid values.
 
-use crate::config::{self, ConfigOverrides, InvalidConfig, OptionSpec};
-use crate::controller::client_metrics;
-use crate::controller::command::ApiError;
-use crate::controller::decide::ConfigSchema;
-use crate::controller::delta::ConfigResource;
-use crate::controller::records::ConfigResourceType;
-use crate::error::ErrorCode;
+use crate::client_metrics;
+use crate::command::ApiError;
+use crate::decide::ConfigSchema;
+use crate::delta::ConfigResource;
+use crate::records::ConfigResourceType;
+use dohle_base::config::{self, ConfigOverrides, InvalidConfig, OptionSpec};
+use dohle_base::error::ErrorCode;
 
 /// The tables of `config`.
 #[derive(Debug, Clone, Copy, Default)]

@@ -5,15 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 
-use crate::controller::client_quotas::{self, AlterClientQuotas};
-use crate::controller::command::ApiError;
-use crate::controller::delegation_tokens::{self, TokenCommand};
-use crate::controller::security_image::{
-    ScramRecord, SecurityImage, SecurityRecord, ServerKeyRecord,
-};
-use crate::error::ErrorCode;
-use crate::security::acl::{Acl, AclFilter};
-use crate::security::scram::{MAX_ITERATIONS, MIN_ITERATIONS, ScramCredential, ScramMechanism};
+use crate::client_quotas::{self, AlterClientQuotas};
+use crate::command::ApiError;
+use crate::delegation_tokens::{self, TokenCommand};
+use crate::security_image::{ScramRecord, SecurityImage, SecurityRecord, ServerKeyRecord};
+use dohle_base::error::ErrorCode;
+use dohle_security::acl::{Acl, AclFilter};
+use dohle_security::scram::{MAX_ITERATIONS, MIN_ITERATIONS, ScramCredential, ScramMechanism};
 
 /// Under the rules of `command`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -73,7 +71,7 @@ pub struct BeginSecurity {
     pub users: Vec<ScramRecord>,
 }
 
-pub(super) fn decide(
+pub fn decide(
     image: &SecurityImage,
     command: &SecurityCommand,
 ) -> (Vec<SecurityRecord>, SecurityReply) {
@@ -206,11 +204,11 @@ fn check_scram(image: &SecurityImage, change: &ScramChange) -> Result<ScramRecor
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::command::{Command, Reply};
-    use crate::controller::image::MetadataImage;
-    use crate::controller::testing::{cluster_of, run};
-    use crate::security::acl::{PatternFilter, PatternType, Permission};
-    use crate::security::{Operation, ResourceType};
+    use crate::command::{Command, Reply};
+    use crate::image::MetadataImage;
+    use crate::testing::{cluster_of, run};
+    use dohle_security::acl::{PatternFilter, PatternType, Permission};
+    use dohle_security::{Operation, ResourceType};
 
     fn change(image: &mut MetadataImage, command: SecurityCommand) -> SecurityReply {
         match run(image, Command::Security(command)) {

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use minicbor::{Decode, Encode};
 
-use crate::controller::client_quotas::QuotaRecord;
-use crate::security::acl::{Acl, AclSet};
-use crate::security::delegation_token::DelegationToken;
-use crate::security::quota::Quotas;
-use crate::security::scram::{ScramCredential, ScramMechanism};
+use crate::client_quotas::QuotaRecord;
+use dohle_security::acl::{Acl, AclSet};
+use dohle_security::delegation_token::DelegationToken;
+use dohle_security::quota::Quotas;
+use dohle_security::scram::{ScramCredential, ScramMechanism};
 
 /// Under the rules of `records`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -112,7 +112,7 @@ impl SecurityImage {
         self.server_key.as_deref()
     }
 
-    pub(super) fn replay(&mut self, record: &SecurityRecord) {
+    pub fn replay(&mut self, record: &SecurityRecord) {
         match record {
             SecurityRecord::Acl(acl) => self.acls.insert(acl.clone()),
             SecurityRecord::RemoveAcl(acl) => self.acls.remove(acl),
@@ -140,7 +140,7 @@ impl SecurityImage {
     }
 
     /// What makes this image anew.
-    pub(super) fn records(&self) -> impl Iterator<Item = SecurityRecord> {
+    pub fn records(&self) -> impl Iterator<Item = SecurityRecord> {
         let key = self.server_key.iter().map(|key| {
             let key = key.to_vec();
             SecurityRecord::ServerKey(ServerKeyRecord { key })

@@ -15,10 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
-use crate::controller::command::{ChangeBroker, Command};
-use crate::controller::image::{BrokerRegistration, MetadataImage};
-use crate::state_machine::Tick;
-use crate::types::NodeId;
+use crate::command::{ChangeBroker, Command};
+use crate::image::{BrokerRegistration, MetadataImage};
+use dohle_base::state_machine::Tick;
+use dohle_base::types::NodeId;
 
 /// In which others may be gone, too.
 const GATHER_MS: i64 = 10;
@@ -171,7 +171,7 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::testing::{cluster_of, fence, registration, run};
+    use crate::testing::{cluster_of, fence, registration, run};
 
     fn changes(sessions: &Sessions, image: &MetadataImage, now: u64) -> Vec<(i32, bool)> {
         let of = |command: Command| match command {

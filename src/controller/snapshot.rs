@@ -4,11 +4,11 @@
 use minicbor::decode::Decoder;
 use minicbor::encode::Encoder;
 
-use crate::controller::delta::MetadataDelta;
-use crate::controller::image::MetadataImage;
-use crate::controller::records::*;
-use crate::controller::replay::ReplayError;
-use crate::types::{ProducerId, Zxid};
+use crate::delta::MetadataDelta;
+use crate::image::MetadataImage;
+use crate::records::*;
+use crate::replay::ReplayError;
+use dohle_base::types::{ProducerId, Zxid};
 
 /// Why bytes are not the records they should be.
 #[derive(Debug, thiserror::Error)]
@@ -139,7 +139,7 @@ impl MetadataImage {
         }
         if self.next_producer_id > ProducerId(0) {
             write(Record::ProducerIds(ProducerIdsRecord {
-                broker: crate::types::NodeId::NONE,
+                broker: dohle_base::types::NodeId::NONE,
                 broker_epoch: Zxid::ZERO,
                 next_producer_id: self.next_producer_id,
             }));

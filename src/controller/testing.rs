@@ -1,19 +1,27 @@
 //! Small clusters for the controller's tests.
 
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "test code"
+)]
+
 use uuid::Uuid;
 
-use crate::config::ConfigOverrides;
-use crate::controller::command::*;
-use crate::controller::decide::*;
-use crate::controller::delta::{ConfigResource, MetadataDelta};
-use crate::controller::features;
-use crate::controller::image::MetadataImage;
-use crate::controller::node_list::NodeList;
-use crate::controller::records::*;
-use crate::error::ErrorCode;
-use crate::security::token_bucket::Buckets;
-use crate::state_machine::Tick;
-use crate::types::{LeaderEpoch, NodeId, PartitionId, TopicId, Zxid};
+use crate::command::*;
+use crate::decide::*;
+use crate::delta::{ConfigResource, MetadataDelta};
+use crate::features;
+use crate::image::MetadataImage;
+use crate::node_list::NodeList;
+use crate::records::*;
+use dohle_base::config::ConfigOverrides;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId, Zxid};
+use dohle_security::token_bucket::Buckets;
 
 /// Checks two keys: `cleanup.policy`, a list, and `retention.ms`, a number.
 pub struct TwoKeys;
@@ -110,7 +118,7 @@ pub fn registration(id: i32, rack: Option<&str>) -> RegisterBroker {
         fenced: false,
         cordoned_directories: None,
         observes: None,
-        reads: Some(crate::controller::releases::NEWEST),
+        reads: Some(crate::releases::NEWEST),
         durable_acks: None,
         ended_cleanly: None,
         process_key: None,

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use crate::controller::node_list::NodeList;
-use crate::controller::records::{DirectoryId, PartitionChangeRecord, PartitionRecord};
-use crate::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
+use crate::node_list::NodeList;
+use crate::records::{DirectoryId, PartitionChangeRecord, PartitionRecord};
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 
 const CHUNK: usize = 64;
 
@@ -105,13 +105,13 @@ impl TopicImage {
         self.partitions().any(|(_, state)| state.is_mirrored())
     }
 
-    pub(super) fn partition_mut(&mut self, partition: PartitionId) -> Option<&mut PartitionState> {
+    pub(crate) fn partition_mut(&mut self, partition: PartitionId) -> Option<&mut PartitionState> {
         let index = usize::try_from(partition.0).ok()?;
         let chunk = self.partitions.chunks.get_mut(index / CHUNK)?;
         Arc::make_mut(chunk).get_mut(index % CHUNK)
     }
 
-    pub(super) fn push(&mut self, state: PartitionState) {
+    pub fn push(&mut self, state: PartitionState) {
         let partitions = &mut self.partitions;
         match partitions.chunks.last_mut() {
             Some(chunk) if chunk.len() < CHUNK => Arc::make_mut(chunk).push(state),
@@ -156,8 +156,8 @@ impl PartitionState {
     }
 
     /// As if every epoch began a reign.
-    #[cfg(test)]
-    pub(crate) fn without_past_epochs(&self) -> Self {
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub fn without_past_epochs(&self) -> Self {
         let mut state = self.clone();
         state.past_epochs = 0;
         state
@@ -224,7 +224,7 @@ impl PartitionState {
         self.rare = (rare != NO_RARE).then(|| Box::new(rare));
     }
 
-    pub(super) fn from_record(record: &PartitionRecord) -> Self {
+    pub(crate) fn from_record(record: &PartitionRecord) -> Self {
         let list = |list: &Option<NodeList>| list.clone().unwrap_or(NodeList::EMPTY);
         let past_epochs = record.reign.map(|reign| record.leader_epoch.0 - reign.0);
         let mut state = Self {
@@ -251,7 +251,7 @@ impl PartitionState {
         state
     }
 
-    pub(super) fn to_record(&self, topic_id: TopicId, partition: PartitionId) -> PartitionRecord {
+    pub(crate) fn to_record(&self, topic_id: TopicId, partition: PartitionId) -> PartitionRecord {
         let list = |list: &NodeList| (!list.is_empty()).then(|| list.clone());
         let directories = self.directories();
         PartitionRecord {
@@ -276,7 +276,7 @@ impl PartitionState {
         }
     }
 
-    pub(crate) fn apply(&mut self, change: &PartitionChangeRecord) {
+    pub fn apply(&mut self, change: &PartitionChangeRecord) {
         // Taken apart so that a field added to the record cannot be forgotten here.
         let PartitionChangeRecord {
             topic_id: _,

@@ -5,24 +5,20 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::ConfigOverrides;
-use crate::controller::command::{
-    ApiError, CreatableTopic, CreateTopics, CreatedTopic, ReplicaAssignment,
-};
-use crate::controller::configs;
-use crate::controller::decide::Environment;
-use crate::controller::delta::ConfigResource;
-use crate::controller::image::MetadataImage;
-use crate::controller::node_list::NodeList;
-use crate::controller::partitions::{
+use crate::command::{ApiError, CreatableTopic, CreateTopics, CreatedTopic, ReplicaAssignment};
+use crate::configs;
+use crate::decide::Environment;
+use crate::delta::ConfigResource;
+use crate::image::MetadataImage;
+use crate::node_list::NodeList;
+use crate::partitions::{
     self, EvenlyError, MAX_PARTITIONS_PER_REQUEST, Placed, check_manual_assignment,
     no_active_replica, place_evenly, replay_on_scratch, with_isr,
 };
-use crate::controller::records::{
-    ConfigRecord, ConfigResourceType, Record, RemoveTopicRecord, TopicRecord,
-};
-use crate::error::ErrorCode;
-use crate::types::TopicId;
+use crate::records::{ConfigRecord, ConfigResourceType, Record, RemoveTopicRecord, TopicRecord};
+use dohle_base::config::ConfigOverrides;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicId;
 
 pub const CONSUMER_OFFSETS: &str = "__consumer_offsets";
 pub const TRANSACTION_STATE: &str = "__transaction_state";
@@ -106,7 +102,7 @@ fn total_partitions(command: &CreateTopics, default: i32) -> i64 {
     partitions.sum()
 }
 
-pub(super) fn create_one(
+pub(crate) fn create_one(
     image: &MetadataImage,
     topic: &CreatableTopic,
     env: &mut Environment<'_>,
@@ -271,7 +267,7 @@ pub fn delete(
             let topic = topic.ok_or(ErrorCode::UnknownTopicId)?;
             env.mutations.charge(image, topic.partition_count())?;
             records.push(Record::RemoveTopic(RemoveTopicRecord { topic_id: *id }));
-            records.extend(super::links::deleted(image, &topic.name));
+            records.extend(crate::links::deleted(image, &topic.name));
             Ok(())
         })
         .collect();

@@ -1,7 +1,7 @@
 //! Diagnoses a broker: its state, its lagging replicas, and where its produce requests spend their time.
 
 use super::Finding;
-use super::inside::{Health, Stages};
+use crate::diagnostics::{Health, Stages};
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct BrokerFacts {

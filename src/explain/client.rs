@@ -1,7 +1,7 @@
 //! Diagnoses a client from what brokers can observe: whether it is connected, and whether a quota throttles it.
 
 use super::Finding;
-use super::inside::ClientActivity;
+use crate::diagnostics::ClientActivity;
 
 /// What there is to say where nothing is found.
 pub fn well(client: &str) -> String {

@@ -1,8 +1,10 @@
 //! Collects the current findings for a whole cluster, most severe first.
 
-use super::broker::{self, BrokerFacts};
-use super::partition::{self, PartitionFacts};
+use super::broker::{self};
+use super::partition::{self};
 use super::{Finding, disk};
+use crate::broker::BrokerFacts;
+use crate::partition::PartitionFacts;
 
 /// Partitions that are told one by one. What is wrong with a broker says enough of the others.
 pub const PARTITIONS: usize = 10;
@@ -42,9 +44,9 @@ pub fn explain(
 
 #[cfg(test)]
 mod tests {
-    use super::super::broker::State;
     use super::*;
-    use crate::types::TopicPartition;
+    use crate::broker::State;
+    use dohle_base::types::TopicPartition;
 
     #[test]
     fn a_broker_that_is_gone_is_told_once() {

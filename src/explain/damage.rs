@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Finding, listed};
 
 /// The tagged field: empty in a request, a list of `DamagedReplica` in the response.
-pub(crate) const TAG: i32 = 9419;
+pub const TAG: i32 = 9419;
 /// Further replicas are only counted.
 const EXPLAINED_REPLICAS: usize = 10;
 const EXPLAINED_FILES: usize = 5;
@@ -78,7 +78,7 @@ pub enum RepairState {
 }
 
 impl RepairState {
-    pub(crate) const LABELS: [&str; 4] = ["repairing", "waiting", "no_copy", "failing"];
+    pub const LABELS: [&str; 4] = ["repairing", "waiting", "no_copy", "failing"];
 
     pub fn label(&self) -> &'static str {
         let [repairing, waiting, no_copy, failing] = Self::LABELS;
@@ -213,7 +213,7 @@ impl JobReport {
     const MAX_FINDINGS: usize = 10_000;
     const MAX_ERRORS: usize = 100;
 
-    pub(crate) fn add_damage(&mut self, topic: &str, partition: i32, file: DamagedFile) {
+    pub fn add_damage(&mut self, topic: &str, partition: i32, file: DamagedFile) {
         let topic = topic.to_owned();
         match self.found.len() < Self::MAX_FINDINGS {
             true => self.found.push(FoundDamage {
@@ -225,7 +225,7 @@ impl JobReport {
         }
     }
 
-    pub(crate) fn add_error(&mut self, error: String) {
+    pub fn add_error(&mut self, error: String) {
         if self.errors.len() < Self::MAX_ERRORS {
             self.errors.push(error);
         }
@@ -241,7 +241,7 @@ pub struct Scope {
 }
 
 impl Scope {
-    pub(crate) fn contains(&self, topic: &str, partition: i32) -> bool {
+    pub fn contains(&self, topic: &str, partition: i32) -> bool {
         self.topic.as_deref().is_none_or(|wanted| wanted == topic)
             && self.partition.is_none_or(|wanted| wanted == partition)
     }

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::inside::Rebalance;
 use super::{Finding, listed, span};
-use crate::types::TopicPartition;
+use crate::diagnostics::Rebalance;
+use dohle_base::types::TopicPartition;
 
 /// A partition that the group reads, looked at twice.
 #[derive(Debug, Clone, PartialEq, Eq)]

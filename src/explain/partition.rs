@@ -1,7 +1,7 @@
 //! Diagnoses a partition that has no leader or is under-replicated.
 
 use super::{Finding, listed};
-use crate::types::TopicPartition;
+use dohle_base::types::TopicPartition;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionFacts {

@@ -4,7 +4,7 @@
 //! its own segment and all later ones.
 
 use super::{Finding, listed, span};
-use crate::types::TopicPartition;
+use dohle_base::types::TopicPartition;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionFacts {

@@ -5,19 +5,19 @@ use serde::{Deserialize, Serialize};
 use super::Finding;
 
 /// The tagged field: empty in a request, a list of `StalledDisk` in the response.
-pub(crate) const TAG: i32 = 9418;
+pub const TAG: i32 = 9418;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StalledDisk {
-    pub(crate) path: String,
+pub struct StalledDisk {
+    pub path: String,
     /// The duration of the last test flush, or of the running one if that is longer.
-    pub(crate) probe_ms: u64,
-    pub(crate) is_recovering: bool,
+    pub probe_ms: u64,
+    pub is_recovering: bool,
     /// The broker's readiness probe fails because of this directory.
-    pub(crate) is_degraded: bool,
+    pub is_degraded: bool,
 }
 
-pub(crate) fn explain(broker: i32, disk: &StalledDisk) -> Finding {
+pub fn explain(broker: i32, disk: &StalledDisk) -> Finding {
     let (path, probe_ms) = (&disk.path, disk.probe_ms);
     let effect = match disk.is_degraded {
         true => {

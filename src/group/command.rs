@@ -8,13 +8,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::consumer::{MemberMetadata, Refusal, TopicPartitions, Visibility};
-use super::share::command::{ShareReply, ShareRequest};
-use super::streams::command::{StreamsReply, StreamsRequest};
-use crate::controller::image::MetadataImage;
-use crate::error::ErrorCode;
-use crate::state_machine::{ReplyToken, TransactionEnd};
-use crate::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use crate::consumer::{MemberMetadata, Refusal, TopicPartitions, Visibility};
+use crate::coordinator::{ReplyToken, TransactionEnd};
+use crate::share::command::{ShareReply, ShareRequest};
+use crate::streams::command::{StreamsReply, StreamsRequest};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use dohle_controller::image::MetadataImage;
 
 #[derive(Debug, Clone)]
 pub enum Command {

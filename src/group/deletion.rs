@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use super::classic::ClassicGroupState as State;
-use super::records::Record;
-use super::shard::GroupCoordinatorShard;
-use super::share::ShareRecord;
-use super::streams::StreamsRecord;
 use super::{GroupCoordinatorState, GroupDecision, Pending, consumer, offsets, share, streams};
-use crate::controller::image::MetadataImage;
-use crate::error::ErrorCode;
-use crate::state_machine::Now;
-use crate::types::TopicId;
+use crate::classic::ClassicGroupState as State;
+use crate::records::Record;
+use crate::shard::GroupCoordinatorShard;
+use crate::share::ShareRecord;
+use crate::streams::StreamsRecord;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Now;
+use dohle_base::types::TopicId;
+use dohle_controller::image::MetadataImage;
 
 /// Whether a share or streams group has lost its id to a later one. A release that does not know these kinds takes their ids for free.
-pub(super) fn is_replaced(hard: &GroupCoordinatorState, id: &str) -> bool {
+pub(crate) fn is_replaced(hard: &GroupCoordinatorState, id: &str) -> bool {
     let is_taken = hard.groups().contains_key(id) || hard.consumer_group(id).is_some();
     match hard.share_group(id) {
         // It commits no offsets of its own.
@@ -24,7 +24,7 @@ pub(super) fn is_replaced(hard: &GroupCoordinatorState, id: &str) -> bool {
 }
 
 /// Tombstones for all of these, with their members. Offsets are those of the later group now.
-pub(super) fn replaced(hard: &GroupCoordinatorState) -> Vec<Record> {
+pub(crate) fn replaced(hard: &GroupCoordinatorState) -> Vec<Record> {
     let mut records = Vec::new();
     let groups = hard.share_groups().iter();
     for (id, group) in groups.filter(|(id, _)| is_replaced(hard, id)) {
@@ -60,7 +60,7 @@ pub(super) fn replaced(hard: &GroupCoordinatorState) -> Vec<Record> {
 }
 
 impl GroupCoordinatorShard {
-    pub(super) fn delete_groups(
+    pub fn delete_groups(
         &mut self,
         hard: &GroupCoordinatorState,
         ids: Vec<Arc<str>>,
@@ -124,7 +124,7 @@ impl GroupCoordinatorShard {
         results
     }
 
-    pub(super) fn delete_topics(
+    pub fn delete_topics(
         &mut self,
         hard: &GroupCoordinatorState,
         topics: &[(Arc<str>, TopicId)],
@@ -142,7 +142,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Of topics that are deleted from now on it is told; what was deleted before the shard was here has to be found.
-    pub(super) fn see(
+    pub fn see(
         &mut self,
         hard: &GroupCoordinatorState,
         image: Arc<MetadataImage>,

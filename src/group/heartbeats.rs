@@ -1,26 +1,26 @@
 //! Heartbeat handling shared by consumer, share and streams groups: Kafka's error messages, and when a member should heartbeat next.
 
-use super::consumer::Refusal;
-use super::consumer::records::TargetMetadata;
-use crate::error::ErrorCode;
-use crate::state_machine::Tick;
-use crate::types::TimestampMs;
+use crate::consumer::Refusal;
+use crate::consumer::records::TargetMetadata;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::TimestampMs;
 
 /// While a group settles its members are told to come back after so long at least.
 const MIN_INTERVAL_MS: i64 = 100;
 
-pub(super) fn no_member(member_id: &str, group_id: &str) -> Refusal {
+pub(crate) fn no_member(member_id: &str, group_id: &str) -> Refusal {
     let why = format!("Member {member_id} is not a member of group {group_id}.");
     Refusal::new(ErrorCode::UnknownMemberId, why)
 }
 
 /// `kind` is that of the group.
-pub(super) fn full(kind: &str, max_size: usize) -> Refusal {
+pub(crate) fn full(kind: &str, max_size: usize) -> Refusal {
     let why = format!("The {kind} group has reached its maximum capacity of {max_size} members.");
     Refusal::new(ErrorCode::GroupMaxSizeReached, why)
 }
 
-pub(super) fn fenced_epoch(kind: &str, received: i32, known: i32) -> Refusal {
+pub(crate) fn fenced_epoch(kind: &str, received: i32, known: i32) -> Refusal {
     let relation = match received > known {
         true => "greater",
         false => "smaller",
@@ -31,19 +31,19 @@ pub(super) fn fenced_epoch(kind: &str, received: i32, known: i32) -> Refusal {
     Refusal::new(ErrorCode::FencedMemberEpoch, why)
 }
 
-pub(super) fn no_instance(instance_id: &str) -> Refusal {
+pub(crate) fn no_instance(instance_id: &str) -> Refusal {
     let why = format!("Instance id {instance_id} is unknown.");
     Refusal::new(ErrorCode::UnknownMemberId, why)
 }
 
-pub(super) fn fenced_instance(member_id: &str, instance_id: &str, owner: &str) -> Refusal {
+pub(crate) fn fenced_instance(member_id: &str, instance_id: &str, owner: &str) -> Refusal {
     let why = format!(
         "Static member {member_id} with instance id {instance_id} was fenced by member {owner}."
     );
     Refusal::new(ErrorCode::FencedInstanceId, why)
 }
 
-pub(super) fn unreleased_instance(member_id: &str, instance_id: &str, owner: &str) -> Refusal {
+pub(crate) fn unreleased_instance(member_id: &str, instance_id: &str, owner: &str) -> Refusal {
     let why = format!(
         "Static member {member_id} with instance id {instance_id} cannot join the group because the instance id is owned by {owner} member."
     );
@@ -51,7 +51,7 @@ pub(super) fn unreleased_instance(member_id: &str, instance_id: &str, owner: &st
 }
 
 /// In so many milliseconds the assignment after `last` may be computed.
-pub(super) fn assigns_in_ms(last: TargetMetadata, interval_ms: i32, now: TimestampMs) -> i64 {
+pub(crate) fn assigns_in_ms(last: TargetMetadata, interval_ms: i32, now: TimestampMs) -> i64 {
     match last.timestamp.0 {
         0 => 0,
         // A clock that was set back, or is behind that of the coordinator before, keeps nobody waiting.
@@ -61,12 +61,12 @@ pub(super) fn assigns_in_ms(last: TargetMetadata, interval_ms: i32, now: Timesta
 }
 
 /// For how long a group has not changed.
-pub(super) fn at_rest_ms(changed_at: Tick, now: Tick) -> i64 {
+pub(crate) fn at_rest_ms(changed_at: Tick, now: Tick) -> i64 {
     i64::try_from(now.0.saturating_sub(changed_at.0)).unwrap_or(i64::MAX)
 }
 
 /// When a member is to come back: as soon as its group would like, but that many members do not crowd the coordinator.
-pub(super) fn interval_ms(wanted_ms: i64, members: usize, configured_ms: i32) -> i32 {
+pub(crate) fn interval_ms(wanted_ms: i64, members: usize, configured_ms: i32) -> i32 {
     let crowd_ms = i64::try_from(members).unwrap_or(i64::MAX) / 2;
     let interval_ms = wanted_ms.max(MIN_INTERVAL_MS).max(crowd_ms);
     i32::try_from(interval_ms).map_or(configured_ms, |ms| ms.min(configured_ms))

@@ -6,21 +6,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::classic::{ClassicGroup, ClassicGroupState as State, schedule_session};
-use super::command::{
+use super::{GroupConfig, Turn, streams};
+use crate::classic::{ClassicGroup, ClassicGroupState as State, schedule_session};
+use crate::command::{
     FetchedOffset, OffsetCommit, OffsetCommitPartition, OffsetCommitTopicReply, OffsetDelete,
     OffsetDeleteReply, OffsetDeleteTopicReply, OffsetFetch, OffsetFetchReply, OffsetFetchTopic,
     OffsetFetchTopicReply, expire_timestamp,
 };
-use super::consumer::{Cluster, validate_fetch};
-use super::records::{OffsetCommitValue, Record};
-use super::state::{GroupCoordinatorState, OffsetAndMetadata};
-use super::{GroupConfig, Turn, streams};
-use crate::error::ErrorCode;
-use crate::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
+use crate::consumer::{Cluster, validate_fetch};
+use crate::records::{OffsetCommitValue, Record};
+use crate::state::{GroupCoordinatorState, OffsetAndMetadata};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 
 /// Whether the request may commit to the group; if so, its member has been heard of.
-pub(super) fn validate_commit(
+pub(crate) fn validate_commit(
     group: &ClassicGroup,
     turn: &mut Turn<'_>,
     request: &OffsetCommit,
@@ -50,7 +50,7 @@ pub(super) fn validate_commit(
 
 /// The same for a commit in a transaction. Old producers name no member, and whether the group is just rebalancing
 /// is not asked: the generation says whose partitions they are (KIP-447).
-pub(super) fn validate_txn_commit(
+pub(crate) fn validate_txn_commit(
     group: &ClassicGroup,
     request: &OffsetCommit,
 ) -> Result<(), ErrorCode> {
@@ -67,7 +67,7 @@ pub(super) fn validate_txn_commit(
 }
 
 /// The records of a commit that is allowed, and its answer: too much metadata fails that partition only.
-pub(super) fn commit(turn: &mut Turn<'_>, request: &OffsetCommit) -> Vec<OffsetCommitTopicReply> {
+pub(crate) fn commit(turn: &mut Turn<'_>, request: &OffsetCommit) -> Vec<OffsetCommitTopicReply> {
     let expire = expire_timestamp(request.retention_time_ms, turn.now.wall);
     let mut replies = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
@@ -116,7 +116,7 @@ fn metadata_is_too_large(metadata: &str, max: usize) -> bool {
 }
 
 /// A topic that is gone has no offsets, whoever has its name now.
-pub(super) fn fetch(
+pub fn fetch(
     hard: &GroupCoordinatorState,
     cluster: &Cluster,
     request: &OffsetFetch,
@@ -226,7 +226,7 @@ fn may_be_same_topic(stored: TopicId, asked: TopicId) -> bool {
     stored.is_zero() || asked.is_zero() || stored == asked
 }
 
-pub(super) fn delete(
+pub(crate) fn delete(
     hard: &GroupCoordinatorState,
     group: Option<&ClassicGroup>,
     turn: &mut Turn<'_>,
@@ -282,7 +282,7 @@ fn has_offset(hard: &GroupCoordinatorState, group: &str, topic: &str, partition:
 }
 
 /// Tombstones for every offset of the group, those in open transactions too.
-pub(super) fn delete_all(hard: &GroupCoordinatorState, group: &Arc<str>, turn: &mut Turn<'_>) {
+pub(crate) fn delete_all(hard: &GroupCoordinatorState, group: &Arc<str>, turn: &mut Turn<'_>) {
     for (topic, partitions) in hard.offsets().of_group(group).into_iter().flatten() {
         for partition in partitions.keys() {
             let tombstone = Record::tombstone_of_offset(group, topic, *partition);
@@ -305,7 +305,7 @@ pub(super) fn delete_all(hard: &GroupCoordinatorState, group: &Arc<str>, turn: &
 }
 
 /// Tombstones for the group's offsets whose time is over; whether none is left.
-pub(super) fn expire(
+pub(crate) fn expire(
     hard: &GroupCoordinatorState,
     group: &ClassicGroup,
     turn: &mut Turn<'_>,
@@ -321,7 +321,7 @@ pub(super) fn expire(
 }
 
 /// The same of a consumer group or a streams group, whose offsets count from their commits.
-pub(super) fn expire_since_commits(
+pub(crate) fn expire_since_commits(
     hard: &GroupCoordinatorState,
     group_id: &Arc<str>,
     is_subscribed: impl Fn(&str) -> bool,
@@ -404,7 +404,7 @@ fn is_expired(
 
 /// Tombstones for what was committed in topics that have just been deleted. An offset of a topic that has taken a
 /// deleted one's name meanwhile stays.
-pub(super) fn delete_topics(
+pub(crate) fn delete_topics(
     hard: &GroupCoordinatorState,
     topics: &[(Arc<str>, TopicId)],
     turn: &mut Turn<'_>,
@@ -417,7 +417,7 @@ pub(super) fn delete_topics(
 }
 
 /// The same for topics that were deleted while nobody coordinated the groups here.
-pub(super) fn delete_lost_topics(
+pub(crate) fn delete_lost_topics(
     hard: &GroupCoordinatorState,
     cluster: &Cluster,
     turn: &mut Turn<'_>,

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::consumer::ConsumerRecord;
-use super::record_bytes::{Malformed, Reader, Writer};
-use super::share::ShareRecord;
-use super::streams::StreamsRecord;
-use crate::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
+use crate::consumer::ConsumerRecord;
+use crate::share::ShareRecord;
+use crate::streams::StreamsRecord;
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
+use dohle_protocol::record_bytes::{Malformed, Reader, Writer};
 
 const LEGACY_OFFSET_COMMIT_KEY: i16 = 0;
 const OFFSET_COMMIT_KEY: i16 = 1;
@@ -348,5 +348,4 @@ fn known(timestamp: i64) -> Option<TimestampMs> {
 }
 
 #[cfg(test)]
-#[path = "records_tests.rs"]
 mod tests;

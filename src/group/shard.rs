@@ -5,33 +5,34 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::classic::{self, ClassicGroup, ClassicGroupState as State};
-use super::command::{
+use super::classic::{self};
+use super::consumer::{self};
+use super::{GroupConfig, GroupCoordinatorState, GroupDecision, Pending, TimerKey, Turn, offsets};
+use super::{share, streams};
+use crate::classic::{ClassicGroup, ClassicGroupState as State};
+use crate::command::{
     Command, DescribeGroups, DescribedGroup, Heartbeat, JoinGroup, JoinGroupReply, LeaveGroup,
     LeaveGroupReply, LeftMember, ListGroups, ListedGroup, OffsetCommit, Reply, Request, SyncGroup,
     SyncGroupReply, append_error_for_clients,
 };
-use super::consumer::{self, Cluster, Seen};
-use super::records::Record;
-use super::{GroupConfig, GroupCoordinatorState, GroupDecision, Pending, TimerKey, Turn, offsets};
-use super::{share, streams};
-use crate::error::ErrorCode;
-use crate::state_machine::{
-    Coordinator, InTransaction, Now, Outcome, Release, ReplyToken, Tick, Timers,
-};
-use crate::types::{Offset, ProducerId};
+use crate::consumer::{Cluster, Seen};
+use crate::coordinator::{Coordinator, InTransaction, Outcome, Release, ReplyToken};
+use crate::records::Record;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::{Now, Tick, Timers};
+use dohle_base::types::{Offset, ProducerId};
 
 /// The soft state: classic groups as they live, and what consumer groups have seen of the cluster.
 #[derive(Debug, Clone)]
 pub struct GroupCoordinatorShard {
-    pub(super) config: Arc<GroupConfig>,
+    pub config: Arc<GroupConfig>,
     groups: BTreeMap<Arc<str>, ClassicGroup>,
-    pub(super) timers: Timers<TimerKey>,
-    pub(super) cluster: Cluster,
-    pub(super) seen: BTreeMap<Arc<str>, Seen>,
-    pub(super) causes: BTreeMap<Arc<str>, consumer::cause::Cause>,
-    pub(super) share_seen: BTreeMap<Arc<str>, share::Seen>,
-    pub(super) streams_seen: BTreeMap<Arc<str>, streams::Seen>,
+    pub timers: Timers<TimerKey>,
+    pub cluster: Cluster,
+    pub seen: BTreeMap<Arc<str>, Seen>,
+    pub(crate) causes: BTreeMap<Arc<str>, consumer::cause::Cause>,
+    pub(crate) share_seen: BTreeMap<Arc<str>, share::Seen>,
+    pub(crate) streams_seen: BTreeMap<Arc<str>, streams::Seen>,
 }
 
 /// The coordinator of one partition, as a state machine.
@@ -131,21 +132,21 @@ impl GroupCoordinatorShard {
         self.groups.values()
     }
 
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-hooks"))]
     pub fn remembered(&self) -> usize {
         self.seen.len()
     }
 
-    pub(super) fn insert(&mut self, group: ClassicGroup) {
+    pub fn insert(&mut self, group: ClassicGroup) {
         self.groups.insert(group.group_id.clone(), group);
     }
 
-    pub(super) fn remove(&mut self, group_id: &str) -> Option<ClassicGroup> {
+    pub fn remove(&mut self, group_id: &str) -> Option<ClassicGroup> {
         self.groups.remove(group_id)
     }
 
     /// The live group of that id, if there is one, and what else its decision needs.
-    pub(super) fn parts<'a>(
+    pub fn parts<'a>(
         &'a mut self,
         group_id: &str,
         out: &'a mut GroupDecision,
@@ -458,7 +459,7 @@ impl GroupCoordinatorShard {
         }
         let with_offsets = hard.offsets().groups();
         let others = with_offsets.chain(hard.open_transactions().groups());
-        let is_classic = |id: &&Arc<str>| match super::deletion::is_replaced(hard, id) {
+        let is_classic = |id: &&Arc<str>| match crate::deletion::is_replaced(hard, id) {
             true => hard.consumer_group(id).is_none(),
             false => !hard.is_not_classic(id),
         };
@@ -484,7 +485,7 @@ impl GroupCoordinatorShard {
                 classic::prepare_rebalance(group, turn);
             }
         });
-        out.records.extend(super::deletion::replaced(hard));
+        out.records.extend(crate::deletion::replaced(hard));
         out
     }
 
@@ -595,7 +596,7 @@ impl GroupCoordinatorShard {
         out
     }
 
-    pub(crate) fn next_expiry(&self) -> Option<Tick> {
+    pub fn next_expiry(&self) -> Option<Tick> {
         self.timers.deadline(&TimerKey::Expiration)
     }
 

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::consumer::{ConsumerGroup, ConsumerRecord};
-use super::records::{GroupMetadataValue, OffsetCommitValue, Record};
-use super::share::{ShareGroup, ShareRecord};
-use super::streams::{StreamsGroup, StreamsRecord};
-use crate::types::{Offset, ProducerId, TopicId};
+use crate::consumer::{ConsumerGroup, ConsumerRecord};
+use crate::records::{GroupMetadataValue, OffsetCommitValue, Record};
+use crate::share::{ShareGroup, ShareRecord};
+use crate::streams::{StreamsGroup, StreamsRecord};
+use dohle_base::types::{Offset, ProducerId, TopicId};
 
 /// A committed offset, and where its record is: of two the later in the log counts.
 #[derive(Debug, Clone, PartialEq, Eq)]

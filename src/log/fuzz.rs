@@ -12,26 +12,27 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::log_config::LogConfig;
-use super::log_validator::validate;
-use super::offset_index::{self, OffsetEntry, OffsetIndex};
-use super::partition_log::PartitionLog;
-use super::recovery::{OpenLog, open};
-use super::time_index::{self, TimeEntry, TimeIndex};
-use super::transaction_index::{AbortedTxn, TransactionIndex};
-use super::{checkpoint, journal, journal_replay, producer_snapshot};
-use crate::config::TopicConfig;
-use crate::disk::memory::MemStorage;
-use crate::disk::storage::{File, OpenMode, Storage, read_exact_at};
-use crate::protocol::compression::{Compression, compress};
-use crate::protocol::fuzz::{Input, batch_at, seal};
-use crate::protocol::record_batch::{
+use crate::directory::{checkpoint, journal, journal_replay};
+use crate::partition::log_config::LogConfig;
+use crate::partition::log_validator::validate;
+use crate::partition::partition_log::PartitionLog;
+use crate::producers::producer_snapshot;
+use crate::segment::offset_index::{self, OffsetEntry, OffsetIndex};
+use crate::segment::time_index::{self, TimeEntry, TimeIndex};
+use crate::segment::transaction_index::{AbortedTxn, TransactionIndex};
+use crate::startup::recovery::{OpenLog, open};
+use dohle_base::config::TopicConfig;
+use dohle_base::disk::memory::MemStorage;
+use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at};
+use dohle_base::types::AppendOrigin;
+use dohle_base::types::{
+    LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId, TopicPartition,
+};
+use dohle_protocol::compression::{Compression, compress};
+use dohle_protocol::fuzz::{Input, batch_at, seal};
+use dohle_protocol::record_batch::{
     BatchBuilder, BatchHeader, Batches, HEADER_BYTES, Records, TimestampType, ensure_crc,
     set_max_timestamp,
-};
-use crate::types::AppendOrigin;
-use crate::types::{
-    LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId, TopicPartition,
 };
 
 const DIR: &str = "/data/t-0";
@@ -405,7 +406,7 @@ pub fn checkpoints(data: &[u8]) {
         let path = dir.join("again");
         checkpoint::write_epochs(&*storage, &path, &epochs).unwrap();
         assert_eq!(checkpoint::read_epochs(&*storage, &path).unwrap(), epochs);
-        let cache = super::LeaderEpochCache::new(epochs);
+        let cache = crate::LeaderEpochCache::new(epochs);
         assert!(cache.entries().is_sorted());
     }
     if let Ok(Some(metadata)) = checkpoint::read_partition_metadata(&*storage, dir) {
@@ -452,8 +453,8 @@ fn read_all(log: &PartitionLog) -> Vec<u8> {
     let mut all = Vec::new();
     while at < end {
         let slice = match log.read(at, 1000, end, true) {
-            Err(super::ReadError::Io(error))
-                if super::integrity::DamagedRange::of(&error).is_some() =>
+            Err(crate::ReadError::Io(error))
+                if crate::integrity::DamagedRange::of(&error).is_some() =>
             {
                 None
             }

@@ -1,20 +1,28 @@
 //! Shared test fixtures: a config, an in-memory log, and batches.
 
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "test code"
+)]
+
 use std::path::Path;
 use std::sync::Arc;
 
-use super::partition_log::TimestampOffset;
 use super::{AppendInfo, AppendOrigin, CompactionConfig, LogConfig, OpenLog, PartitionLog, open};
-use crate::config::CleanupPolicy;
-use crate::disk::storage::{Storage, read_exact_at};
-use crate::protocol::compression::Compression;
-use crate::protocol::record_batch::{BatchBuilder, BatchHeader, Batches, Records};
-use crate::types::{LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
+use crate::partition::partition_log::TimestampOffset;
+use dohle_base::config::CleanupPolicy;
+use dohle_base::disk::storage::{Storage, read_exact_at};
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::{BatchBuilder, BatchHeader, Batches, Records};
 
-pub(crate) const DIR: &str = "/data/t-0";
+pub const DIR: &str = "/data/t-0";
 
 /// Nothing is due on its own: tests turn on what they are about.
-pub(crate) fn config() -> LogConfig {
+pub fn config() -> LogConfig {
     LogConfig {
         segment_bytes: 1 << 30,
         segment_ms: i64::MAX,
@@ -45,7 +53,7 @@ pub(crate) fn config() -> LogConfig {
     }
 }
 
-pub(crate) fn open_log(config: LogConfig, clean: bool, recovery_point: i64) -> OpenLog {
+pub fn open_log(config: LogConfig, clean: bool, recovery_point: i64) -> OpenLog {
     OpenLog {
         topic_partition: TopicPartition::new("t", 0),
         topic_id: TopicId::ZERO,
@@ -58,7 +66,7 @@ pub(crate) fn open_log(config: LogConfig, clean: bool, recovery_point: i64) -> O
 }
 
 /// The log of `t-0`, opened or made.
-pub(crate) fn log(storage: &Arc<dyn Storage>, config: LogConfig) -> PartitionLog {
+pub fn log(storage: &Arc<dyn Storage>, config: LogConfig) -> PartitionLog {
     let dir = Path::new(DIR);
     if !storage.exists(dir) {
         storage.create_dir_all(dir).unwrap();
@@ -67,7 +75,7 @@ pub(crate) fn log(storage: &Arc<dyn Storage>, config: LogConfig) -> PartitionLog
 }
 
 /// One batch of records with a timestamp and a value of so many bytes.
-pub(crate) fn batch(timestamp: i64, records: usize, value_bytes: usize) -> Vec<u8> {
+pub fn batch(timestamp: i64, records: usize, value_bytes: usize) -> Vec<u8> {
     let mut builder = BatchBuilder::new(Offset::ZERO, Compression::None);
     let value = vec![b'v'; value_bytes];
     for _ in 0..records {
@@ -77,24 +85,24 @@ pub(crate) fn batch(timestamp: i64, records: usize, value_bytes: usize) -> Vec<u
 }
 
 /// At a time that is the largest timestamp of the batch.
-pub(crate) fn append(log: &mut PartitionLog, batch: &[u8]) -> AppendInfo {
+pub fn append(log: &mut PartitionLog, batch: &[u8]) -> AppendInfo {
     let now = BatchHeader::parse(batch).unwrap().max_timestamp;
     log.append_as_leader(batch, LeaderEpoch(0), AppendOrigin::Client, now)
         .unwrap()
 }
 
 /// Everything that is unflushed now.
-pub(crate) fn flush(log: &mut PartitionLog) {
+pub fn flush(log: &mut PartitionLog) {
     log.flush_now().unwrap();
 }
 
 /// The first record since a time.
-pub(crate) fn first_since(log: &mut PartitionLog, timestamp: i64) -> Option<TimestampOffset> {
+pub fn first_since(log: &mut PartitionLog, timestamp: i64) -> Option<TimestampOffset> {
     log.offset_for_timestamp(TimestampMs(timestamp)).unwrap()
 }
 
 /// The bytes that a read gives.
-pub(crate) fn read_bytes(
+pub fn read_bytes(
     log: &PartitionLog,
     start: i64,
     max_bytes: usize,
@@ -111,7 +119,7 @@ pub(crate) fn read_bytes(
 }
 
 /// Offset, epoch and number of records of every batch from an offset on, segment by segment.
-pub(crate) fn all_batches(log: &PartitionLog, from: i64) -> Vec<(i64, i32, i32)> {
+pub fn all_batches(log: &PartitionLog, from: i64) -> Vec<(i64, i32, i32)> {
     let mut found = Vec::new();
     let mut at = from;
     let end = log.log_end_offset().0;
@@ -120,7 +128,7 @@ pub(crate) fn all_batches(log: &PartitionLog, from: i64) -> Vec<(i64, i32, i32)>
         let mut next = at;
         for batch in Batches::new(&bytes) {
             let (header, bytes) = batch.unwrap();
-            assert!(crate::protocol::record_batch::verify_crc(bytes));
+            assert!(dohle_protocol::record_batch::verify_crc(bytes));
             assert_eq!(
                 Records::new(bytes, 1 << 20).unwrap().iter().count() as i32,
                 header.records_count
@@ -146,21 +154,21 @@ pub(crate) struct TestHost<'a> {
     pub(crate) doomed: std::cell::RefCell<Vec<super::DoomedFiles>>,
 }
 
-impl super::cleaner::CleaningHost for TestHost<'_> {
-    fn pace(&self, _bytes: usize) -> Result<(), super::cleaner::CleanError> {
+impl crate::cleaner::CleaningHost for TestHost<'_> {
+    fn pace(&self, _bytes: usize) -> Result<(), crate::cleaner::CleanError> {
         let mut log = self.log.borrow_mut();
         (self.meanwhile)(&mut log);
         if log.may_go_on_cleaning() {
             Ok(())
         } else {
-            Err(super::cleaner::CleanError::Aborted)
+            Err(crate::cleaner::CleanError::Aborted)
         }
     }
 
     fn swap(
         &self,
-        cleaned: super::cleaner::CleanedSegment,
-    ) -> Result<(), super::cleaner::CleanError> {
+        cleaned: crate::cleaner::CleanedSegment,
+    ) -> Result<(), crate::cleaner::CleanError> {
         let mut log = self.log.borrow_mut();
         (self.meanwhile)(&mut log);
         let doomed = log.swap_cleaned(cleaned, self.now)?;
@@ -171,20 +179,20 @@ impl super::cleaner::CleaningHost for TestHost<'_> {
 }
 
 /// Cleans a log up to an offset, if there is something to clean.
-pub(crate) fn clean(
+pub fn clean(
     log: &mut PartitionLog,
-    cleaner: &mut super::cleaner::Cleaner,
+    cleaner: &mut crate::cleaner::Cleaner,
     (bound, now): (i64, i64),
-) -> Option<Result<super::cleaner::CleanerStats, super::cleaner::CleanError>> {
+) -> Option<Result<crate::cleaner::CleanerStats, crate::cleaner::CleanError>> {
     clean_while(log, cleaner, (bound, now), Box::new(|_| ()))
 }
 
 pub(crate) fn clean_while<'a>(
     log: &'a mut PartitionLog,
-    cleaner: &mut super::cleaner::Cleaner,
+    cleaner: &mut crate::cleaner::Cleaner,
     (bound, now): (i64, i64),
     meanwhile: Box<dyn Fn(&mut PartitionLog) + 'a>,
-) -> Option<Result<super::cleaner::CleanerStats, super::cleaner::CleanError>> {
+) -> Option<Result<crate::cleaner::CleanerStats, crate::cleaner::CleanError>> {
     let bounds = Offset(bound);
     let now = TimestampMs(now);
     let plan = log.begin_cleaning(bounds, now).unwrap()?;

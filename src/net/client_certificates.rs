@@ -7,11 +7,11 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::tls;
-use crate::security::certificate;
-use crate::security::certification_path::{Trusted, Unbelieved};
+use dohle_security::certificate;
+use dohle_security::certification_path::{Trusted, Unbelieved};
 
 #[derive(Debug)]
-pub(super) struct ClientCertificates {
+pub(crate) struct ClientCertificates {
     trusted: Trusted,
     /// By which clients choose what they show.
     names: Vec<DistinguishedName>,
@@ -19,7 +19,7 @@ pub(super) struct ClientCertificates {
 }
 
 impl ClientCertificates {
-    pub(super) fn new(
+    pub(crate) fn new(
         trusted: &[CertificateDer<'static>],
         is_mandatory: bool,
         takes_weak: bool,
@@ -38,7 +38,7 @@ impl ClientCertificates {
     }
 
     /// Why a client that shows these is not let in; its own certificate is the first.
-    pub(super) fn check(
+    pub(crate) fn check(
         &self,
         own: &CertificateDer<'_>,
         above: &[CertificateDer<'_>],
@@ -97,5 +97,4 @@ impl ClientCertVerifier for ClientCertificates {
 }
 
 #[cfg(test)]
-#[path = "client_certificates_tests.rs"]
 mod tests;

@@ -11,23 +11,25 @@ use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::kept_out::KeptOut;
-use super::login::{Heard, Login};
-use super::outbox::Outbox;
-use super::pipeline::Pipeline;
-use super::throttle::throttle;
-use super::transport::Transport;
-use crate::api::{self, BrokerHosts, RefusedBatches, RequestContext, RequestError, Unsettled};
-use crate::metrics::Stages;
-use crate::protocol::frame;
-use crate::protocol::header::{HeaderError, RequestHeader};
-use crate::replication::pace::Pace;
-use crate::runtime::client_activity::Activity;
-use crate::runtime::client_quotas::Used;
-use crate::runtime::share_partitions::ShareConnection;
-use crate::runtime::{Node, monotonic_clock};
-use crate::security::Principal;
-use crate::security::quota::QuotaKey;
+use crate::failed_login::KeptOut;
+use crate::login::{Heard, Login};
+use crate::outbox::Outbox;
+use crate::pipeline::Pipeline;
+use crate::throttle::throttle;
+use crate::transport::Transport;
+use dohle_api::{
+    self as api, BrokerHosts, RefusedBatches, RequestContext, RequestError, Unsettled,
+};
+use dohle_base::metrics::Stages;
+use dohle_protocol::frame;
+use dohle_protocol::header::{HeaderError, RequestHeader};
+use dohle_replication::pace::Pace;
+use dohle_runtime::clients::client_activity::Activity;
+use dohle_runtime::clients::client_quotas::Used;
+use dohle_runtime::coordinators::share_partitions::ShareConnection;
+use dohle_runtime::{Node, monotonic_clock};
+use dohle_security::Principal;
+use dohle_security::quota::QuotaKey;
 
 /// The room a quiet connection keeps for what comes next.
 const IDLE_BUFFER_BYTES: usize = 4 * 1024;
@@ -43,7 +45,7 @@ const GROWTH_BYTES: usize = 1024 * 1024;
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Closed {
+pub enum Closed {
     #[error("closed by the client")]
     ByClient,
     #[error("the broker is shutting down")]
@@ -411,7 +413,7 @@ impl Connection {
     fn take_finished(&mut self) -> Result<(), Closed> {
         while let Some(outcome) = self.pipeline.pop() {
             let done = outcome?;
-            tracing::debug!(
+            dohle_base::debug!(
                 client = %self.transport.peer,
                 api = done.api.name,
                 version = done.version,
@@ -516,5 +518,4 @@ impl Connection {
 }
 
 #[cfg(test)]
-#[path = "connection_tests.rs"]
 mod tests;

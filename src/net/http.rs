@@ -26,24 +26,23 @@ use axum::{Json, Router};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::http_access::{Access, Refused};
-use super::http_limit::Limited;
+use super::failed_login;
 use super::http_links;
 use super::http_logs;
-use super::https::HttpsListener;
-use super::kept_out;
-use super::listener_security::ListenerSecurity;
-use crate::console::{self, ConsoleState};
-use crate::controller::command::ApiError;
-use crate::logging::LogLevels;
-use crate::metrics::Metrics;
-use crate::runtime::Node;
-use crate::runtime::readiness::Readiness;
-use crate::runtime::repairs::status::repairable_replicas;
-use crate::runtime::zab_peer::{MetadataHandle, spread, view};
-use crate::security::Operation;
-use crate::security::http_login::Shown;
-use crate::types::NodeId;
+use crate::http_access::{Access, Refused};
+use crate::http_limit::Limited;
+use crate::https::HttpsListener;
+use crate::listener_security::ListenerSecurity;
+use dohle_base::logging::LogLevels;
+use dohle_base::metrics::Metrics;
+use dohle_base::types::NodeId;
+use dohle_controller::command::ApiError;
+use dohle_runtime::Node;
+use dohle_runtime::ensemble::zab_peer::{MetadataHandle, balance_status, view};
+use dohle_runtime::monitoring::readiness::Readiness;
+use dohle_runtime::storage::repairs::status::repairable_replicas;
+use dohle_security::Operation;
+use dohle_security::http_login::Shown;
 
 /// Longer than an election takes, and shorter than `dohle drain` waits for an answer.
 const CHANGED_WITHIN: Duration = Duration::from_secs(4);
@@ -64,16 +63,12 @@ pub struct HttpState {
 }
 
 /// Serves until `shutdown` turns true, under TLS where that is given.
-pub(crate) async fn serve(
+pub async fn serve(
     (socket, tls): (TcpListener, Option<Arc<ListenerSecurity>>),
     state: HttpState,
+    routes: Router<HttpState>,
     mut shutdown: watch::Receiver<bool>,
 ) -> std::io::Result<()> {
-    let console = ConsoleState::new(
-        Arc::clone(&state.access),
-        Arc::clone(&state.node),
-        (Arc::clone(&state.ensemble), state.spreads),
-    );
     let pages = Router::new()
         .route("/", get(Html(include_str!("index.html"))))
         .route("/metrics", get(metrics))
@@ -88,7 +83,7 @@ pub(crate) async fn serve(
         .route("/loggers/{logger}", put(set_level).delete(unset_level))
         .merge(http_links::routes())
         .merge(http_logs::routes())
-        .merge(console::routes(console))
+        .merge(routes)
         .layer(middleware::from_fn_with_state(state.clone(), check_access))
         .with_state(state)
         .into_make_service_with_connect_info::<Peer>();
@@ -111,12 +106,17 @@ pub(crate) async fn serve(
     }
 }
 
+/// The console authorizes these changes itself, by the ACLs of the resource that they change.
+fn is_authorized_by_console(path: &str) -> bool {
+    path.starts_with("/topics/") || path.starts_with("/console/")
+}
+
 /// Where a request comes from.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Peer {
-    pub(crate) from: SocketAddr,
+pub struct Peer {
+    pub from: SocketAddr,
     /// These pages ask for a certificate, and it has shown none.
-    pub(super) lacks_certificate: bool,
+    pub(crate) lacks_certificate: bool,
 }
 
 impl Connected<IncomingStream<'_, Limited<TcpListener>>> for Peer {
@@ -150,17 +150,19 @@ async fn check_access(
             .refuse(Refused::NeedsCertificate, guesses)
             .await;
     }
-    if request.method().is_safe() || console::judges(request.uri().path()) {
+    if request.method().is_safe() || is_authorized_by_console(request.uri().path()) {
         return next.run(request).await;
     }
     let from = peer.from;
     let image = state.ensemble.get().map(MetadataHandle::image);
-    if state.access.is_open() && console::is_of_another_site(request.headers(), image.as_deref()) {
+    if state.access.is_open()
+        && super::same_site::is_of_another_site(request.headers(), image.as_deref())
+    {
         let told = "cross-site request rejected\n";
         return (StatusCode::FORBIDDEN, told).into_response();
     }
     let user = match &shown {
-        Shown::Basic { user, .. } => Some(kept_out::shown(user)),
+        Shown::Basic { user, .. } => Some(failed_login::shown(user)),
         Shown::Nothing | Shown::Bearer(_) => None,
     };
     let access = &state.access;
@@ -179,7 +181,7 @@ async fn check_access(
             let response = next.run(request).await;
             // Of what is no request there is no change.
             if !response.status().is_client_error() {
-                tracing::info!(client = %from, user, %change, "HTTP admin request");
+                dohle_base::info!(client = %from, user, %change, "HTTP admin request");
             }
             response
         }
@@ -190,7 +192,7 @@ async fn check_access(
                 .admit(&from.ip().to_string(), Instant::now())
             {
                 let (path, reason) = (request.uri().path(), refused.why());
-                tracing::warn!(client = %from, user, path, reason, unlogged, "HTTP admin request denied");
+                dohle_base::warn!(client = %from, user, path, reason, unlogged, "HTTP admin request denied");
             }
             state.access.refuse(refused, guesses).await
         }
@@ -280,7 +282,7 @@ async fn balance(State(state): State<HttpState>) -> Response {
     let Some(metadata) = state.ensemble.get().cloned() else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
-    match tokio::task::spawn_blocking(move || spread::of(&metadata, state.spreads)).await {
+    match tokio::task::spawn_blocking(move || balance_status::of(&metadata, state.spreads)).await {
         Ok(shown) => Json(shown).into_response(),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
@@ -295,7 +297,7 @@ async fn pause_balance(
         return (StatusCode::BAD_REQUEST, told).into_response();
     };
     match state.ensemble.get() {
-        Some(metadata) => changed(spread::pause(metadata, paused, state.spreads)).await,
+        Some(metadata) => changed(balance_status::pause(metadata, paused, state.spreads)).await,
         None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }
 }
@@ -310,12 +312,12 @@ async fn undrain(State(state): State<HttpState>, Path(node): Path<i32>) -> Respo
 
 async fn set_draining(state: &HttpState, node: NodeId, draining: bool) -> Response {
     match state.ensemble.get() {
-        Some(metadata) => changed(spread::drain(metadata, node, draining)).await,
+        Some(metadata) => changed(balance_status::drain(metadata, node, draining)).await,
         None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }
 }
 
-pub(super) async fn changed(change: impl Future<Output = Result<(), ApiError>>) -> Response {
+pub(crate) async fn changed(change: impl Future<Output = Result<(), ApiError>>) -> Response {
     match tokio::time::timeout(CHANGED_WITHIN, change).await {
         Ok(Ok(())) => "changed\n".into_response(),
         Ok(Err(error)) => (StatusCode::CONFLICT, format!("{error}\n")).into_response(),
@@ -371,7 +373,7 @@ mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
-    use crate::runtime::readiness::Phase;
+    use dohle_runtime::monitoring::readiness::Phase;
 
     struct Served {
         address: SocketAddr,
@@ -386,7 +388,7 @@ mod tests {
 
     async fn start_with(set: &[&str]) -> Served {
         let set: Vec<String> = set.iter().map(|option| (*option).to_owned()).collect();
-        let config = crate::config::load(None, &set).unwrap();
+        let config = dohle_base::config::load(None, &set).unwrap();
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let state = HttpState {
             metrics: Arc::new(Metrics::new([(3, "Metadata")]).unwrap()),
@@ -402,7 +404,7 @@ mod tests {
             address: socket.local_addr().unwrap(),
             state: state.clone(),
             shutdown,
-            task: tokio::spawn(serve((socket, None), state, stopping)),
+            task: tokio::spawn(serve((socket, None), state, Router::new(), stopping)),
         }
     }
 

@@ -25,19 +25,19 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use tokio::sync::Semaphore;
 
-use super::listener_security::{Sasl, Secured};
-use crate::config::{BrokerConfig, ClientAuth, Listener, PAGES, Password};
-use crate::controller::records;
-use crate::disk::private;
-use crate::log::ZAB_DIR;
-use crate::runtime::authorizer;
-use crate::runtime::log_limit::Repeated;
-use crate::runtime::zab_peer::MetadataHandle;
-use crate::security::authorizer::{Asker, CLUSTER};
-use crate::security::http_login::Shown;
-use crate::security::sasl::Mechanism;
-use crate::security::scram::ScramMechanism;
-use crate::security::{Authorizer, Operation, Principal, ResourceType, is_same};
+use crate::listener_security::{Sasl, Secured};
+use dohle_base::config::{BrokerConfig, ClientAuth, Listener, PAGES, Password};
+use dohle_base::disk::private;
+use dohle_controller::records;
+use dohle_log::ZAB_DIR;
+use dohle_runtime::authorizer;
+use dohle_runtime::ensemble::zab_peer::MetadataHandle;
+use dohle_runtime::monitoring::log_limit::Repeated;
+use dohle_security::authorizer::{Asker, CLUSTER};
+use dohle_security::http_login::Shown;
+use dohle_security::sasl::Mechanism;
+use dohle_security::scram::ScramMechanism;
+use dohle_security::{Authorizer, Operation, Principal, ResourceType, is_same};
 
 /// Where a node writes what its owner's commands show; made anew at each start.
 const OWNERS_TOKEN: &str = "http.token";
@@ -79,7 +79,7 @@ pub trait Users: Send + Sync {
 
 /// Who looks at pages that show what clients are shown.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Visitor {
+pub enum Visitor {
     /// Nobody is asked who he is.
     Anybody,
     /// Of the data, or who has `http.token`.
@@ -94,7 +94,7 @@ struct Known {
 
 pub struct Access {
     /// Of lines about who was refused.
-    pub(crate) refusals: Repeated,
+    pub refusals: Repeated,
     token: Option<Password>,
     /// How long who showed something wrong waits to hear it.
     failure_delay: Duration,
@@ -187,7 +187,7 @@ impl Access {
 
     /// Who it is that wants to see what a client could read. Where no client is asked who it is, nobody is; from other machines such pages are
     /// seen only where clients come from there, too.
-    pub(crate) async fn visitor(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
+    pub async fn visitor(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
         let known = self.known.get().ok_or(Refused::TooSoon)?;
         let is_here = from.to_canonical().is_loopback();
         let are_asked_elsewhere = self.has_no_clients && known.users.are_asked();
@@ -201,7 +201,7 @@ impl Access {
     }
 
     /// The same of who wants to write what a client could. Where `http.token` is set, nothing is changed for a stranger.
-    pub(crate) async fn writer(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
+    pub async fn writer(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
         match self.visitor(shown.clone(), from).await? {
             Visitor::Anybody if self.token.is_some() => self.log_in(shown, from, false).await,
             visitor => Ok(visitor),
@@ -210,7 +210,7 @@ impl Access {
 
     /// Whether who shows this may change a link. Links bring topics, records and permissions, so they are never open to more people than
     /// the console is.
-    pub(super) async fn check_link(&self, shown: Shown, from: IpAddr) -> Result<(), Refused> {
+    pub(crate) async fn check_link(&self, shown: Shown, from: IpAddr) -> Result<(), Refused> {
         match self.is_open() {
             // There is no authorizer: every user may.
             true => self.visitor(shown, from).await.map(drop),
@@ -219,7 +219,7 @@ impl Access {
     }
 
     /// Whether a user may do this by the cluster's ACLs.
-    pub(crate) fn allows(
+    pub fn allows(
         &self,
         asker: Asker<'_>,
         operation: Operation,
@@ -264,7 +264,7 @@ impl Access {
     }
 
     /// Who guesses gets on as slowly as on a listener.
-    pub(crate) async fn refuse(&self, refused: Refused, guesses: bool) -> Response {
+    pub async fn refuse(&self, refused: Refused, guesses: bool) -> Response {
         if guesses && !matches!(refused, Refused::MayNot | Refused::TooSoon) {
             tokio::time::sleep(self.failure_delay).await;
         }
@@ -272,12 +272,12 @@ impl Access {
     }
 
     /// Whether everybody may change something.
-    pub(crate) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         self.token.is_none() && !self.is_guarded
     }
 
     /// Whether it is one that lets its bearer do everything here.
-    pub(super) fn is_token(&self, shown: &Shown) -> bool {
+    pub(crate) fn is_token(&self, shown: &Shown) -> bool {
         let Shown::Bearer(shown) = shown else {
             return false;
         };
@@ -304,10 +304,10 @@ fn is_of_this_machine(listener: &Listener) -> bool {
 }
 
 /// Those of a running node.
-pub(crate) struct NodeUsers {
-    pub(crate) authorizer: Authorizer,
-    pub(crate) metadata: MetadataHandle,
-    pub(crate) listeners: Arc<ArcSwap<Secured>>,
+pub struct NodeUsers {
+    pub authorizer: Authorizer,
+    pub metadata: MetadataHandle,
+    pub listeners: Arc<ArcSwap<Secured>>,
 }
 
 /// Those of listeners that ask for no more than these pages do: where a certificate is needed beside a password, the password alone lets
@@ -392,7 +392,7 @@ impl Users for NodeUsers {
 
 impl Refused {
     /// For the log.
-    pub(crate) fn why(self) -> &'static str {
+    pub fn why(self) -> &'static str {
         match self {
             Self::NeedsCertificate => "no client certificate",
             Self::ShowsNothing | Self::NeedsToken => "missing credentials",
@@ -458,9 +458,9 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::config::{Origin, SecurityProtocol};
-    use crate::net::listener_security::ListenerSecurity;
-    use crate::security::acl::AclSet;
+    use crate::listener_security::ListenerSecurity;
+    use dohle_base::config::{Origin, SecurityProtocol};
+    use dohle_security::acl::AclSet;
 
     /// Alice may change the cluster, bob only its options. Nobody else is asked anything by its brokers, or everybody.
     struct Two {
@@ -497,7 +497,7 @@ mod tests {
         let are_asked = set.contains(&"brokers ask");
         let set = set.iter().filter(|option| option.contains('='));
         let set: Vec<String> = set.map(|option| (*option).to_owned()).collect();
-        let access = Access::new(&crate::config::load(None, &set).unwrap());
+        let access = Access::new(&dohle_base::config::load(None, &set).unwrap());
         access
             .begin(dir.path(), Arc::new(Two { are_asked }))
             .unwrap();
@@ -545,7 +545,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             private::create_dir(&dir.path().join(ZAB_DIR)).unwrap();
             let set: Vec<String> = set.iter().map(|option| (*option).to_owned()).collect();
-            let access = Access::new(&crate::config::load(None, &set).unwrap());
+            let access = Access::new(&dohle_base::config::load(None, &set).unwrap());
             access.begin(dir.path(), Arc::new(asked)).unwrap();
             let from = from.parse().unwrap();
             let shows = access.visitor(Shown::Nothing, from).await.is_ok();
@@ -715,7 +715,7 @@ mod tests {
     async fn who_has_the_right_password_hears_that_it_is_not_enough() {
         let dir = tempfile::tempdir().unwrap();
         private::create_dir(&dir.path().join(ZAB_DIR)).unwrap();
-        let access = Access::new(&crate::config::load(None, &[STANDARD.to_owned()]).unwrap());
+        let access = Access::new(&dohle_base::config::load(None, &[STANDARD.to_owned()]).unwrap());
         access.begin(dir.path(), Arc::new(Certified)).unwrap();
         let here = core::net::Ipv4Addr::LOCALHOST.into();
         let told = access.check(login("alice", "p"), here, Operation::Alter);
@@ -745,7 +745,7 @@ mod tests {
     async fn whoever_logs_in_by_http_is_a_user() {
         let dir = tempfile::tempdir().unwrap();
         private::create_dir(&dir.path().join(ZAB_DIR)).unwrap();
-        let access = Access::new(&crate::config::load(None, &[STANDARD.to_owned()]).unwrap());
+        let access = Access::new(&dohle_base::config::load(None, &[STANDARD.to_owned()]).unwrap());
         access.begin(dir.path(), Arc::new(SuperUsers)).unwrap();
         let here = core::net::Ipv4Addr::LOCALHOST.into();
         for name in ["admin", "Server:1", "1", "User:admin", "", "ANONYMOUS"] {
@@ -757,7 +757,7 @@ mod tests {
 
     #[tokio::test]
     async fn nobody_logs_in_before_there_are_users() {
-        let config = crate::config::load(None, &[STANDARD.to_owned()]).unwrap();
+        let config = dohle_base::config::load(None, &[STANDARD.to_owned()]).unwrap();
         let access = Access::new(&config);
         let here = core::net::Ipv4Addr::LOCALHOST.into();
         let told = access
@@ -789,7 +789,7 @@ mod tests {
     async fn who_hangs_up_leaves_no_place_before_its_password_was_looked_at() {
         let dir = tempfile::tempdir().unwrap();
         private::create_dir(&dir.path().join(ZAB_DIR)).unwrap();
-        let access = Access::new(&crate::config::load(None, &[STANDARD.to_owned()]).unwrap());
+        let access = Access::new(&dohle_base::config::load(None, &[STANDARD.to_owned()]).unwrap());
         let access = Arc::new(access);
         let (begun, has_begun) = std::sync::mpsc::channel();
         let (ends, end) = std::sync::mpsc::channel();

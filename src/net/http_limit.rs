@@ -10,9 +10,9 @@ use axum::serve::Listener;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
-use crate::disk::open_files::process_limit;
+use dohle_base::disk::open_files::process_limit;
 
-pub(super) struct Limited<L> {
+pub(crate) struct Limited<L> {
     listener: L,
     most: usize,
     /// The oldest first. One that is dropped ends its connection.
@@ -20,7 +20,7 @@ pub(super) struct Limited<L> {
 }
 
 impl<L> Limited<L> {
-    pub(super) fn new(listener: L) -> Self {
+    pub(crate) fn new(listener: L) -> Self {
         Self {
             listener,
             most: (process_limit() / 32).clamp(32, 4096),
@@ -57,7 +57,7 @@ impl<L: Listener> Listener for Limited<L> {
     }
 }
 
-pub(super) struct Admitted<S> {
+pub(crate) struct Admitted<S> {
     stream: S,
     place: Option<oneshot::Receiver<()>>,
 }

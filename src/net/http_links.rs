@@ -16,18 +16,18 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 use axum::{Json, Router};
 
-use super::http::{HttpState, changed};
-use crate::controller::command::{ApiError, Command, Reply};
-use crate::controller::links::{Link, LinkCommand, Promote, Returns, Reverse};
-use crate::error::ErrorCode;
-use crate::runtime::links::{access, promotion, status};
+use crate::http::{HttpState, changed};
+use dohle_base::error::ErrorCode;
+use dohle_controller::command::{ApiError, Command, Reply};
+use dohle_controller::links::{Link, LinkCommand, Promote, Returns, Reverse};
+use dohle_runtime::links::{access, promotion, status};
 
 /// The other cluster has so long to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 type Words = BTreeMap<String, String>;
 
-pub(super) fn routes() -> Router<HttpState> {
+pub(crate) fn routes() -> Router<HttpState> {
     Router::new()
         .route("/links", get(shown))
         .route("/links/{link}", put(create).delete(delete))
@@ -72,7 +72,7 @@ async fn create(
         returns: None,
         copies_access: Some(words.get("access").is_none_or(|access| access != "false")),
     };
-    if let Err(why) = crate::client::servers(&link.bootstrap) {
+    if let Err(why) = dohle_client::servers(&link.bootstrap) {
         return (StatusCode::BAD_REQUEST, format!("from: {why}\n")).into_response();
     }
     if let Some(node) = state.node.get() {

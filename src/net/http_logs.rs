@@ -19,18 +19,18 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 
-use super::http::{HttpState, Peer};
-use super::http_access::{Access, Refused, Visitor};
-use crate::explain::damage::{OffsetRange, Scope};
-use crate::runtime::Node;
-use crate::runtime::partition::Partition;
-use crate::runtime::repairs::jobs::{MAX_RUNNING_JOBS, Task};
-use crate::runtime::repairs::status::{damaged_ranges, damaged_replicas};
-use crate::security::authorizer::{Asker, CLUSTER};
-use crate::security::http_login::Shown;
-use crate::security::{Operation, ResourceType};
+use crate::http::{HttpState, Peer};
+use crate::http_access::{Access, Refused, Visitor};
+use dohle_explain::damage::{OffsetRange, Scope};
+use dohle_runtime::Node;
+use dohle_runtime::replicas::partition::Partition;
+use dohle_runtime::storage::repairs::jobs::{MAX_RUNNING_JOBS, Task};
+use dohle_runtime::storage::repairs::status::{damaged_ranges, damaged_replicas};
+use dohle_security::authorizer::{Asker, CLUSTER};
+use dohle_security::http_login::Shown;
+use dohle_security::{Operation, ResourceType};
 
-pub(super) fn routes() -> Router<HttpState> {
+pub(crate) fn routes() -> Router<HttpState> {
     Router::new()
         .route("/logs/damage", get(damage))
         .route("/logs/verify", post(verify))

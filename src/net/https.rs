@@ -10,9 +10,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::server::TlsStream;
 
-use super::http::Peer;
-pub use super::https_client::{Dialled, dial, dial_to_read, dial_without_key};
-use super::listener_security::ListenerSecurity;
+use crate::http::Peer;
+pub use crate::https_client::{Dialled, dial, dial_to_read, dial_without_key};
+use crate::listener_security::ListenerSecurity;
 
 /// Handshakes beside each other. Whoever comes then waits in the socket's backlog.
 const AT_ONCE: usize = 64;
@@ -20,13 +20,13 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 type Shaken = (TlsStream<TcpStream>, Peer);
 
-pub(super) struct HttpsListener {
+pub(crate) struct HttpsListener {
     address: SocketAddr,
     shaken: mpsc::Receiver<Shaken>,
 }
 
 impl HttpsListener {
-    pub(super) fn new(socket: TcpListener, security: Arc<ListenerSecurity>) -> io::Result<Self> {
+    pub(crate) fn new(socket: TcpListener, security: Arc<ListenerSecurity>) -> io::Result<Self> {
         let address = socket.local_addr()?;
         let (sender, shaken) = mpsc::channel(AT_ONCE);
         tokio::spawn(shake_hands(socket, security, sender));
@@ -64,7 +64,7 @@ async fn shake_hands(
                     };
                     drop(shaken.send((stream, peer)).await);
                 }
-                Err(error) => tracing::debug!(client = %from, %error, "HTTPS handshake failed"),
+                Err(error) => dohle_base::debug!(client = %from, %error, "HTTPS handshake failed"),
             }
             drop(place);
         });

@@ -8,12 +8,12 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConnection, StreamOwned};
 
-use super::server_certificates::{Authorities, Judge, Judged};
-use super::server_key::ServerKeys;
-use super::tls::{TlsError, explained};
-use crate::config::{BrokerConfig, PAGES};
-use crate::runtime::broker_connection::client_tls;
-use crate::security::certificate;
+use crate::server_certificates::{Authorities, Judge, Judged};
+use crate::server_key::ServerKeys;
+use crate::tls::{TlsError, explained};
+use dohle_base::config::{BrokerConfig, PAGES};
+use dohle_runtime::peers::broker_connection::client_tls;
+use dohle_security::certificate;
 
 /// A connection to the pages that these options describe, for a request that nobody else may read: the node has to show a certificate
 /// that is believed. Who asks for one is shown that of the node's own key store, where there is one.
@@ -162,7 +162,7 @@ mod tests {
                 "http.tls=true".to_owned(),
                 format!("ssl.truststore.location={store}"),
             ];
-            let known = Known::of(&crate::config::load(None, &set).unwrap());
+            let known = Known::of(&dohle_base::config::load(None, &set).unwrap());
             let told = known.check(shown, &[], UnixTime::now());
             told.err().unwrap_or_default()
         };
@@ -238,7 +238,7 @@ mod tests {
             "ssl.keystore.location=/nowhere".to_owned(),
             "ssl.truststore.location=/nowhere".to_owned(),
         ];
-        let config = crate::config::load(None, &set).unwrap();
+        let config = dohle_base::config::load(None, &set).unwrap();
         let shake = |dial: fn(&BrokerConfig, TcpStream) -> io::Result<Dialled>| {
             dial(&config, TcpStream::connect(address).unwrap()).map(drop)
         };

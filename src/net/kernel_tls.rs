@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 /// How much one key may send. Java asks for a new one after twice as much, and nobody answers that here.
-pub(super) const MOST_BYTES: u64 = 1 << 36;
+pub(crate) const MOST_BYTES: u64 = 1 << 36;
 
 /// The kernel does not speak TLS: asked once, as asking may start a search for its module.
 static IS_MISSING: AtomicBool = AtomicBool::new(false);
@@ -46,11 +46,11 @@ impl KeyLog for Secret {
 }
 
 /// A socket that is ready for the kernel's TLS, before its handshake.
-pub(super) struct Offer(Arc<Secret>);
+pub(crate) struct Offer(Arc<Secret>);
 
 impl Offer {
     /// `None` where the kernel has none. Until the key is there the socket sends what it is given.
-    pub(super) fn new(socket: &TcpStream) -> Option<Self> {
+    pub(crate) fn new(socket: &TcpStream) -> Option<Self> {
         if IS_MISSING.load(Ordering::Relaxed) {
             return None;
         }
@@ -67,7 +67,7 @@ impl Offer {
     }
 
     /// For the handshake of this socket.
-    pub(super) fn config(&self, of_all: &ServerConfig) -> ServerConfig {
+    pub(crate) fn config(&self, of_all: &ServerConfig) -> ServerConfig {
         let mut config = of_all.clone();
         config.key_log = Arc::clone(&self.0) as Arc<dyn KeyLog>;
         config.send_tls13_tickets = 0;
@@ -75,7 +75,7 @@ impl Offer {
     }
 
     /// Whether the kernel encrypts from now on. If not, rustls still can.
-    pub(super) fn take_over(self, stream: &TlsStream<TcpStream>) -> bool {
+    pub(crate) fn take_over(self, stream: &TlsStream<TcpStream>) -> bool {
         let (socket, session) = stream.get_ref();
         let suite = session.negotiated_cipher_suite();
         let secret = std::mem::take(&mut *self.0.0.lock());

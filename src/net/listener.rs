@@ -12,20 +12,20 @@ use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::connection::{Closed, Connection, Limits};
 use super::kernel_tls;
-use super::listener_security::ListenerSecurity;
-use super::login::Login;
-use super::transport::Transport;
-use crate::api::{BrokerHosts, Meeting};
-use crate::config::BrokerConfig;
-use crate::runtime::file_shares::FileShares;
-use crate::runtime::log_limit::{LogLimit, Repeated};
-use crate::runtime::networks::Networks;
-use crate::runtime::zab_peer::MetadataHandle;
-use crate::runtime::{Node, monotonic_clock};
-use crate::security::quota::Meter;
-use crate::security::{Principal, peer_login};
+use crate::connection::{Closed, Connection, Limits};
+use crate::listener_security::ListenerSecurity;
+use crate::login::Login;
+use crate::transport::Transport;
+use dohle_api::{BrokerHosts, Meeting};
+use dohle_base::config::BrokerConfig;
+use dohle_runtime::clients::networks::Networks;
+use dohle_runtime::ensemble::zab_peer::MetadataHandle;
+use dohle_runtime::monitoring::log_limit::{LogLimit, Repeated};
+use dohle_runtime::storage::descriptor_budget::FileShares;
+use dohle_runtime::{Node, monotonic_clock};
+use dohle_security::quota::Meter;
+use dohle_security::{Principal, peer_login};
 
 /// How long accepting rests when the process has run out of descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -36,7 +36,7 @@ const TURNED_AWAY_SLOWLY: usize = 5000;
 
 /// How many connections there are, in all and by address; shared by every listener.
 #[derive(Debug)]
-pub(crate) struct ConnectionCounts {
+pub struct ConnectionCounts {
     files: FileShares,
     total: AtomicUsize,
     by_ip: Mutex<HashMap<IpAddr, usize>>,
@@ -75,7 +75,7 @@ async fn addresses(host: String) -> Vec<IpAddr> {
 }
 
 impl ConnectionCounts {
-    pub(crate) fn new(files: FileShares) -> Self {
+    pub fn new(files: FileShares) -> Self {
         Self {
             files,
             total: AtomicUsize::default(),
@@ -105,7 +105,7 @@ impl ConnectionCounts {
         for (host, limit, found) in looks {
             let found = found.await.unwrap_or_default();
             if found.is_empty() {
-                tracing::warn!(%host, "cannot resolve a host in max.connections.per.ip.overrides");
+                dohle_base::warn!(%host, "cannot resolve a host in max.connections.per.ip.overrides");
             }
             by_ip.extend(found.into_iter().map(|ip| (ip, *limit)));
         }
@@ -169,18 +169,18 @@ impl Drop for Admission {
 }
 
 /// One listener: accepts until shutdown, then waits for its connections to finish.
-pub(crate) struct Listener {
+pub struct Listener {
     /// As `listeners` names it.
-    pub(crate) name: Arc<str>,
-    pub(crate) socket: Entrance,
-    pub(crate) node: Arc<Node>,
-    pub(crate) counts: Arc<ConnectionCounts>,
-    pub(crate) security: Arc<ListenerSecurity>,
-    pub(crate) own: OwnConnections,
+    pub name: Arc<str>,
+    pub socket: Entrance,
+    pub node: Arc<Node>,
+    pub counts: Arc<ConnectionCounts>,
+    pub security: Arc<ListenerSecurity>,
+    pub own: OwnConnections,
 }
 
 /// Where the clients of a listener come from.
-pub(crate) enum Entrance {
+pub enum Entrance {
     Own(TcpListener),
     /// The ensemble's port, which hands over who speaks Kafka's protocol.
     Ensemble(Box<MetadataHandle>),
@@ -204,7 +204,7 @@ impl Entrance {
 
 /// Those of one listener, for limits of its own.
 #[derive(Debug, Default)]
-pub(crate) struct OwnConnections {
+pub struct OwnConnections {
     open: Arc<AtomicUsize>,
     made: Mutex<Meter>,
 }
@@ -212,7 +212,7 @@ pub(crate) struct OwnConnections {
 impl Listener {
     /// Returns when `shutdown` has turned true and every connection has ended, or been ended
     /// after `drain`.
-    pub(crate) async fn run(self, mut shutdown: watch::Receiver<bool>, drain: Duration) {
+    pub async fn run(self, mut shutdown: watch::Receiver<bool>, drain: Duration) {
         let mut connections = JoinSet::new();
         let metrics = &self.node.metrics;
         if matches!(self.socket, Entrance::Own(_)) {
@@ -235,7 +235,7 @@ impl Listener {
                     Err(error) => {
                         if let Some(unlogged) = self.counts.not_accepted.admit(Instant::now()) {
                             let files = self.counts.files.limit;
-                            tracing::warn!(%error, files, unlogged, "cannot accept connections");
+                            dohle_base::warn!(%error, files, unlogged, "cannot accept connections");
                         }
                         tokio::time::sleep(ACCEPT_BACKOFF).await;
                     }
@@ -247,7 +247,7 @@ impl Listener {
         drop(self.socket);
         let finish = async { while connections.join_next().await.is_some() {} };
         if tokio::time::timeout(drain, finish).await.is_err() {
-            tracing::warn!(
+            dohle_base::warn!(
                 connections = connections.len(),
                 "closed connections at shutdown: the clients did not read their responses in time"
             );
@@ -309,7 +309,7 @@ impl Listener {
             Err(Exceeded { limit, at_most }) => {
                 self.node.metrics.connection_refused(limit);
                 if let Some(unlogged) = self.counts.refused.admit(limit, Instant::now()) {
-                    tracing::warn!(client = %peer, limit, at_most, unlogged, "connection rejected: limit reached");
+                    dohle_base::warn!(client = %peer, limit, at_most, unlogged, "connection rejected: limit reached");
                 }
                 return;
             }
@@ -318,7 +318,7 @@ impl Listener {
         self.node.partitions.logs().limit_open_files(segments);
         // Replies are sent whole: waiting to fill packets only adds latency.
         if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(client = %peer, %error, "cannot set TCP_NODELAY");
+            dohle_base::debug!(client = %peer, %error, "cannot set TCP_NODELAY");
         }
         let limits = Limits {
             request_bytes: config.socket_request_max_bytes,
@@ -397,14 +397,14 @@ async fn enter(
 fn report(node: &Node, (listener, peer): (&str, SocketAddr), closed: &Closed, limit: &Repeated) {
     node.metrics.connection_closed(closed.reason());
     if closed.is_own_fault() {
-        tracing::error!(client = %peer, listener, reason = %closed, "connection closed");
+        dohle_base::error!(client = %peer, listener, reason = %closed, "connection closed");
     } else if closed.is_bad_input() {
         let who = format!("{} {closed}", peer.ip());
         let Some(unlogged) = limit.admit(&who, Instant::now()) else {
             return;
         };
         let who = closed.kept_out();
-        tracing::warn!(
+        dohle_base::warn!(
             client = %peer, listener,
             user = who.and_then(|who| who.user.as_deref()),
             mechanism = who.and_then(|who| who.mechanism.as_deref()),
@@ -412,6 +412,6 @@ fn report(node: &Node, (listener, peer): (&str, SocketAddr), closed: &Closed, li
             reason = %closed, unlogged, "connection closed"
         );
     } else {
-        tracing::debug!(client = %peer, listener, reason = %closed, "connection closed");
+        dohle_base::debug!(client = %peer, listener, reason = %closed, "connection closed");
     }
 }

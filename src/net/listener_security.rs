@@ -15,15 +15,19 @@ use rustls::sign::SingleCertAndKey;
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use super::bearers::{Authority, Roots};
-use super::connection::Closed;
-use super::kept_out::{self, KeptOut};
-use super::tls::{self, HandshakeThread, Tls, TlsError, Visitors, authorities};
-use crate::config::{BrokerConfig, BrokerOptions, ClientAuth, Origin, PAGES, SecurityProtocol};
-use crate::security::jaas::{LoginModule, PlainUsers};
-use crate::security::principal_mapping::PrincipalMapping;
-use crate::security::sasl::Mechanism;
-use crate::security::{Principal, certificate, subject};
+use super::failed_login::{self};
+use super::tls::{self};
+use crate::connection::Closed;
+use crate::failed_login::KeptOut;
+use crate::oauth_keys::{Authority, Roots};
+use crate::tls::{HandshakeThread, Tls, TlsError, Visitors, authorities};
+use dohle_base::config::{
+    BrokerConfig, BrokerOptions, ClientAuth, Origin, PAGES, SecurityProtocol,
+};
+use dohle_security::jaas::{LoginModule, PlainUsers};
+use dohle_security::principal_mapping::PrincipalMapping;
+use dohle_security::sasl::Mechanism;
+use dohle_security::{Principal, certificate, subject};
 
 const RULES: &str = "ssl.principal.mapping.rules";
 const JAAS: &str = "sasl.jaas.config";
@@ -39,16 +43,16 @@ pub enum ListenerSecurityError {
 }
 
 /// Listeners by their names.
-pub(crate) type Secured = Vec<(String, Arc<ListenerSecurity>)>;
+pub type Secured = Vec<(String, Arc<ListenerSecurity>)>;
 
 /// How clients log in.
 #[derive(Debug)]
-pub(crate) struct Sasl {
+pub struct Sasl {
     pub(crate) mechanisms: Vec<Mechanism>,
     /// As the options have them now.
     pub(crate) plain_users: ArcSwap<PlainUsers>,
     /// Who judges the tokens of OAUTHBEARER, where that is enabled.
-    pub(crate) bearers: Option<Arc<Authority>>,
+    pub bearers: Option<Arc<Authority>>,
     pub(crate) max_receive_size: i32,
     pub(crate) may_double_nonce: bool,
     /// How long who failed waits to hear it.
@@ -57,10 +61,10 @@ pub(crate) struct Sasl {
     pub(crate) max_reauth: Vec<(Mechanism, Duration)>,
 }
 
-pub(crate) struct ListenerSecurity {
-    pub(crate) protocol: SecurityProtocol,
-    pub(crate) tls: Option<(Tls, HandshakeThread)>,
-    pub(crate) sasl: Option<Sasl>,
+pub struct ListenerSecurity {
+    pub protocol: SecurityProtocol,
+    pub tls: Option<(Tls, HandshakeThread)>,
+    pub sasl: Option<Sasl>,
     mapping: PrincipalMapping,
     pub(crate) login_within: Duration,
     /// Whose old clients the log has heard of.
@@ -100,11 +104,7 @@ impl Of<'_> {
 }
 
 /// By the name that its option has for a listener.
-pub(crate) fn named(
-    config: &BrokerConfig,
-    listener: &str,
-    error: TlsError,
-) -> ListenerSecurityError {
+pub fn named(config: &BrokerConfig, listener: &str, error: TlsError) -> ListenerSecurityError {
     let mechanism = None;
     let of = Of {
         config,
@@ -120,7 +120,7 @@ fn millis(ms: impl TryInto<u64>) -> Duration {
 
 impl ListenerSecurity {
     /// Of the listener of this name.
-    pub(crate) fn new(config: &BrokerConfig, name: &str) -> Result<Self, ListenerSecurityError> {
+    pub fn new(config: &BrokerConfig, name: &str) -> Result<Self, ListenerSecurityError> {
         let protocol = config.listener_security_protocol_map.get(name);
         Self::speaking(
             config,
@@ -130,7 +130,7 @@ impl ListenerSecurity {
     }
 
     /// Whatever the listener of this name is said to speak.
-    pub(crate) fn speaking(
+    pub fn speaking(
         config: &BrokerConfig,
         name: &str,
         protocol: SecurityProtocol,
@@ -165,7 +165,7 @@ impl ListenerSecurity {
 
     /// Whether a listener may go on with options that are set while it is there: a key store in the place of another one is of
     /// the same server.
-    pub(crate) fn check_change(
+    pub fn check_change(
         served: &Secured,
         wanted: &BrokerConfig,
         name: &str,
@@ -181,7 +181,7 @@ impl ListenerSecurity {
     }
 
     /// Everything that keeps a listener from being had as its options say.
-    pub(crate) fn faults(
+    pub fn faults(
         config: &BrokerConfig,
         name: &str,
         protocol: SecurityProtocol,
@@ -237,12 +237,12 @@ impl ListenerSecurity {
     }
 
     /// What clients are shown, where there is TLS.
-    pub(crate) fn key(&self) -> Option<Arc<SingleCertAndKey>> {
+    pub fn key(&self) -> Option<Arc<SingleCertAndKey>> {
         self.tls.as_ref().map(|(tls, _)| tls.key())
     }
 
     /// Whether other users may log in by PLAIN from now on. What cannot be read leaves those before.
-    pub(crate) fn refresh_users(
+    pub fn refresh_users(
         &self,
         config: &BrokerConfig,
         name: &str,
@@ -266,7 +266,7 @@ impl ListenerSecurity {
     }
 
     /// Whether the options name other mechanisms than clients log in by until the listener is opened again.
-    pub(crate) fn has_other_mechanisms(&self, config: &BrokerConfig, name: &str) -> bool {
+    pub fn has_other_mechanisms(&self, config: &BrokerConfig, name: &str) -> bool {
         let wanted = config.for_listener(name, None).sasl_enabled_mechanisms;
         let wanted = wanted.iter().map(|name| Mechanism::named(name));
         let has = |sasl: &Sasl| wanted.ne(sasl.mechanisms.iter().copied().map(Some));
@@ -281,7 +281,7 @@ impl ListenerSecurity {
     }
 
     /// Of the name in the client's certificate, if it showed one. Who is to log in is somebody by that alone.
-    pub(crate) fn principal(&self, stream: &TlsStream<TcpStream>) -> Result<Principal, Closed> {
+    pub fn principal(&self, stream: &TlsStream<TcpStream>) -> Result<Principal, Closed> {
         let (_, session) = stream.get_ref();
         let certificates = session.peer_certificates();
         self.who_shows(certificates.and_then(|chain| chain.first()))
@@ -296,7 +296,7 @@ impl ListenerSecurity {
         let name = name.and_then(|shown| subject::name(shown.subject().as_raw()));
         let kept_out = |name: Option<&str>, why| {
             Closed::Login(Box::new(KeptOut {
-                certificate: name.map(kept_out::shown),
+                certificate: name.map(failed_login::shown),
                 ..KeptOut::new(why)
             }))
         };
@@ -310,10 +310,7 @@ impl ListenerSecurity {
 }
 
 /// Who signs certificates that clients of a listener may show.
-pub(crate) fn signers_of_clients(
-    config: &BrokerConfig,
-    listener: &str,
-) -> Vec<CertificateDer<'static>> {
+pub fn signers_of_clients(config: &BrokerConfig, listener: &str) -> Vec<CertificateDer<'static>> {
     let options = config.for_listener(listener, None);
     match options.ssl_client_auth {
         ClientAuth::None => Vec::new(),

@@ -15,25 +15,26 @@ use kafka_protocol::messages::{
 };
 use ring::rand::{SecureRandom, SystemRandom};
 
-use super::connection::Closed;
-use super::kept_out::{self, KeptOut};
-use super::listener_security::{ListenerSecurity, Sasl};
-use crate::api::{self, Api, Response, ServedRequest};
-use crate::controller::image::MetadataImage;
-use crate::error::ErrorCode;
-use crate::protocol::header::RequestHeader;
-use crate::protocol::messages::{ApiVersionsRequest, StrBytes};
-use crate::runtime::{Node, wall_clock};
-use crate::security::delegation_token::DelegationToken;
-use crate::security::jaas::PlainUsers;
-use crate::security::oauth::Bearers;
-use crate::security::peer_login::{End, KnownKeys};
-use crate::security::sasl::{
+use super::failed_login::{self};
+use crate::connection::Closed;
+use crate::failed_login::KeptOut;
+use crate::listener_security::{ListenerSecurity, Sasl};
+use dohle_api::{self as api, Api, Response, ServedRequest};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::NodeId;
+use dohle_controller::image::MetadataImage;
+use dohle_protocol::header::RequestHeader;
+use dohle_protocol::messages::{ApiVersionsRequest, StrBytes};
+use dohle_runtime::{Node, wall_clock};
+use dohle_security::delegation_token::DelegationToken;
+use dohle_security::jaas::PlainUsers;
+use dohle_security::oauth::Bearers;
+use dohle_security::peer_login::{End, KnownKeys};
+use dohle_security::sasl::{
     Accounts, Identity, Login as Exchange, Mechanism, Refusal, SHOWS_OLD_KEY, Step,
 };
-use crate::security::scram::{ScramCredential, ScramMechanism};
-use crate::security::{Principal, peer_login};
-use crate::types::NodeId;
+use dohle_security::scram::{ScramCredential, ScramMechanism};
+use dohle_security::{Principal, peer_login};
 
 const SASL_HANDSHAKE: i16 = 17;
 const API_VERSIONS: i16 = 18;
@@ -67,7 +68,7 @@ struct Inside {
     may_renew: bool,
 }
 
-pub(super) struct Login {
+pub(crate) struct Login {
     security: Arc<ListenerSecurity>,
     stage: Stage,
     /// What the client calls itself.
@@ -77,20 +78,20 @@ pub(super) struct Login {
 }
 
 /// What became of a frame.
-pub(super) enum Heard {
+pub(crate) enum Heard {
     /// It is a request like any other.
     Request(Bytes),
     Answered(Answered),
 }
 
-pub(super) struct Answered {
-    pub(super) api: &'static Api,
-    pub(super) version: i16,
-    pub(super) served: ServedRequest,
+pub(crate) struct Answered {
+    pub(crate) api: &'static Api,
+    pub(crate) version: i16,
+    pub(crate) served: ServedRequest,
     /// Whom the connection speaks for from here on.
-    pub(super) is: Option<Principal>,
+    pub(crate) is: Option<Principal>,
     /// The connection ends behind the answer.
-    pub(super) refused: Option<Closed>,
+    pub(crate) refused: Option<Closed>,
 }
 
 struct KnownAccounts<'a> {
@@ -163,7 +164,7 @@ fn delayed(response: Response, by: Duration) -> ServedRequest {
 }
 
 impl Login {
-    pub(super) fn new(security: Arc<ListenerSecurity>, binding: Vec<u8>) -> Self {
+    pub(crate) fn new(security: Arc<ListenerSecurity>, binding: Vec<u8>) -> Self {
         let stage = match security.protocol.has_sasl() {
             true => Stage::Outside,
             false => Stage::Open,
@@ -177,14 +178,14 @@ impl Login {
     }
 
     /// How long a frame may be, where that is less than usual.
-    pub(super) fn limit(&self) -> Option<i32> {
+    pub(crate) fn limit(&self) -> Option<i32> {
         let is_outside = self.is_outside();
         let sasl = self.security.sasl.as_ref().filter(|_| is_outside);
         sasl.map(|sasl| sasl.max_receive_size)
     }
 
     /// By when it has to be over, counted from the beginning of the connection.
-    pub(super) fn due(&self) -> Option<Duration> {
+    pub(crate) fn due(&self) -> Option<Duration> {
         self.is_outside().then_some(self.security.login_within)
     }
 
@@ -197,7 +198,7 @@ impl Login {
     }
 
     /// Whether the client may have delegation tokens made: it has shown who it is, and by more than another such token.
-    pub(super) fn may_have_tokens(&self, is: &Principal) -> bool {
+    pub(crate) fn may_have_tokens(&self, is: &Principal) -> bool {
         match &self.stage {
             Stage::Inside(inside) => !inside.by_token && self.security.protocol.has_sasl(),
             Stage::Open => self.security.tls.is_some() && *is != Principal::anonymous(),
@@ -206,7 +207,7 @@ impl Login {
     }
 
     /// With what the client has said of itself so far.
-    pub(super) fn kept_out(&self, why: &'static str) -> Closed {
+    pub(crate) fn kept_out(&self, why: &'static str) -> Closed {
         let (mechanism, user) = match &self.stage {
             Stage::Open | Stage::Outside => (None, None),
             Stage::Tokens(Tokens { exchange, .. }) => {
@@ -215,14 +216,14 @@ impl Login {
             Stage::Inside(inside) => (Some(inside.mechanism), Some(inside.is.name())),
         };
         Closed::Login(Box::new(KeptOut {
-            user: user.map(kept_out::shown),
+            user: user.map(failed_login::shown),
             mechanism: mechanism.map(|mechanism| mechanism.name().to_owned()),
             ..KeptOut::new(why)
         }))
     }
 
     /// Looks at a frame before anybody else does.
-    pub(super) fn hear(
+    pub(crate) fn hear(
         &mut self,
         node: &Node,
         from: SocketAddr,
@@ -306,7 +307,7 @@ impl Login {
             None => {
                 response.error_code = ErrorCode::UnsupportedSaslMechanism.code();
                 refused = Some(Closed::Login(Box::new(KeptOut {
-                    mechanism: Some(kept_out::shown(&request.mechanism)),
+                    mechanism: Some(failed_login::shown(&request.mechanism)),
                     ..KeptOut::new("the SASL mechanism is not enabled")
                 })));
             }
@@ -380,7 +381,7 @@ impl Login {
         if stepped.as_ref().is_ok_and(|step| step.doubled_nonce)
             && self.security.is_first_old_client(from.ip())
         {
-            tracing::warn!(
+            dohle_base::warn!(
                 client = %from, software = self.software.as_deref().unwrap_or("unknown"),
                 "client repeats its SCRAM nonce, as librdkafka did before 2.6.1; set sasl.scram.doubled.nonce.allowed=false to \
                  reject such clients"

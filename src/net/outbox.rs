@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::api::{FileRange, ResponsePart};
-use crate::disk::storage::{is_cached, read_exact_at, read_exact_cached_at};
-use crate::log::NotCached;
-use crate::runtime::cold_reads::ColdReads;
+use dohle_api::{FileRange, ResponsePart};
+use dohle_base::disk::storage::{is_cached, read_exact_at, read_exact_cached_at};
+use dohle_log::NotCached;
+use dohle_runtime::storage::cold_reads::ColdReads;
 
 /// A file range up to this long is copied into the bytes beside it: one `pread` and one `send`
 /// cost less than a `send`, a `sendfile` and another `send`.
@@ -29,14 +29,14 @@ const COPIED_PIECE_BYTES: usize = 256 * 1024;
 const AHEAD_PIECES: u64 = 4;
 
 #[derive(Debug)]
-pub(super) enum Part {
+pub(crate) enum Part {
     Bytes(Bytes),
     File(Sending),
 }
 
 /// A range on its way.
 #[derive(Debug)]
-pub(super) struct Sending {
+pub(crate) struct Sending {
     range: FileRange,
     /// Everything before is in memory, as far as that is known.
     ready_to: u64,
@@ -53,7 +53,7 @@ impl Sending {
     }
 
     /// How much can be sent now.
-    pub(super) fn ready_len(&self) -> usize {
+    pub(crate) fn ready_len(&self) -> usize {
         let ready = self.ready_to.saturating_sub(self.range.position);
         usize::try_from(ready)
             .unwrap_or(usize::MAX)
@@ -61,11 +61,11 @@ impl Sending {
             .min(PIECE_BYTES)
     }
 
-    pub(super) fn range(&self) -> &FileRange {
+    pub(crate) fn range(&self) -> &FileRange {
         &self.range
     }
 
-    pub(super) fn sent_up_to(&mut self, position: u64) {
+    pub(crate) fn sent_up_to(&mut self, position: u64) {
         let sent = usize::try_from(position - self.range.position).unwrap_or(usize::MAX);
         self.range.len = self.range.len.saturating_sub(sent);
         self.range.position = position;
@@ -133,14 +133,14 @@ impl Sending {
 /// What waits to be sent.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    pub(super) parts: VecDeque<Part>,
+    pub(crate) parts: VecDeque<Part>,
     /// Where files cannot go out as they are: they have to be encrypted.
     copies_files: bool,
 }
 
 impl Outbox {
     /// `sends_files`: the socket takes ranges of files.
-    pub(super) fn new(sends_files: bool) -> Self {
+    pub(crate) fn new(sends_files: bool) -> Self {
         Self {
             parts: VecDeque::new(),
             copies_files: !sends_files,
@@ -171,7 +171,7 @@ impl Outbox {
     }
 
     /// Whether what comes first can be sent as it is.
-    pub(super) fn can_send(&self) -> bool {
+    pub(crate) fn can_send(&self) -> bool {
         match self.parts.front() {
             None => false,
             Some(Part::Bytes(_)) => true,
@@ -205,7 +205,7 @@ impl Outbox {
     }
 
     /// So many bytes of the parts in front have been sent.
-    pub(super) fn advance(&mut self, mut sent: usize) {
+    pub(crate) fn advance(&mut self, mut sent: usize) {
         while sent > 0 {
             let Some(Part::Bytes(bytes)) = self.parts.front_mut() else {
                 return;
@@ -221,5 +221,4 @@ impl Outbox {
 }
 
 #[cfg(test)]
-#[path = "outbox_tests.rs"]
 mod tests;

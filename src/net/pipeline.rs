@@ -8,13 +8,13 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use crate::api::{Api, Overlap, RequestError, Response, ServedRequest};
-use crate::metrics::Stages;
+use dohle_api::{Api, Overlap, RequestError, Response, ServedRequest};
+use dohle_base::metrics::Stages;
 
 /// Requests that wait beside their like are together no longer than this, and one of them.
 const ALIKE_BYTES: usize = 1024 * 1024;
 
-pub(super) struct Pipeline {
+pub(crate) struct Pipeline {
     in_flight: VecDeque<InFlight>,
     most: usize,
     /// Whether it is counted how long requests keep a thread.
@@ -42,18 +42,18 @@ enum State {
 
 /// A request that was carried out, and its reply, if it wants one.
 #[derive(Debug)]
-pub(super) struct Answered {
-    pub(super) api: &'static Api,
-    pub(super) version: i16,
-    pub(super) took: Duration,
-    pub(super) stages: Stages,
+pub(crate) struct Answered {
+    pub(crate) api: &'static Api,
+    pub(crate) version: i16,
+    pub(crate) took: Duration,
+    pub(crate) stages: Stages,
     /// How long a thread had to do with it, where that is counted.
-    pub(super) busy: Option<Duration>,
-    pub(super) response: Option<Response>,
+    pub(crate) busy: Option<Duration>,
+    pub(crate) response: Option<Response>,
 }
 
 impl Pipeline {
-    pub(super) fn new(most: usize) -> Self {
+    pub(crate) fn new(most: usize) -> Self {
         Self {
             in_flight: VecDeque::new(),
             most,
@@ -62,16 +62,16 @@ impl Pipeline {
     }
 
     /// Of requests that start from now on.
-    pub(super) fn measure(&mut self, measures: bool) {
+    pub(crate) fn measure(&mut self, measures: bool) {
         self.measures = measures;
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.in_flight.is_empty()
     }
 
     /// Whether a request of this API may start now.
-    pub(super) fn admits(&self, key: i16) -> bool {
+    pub(crate) fn admits(&self, key: i16) -> bool {
         let mut alike = 0;
         self.in_flight.len() < self.most
             && self.in_flight.iter().all(|earlier| match &earlier.state {
@@ -88,7 +88,7 @@ impl Pipeline {
     }
 
     /// Polls the request once: here its effects take their place among its connection's.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         &mut self,
         api: &'static Api,
         version: i16,
@@ -119,7 +119,7 @@ impl Pipeline {
 
     /// Waits for the oldest, of which there is to be one. Those behind it that need no more waiting are finished with it: one write of the socket
     /// has the replies of all.
-    pub(super) async fn finish(&mut self) {
+    pub(crate) async fn finish(&mut self) {
         poll_fn(|cx| {
             let mut outcome = Poll::Pending;
             for one in &mut self.in_flight {
@@ -134,7 +134,7 @@ impl Pipeline {
     }
 
     /// The oldest, if it is finished. After an error there is nothing more.
-    pub(super) fn pop(&mut self) -> Option<Result<Answered, RequestError>> {
+    pub(crate) fn pop(&mut self) -> Option<Result<Answered, RequestError>> {
         let is_finished = |one: &mut InFlight| matches!(one.state, State::Finished(_));
         let done = self.in_flight.pop_front_if(is_finished)?;
         let State::Finished(outcome) = done.state else {
@@ -179,5 +179,4 @@ impl InFlight {
 }
 
 #[cfg(test)]
-#[path = "pipeline_tests.rs"]
 mod tests;

@@ -10,13 +10,13 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, OtherError, SignatureScheme};
 
-use super::keystore::read_pem;
-use super::server_key::ServerKeys;
-use super::tls::{TlsError, authorities, error, provider, text, versions};
-use crate::config::BrokerOptions;
-use crate::security::certificate;
-use crate::security::certification_path::{Trusted, Unbelieved};
-use crate::security::names::is_of_host;
+use crate::keystore::read_pem;
+use crate::server_key::ServerKeys;
+use crate::tls::{TlsError, authorities, error, provider, text, versions};
+use dohle_base::config::BrokerOptions;
+use dohle_security::certificate;
+use dohle_security::certification_path::{Trusted, Unbelieved};
+use dohle_security::names::is_of_host;
 
 /// Where systems keep theirs, beside `SSL_CERT_FILE`: Debian and Alpine, Red Hat, SUSE, others.
 const OF_THE_SYSTEM: [&str; 4] = [
@@ -39,14 +39,14 @@ fn authorities_of_the_system() -> Result<Vec<CertificateDer<'static>>, String> {
 
 /// Who is believed by these `ssl.*` options.
 #[derive(Debug)]
-pub(super) struct Authorities {
+pub(crate) struct Authorities {
     /// Or why there are none.
     trusted: Result<Trusted, String>,
     has_store: bool,
 }
 
 impl Authorities {
-    pub(super) fn of(options: &BrokerOptions) -> Self {
+    pub(crate) fn of(options: &BrokerOptions) -> Self {
         let named = authorities(options).map_err(|error| error.to_string());
         let has_store = !matches!(named, Ok(None));
         let all = named.and_then(|named| named.map_or_else(authorities_of_the_system, Ok));
@@ -57,7 +57,7 @@ impl Authorities {
     }
 
     /// Whether `shown` leads to one of them, and is of `host` where that matters.
-    pub(super) fn check(
+    pub(crate) fn check(
         &self,
         shown: &CertificateDer<'_>,
         above: &[CertificateDer<'_>],
@@ -86,7 +86,7 @@ impl Authorities {
 }
 
 /// Whether a server that shows this is believed, or why not.
-pub(super) trait Judge: Debug + Send + Sync {
+pub(crate) trait Judge: Debug + Send + Sync {
     fn judge(
         &self,
         shown: &CertificateDer<'_>,
@@ -98,7 +98,7 @@ pub(super) trait Judge: Debug + Send + Sync {
 
 /// Asks a judge in the handshakes of rustls.
 #[derive(Debug)]
-pub(super) struct Judged<J>(pub(super) J);
+pub(crate) struct Judged<J>(pub(crate) J);
 
 impl<J: Judge> ServerCertVerifier for Judged<J> {
     fn verify_server_cert(

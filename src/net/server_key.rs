@@ -12,12 +12,13 @@ use rustls::{CipherSuite, SignatureAlgorithm, SignatureScheme};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::X509Name;
 
-use super::keystore::{self, Contents, KeyEntry, Passwords};
-use super::tls::{TlsError, error, read, text};
-use crate::config::BrokerOptions;
-use crate::runtime::signing_key::signing_key;
-use crate::runtime::wall_clock;
-use crate::security::{certificate, names};
+use super::keystore::{self};
+use crate::keystore::{Contents, KeyEntry, Passwords};
+use crate::tls::{TlsError, error, read, text};
+use dohle_base::config::BrokerOptions;
+use dohle_runtime::ensemble::signing_key::signing_key;
+use dohle_runtime::wall_clock;
+use dohle_security::{certificate, names};
 
 const STORE: &str = "ssl.keystore.location";
 
@@ -184,12 +185,12 @@ impl ServerKeys {
     }
 
     /// The same, as a client shows it.
-    pub(super) fn as_client(&self) -> Arc<SingleCertAndKey> {
+    pub(crate) fn as_client(&self) -> Arc<SingleCertAndKey> {
         Arc::new(SingleCertAndKey::from(self.first()))
     }
 
     /// The first of the kind that a client names first.
-    pub(super) fn shown_to(
+    pub(crate) fn shown_to(
         &self,
         schemes: &[SignatureScheme],
         suites: &[CipherSuite],
@@ -210,13 +211,13 @@ impl ServerKeys {
     }
 
     /// This server's own certificate of each.
-    pub(super) fn certificates(&self) -> Vec<CertificateDer<'static>> {
+    pub(crate) fn certificates(&self) -> Vec<CertificateDer<'static>> {
         let own = self.all().filter_map(|key| key.key.cert.first().cloned());
         own.collect()
     }
 
     /// Whether these can take the place of others. Names do not count where clients refuse those that were there.
-    pub(super) fn check_after(
+    pub(crate) fn check_after(
         &self,
         before: &Self,
         options: &BrokerOptions,
@@ -298,13 +299,13 @@ impl ServerKeys {
     }
 
     /// From when on all of them are valid, in seconds since 1970.
-    pub(super) fn begins(&self) -> i64 {
+    pub(crate) fn begins(&self) -> i64 {
         let begins = self.all().map(|key| key.valid.0);
         begins.max().unwrap_or(i64::MIN)
     }
 
     /// When the first of their certificates ends, in seconds since 1970.
-    pub(super) fn expires(&self) -> i64 {
+    pub(crate) fn expires(&self) -> i64 {
         let ends = self.all().map(|key| key.valid.1);
         ends.min().unwrap_or(i64::MAX)
     }
@@ -337,5 +338,4 @@ impl ResolvesServerCert for ServerKeys {
 }
 
 #[cfg(test)]
-#[path = "server_key_tests.rs"]
 mod tests;

@@ -3,14 +3,14 @@
 
 use bytes::BytesMut;
 
-use crate::api::{Api, Response, ResponsePart};
-use crate::protocol::{guard, schema};
+use dohle_api::{Api, Response, ResponsePart};
+use dohle_protocol::{guard, schema};
 
 /// CreateTopics, DeleteTopics and CreatePartitions: their own answers may say that the client has to wait.
 const PAID: [i16; 3] = [19, 20, 37];
 
 /// The client waits for `ms`, and for what its answer says already.
-pub(super) fn throttle(api: &Api, version: i16, response: &mut Response, ms: u64) {
+pub(crate) fn throttle(api: &Api, version: i16, response: &mut Response, ms: u64) {
     if ms == 0 && !PAID.contains(&api.key) {
         return;
     }
@@ -45,7 +45,7 @@ fn tell(api: &Api, version: i16, response: &mut Response, ms: u64) -> Option<u64
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api;
+    use dohle_api as api;
     use kafka_protocol::messages::{CreateTopicsResponse, MetadataResponse, ProduceResponse};
     use kafka_protocol::protocol::Encodable;
 

@@ -20,24 +20,25 @@ use tokio::runtime::{Builder, Runtime};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::client_certificates::ClientCertificates;
-use super::kept_out;
-use super::kernel_tls::Offer;
-use super::keystore::{self, Contents, Passwords};
-use super::server_key::ServerKeys;
-use crate::config::{BrokerOptions, ClientAuth, Password};
-use crate::security::certification_path::Unbelieved;
-use crate::security::{certificate, subject};
+use super::failed_login;
+use super::keystore::{self};
+use crate::client_certificates::ClientCertificates;
+use crate::kernel_tls::Offer;
+use crate::keystore::{Contents, Passwords};
+use crate::server_key::ServerKeys;
+use dohle_base::config::{BrokerOptions, ClientAuth, Password};
+use dohle_security::certification_path::Unbelieved;
+use dohle_security::{certificate, subject};
 
 /// Why there is no TLS; the option, and one line.
 #[derive(Debug, thiserror::Error)]
 #[error("{option}: {why}")]
 pub struct TlsError {
-    pub(super) option: &'static str,
-    pub(super) why: String,
+    pub option: &'static str,
+    pub why: String,
 }
 
-pub(super) fn error(option: &'static str, why: impl ToString) -> TlsError {
+pub(crate) fn error(option: &'static str, why: impl ToString) -> TlsError {
     TlsError {
         option,
         why: why.to_string(),
@@ -64,7 +65,7 @@ struct Served {
     needs_certificate: bool,
 }
 
-pub(crate) struct Tls {
+pub struct Tls {
     served: ArcSwap<Served>,
     /// `ssl.kernel.enable`
     kernel_may: AtomicBool,
@@ -88,7 +89,7 @@ impl Tls {
     }
 
     /// When the certificate that clients see ends, in seconds since 1970.
-    pub(crate) fn expires(&self) -> i64 {
+    pub fn expires(&self) -> i64 {
         self.served.load().keys.expires()
     }
 
@@ -108,7 +109,7 @@ impl Tls {
     }
 
     /// What whoever runs the server should know of its key.
-    pub(crate) fn notes(&self) -> Vec<String> {
+    pub fn notes(&self) -> Vec<String> {
         self.served.load().keys.notes.clone()
     }
 
@@ -121,7 +122,7 @@ impl Tls {
 
     /// Whether there are new certificates, or files that have them. What cannot be used, or would keep clients away that come now,
     /// leaves what there is. It is not tried again until it changes, is valid, or nothing better is left.
-    pub(crate) fn refresh(&self, options: BrokerOptions) -> Result<bool, TlsError> {
+    pub fn refresh(&self, options: BrokerOptions) -> Result<bool, TlsError> {
         let stamps = stamps(&options);
         let now = UnixTime::now().as_secs().cast_signed();
         let mut made = self.made.lock();
@@ -182,9 +183,7 @@ impl Tls {
 }
 
 /// The certificates that these options show to clients, and what is to be known of their keys, whatever else is wrong with the options.
-pub(crate) fn shown(
-    options: &BrokerOptions,
-) -> Option<(Vec<CertificateDer<'static>>, Vec<String>)> {
+pub fn shown(options: &BrokerOptions) -> Option<(Vec<CertificateDer<'static>>, Vec<String>)> {
     let keys = ServerKeys::of(options).ok()?;
     Some((keys.certificates(), keys.notes))
 }
@@ -195,9 +194,9 @@ tokio::task_local! {
 }
 
 /// A client's certificate is not taken in the handshake that this is called in.
-pub(super) fn note_refused(shown: &CertificateDer<'_>, why: Unbelieved) {
+pub(crate) fn note_refused(shown: &CertificateDer<'_>, why: Unbelieved) {
     let shown = certificate::parse(shown);
-    let told = |name: Option<String>| kept_out::shown(name.as_deref().unwrap_or("unnamed"));
+    let told = |name: Option<String>| failed_login::shown(name.as_deref().unwrap_or("unnamed"));
     let issuer = shown.as_ref().map(|shown| shown.issuer().as_raw());
     let name = shown.as_ref().map(|shown| shown.subject().as_raw());
     let name = told(name.and_then(subject::name));
@@ -215,7 +214,7 @@ pub(super) fn note_refused(shown: &CertificateDer<'_>, why: Unbelieved) {
 }
 
 /// Why a handshake failed, in plain words where there are some.
-pub(super) fn explained(error: io::Error) -> io::Error {
+pub(crate) fn explained(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     let why = match cause {
         Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
@@ -239,12 +238,12 @@ fn stamps(options: &BrokerOptions) -> [Stamp; 2] {
 }
 
 /// What is set to something.
-pub(super) fn text(password: &Option<Password>) -> Option<&str> {
+pub(crate) fn text(password: &Option<Password>) -> Option<&str> {
     let text = password.as_ref().map(Password::text);
     text.filter(|text| !text.is_empty())
 }
 
-pub(super) fn read(
+pub(crate) fn read(
     option: &'static str,
     path: &PathBuf,
     passwords: Passwords<'_>,
@@ -305,7 +304,7 @@ fn client_certificates(
 /// Those that Java has, and no longer speaks unless it is made to: files name them beside newer ones.
 const OLD_VERSIONS: [&str; 4] = ["SSLv2Hello", "SSLv3", "TLSv1", "TLSv1.1"];
 
-pub(super) fn versions(
+pub(crate) fn versions(
     options: &BrokerOptions,
 ) -> Result<Vec<&'static SupportedProtocolVersion>, TlsError> {
     let refused = |names: &str| {
@@ -328,7 +327,7 @@ pub(super) fn versions(
 }
 
 /// With the suites that the options name.
-pub(super) fn provider(options: &BrokerOptions) -> Result<CryptoProvider, TlsError> {
+pub(crate) fn provider(options: &BrokerOptions) -> Result<CryptoProvider, TlsError> {
     let mut provider = rustls::crypto::ring::default_provider();
     let wanted = &options.ssl_cipher_suites;
     // Java has no names of their own for those of TLS 1.3.
@@ -444,7 +443,7 @@ pub(crate) fn faults(options: &BrokerOptions, visitors: Visitors) -> Vec<TlsErro
 }
 
 /// The thread that handshakes run on.
-pub(crate) struct HandshakeThread(Option<Runtime>);
+pub struct HandshakeThread(Option<Runtime>);
 
 impl HandshakeThread {
     pub(crate) fn start() -> io::Result<Self> {
@@ -474,5 +473,4 @@ impl Drop for HandshakeThread {
 }
 
 #[cfg(test)]
-#[path = "tls_tests.rs"]
 mod tests;

@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use super::outbox::{Outbox, Part, Sending};
+use crate::outbox::{Outbox, Part, Sending};
 
 /// How many pieces one `sendmsg` takes.
 const SLICES: usize = 32;
@@ -51,19 +51,19 @@ impl Transport {
         Self { stream, peer }
     }
 
-    pub(super) fn socket(&self) -> RawFd {
+    pub(crate) fn socket(&self) -> RawFd {
         match &self.stream {
             Stream::Plain(stream) => stream.as_raw_fd(),
             Stream::Tls(stream) | Stream::KernelTls(stream, _) => stream.get_ref().0.as_raw_fd(),
         }
     }
 
-    pub(super) fn sends_files(&self) -> bool {
+    pub(crate) fn sends_files(&self) -> bool {
         !matches!(self.stream, Stream::Tls(_))
     }
 
     /// Whether its key has sent as much as it should.
-    pub(super) fn is_spent(&self) -> bool {
+    pub(crate) fn is_spent(&self) -> bool {
         matches!(self.stream, Stream::KernelTls(_, 0))
     }
 

@@ -1,13 +1,13 @@
 //! Builds v2 record batches for the broker's own writes (offsets, transaction state, markers, compacted batches) and for tests.
 
-use crate::protocol::compression::{Compression, compress};
-use crate::protocol::record::Header;
-use crate::protocol::record_batch::{
+use crate::compression::{Compression, compress};
+use crate::record::Header;
+use crate::record_batch::{
     BatchFlags, BatchHeader, HEADER_BYTES, LOG_OVERHEAD, MAGIC, NO_SEQUENCE, TimestampType,
     compute_crc,
 };
-use crate::protocol::varint;
-use crate::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
+use crate::varint;
+use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 /// Collects records and writes them as one batch.
 ///

@@ -5,8 +5,8 @@
 
 use std::io;
 
-use crate::protocol::compressor::Compressor;
-use crate::protocol::decompressor::Decompressor;
+use crate::compressor::Compressor;
+use crate::decompressor::Decompressor;
 
 /// The low three bits of a batch's attributes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -73,7 +73,7 @@ pub enum DecompressError {
 }
 
 impl DecompressError {
-    pub(crate) fn invalid(codec: &'static str, reason: impl ToString) -> Self {
+    pub fn invalid(codec: &'static str, reason: impl ToString) -> Self {
         let reason = reason.to_string();
         DecompressError::Invalid { codec, reason }
     }
@@ -122,7 +122,7 @@ pub fn compress(codec: Compression, input: &[u8], out: &mut Vec<u8>) -> io::Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::decompressor::{
+    use crate::decompressor::{
         LZ4_INDEPENDENT, LZ4_MAGIC, LZ4_VERSION, XERIAL_MAGIC, lz4_head_checksum,
     };
     use proptest::prelude::*;

@@ -5,8 +5,8 @@
 
 use std::io::{self, Write};
 
-use crate::protocol::compression::{CodecLevel, Compression};
-use crate::protocol::decompressor::{
+use crate::compression::{CodecLevel, Compression};
+use crate::decompressor::{
     LZ4_INDEPENDENT, LZ4_MAGIC, LZ4_STORED, LZ4_VERSION, XERIAL_MAGIC, lz4_head_checksum,
 };
 
@@ -172,5 +172,4 @@ fn pack_lz4(level: Option<i32>, block: &[u8], out: &mut Vec<u8>) -> io::Result<(
 }
 
 #[cfg(test)]
-#[path = "compressor_tests.rs"]
 mod tests;

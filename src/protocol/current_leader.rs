@@ -3,8 +3,8 @@
 use anyhow::Result;
 use kafka_protocol::protocol::StrBytes;
 
-use crate::protocol::messages::wire::Sink;
-use crate::types::{LeaderEpoch, NodeId};
+use crate::messages::wire::Sink;
+use dohle_base::types::{LeaderEpoch, NodeId};
 
 /// The tagged field of a partition in Produce and Fetch responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct NodeEndpoint {
 }
 
 impl CurrentLeader {
-    pub(crate) fn to_bytes(self) -> [u8; 9] {
+    pub fn to_bytes(self) -> [u8; 9] {
         let mut out = [0; 9];
         let (id, rest) = out.split_at_mut(4);
         id.copy_from_slice(&self.leader_id.0.to_be_bytes());

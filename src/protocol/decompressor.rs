@@ -9,7 +9,7 @@ use std::io::Read;
 
 use twox_hash::XxHash32;
 
-use crate::protocol::compression::{Compression, DecompressError};
+use crate::compression::{Compression, DecompressError};
 
 /// How much gzip and zstd make in a step.
 pub const STEP_BYTES: usize = 64 * 1024;
@@ -103,8 +103,8 @@ impl<'a> Decompressor<'a> {
     }
 
     /// Bytes that are held.
-    #[cfg(any(test, fuzzing))]
-    pub(crate) fn memory(&self) -> usize {
+    #[cfg(any(test, fuzzing, feature = "test-hooks"))]
+    pub fn memory(&self) -> usize {
         self.bytes.capacity()
     }
 
@@ -391,5 +391,4 @@ impl<'a> Lz4<'a> {
 }
 
 #[cfg(test)]
-#[path = "decompressor_tests.rs"]
 mod tests;

@@ -3,11 +3,11 @@
 //! Its key is a version and a type (two bytes each). Its value is a version and the coordinator epoch. As in Kafka, unknown later versions
 //! are read as version 0.
 
-use crate::protocol::batch_builder::BatchBuilder;
-use crate::protocol::compression::Compression;
-use crate::protocol::record::Records;
-use crate::protocol::record_batch::{BatchError, NO_SEQUENCE};
-use crate::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use crate::batch_builder::BatchBuilder;
+use crate::compression::Compression;
+use crate::record::Records;
+use crate::record_batch::{BatchError, NO_SEQUENCE};
+use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 const ABORT: i16 = 0;
 const COMMIT: i16 = 1;
@@ -89,7 +89,7 @@ impl EndTxnMarker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::record_batch::BatchHeader;
+    use crate::record_batch::BatchHeader;
 
     fn batch(key: &[u8], value: &[u8]) -> Vec<u8> {
         let mut builder = BatchBuilder::new(Offset::ZERO, Compression::None).control(true);

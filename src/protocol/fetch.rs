@@ -9,11 +9,11 @@ use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
-use crate::protocol::guard::{self, GuardError};
-use crate::protocol::messages::wire;
-use crate::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
+use crate::guard::{self, GuardError};
+use crate::messages::wire;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 
-pub use crate::protocol::fetch_response::{
+pub use crate::fetch_response::{
     AbortedTransaction, DivergingEpoch, FetchPartitionResponse, FetchResponse, FetchTopicResponse,
     HasLength, Part, SnapshotId,
 };
@@ -208,5 +208,4 @@ fn forgotten_topic(input: &mut Bytes, version: i16) -> Result<ForgottenTopic> {
 }
 
 #[cfg(test)]
-#[path = "fetch_tests.rs"]
 mod tests;

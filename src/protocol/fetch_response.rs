@@ -8,11 +8,11 @@ use anyhow::Result;
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::StrBytes;
 
-use crate::error::ErrorCode;
-use crate::protocol::current_leader::{CurrentLeader, NodeEndpoint, write_endpoints};
-use crate::protocol::frame::{LENGTH_BYTES, put_response_header};
-use crate::protocol::messages::wire::{self, Count, Sink};
-use crate::types::{LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TopicId};
+use crate::current_leader::{CurrentLeader, NodeEndpoint, write_endpoints};
+use crate::frame::{LENGTH_BYTES, put_response_header};
+use crate::messages::wire::{self, Count, Sink};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TopicId};
 
 /// Records whose length is known before they are sent.
 pub trait HasLength {
@@ -292,5 +292,4 @@ impl<T: HasLength> FetchPartitionResponse<T> {
 }
 
 #[cfg(test)]
-#[path = "fetch_response_tests.rs"]
 mod tests;

@@ -12,28 +12,28 @@
 use bytes::Bytes;
 use kafka_protocol::protocol::Decodable;
 
-use crate::protocol::compression::{Compression, compress, decompress};
-use crate::protocol::decompressor::{Decompressor, STEP_BYTES};
-use crate::protocol::fetch::FetchRequest;
-use crate::protocol::guard;
-use crate::protocol::header::RequestHeader;
-use crate::protocol::messages;
-use crate::protocol::produce::ProduceRequest;
-use crate::protocol::rebuilt_batch::RebuiltBatch;
-use crate::protocol::record::Records;
-use crate::protocol::record_batch::{
+use crate::compression::{Compression, compress, decompress};
+use crate::decompressor::{Decompressor, STEP_BYTES};
+use crate::fetch::FetchRequest;
+use crate::guard;
+use crate::header::RequestHeader;
+use crate::messages;
+use crate::produce::ProduceRequest;
+use crate::rebuilt_batch::RebuiltBatch;
+use crate::record::Records;
+use crate::record_batch::{
     BatchBuilder, BatchHeader, Batches, HEADER_BYTES, LOG_OVERHEAD, NO_SEQUENCE, compute_crc,
     ensure_crc, next_batch, single_batch, validate_base_offset, validate_batch_header,
 };
-use crate::protocol::record_walk::{RecordHead, RecordShape, RecordSink, walk_records};
-use crate::protocol::schema;
-use crate::types::{LeaderEpoch, Offset, TimestampMs};
+use crate::record_walk::{RecordHead, RecordShape, RecordSink, walk_records};
+use crate::schema;
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 
 /// Takes the fuzzer's bytes apart; zeros when they are used up.
-pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
+pub struct Input<'a>(pub &'a [u8]);
 
 impl<'a> Input<'a> {
-    pub(crate) fn bytes<const N: usize>(&mut self) -> [u8; N] {
+    pub fn bytes<const N: usize>(&mut self) -> [u8; N] {
         let mut taken = [0; N];
         let (now, rest) = self.0.split_at(self.0.len().min(N));
         for (to, from) in taken.iter_mut().zip(now) {
@@ -43,27 +43,27 @@ impl<'a> Input<'a> {
         taken
     }
 
-    pub(crate) fn u8(&mut self) -> u8 {
+    pub fn u8(&mut self) -> u8 {
         let [byte] = self.bytes();
         byte
     }
 
-    pub(crate) fn u16(&mut self) -> u16 {
+    pub fn u16(&mut self) -> u16 {
         u16::from_be_bytes(self.bytes())
     }
 
-    pub(crate) fn i64(&mut self) -> i64 {
+    pub fn i64(&mut self) -> i64 {
         i64::from_be_bytes(self.bytes())
     }
 
     /// At most so many.
-    pub(crate) fn slice(&mut self, len: usize) -> &'a [u8] {
+    pub fn slice(&mut self, len: usize) -> &'a [u8] {
         let (now, rest) = self.0.split_at(self.0.len().min(len));
         self.0 = rest;
         now
     }
 
-    pub(crate) fn codec(&mut self) -> Compression {
+    pub fn codec(&mut self) -> Compression {
         Compression::from_id(self.u8() % 5).unwrap()
     }
 }
@@ -124,7 +124,7 @@ pub(crate) fn sealed(codec: Compression, count: i32, payload: &[u8]) -> Vec<u8> 
     seal(header, codec, payload)
 }
 
-pub(crate) fn seal(mut header: BatchHeader, codec: Compression, payload: &[u8]) -> Vec<u8> {
+pub fn seal(mut header: BatchHeader, codec: Compression, payload: &[u8]) -> Vec<u8> {
     header.attributes = header.attributes & !7 | i16::from(codec.id());
     header.batch_length = (HEADER_BYTES - LOG_OVERHEAD + payload.len()) as i32;
     let mut bytes = [&header.to_bytes()[..], payload].concat();
@@ -300,13 +300,13 @@ fn request_body(key: i16, version: i16, body: Bytes) {
         assert!(read <= body.len());
         decode(key, version, &body, read);
     }
-    if key == crate::protocol::produce::KEY && (3..=13).contains(&version) {
+    if key == crate::produce::KEY && (3..=13).contains(&version) {
         assert_eq!(
             ProduceRequest::parse(body.clone(), version).is_ok(),
             passed.is_ok()
         );
     }
-    if key == crate::protocol::fetch::KEY && (4..=18).contains(&version) {
+    if key == crate::fetch::KEY && (4..=18).contains(&version) {
         assert_eq!(
             FetchRequest::parse(body.clone(), version).is_ok(),
             passed.is_ok()
@@ -400,7 +400,7 @@ decoders! {
 }
 
 /// A batch of the fuzzer's records at an offset, sound in its head.
-pub(crate) fn batch_at(input: &mut Input<'_>, offset: i64, epoch: i32) -> Vec<u8> {
+pub fn batch_at(input: &mut Input<'_>, offset: i64, epoch: i32) -> Vec<u8> {
     let mut builder =
         BatchBuilder::new(Offset(offset), input.codec()).leader_epoch(LeaderEpoch(epoch));
     for _ in 0..=input.u8() % 4 {

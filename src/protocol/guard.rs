@@ -8,8 +8,8 @@
 
 use std::fmt;
 
-use crate::protocol::schema::{self, Field, Kind, Message, Struct};
-use crate::protocol::varint;
+use crate::schema::{self, Field, Kind, Message, Struct};
+use crate::varint;
 
 /// Kafka refuses longer strings, in compact form too.
 const MAX_STRING: usize = i16::MAX as usize;
@@ -317,5 +317,4 @@ impl<'a> Guard<'a> {
 }
 
 #[cfg(test)]
-#[path = "guard_tests.rs"]
 mod tests;

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 
-use crate::protocol::schema;
-use crate::protocol::varint;
+use crate::schema;
+use crate::varint;
 
 pub const API_VERSIONS: i16 = 18;
 

@@ -155,11 +155,9 @@ fn point<'a>(
     }))
 }
 
-#[cfg(test)]
-pub(crate) mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
+#[cfg(any(test, feature = "test-hooks"))]
+pub mod testing {
+    use super::{Point, varint};
 
     fn message(number: u8, inner: &[u8]) -> Vec<u8> {
         let mut bytes = vec![number << 3 | 2];
@@ -167,8 +165,8 @@ pub(crate) mod tests {
         [&bytes, inner].concat()
     }
 
-    /// What a client would push of these.
-    pub(crate) fn pushed(all: &[Point<'_>]) -> Vec<u8> {
+    /// The payload in which a client pushes these points.
+    pub fn pushed(all: &[Point<'_>]) -> Vec<u8> {
         let metrics = all.iter().flat_map(|one| {
             let mut point = [&[4 << 3 | 1][..], &one.value.to_le_bytes()].concat();
             for (key, value) in &one.attributes {
@@ -187,6 +185,14 @@ pub(crate) mod tests {
         });
         message(1, &message(2, &metrics.collect::<Vec<u8>>()))
     }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::testing::pushed;
+    use super::*;
 
     fn sample() -> Vec<Point<'static>> {
         let point = |name, is_counter| Point {

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use kafka_protocol::protocol::buf::ByteBufMut;
 use kafka_protocol::protocol::{Encodable, StrBytes};
 
-use crate::error::ErrorCode;
-use crate::protocol::current_leader::{CurrentLeader, NodeEndpoint, write_endpoints};
-use crate::protocol::guard::{self, GuardError};
-use crate::protocol::messages::wire::{self, Count, Out, Sink};
+use crate::current_leader::{CurrentLeader, NodeEndpoint, write_endpoints};
+use crate::guard::{self, GuardError};
+use crate::messages::wire::{self, Count, Out, Sink};
+use dohle_base::error::ErrorCode;
 
-use crate::types::{Offset, PartitionId, TimestampMs, TopicId};
+use dohle_base::types::{Offset, PartitionId, TimestampMs, TopicId};
 
 pub const KEY: i16 = 0;
 
@@ -220,5 +220,4 @@ impl Encodable for ProduceResponse {
 }
 
 #[cfg(test)]
-#[path = "produce_tests.rs"]
 mod tests;

@@ -3,14 +3,14 @@
 //! Keys, values and headers are streamed, so no record is ever fully in memory. The new header keeps the producer, the sequence and the
 //! transactional flag. As in Kafka, the other attribute bits are cleared.
 
-use crate::protocol::compression::CodecLevel;
-use crate::protocol::compressor::Compressor;
-use crate::protocol::record_batch::{
+use crate::compression::CodecLevel;
+use crate::compressor::Compressor;
+use crate::record_batch::{
     BatchError, BatchFlags, BatchHeader, HEADER_BYTES, LOG_OVERHEAD, TimestampType, compute_crc,
 };
-use crate::protocol::record_walk::RecordHead;
-use crate::protocol::varint;
-use crate::types::TimestampMs;
+use crate::record_walk::RecordHead;
+use crate::varint;
+use dohle_base::types::TimestampMs;
 
 /// Takes the records of `header`'s batch.
 #[derive(Debug)]
@@ -129,5 +129,4 @@ impl RebuiltBatch {
 }
 
 #[cfg(test)]
-#[path = "rebuilt_batch_tests.rs"]
 mod tests;

@@ -5,12 +5,10 @@
 
 use std::borrow::Cow;
 
-use crate::protocol::compression::{Compression, decompress};
-use crate::protocol::record_batch::{
-    BatchError, BatchHeader, HEADER_BYTES, NO_SEQUENCE, increment_sequence,
-};
-use crate::protocol::varint;
-use crate::types::{Offset, TimestampMs};
+use crate::compression::{Compression, decompress};
+use crate::record_batch::{BatchError, BatchHeader, HEADER_BYTES, NO_SEQUENCE, increment_sequence};
+use crate::varint;
+use dohle_base::types::{Offset, TimestampMs};
 
 /// A batch whose payload is at hand.
 #[derive(Debug, Clone)]

@@ -4,12 +4,12 @@
 //! onward. The base offset and leader epoch precede it, so a broker can set them and store the rest unchanged. As in Kafka 4, formats 0 and 1
 //! (before Kafka 0.11) are rejected. `record.rs` decodes records and `batch_builder.rs` writes them.
 
-use crate::error::ErrorCode;
-use crate::protocol::compression::{Compression, DecompressError};
-use crate::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
+use crate::compression::{Compression, DecompressError};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
 
-pub use crate::protocol::batch_builder::BatchBuilder;
-pub use crate::protocol::record::{Header, Headers, Record, Records};
+pub use crate::batch_builder::BatchBuilder;
+pub use crate::record::{Header, Headers, Record, Records};
 
 /// The head of a batch, up to its records.
 pub const HEADER_BYTES: usize = 61;
@@ -72,7 +72,7 @@ pub enum BatchError {
 }
 
 impl BatchError {
-    pub(crate) fn invalid(reason: impl Into<String>) -> Self {
+    pub fn invalid(reason: impl Into<String>) -> Self {
         BatchError::Invalid(reason.into())
     }
 
@@ -269,7 +269,7 @@ impl BatchHeader {
     }
 
     /// Only the flag: the horizon itself is the base timestamp.
-    pub(crate) fn set_delete_horizon_flag(&mut self, set: bool) {
+    pub fn set_delete_horizon_flag(&mut self, set: bool) {
         if set {
             self.attributes |= DELETE_HORIZON;
         } else {
@@ -290,7 +290,7 @@ impl BatchHeader {
         }
     }
 
-    pub(crate) fn attributes_of(
+    pub fn attributes_of(
         compression: Compression,
         timestamp_type: TimestampType,
         flags: BatchFlags,
@@ -314,7 +314,7 @@ impl BatchHeader {
 
 /// The bits of the attributes that are neither compression nor timestamp type.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct BatchFlags {
+pub struct BatchFlags {
     pub transactional: bool,
     pub control: bool,
     pub delete_horizon: bool,
@@ -559,5 +559,4 @@ pub fn validate_batch_header(header: &BatchHeader) -> Result<(), BatchError> {
 }
 
 #[cfg(test)]
-#[path = "record_batch_tests.rs"]
 mod tests;

@@ -5,10 +5,10 @@
 //!
 //! In both compressed and uncompressed batches, a record's fields must exactly fill its declared size.
 
-use crate::protocol::compression::Compression;
-use crate::protocol::decompressor::Decompressor;
-use crate::protocol::record_batch::{BatchError, BatchHeader, HEADER_BYTES};
-use crate::protocol::varint;
+use crate::compression::Compression;
+use crate::decompressor::Decompressor;
+use crate::record_batch::{BatchError, BatchHeader, HEADER_BYTES};
+use crate::varint;
 
 /// What a batch may become at most: as large as Java's arrays, which no reader in Java goes beyond.
 pub const MAX_DECOMPRESSED_BYTES: usize = 2_147_483_639;
@@ -262,5 +262,4 @@ impl<R: Source> Walker<R> {
 }
 
 #[cfg(test)]
-#[path = "record_walk_tests.rs"]
 mod tests;

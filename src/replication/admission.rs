@@ -2,12 +2,12 @@
 //!
 //! Pure; owned by the partition for one reign. Refused records are not appended, so a retry at the next leader duplicates nothing.
 
-use crate::state_machine::Tick;
-use crate::types::NodeId;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::NodeId;
 
 /// What a leader knows from the ensemble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub enum Standing {
     /// The ensemble hears it and has elected no other leader.
     Confirmed,
     /// An election is committed, but the leader's disk is too slow to apply it.
@@ -16,7 +16,7 @@ pub(crate) enum Standing {
 }
 
 impl Standing {
-    pub(crate) fn of(is_deposed: bool, is_heard: bool) -> Self {
+    pub fn of(is_deposed: bool, is_heard: bool) -> Self {
         match (is_deposed, is_heard) {
             (true, _) => Self::Deposed,
             (false, true) => Self::Confirmed,
@@ -27,7 +27,7 @@ impl Standing {
 
 /// The state of a leader that is deposed, or that has lost both the ensemble and a possible successor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Isolated {
+pub enum Isolated {
     /// The silent replicas refuse connections, so they are probably not running. Nothing can be committed, but reads continue.
     PeersDown,
     /// Another replica may be the leader by now.
@@ -36,7 +36,7 @@ pub(crate) enum Isolated {
 
 impl Isolated {
     /// `silent` are the replicas that could take over and do not fetch. Replicas that still fetch know of no other leader.
-    pub(crate) fn decide(standing: Standing, silent: &[NodeId], down: &[NodeId]) -> Option<Self> {
+    pub fn decide(standing: Standing, silent: &[NodeId], down: &[NodeId]) -> Option<Self> {
         if standing == Standing::Deposed {
             Some(Self::CutOff)
         } else if standing == Standing::Confirmed || silent.is_empty() {
@@ -50,28 +50,28 @@ impl Isolated {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Admission {
+pub struct Admission {
     /// The pause ends by itself, because the node that asked for it may fail.
     paused_until: Option<Tick>,
-    pub(crate) isolated: Option<Isolated>,
+    pub isolated: Option<Isolated>,
 }
 
 impl Admission {
-    pub(crate) fn pause(&mut self, until: Tick) {
+    pub fn pause(&mut self, until: Tick) {
         self.paused_until = self.paused_until.max(Some(until));
     }
 
-    pub(crate) fn resume(&mut self) {
+    pub fn resume(&mut self) {
         self.paused_until = None;
     }
 
     /// Reads the clock only during a pause.
-    pub(crate) fn is_paused(&mut self, now: impl FnOnce() -> Tick) -> bool {
+    pub fn is_paused(&mut self, now: impl FnOnce() -> Tick) -> bool {
         self.paused_until.take_if(|until| now() >= *until);
         self.paused_until.is_some()
     }
 
-    pub(crate) fn admits(&mut self, acks_all: bool, now: impl FnOnce() -> Tick) -> bool {
+    pub fn admits(&mut self, acks_all: bool, now: impl FnOnce() -> Tick) -> bool {
         match self.isolated {
             Some(Isolated::CutOff) => false,
             Some(Isolated::PeersDown) if acks_all => false,

@@ -3,7 +3,7 @@
 //! It is impossible to know that no producer will write to the source again, so its end offsets must stay unchanged for a while. Later
 //! writes are detected by comparing with the end offsets recorded at promotion.
 
-use crate::state_machine::Tick;
+use dohle_base::state_machine::Tick;
 
 /// Longer than a producer's linger and its retries after a hiccup, and short enough to be waited for.
 pub const QUIET_MS: u64 = 1_000;

@@ -4,7 +4,7 @@
 //! to the smaller of the two end offsets for that epoch. A follower that lacks the epoch truncates to the end of its preceding epoch and
 //! fetches again.
 
-use crate::types::{LeaderEpoch, Offset};
+use dohle_base::types::{LeaderEpoch, Offset};
 
 /// The leader's word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

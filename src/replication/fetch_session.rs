@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use indexmap::{IndexMap, IndexSet};
 
-use crate::error::ErrorCode;
-use crate::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 
 /// A session unused for so long gives way to a new one.
 pub const EVICTION_MS: i64 = 120_000;

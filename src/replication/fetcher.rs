@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::replication::fetch_session::{FINAL_EPOCH, INITIAL_EPOCH};
-use crate::state_machine::{Tick, Timers};
-use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId};
+use crate::fetch_session::{FINAL_EPOCH, INITIAL_EPOCH};
+use dohle_base::state_machine::{Tick, Timers};
+use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
 /// A partition by the id of its topic, as fetches name it since version 13.
 pub type FollowedPartition = (TopicId, PartitionId);

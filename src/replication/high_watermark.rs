@@ -3,7 +3,7 @@
 //! The high watermark is the smallest end offset among the in-sync replicas. With `durable.acks`, only flushed records count, so everything
 //! that a consumer has read or an `acks=all` producer has had acknowledged survives the loss of every page cache.
 
-use crate::types::Offset;
+use dohle_base::types::Offset;
 
 /// What one in-sync replica has said of itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

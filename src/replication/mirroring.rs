@@ -4,12 +4,12 @@
 //! The source is read like a `read_uncommitted` consumer would, so it returns only replicated records. If a copied record later disappears,
 //! the source has lost it. The partition then stops until an operator decides how to proceed.
 
-use crate::controller::links::Trouble;
-use crate::error::ErrorCode;
-use crate::replication::diverging::{self, LeadersEpoch};
-use crate::replication::fetcher::Position;
-use crate::state_machine::Tick;
-use crate::types::{LeaderEpoch, Offset};
+use crate::diverging::{self, LeadersEpoch};
+use crate::fetcher::Position;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{LeaderEpoch, Offset};
+use dohle_controller::links::Trouble;
 
 /// Offsets from one on, and the first one behind them.
 pub type Offsets = (Offset, Offset);

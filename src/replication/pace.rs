@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use crate::state_machine::Tick;
+use dohle_base::state_machine::Tick;
 
 /// librdkafka's defaults: `queued.min.messages`, `queued.max.messages.kbytes` and `fetch.queue.backoff.ms`.
 const QUEUE_RECORDS: f64 = 100_000.0;
@@ -219,5 +219,4 @@ impl Pace {
 }
 
 #[cfg(test)]
-#[path = "pace_tests.rs"]
 mod tests;

@@ -4,11 +4,10 @@
 //! leaves the ISR; a replica outside the ISR does not join. None of this happens if the other replicas have the same damage, because
 //! the partition would become unavailable for nothing.
 
-use std::collections::BTreeSet;
-
-use crate::controller::PartitionState;
-use crate::state_machine::Tick;
-use crate::types::{NodeId, Offset};
+use dohle_base::shortfall::Shortfall;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Offset};
+use dohle_controller::PartitionState;
 
 /// How long a damaged replica keeps its role.
 const GRACE_MS: i64 = 3_000;
@@ -20,7 +19,7 @@ const LONGEST_HOPELESS_RETRY_MS: i64 = 30_000;
 /// What a follower reports to its leader in place of its log start offset. An earlier release takes these values for a follower
 /// that has nothing to offer to consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FollowerAlert {
+pub enum FollowerAlert {
     /// The follower asks to stay outside the ISR.
     Damaged,
     /// The follower was told to truncate committed records, and refuses.
@@ -42,27 +41,8 @@ impl FollowerAlert {
     }
 }
 
-/// Why damage remains after a repair.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Shortfall {
-    pub unreachable: BTreeSet<NodeId>,
-    /// These replicas have batches at the damaged offsets that do not fit into this log.
-    pub mismatched: BTreeSet<NodeId>,
-    /// These replicas have damage or a gap at the same offsets.
-    pub no_better: BTreeSet<NodeId>,
-}
-
-impl Shortfall {
-    /// Adds the shortfall of another segment.
-    pub fn add(&mut self, other: Self) {
-        self.unreachable.extend(other.unreachable);
-        self.mismatched.extend(other.mismatched);
-        self.no_better.extend(other.no_better);
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum RepairStatus {
+pub enum RepairStatus {
     Repairing,
     /// These replicas may have a copy, and cannot be reached.
     Waiting(Vec<NodeId>),
@@ -74,7 +54,7 @@ pub(crate) enum RepairStatus {
 
 /// What the driver has to do now.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct RepairActions {
+pub struct RepairActions {
     pub attempt: bool,
     pub yield_leadership: bool,
     /// Truncate the log at the damage and fetch the rest from the leader again.
@@ -85,7 +65,7 @@ pub(crate) struct RepairActions {
 
 /// Exists while a replica has damage.
 #[derive(Debug, Clone)]
-pub(crate) struct Repair {
+pub struct Repair {
     next_attempt: Tick,
     retry_ms: i64,
     is_attempting: bool,
@@ -204,9 +184,11 @@ impl Repair {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
-    use crate::controller::node_list::NodeList;
-    use crate::types::LeaderEpoch;
+    use dohle_base::types::LeaderEpoch;
+    use dohle_controller::node_list::NodeList;
 
     const ME: NodeId = NodeId(1);
 

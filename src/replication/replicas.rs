@@ -5,12 +5,12 @@
 //! requires (on disk, with `durable.acks`), so the fetch offset also serves as its acknowledgement. A follower has seen every config change
 //! that precedes the leader epoch of its fetch.
 
-use crate::controller::PartitionState;
-use crate::controller::node_list::NodeList;
-use crate::replication::high_watermark::ReplicaProgress;
-use crate::replication::repair::FollowerAlert;
-use crate::state_machine::Tick;
-use crate::types::{NodeId, Offset};
+use crate::high_watermark::ReplicaProgress;
+use crate::repair::FollowerAlert;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Offset};
+use dohle_controller::PartitionState;
+use dohle_controller::node_list::NodeList;
 
 /// What the leader has heard of one follower.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -155,7 +155,7 @@ impl Replicas {
     }
 
     /// Whether every in-sync follower has fetched from this leader.
-    pub(crate) fn is_confirmed(&self) -> bool {
+    pub fn is_confirmed(&self) -> bool {
         let mut followers = self.followers.iter();
         followers.all(|follower| follower.log_end.is_some() || !self.isr.contains(&follower.node))
     }
@@ -165,7 +165,7 @@ impl Replicas {
     }
 
     /// The possible successors that have not fetched for `silent_ms`.
-    pub(crate) fn silent_heirs(&self, now: Tick, silent_ms: i64) -> Vec<NodeId> {
+    pub fn silent_heirs(&self, now: Tick, silent_ms: i64) -> Vec<NodeId> {
         let is_silent = |node: &NodeId| {
             let follower = self.followers.iter().find(|known| known.node == *node);
             let last_fetch = follower.and_then(|follower| follower.last_fetch);
@@ -335,7 +335,7 @@ impl Replicas {
     }
 
     /// Whether a follower in the ISR has asked to leave it.
-    pub(crate) fn must_leave(&self, node: NodeId) -> bool {
+    pub fn must_leave(&self, node: NodeId) -> bool {
         let mut followers = self.followers.iter();
         !self.is_awaited
             && self.isr.contains(&node)
@@ -446,8 +446,8 @@ impl Follower {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::records::PartitionChangeRecord;
-    use crate::types::{LeaderEpoch, PartitionId, TopicId};
+    use dohle_base::types::{LeaderEpoch, PartitionId, TopicId};
+    use dohle_controller::records::PartitionChangeRecord;
 
     const LAG: i64 = 1_000;
     const AWAY: NodeId = NodeId(9);

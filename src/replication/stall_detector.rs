@@ -6,8 +6,8 @@
 //! All limits are multiples of `log.flush.timeout.ms`. A disk is reported as slow well before it can count as stalled, so the controller already knows
 //! of equally slow peers by then (`controller/disk_health.rs`).
 
-use crate::controller::disk_health::Speed;
-use crate::state_machine::Tick;
+use dohle_base::state_machine::Tick;
+use dohle_controller::disk_health::Speed;
 
 /// Consecutive slow probes before the disk is slow, and before it can be stalled.
 const PROBES_FOR_SLOW: u32 = 2;
@@ -19,9 +19,9 @@ const FORGET_AFTER_TIMEOUTS: u64 = 120;
 
 /// The operations in progress, each identified by a counter that changes when the disk makes progress.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct InProgress {
-    pub(crate) probe: Option<u64>,
-    pub(crate) flush: Option<u64>,
+pub struct InProgress {
+    pub probe: Option<u64>,
+    pub flush: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl Wait {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct StallDetector {
+pub struct StallDetector {
     timeout_ms: u64,
     last_tick: Tick,
     probe: Wait,
@@ -59,7 +59,7 @@ pub(crate) struct StallDetector {
 }
 
 impl StallDetector {
-    pub(crate) fn new(timeout_ms: u64) -> Self {
+    pub fn new(timeout_ms: u64) -> Self {
         Self {
             timeout_ms,
             ..Self::default()
@@ -67,16 +67,16 @@ impl StallDetector {
     }
 
     /// How often `on_tick` is to be called.
-    pub(crate) fn tick_ms(timeout_ms: u64) -> u64 {
+    pub fn tick_ms(timeout_ms: u64) -> u64 {
         (timeout_ms / 25).clamp(1, 200)
     }
 
     /// The pause between two probes.
-    pub(crate) fn probe_interval_ms(timeout_ms: u64) -> u64 {
+    pub fn probe_interval_ms(timeout_ms: u64) -> u64 {
         (timeout_ms / 5).max(1)
     }
 
-    pub(crate) fn on_probe(&mut self, took_ms: u64, now: Tick) {
+    pub fn on_probe(&mut self, took_ms: u64, now: Tick) {
         self.last_probe_ms = took_ms;
         self.slow_probes = match took_ms >= self.timeout_ms / 20 {
             true => self.slow_probes.saturating_add(1),
@@ -88,7 +88,7 @@ impl StallDetector {
     }
 
     /// Returns the speed and its level (see `DiskHealth`).
-    pub(crate) fn on_tick(&mut self, in_progress: InProgress, now: Tick) -> (Speed, u8) {
+    pub fn on_tick(&mut self, in_progress: InProgress, now: Tick) -> (Speed, u8) {
         // A paused or starved process must not blame its disk.
         let elapsed_ms = since(self.last_tick, now).min(2 * Self::tick_ms(self.timeout_ms));
         self.last_tick = now;
@@ -126,17 +126,17 @@ impl StallDetector {
     }
 
     /// The duration of the last probe, or of the running one if that is longer.
-    pub(crate) fn probe_ms(&self) -> u64 {
+    pub fn probe_ms(&self) -> u64 {
         self.probe.ms.max(self.last_probe_ms)
     }
 
     /// Whether an operation in progress has missed its deadline.
-    pub(crate) fn is_hanging(&self) -> bool {
+    pub fn is_hanging(&self) -> bool {
         self.speed == Speed::Stalled && self.probe.ms.max(self.flush.ms / 2) >= self.timeout_ms
     }
 
     /// Whether the disk is too slow to be of any use, however slow its peers are.
-    pub(crate) fn is_unresponsive(&self) -> bool {
+    pub fn is_unresponsive(&self) -> bool {
         let latency_ms = self.probe_ms().max(self.flush.ms / 2);
         self.speed == Speed::Stalled && latency_ms >= self.timeout_ms.saturating_mul(3)
     }

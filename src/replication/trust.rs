@@ -3,9 +3,9 @@
 //! A log may be damaged, removed, or put back from an old copy. Should it lead then, the other replicas would cut theirs to match it. So it yields
 //! where it is known to be short, and where another replica that may lead has more. The doubt ends when it has caught up with another leader.
 
-use crate::controller::command::Lack;
-use crate::state_machine::Tick;
-use crate::types::Offset;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::Offset;
+use dohle_controller::command::Lack;
 
 /// What a leader has answered for alone (`acks=1`) is lost when it yields. After so long that outweighs a mere suspicion.
 const ALONE_FOR_MS: i64 = 5_000;
@@ -68,7 +68,7 @@ impl Trust {
         })
     }
 
-    pub(crate) fn is_in_doubt(&self) -> bool {
+    pub fn is_in_doubt(&self) -> bool {
         self.doubt != Doubt::None
     }
 
@@ -86,12 +86,12 @@ impl Trust {
     }
 
     /// This leader's log is damaged, or a replica that may lead has committed records that it lacks.
-    pub(crate) fn on_better_replica(&mut self) {
+    pub fn on_better_replica(&mut self) {
         self.yields = true;
     }
 
     /// This follower has removed records up to `end` that it had acknowledged.
-    pub(crate) fn on_discarded(&mut self, end: Offset) {
+    pub fn on_discarded(&mut self, end: Offset) {
         self.doubt = Doubt::Short(end);
     }
 

@@ -4,8 +4,8 @@
 use std::sync::LazyLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use crate::state_machine::{Now, Tick};
-use crate::types::TimestampMs;
+use dohle_base::state_machine::{Now, Tick};
+use dohle_base::types::TimestampMs;
 
 /// The time that records and requests are stamped with.
 pub fn wall_clock() -> TimestampMs {
@@ -17,7 +17,7 @@ pub fn wall_clock() -> TimestampMs {
 
 /// What deadlines and lags are measured by.
 pub fn monotonic_clock() -> Tick {
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-hooks"))]
     if let Some(simulated) = testing::SIMULATED.get() {
         return simulated;
     }
@@ -27,7 +27,7 @@ pub fn monotonic_clock() -> Tick {
 
 /// What a lease is measured by: the others do not wait while this machine sleeps.
 pub fn clock_with_sleep() -> Tick {
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-hooks"))]
     if let Some(simulated) = testing::SIMULATED.get() {
         return simulated;
     }
@@ -38,7 +38,7 @@ pub fn clock_with_sleep() -> Tick {
 
 /// The first two, the second one counted from a start on that tokio's clock knows.
 pub fn now_since(started: tokio::time::Instant) -> Now {
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-hooks"))]
     if let Some(tick) = testing::SIMULATED.get() {
         let wall = TimestampMs(i64::try_from(tick.0).unwrap_or(i64::MAX));
         return Now { wall, tick };
@@ -49,14 +49,23 @@ pub fn now_since(started: tokio::time::Instant) -> Now {
     }
 }
 
-#[cfg(test)]
-pub(crate) mod testing {
+/// Blocks the thread. A simulation has no other thread to wait for.
+pub(crate) fn sleep(duration: std::time::Duration) {
+    #[cfg(any(test, feature = "test-hooks"))]
+    if testing::SIMULATED.get().is_some() {
+        return;
+    }
+    std::thread::sleep(duration);
+}
+
+#[cfg(any(test, feature = "test-hooks"))]
+pub mod testing {
     use std::cell::Cell;
 
     use super::Tick;
 
     thread_local! {
         /// What the clocks say on this thread, where a simulation runs on it.
-        pub(crate) static SIMULATED: Cell<Option<Tick>> = const { Cell::new(None) };
+        pub static SIMULATED: Cell<Option<Tick>> = const { Cell::new(None) };
     }
 }

@@ -35,7 +35,7 @@ fn has_threads() -> bool {
 
 /// Takes each step of `work` when it is its turn; while it waits for something else it keeps nobody from theirs. The first step is taken even if nobody waits
 /// for the outcome any more.
-pub(crate) async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+pub async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     if !has_threads() {
         return work.await;
     }
@@ -86,7 +86,7 @@ pub(crate) fn at_once<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// The same for something that is done for each of so many partitions; a few are not worth another thread.
-pub(crate) fn for_partitions<T>(count: usize, work: impl FnOnce() -> T) -> T {
+pub fn for_partitions<T>(count: usize, work: impl FnOnce() -> T) -> T {
     const MANY: usize = 256;
     if count < MANY { work() } else { at_once(work) }
 }

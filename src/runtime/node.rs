@@ -8,44 +8,44 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::broker_connection::OwnKeys;
-use super::broker_pool::BrokerPool;
-use super::client_activity::ClientActivities;
-use super::client_metrics::ClientMetrics;
-use super::client_quotas::ClientQuotas;
-use super::clock::wall_clock;
-use super::cold_reads::ColdReads;
-use super::denials::Denials;
-use super::group_coordinator::GroupCoordinators;
-use super::group_lag::GroupLag;
-use super::internal_topics;
-use super::isolation::IsolatedPartitions;
-use super::links::Links;
-use super::partition::Partition;
-use super::partitions::Partitions;
-use super::patience::Patience;
-use super::producer_id_manager::ProducerIdManager;
-use super::rates::Rates;
-use super::replication_quotas::ReplicationQuotas;
-use super::share_coordinator::ShareCoordinators;
-use super::share_partitions::SharePartitions;
-use super::topic_lists::TopicLists;
-use super::txn_coordinator::TxnCoordinators;
-use super::zab_peer::{AddVoter, MetadataHandle, Quorum, RemoveVoter, SubmitError};
-use crate::config::broker::refused_change;
-use crate::config::{AuthorizerClass, BrokerConfig, ConfigOverrides, InvalidConfig};
-use crate::controller::command::{ApiError, Command, CreatableTopic, Reply};
-use crate::controller::handover;
-use crate::controller::image::MetadataImage;
-use crate::error::ErrorCode;
-use crate::explain::inside::Health;
-use crate::logging::LogLevels;
-use crate::metrics::Metrics;
-use crate::replication::fetch_session::SessionCache;
-use crate::replication::quota::Windows;
-use crate::security::Authorizer;
-use crate::types::{NodeId, PartitionId, ProducerId, TimestampMs, TopicId};
-use crate::zab::Status;
+use crate::clients::client_activity::ClientActivities;
+use crate::clients::client_metrics::ClientMetrics;
+use crate::clients::client_quotas::ClientQuotas;
+use crate::clients::denials::Denials;
+use crate::clock::wall_clock;
+use crate::coordinators::group_coordinator::GroupCoordinators;
+use crate::coordinators::group_lag::GroupLag;
+use crate::coordinators::internal_topics;
+use crate::coordinators::producer_id_manager::ProducerIdManager;
+use crate::coordinators::share_coordinator::ShareCoordinators;
+use crate::coordinators::share_partitions::SharePartitions;
+use crate::coordinators::txn_coordinator::TxnCoordinators;
+use crate::ensemble::zab_peer::{AddVoter, MetadataHandle, Quorum, RemoveVoter, SubmitError};
+use crate::links::Links;
+use crate::monitoring::rates::Rates;
+use crate::peers::broker_connection::OwnKeys;
+use crate::peers::broker_pool::BrokerPool;
+use crate::quorum_wait::Patience;
+use crate::replicas::isolation::IsolatedPartitions;
+use crate::replicas::partition::Partition;
+use crate::replicas::partitions::Partitions;
+use crate::replicas::replication_quotas::ReplicationQuotas;
+use crate::storage::cold_reads::ColdReads;
+use crate::topic_lists::TopicLists;
+use dohle_base::config::broker::refused_change;
+use dohle_base::config::{AuthorizerClass, BrokerConfig, ConfigOverrides, InvalidConfig};
+use dohle_base::error::ErrorCode;
+use dohle_base::logging::LogLevels;
+use dohle_base::metrics::Metrics;
+use dohle_base::rate_windows::Windows;
+use dohle_base::types::{NodeId, PartitionId, ProducerId, TimestampMs, TopicId};
+use dohle_controller::command::{ApiError, Command, CreatableTopic, Reply};
+use dohle_controller::handover;
+use dohle_controller::image::MetadataImage;
+use dohle_explain::diagnostics::Health;
+use dohle_replication::fetch_session::SessionCache;
+use dohle_security::Authorizer;
+use dohle_zab::Status;
 
 /// A client that asks for what nobody knows waits so long at most for this node to be sure.
 const SYNC_WITHIN: Duration = Duration::from_millis(500);
@@ -109,14 +109,14 @@ pub struct Node {
     pub group_lag: GroupLag,
     pub rates: Rates,
     /// What the balancer has planned; 0 where this node does not lead.
-    pub(super) replicas_to_copy: AtomicUsize,
-    pub(super) brokers: BrokerPool,
-    pub(crate) isolated: IsolatedPartitions,
-    pub(super) share_questions: super::share_state::Questions,
+    pub(crate) replicas_to_copy: AtomicUsize,
+    pub brokers: BrokerPool,
+    pub isolated: IsolatedPartitions,
+    pub(crate) share_questions: crate::coordinators::share_state::Questions,
     pub links: Links,
     pub own_keys: OwnKeys,
     config: Arc<ArcSwap<BrokerConfig>>,
-    pub(super) metadata: MetadataHandle,
+    pub metadata: MetadataHandle,
     producer_ids: ProducerIdManager,
     side_effects: Patience,
     changes: Patience,
@@ -226,7 +226,7 @@ impl Node {
             broker: self.id.0,
             cut_off: waiting.map(|waiting| waiting.missing_in_words().collect()),
             offline: self.partitions.offline_count(),
-            produce: super::rates::recent_produces(self),
+            produce: crate::monitoring::rates::recent_produces(self),
         }
     }
 

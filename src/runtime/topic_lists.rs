@@ -10,10 +10,10 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
-use super::node::Node;
-use crate::controller::image::MetadataImage;
-use crate::error::ErrorCode;
-use crate::types::NodeId;
+use crate::node::Node;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::NodeId;
+use dohle_controller::image::MetadataImage;
 
 /// Versions and listeners that are remembered; beyond that the oldest list goes.
 const LISTS: usize = 8;
@@ -128,8 +128,8 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::testing::node;
-    use crate::config::BrokerConfig;
+    use crate::testing::node;
+    use dohle_base::config::BrokerConfig;
 
     #[tokio::test]
     async fn a_list_is_not_kept_that_a_server_has_left_and_joined_again() {

@@ -10,7 +10,7 @@ use core::net::IpAddr;
 use imbl::OrdMap;
 use minicbor::{Decode, Encode};
 
-use super::authorizer::{Operation, ResourceType};
+use crate::authorizer::{Operation, ResourceType};
 
 /// Any name, host or user.
 pub const WILDCARD: &str = "*";
@@ -313,7 +313,7 @@ impl AclSet {
     }
 
     /// Those that a filter means, in their order. Where it has a name, no others are looked at.
-    pub(crate) fn matching(&self, filter: &AclFilter) -> Vec<&Acl> {
+    pub fn matching(&self, filter: &AclFilter) -> Vec<&Acl> {
         let mut found = Vec::new();
         for ((resource, pattern), names) in &self.0 {
             if filter.resource.is_some_and(|wanted| wanted != *resource) {
@@ -441,5 +441,4 @@ pub fn is_host(text: &str) -> bool {
 }
 
 #[cfg(test)]
-#[path = "acl_tests.rs"]
 mod tests;

@@ -9,7 +9,7 @@ use core::net::IpAddr;
 use minicbor::{Decode, Encode};
 
 use super::Principal;
-use super::acl::{AclSet, Asked, Verdict};
+use crate::acl::{AclSet, Asked, Verdict};
 
 macro_rules! codes {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $code:literal $text:literal),* $(,)? }) => {
@@ -233,8 +233,8 @@ impl Authorizer {
 
 #[cfg(test)]
 mod tests {
-    use super::super::acl::{Acl, PatternType, Permission};
     use super::*;
+    use crate::acl::{Acl, PatternType, Permission};
 
     const HOST: IpAddr = IpAddr::V4(core::net::Ipv4Addr::LOCALHOST);
 

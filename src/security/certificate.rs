@@ -8,7 +8,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
-use super::signature::{self, HANDSHAKE, Signed};
+use super::signature::{self};
+use crate::signature::{HANDSHAKE, Signed};
 
 pub fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;

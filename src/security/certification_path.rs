@@ -15,9 +15,10 @@ use x509_parser::extensions::{NameConstraints, ParsedExtension};
 use x509_parser::public_key::PublicKey;
 use x509_parser::x509::X509Version;
 
-use super::certificate::{is_authority, is_for_servers, parse};
-use super::names::{Folded, may_name};
-use super::signature::{self, Signed};
+use super::signature::{self};
+use crate::certificate::{is_authority, is_for_servers, parse};
+use crate::names::{Folded, may_name};
+use crate::signature::Signed;
 
 /// Why a certificate is not believed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -12,8 +12,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use minicbor::{Decode, Encode};
 use ring::hmac;
 
-use super::scram::{MIN_ITERATIONS, ScramCredential, ScramMechanism};
 use super::{Principal, USER};
+use crate::scram::{MIN_ITERATIONS, ScramCredential, ScramMechanism};
 
 /// `User:alice`, in parts.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

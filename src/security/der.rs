@@ -1,7 +1,7 @@
 //! The minimal DER support that key stores need: reading and writing sequences of elements.
 
 /// An element with this content.
-pub(crate) fn element(tag: u8, content: &[u8]) -> Vec<u8> {
+pub fn element(tag: u8, content: &[u8]) -> Vec<u8> {
     let mut written = vec![tag];
     let len = content.len().to_be_bytes();
     let len: Vec<u8> = len.into_iter().skip_while(|byte| *byte == 0).collect();
@@ -18,10 +18,10 @@ pub(crate) fn element(tag: u8, content: &[u8]) -> Vec<u8> {
 }
 
 /// What is yet to be read.
-pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
+pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], String> {
+    pub fn take(&mut self, len: usize) -> Result<&'a [u8], String> {
         let (taken, rest) = self
             .0
             .split_at_checked(len)
@@ -30,19 +30,19 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    pub(crate) fn number(&mut self, bytes: usize) -> Result<usize, String> {
+    pub fn number(&mut self, bytes: usize) -> Result<usize, String> {
         let taken = self.take(bytes)?.iter();
         Ok(taken.fold(0, |number, byte| number << 8 | usize::from(*byte)))
     }
 
     /// Behind its length in so many bytes.
-    pub(crate) fn field(&mut self, bytes: usize) -> Result<&'a [u8], String> {
+    pub fn field(&mut self, bytes: usize) -> Result<&'a [u8], String> {
         let len = self.number(bytes)?;
         self.take(len)
     }
 
     /// The next element of DER, whole.
-    pub(crate) fn element(&mut self) -> Result<&'a [u8], String> {
+    pub fn element(&mut self) -> Result<&'a [u8], String> {
         let before = self.0;
         self.der()?;
         let len = before.len() - self.0.len();
@@ -52,7 +52,7 @@ impl<'a> Reader<'a> {
     }
 
     /// What is in the next element of DER.
-    pub(crate) fn der(&mut self) -> Result<&'a [u8], String> {
+    pub fn der(&mut self) -> Result<&'a [u8], String> {
         self.take(1)?;
         let len = match self.number(1)? {
             long if long > 0x84 => return Err("invalid DER length".to_owned()),

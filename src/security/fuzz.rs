@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
-use super::delegation_token::{self, DelegationToken, TokenUser};
-use super::jaas::PlainUsers;
-use super::jwt::{Bearer, KeySet, Refused, Rules, Token};
-use super::oauth::Bearers;
-use super::peer_login::{End, ProcessKey};
-use super::sasl::{Accounts, Login, Mechanism};
-use super::scram::{ScramCredential, ScramMechanism};
-use super::{Principal, principal_mapping::PrincipalMapping};
-use crate::types::NodeId;
+use super::Principal;
+use super::delegation_token::{self};
+use crate::delegation_token::{DelegationToken, TokenUser};
+use crate::jaas::PlainUsers;
+use crate::jwt::{Bearer, KeySet, Refused, Rules, Token};
+use crate::oauth::Bearers;
+use crate::peer_login::{End, ProcessKey};
+use crate::principal_mapping::PrincipalMapping;
+use crate::sasl::{Accounts, Login, Mechanism};
+use crate::scram::{ScramCredential, ScramMechanism};
+use dohle_base::types::NodeId;
 
 /// Everybody has an account, and a password that nobody types.
 struct Everybody {

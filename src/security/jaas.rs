@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-pub use crate::config::LoginModule;
+pub use dohle_base::config::LoginModule;
 
 const PLAIN_MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
 

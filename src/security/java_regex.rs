@@ -22,7 +22,7 @@ const HORIZONTAL: &str = r" \t\x{A0}\x{1680}\x{180E}\x{2000}-\x{200A}\x{202F}\x{
 const LETTER_OR_DIGIT: &str = r"[_\p{L}\p{Nd}]";
 
 #[derive(Debug, Clone)]
-pub(crate) struct JavaRegex {
+pub struct JavaRegex {
     /// Fits all of a text.
     whole: Regex,
     /// Fits any part of it.
@@ -41,10 +41,10 @@ enum Part {
 
 /// What a text cannot be replaced by, or matched with in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Unusable;
+pub struct Unusable;
 
 impl JavaRegex {
-    pub(crate) fn new(pattern: &str) -> Result<Self, String> {
+    pub fn new(pattern: &str) -> Result<Self, String> {
         let mut translator = Translator::new(pattern);
         translator.alternatives()?;
         if translator.next().is_some() {
@@ -67,17 +67,17 @@ impl JavaRegex {
         })
     }
 
-    pub(super) fn groups(&self) -> usize {
+    pub fn groups(&self) -> usize {
         self.groups
     }
 
     /// Java's `matches`.
-    pub(crate) fn is_match(&self, text: &str) -> Result<bool, Unusable> {
+    pub fn is_match(&self, text: &str) -> Result<bool, Unusable> {
         self.whole.is_match(text).map_err(|_| Unusable)
     }
 
     /// Java's `replaceAll`: behind a match that ends the text there is an empty one, where the pattern takes that.
-    pub(super) fn replace_all(&self, text: &str, replacement: &str) -> Result<String, Unusable> {
+    pub(crate) fn replace_all(&self, text: &str, replacement: &str) -> Result<String, Unusable> {
         let mut replaced = String::new();
         let (mut from, mut copied) = (0, 0);
         while from <= text.len() {
@@ -100,7 +100,7 @@ impl JavaRegex {
     }
 
     /// Whether something of what was found is in a replacement.
-    pub(super) fn is_used_by(&self, replacement: &str) -> Result<bool, Unusable> {
+    pub(crate) fn is_used_by(&self, replacement: &str) -> Result<bool, Unusable> {
         let parts = self.parts(replacement)?;
         let mut parts = parts.iter();
         Ok(parts.any(|part| matches!(part, Part::Group(_))))

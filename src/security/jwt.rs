@@ -408,5 +408,4 @@ impl<'a> Token<'a> {
 }
 
 #[cfg(test)]
-#[path = "jwt_tests.rs"]
 mod tests;

@@ -1,7 +1,7 @@
 //! When to fetch the keys that verify tokens: periodically, with increasing backoff after a failure, and early when a token refers
 //! to an unknown key.
 
-use crate::state_machine::Tick;
+use dohle_base::state_machine::Tick;
 
 /// Tokens with unknown keys make it ask no more often than this.
 const ASK_AGAIN_MS: u64 = 10_000;

@@ -1,6 +1,6 @@
 //! OAUTHBEARER (RFC 7628): the client's initial response, and the error that is sent when its token is rejected.
 
-use super::jwt::{Bearer, Refused};
+use crate::jwt::{Bearer, Refused};
 
 /// Whoever knows which tokens are good.
 pub trait Bearers {
@@ -31,7 +31,7 @@ impl<'a> ClientResponse<'a> {
         let (header, pairs) = message.split_once('\x01')?;
         let acts_for = match header.strip_prefix("n,")?.strip_suffix(',')? {
             "" => String::new(),
-            named => super::scram::saslname(named.strip_prefix("a=")?)?,
+            named => crate::scram::saslname(named.strip_prefix("a=")?)?,
         };
         let pairs = pairs.strip_suffix("\x01\x01")?;
         let mut pairs = pairs.split('\x01').map(|pair| pair.split_once('='));

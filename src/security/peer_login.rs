@@ -15,7 +15,7 @@
 use ring::hmac;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 
-use crate::types::NodeId;
+use dohle_base::types::NodeId;
 
 /// As SaslHandshake names it. Not listed to clients.
 pub const MECHANISM: &str = "DOHLE-SERVER";

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::peer_login::ProvenServer;
+use crate::peer_login::ProvenServer;
 
 /// `User:ANONYMOUS` until it authenticates.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -68,5 +68,4 @@ impl std::fmt::Display for Principal {
 }
 
 #[cfg(test)]
-#[path = "principal_tests.rs"]
 mod tests;

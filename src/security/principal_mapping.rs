@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use super::java_regex::{JavaRegex, Unusable};
+use crate::java_regex::{JavaRegex, Unusable};
 
 #[derive(Debug, Clone)]
 enum Rule {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use imbl::OrdMap;
 use minicbor::{Decode, Encode};
 
-use crate::replication::quota::Windows;
+use dohle_base::rate_windows::Windows;
 
 /// A name, or whoever has no quota by name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]

@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
-use super::delegation_token::DelegationToken;
-use super::jaas::PlainUsers;
-use super::jwt::Refused;
-use super::oauth::{Bearers, ClientResponse, INVALID_TOKEN};
-use super::scram::{
+use super::{Principal, peer_login};
+use crate::delegation_token::DelegationToken;
+use crate::jaas::PlainUsers;
+use crate::jwt::Refused;
+use crate::oauth::{Bearers, ClientResponse, INVALID_TOKEN};
+use crate::scram::{
     AwaitedProof, ClientFirst, MIN_ITERATIONS, ScramCredential, ScramMechanism, foreign_name,
 };
-use super::{Principal, peer_login};
-use crate::types::NodeId;
+use dohle_base::types::NodeId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mechanism {
@@ -212,13 +212,13 @@ impl Login {
                 let checked = awaited.check(token, accounts.may_double_nonce());
                 let proven = checked.map_err(|error| {
                     Refusal::quiet(match error {
-                        super::scram::ProofError::Malformed => {
+                        crate::scram::ProofError::Malformed => {
                             "malformed SCRAM client-final message"
                         }
-                        super::scram::ProofError::Nonce => {
+                        crate::scram::ProofError::Nonce => {
                             "the SCRAM nonce does not match the first message"
                         }
-                        super::scram::ProofError::Wrong => "the password is wrong",
+                        crate::scram::ProofError::Wrong => "the password is wrong",
                     })
                 })?;
                 Ok(Step {
@@ -368,9 +368,9 @@ fn scram(
 
 #[cfg(test)]
 mod tests {
-    use super::super::delegation_token::{TokenUser, credentials};
-    use super::super::jwt::Bearer;
     use super::*;
+    use crate::delegation_token::{TokenUser, credentials};
+    use crate::jwt::Bearer;
 
     struct Nobody(PlainUsers);
 

@@ -52,7 +52,7 @@ impl ScramMechanism {
         Self::ALL.into_iter().find(|one| one.name() == name)
     }
 
-    pub(super) fn hash(self, data: &[u8]) -> digest::Digest {
+    pub fn hash(self, data: &[u8]) -> digest::Digest {
         let algorithm = match self {
             Self::Sha256 => &digest::SHA256,
             Self::Sha512 => &digest::SHA512,
@@ -60,7 +60,7 @@ impl ScramMechanism {
         digest::digest(algorithm, data)
     }
 
-    pub(super) fn hmac(self, key: &[u8], data: &[u8]) -> hmac::Tag {
+    pub fn hmac(self, key: &[u8], data: &[u8]) -> hmac::Tag {
         let algorithm = match self {
             Self::Sha256 => hmac::HMAC_SHA256,
             Self::Sha512 => hmac::HMAC_SHA512,
@@ -151,7 +151,7 @@ fn attribute<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// `=2C` and `=3D` stand for what has a meaning of its own.
-pub(super) fn saslname(text: &str) -> Option<String> {
+pub(crate) fn saslname(text: &str) -> Option<String> {
     let mut parts = text.split('=');
     let mut name = parts.next()?.to_owned();
     for part in parts {
@@ -289,5 +289,4 @@ impl AwaitedProof {
 }
 
 #[cfg(test)]
-#[path = "scram_tests.rs"]
 mod tests;

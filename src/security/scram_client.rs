@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use ring::hmac;
 
 use super::is_same;
-use super::scram::ScramMechanism;
+use crate::scram::ScramMechanism;
 
 /// What a broker may make a client compute; Apache Kafka's own credentials have 16,384 at most.
 const MOST_ITERATIONS: u32 = 1_000_000;
@@ -101,8 +101,8 @@ pub fn is_proven(expected: &str, answer: &[u8]) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::scram::{ClientFirst, ScramCredential};
     use super::*;
+    use crate::scram::{ClientFirst, ScramCredential};
 
     fn user(mechanism: ScramMechanism, name: &str, password: &str) -> ScramUser {
         ScramUser {

@@ -22,7 +22,7 @@ use std::fmt;
 use x509_parser::certificate::X509Certificate;
 
 use super::{certificate, names};
-use crate::types::NodeId;
+use dohle_base::types::NodeId;
 
 /// Longer names are cut off in messages.
 const LONGEST_NAME: usize = 200;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 
-use super::quota::{QuotaEntity, QuotaKey, Quotas};
-use crate::replication::quota::Windows;
-use crate::state_machine::Tick;
+use crate::quota::{QuotaEntity, QuotaKey, Quotas};
+use dohle_base::rate_windows::Windows;
+use dohle_base::state_machine::Tick;
 
 /// Beyond so many buckets those that are full again are forgotten.
 const KEPT: usize = 10_000;
@@ -110,8 +110,8 @@ impl Buckets {
 
 #[cfg(test)]
 mod tests {
-    use super::super::quota::{EntityName, Limit};
     use super::*;
+    use crate::quota::{EntityName, Limit};
 
     fn quotas(limit: f64) -> Quotas {
         let mut quotas = Quotas::default();

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::history::{Content, RequestId, StateDigest, state_after};
-use crate::types::Zxid;
-use crate::zab::{Proposal, ProposalKind};
+use crate::history::{Content, RequestId, StateDigest, state_after};
+use dohle_base::types::Zxid;
+use dohle_zab::{Proposal, ProposalKind};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct App {

@@ -3,12 +3,13 @@
 //! A write keeps its id however often it is sent. A read behind SYNC is asked anew each time: what it has to see is what
 //! anybody had seen when it was asked for.
 
-use super::app::{self, request_of};
-use super::history::{Floor, Observation, RequestId, Violation};
-use super::server::Asked;
-use super::world::{Event, NO_WORDS, World};
-use crate::types::NodeId;
-use crate::zab::Request;
+use super::app::{self};
+use crate::app::request_of;
+use crate::history::{Floor, Observation, RequestId, Violation};
+use crate::server::Asked;
+use crate::world::{Event, NO_WORDS, World};
+use dohle_base::types::NodeId;
+use dohle_zab::Request;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Client {

@@ -7,22 +7,22 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::app::App;
-use super::chance::Chance;
-use super::disk::{Luck, SimDisk};
-use super::history::{Property, Violation, violated};
-use super::plan::{Beginning, Fault, Plan};
-use super::run::Run;
-use super::server::DIR;
-use super::world::{Event, World};
-use crate::disk::storage::{Storage, write_atomically};
-use crate::types::{NodeId, Zxid};
-use crate::zab::mutation::Mutation;
-use crate::zab_log::inspection::inspect;
-use crate::zab_log::repair::{Source, repair};
+use crate::app::App;
+use crate::chance::Chance;
+use crate::disk::{Luck, SimDisk};
+use crate::history::{Property, Violation, violated};
+use crate::plan::{Beginning, Fault, Plan};
+use crate::run::Run;
+use crate::server::DIR;
+use crate::world::{Event, World};
+use dohle_base::disk::storage::{Storage, write_atomically};
+use dohle_base::types::{NodeId, Zxid};
+use dohle_zab::mutation::Mutation;
+use dohle_zab_log::inspection::inspect;
+use dohle_zab_log::repair::{Source, repair};
 
 /// As in `mutations`.
-pub(super) const FOUND: &[(Mutation, i32, u64)] = &[
+pub(crate) const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::ExtentUnchecked, 3, 40),
     (Mutation::TornTailTrusted, 3, 151),
     (Mutation::DamagedHistoryVotes, 3, 34),
@@ -61,7 +61,7 @@ pub(crate) struct Damages {
     /// The run sets a whole disk back, and damages no file.
     forks: bool,
     /// That has happened.
-    pub(super) is_forked: bool,
+    pub(crate) is_forked: bool,
     /// The node that was damaged last.
     victim: Option<NodeId>,
     /// Each node's files at some earlier time.
@@ -69,7 +69,7 @@ pub(crate) struct Damages {
 }
 
 impl World {
-    pub(super) fn with_damage(run: Run, mut chance: Chance, traced: bool) -> Self {
+    pub(crate) fn with_damage(run: Run, mut chance: Chance, traced: bool) -> Self {
         let mut plan = Plan::new(run.voters, &mut chance);
         let forks = run.voters == 3 && chance.permille(200);
         let founds = chance.permille(500);
@@ -92,7 +92,7 @@ impl World {
         world
     }
 
-    pub(super) fn damage(&mut self) -> Result<(), Violation> {
+    pub(crate) fn damage(&mut self) -> Result<(), Violation> {
         if self.faults_over || self.damages.is_forked {
             return Ok(());
         }
@@ -220,13 +220,13 @@ impl World {
     }
 
     /// A running node with another state.
-    pub(super) fn differs_from(&self, app: &App) -> Option<NodeId> {
+    pub(crate) fn differs_from(&self, app: &App) -> Option<NodeId> {
         let mut servers = self.servers.values();
         let other = servers.find(|server| server.running.as_ref().is_some_and(|r| r.app != *app));
         other.map(|server| server.node)
     }
 
-    pub(super) fn on_divergence(&mut self, node: NodeId) -> Result<(), Violation> {
+    pub(crate) fn on_divergence(&mut self, node: NodeId) -> Result<(), Violation> {
         self.stats.divergences += 1;
         match self.damages.is_forked {
             true => Ok(()),
@@ -238,7 +238,7 @@ impl World {
     }
 
     /// Before a start. Sometimes the power fails during a first attempt.
-    pub(super) fn repair(&mut self, node: NodeId) -> Result<(), Violation> {
+    pub(crate) fn repair(&mut self, node: NodeId) -> Result<(), Violation> {
         if !self.servers[&node].has_checks || self.mutation == Mutation::DamageRefused {
             return Ok(());
         }
@@ -294,7 +294,7 @@ fn run(seed: u64, voters: i32) -> Run {
 
 #[test]
 fn one_bad_disk_loses_nothing_and_heals() {
-    let mut sum = super::stats::Stats::default();
+    let mut sum = crate::stats::Stats::default();
     for seed in 1.. {
         if sum.steps >= 400_000 {
             break;
@@ -310,13 +310,13 @@ fn one_bad_disk_loses_nothing_and_heals() {
 
 #[test]
 fn every_mutation_of_damage_is_found() {
-    super::mutations::find_all(FOUND, run);
+    crate::mutations::find_all(FOUND, run);
 }
 
 #[test]
 #[ignore = "runs for DOHLE_SIM_SECONDS"]
 fn soak() {
-    super::soak::count(|seed| {
+    crate::soak::count(|seed| {
         let run = run(seed, [3, 3, 5][seed as usize % 3]);
         let violation = run.go().violation;
         violation.map_or(Ok(()), |violation| Err(format!("{run}: {violation}")))

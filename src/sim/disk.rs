@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::chance::Chance;
-use crate::disk::storage::{DirEntry, File, Lock, OpenMode, Space, Storage};
+use crate::chance::Chance;
+use dohle_base::disk::storage::{DirEntry, File, Lock, OpenMode, Space, Storage};
 
 const SECTOR_BYTES: usize = 512;
 

@@ -1,13 +1,13 @@
 //! Everything that goes wrong, and the end of it.
 
-use super::disk::Luck;
-use super::history::{Property, Violation, violated};
-use super::network::Notice;
-use super::plan::{Beginning, Fault};
-use super::server::Server;
-use super::world::{Event, World};
-use crate::types::NodeId;
-use crate::zab::{Change, Peer, Voter};
+use crate::disk::Luck;
+use crate::history::{Property, Violation, violated};
+use crate::network::Notice;
+use crate::plan::{Beginning, Fault};
+use crate::server::Server;
+use crate::world::{Event, World};
+use dohle_base::types::NodeId;
+use dohle_zab::{Change, Peer, Voter};
 
 /// More than are ever asked for, and none at all.
 const VOTERS: std::ops::RangeInclusive<usize> = 1..=7;
@@ -44,7 +44,7 @@ impl World {
     }
 
     /// How long a fault lasts, in microseconds: sometimes less than anybody's patience, sometimes more.
-    pub(super) fn a_while(&mut self) -> u64 {
+    pub(crate) fn a_while(&mut self) -> u64 {
         let timeout = self.plan.settings.timeout_ms * 1000;
         let spread = self.chance.between(1, 40);
         timeout * spread / 10
@@ -131,13 +131,13 @@ impl World {
         self.chance.pick(&notices).expect("there are some")
     }
 
-    pub(super) fn cut_power(&mut self, node: NodeId) {
+    pub(crate) fn cut_power(&mut self, node: NodeId) {
         let luck = [Luck::Some, Luck::Some, Luck::Nothing, Luck::Everything];
         let luck = self.chance.pick(&luck).expect("there are some");
         self.crash(node, luck);
     }
 
-    pub(super) fn crash(&mut self, node: NodeId, luck: Luck) {
+    pub(crate) fn crash(&mut self, node: NodeId, luck: Luck) {
         if self.servers[&node].running.is_none() {
             return;
         }

@@ -5,28 +5,28 @@
 //! is enough that there never was a second cluster, and that nothing was taken back. Otherwise all must be well in the end without
 //! anybody's help.
 
-use super::disk::Luck;
-use super::history::{History, Violation};
-use super::plan::Beginning;
-use super::run::Run;
-use super::world::{Event, World};
-use crate::types::{NodeId, Zxid};
-use crate::zab::mutation::Mutation;
-use crate::zab::{Hello, Peer, Voters};
+use crate::disk::Luck;
+use crate::history::{History, Violation};
+use crate::plan::Beginning;
+use crate::run::Run;
+use crate::world::{Event, World};
+use dohle_base::types::{NodeId, Zxid};
+use dohle_zab::mutation::Mutation;
+use dohle_zab::{Hello, Peer, Voters};
 
 /// As in `mutations`.
-pub(super) const FOUND: &[(Mutation, i32, u64)] = &[
+pub(crate) const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::FoundsUnasked, 3, 6),
     (Mutation::AnyDiskVotes, 3, 19),
     (Mutation::FoundingUnmarked, 3, 103),
     (Mutation::LinksJudgedOnce, 1, 9),
 ];
 /// It takes a failure at one moment, which chance does not find soon: `zab/tests/founding.rs` has it.
-pub(super) const BY_SCENARIO: Mutation = Mutation::DiskExchangedAtOnce;
+pub(crate) const BY_SCENARIO: Mutation = Mutation::DiskExchangedAtOnce;
 
 impl World {
     /// Some servers come much later than others.
-    pub(super) fn begin_late(&mut self) {
+    pub(crate) fn begin_late(&mut self) {
         if self.plan.beginning == Beginning::Given {
             return;
         }
@@ -46,13 +46,13 @@ impl World {
     }
 
     /// The first server is told of the others, and starts again.
-    pub(super) fn grow(&mut self) {
+    pub(crate) fn grow(&mut self) {
         self.note(|| "1 is one of several from now on".into());
         self.crash(NodeId(1), Luck::Everything);
     }
 
     /// The first server was stopped before its first proposal reached any disk: there has been no cluster, and its epoch is free.
-    pub(super) fn forget_false_start(&mut self, node: NodeId) {
+    pub(crate) fn forget_false_start(&mut self, node: NodeId) {
         let is_grown = matches!(self.plan.beginning, Beginning::Grown { .. });
         let mut running = self.servers.values().filter_map(|one| one.running.as_ref());
         let is_first = is_grown && node == NodeId(1) && self.history.is_false_start_of(node);
@@ -62,7 +62,7 @@ impl World {
     }
 
     /// `ensemble.voters` of a server that starts now.
-    pub(super) fn configured_at(&self, node: NodeId) -> Voters {
+    pub(crate) fn configured_at(&self, node: NodeId) -> Voters {
         match self.plan.beginning {
             Beginning::Grown { at } if node == NodeId(1) && self.now < at => Voters::of([node]),
             _ => self.configured.clone(),
@@ -71,14 +71,14 @@ impl World {
 
     /// Where the voters are given they keep out whoever comes with another disk than it voted with, as the release before did, and an
     /// administrator sees to it that it gets a vote again.
-    pub(super) fn keeps_out(&self, peer: &Peer, hello: &Hello) -> Option<String> {
+    pub(crate) fn keeps_out(&self, peer: &Peer, hello: &Hello) -> Option<String> {
         let recorded = peer.voters().get(hello.node)?.directory?;
         let is_kept_out = self.plan.beginning == Beginning::Given && recorded != hello.directory;
         is_kept_out.then(|| "its disk is another one".to_owned())
     }
 
     /// A link is up: each hears who the other is.
-    pub(super) fn meet(&mut self, node: NodeId, other: NodeId) {
+    pub(crate) fn meet(&mut self, node: NodeId, other: NodeId) {
         let hello = self.hello(other);
         let asks = self.plan.beginning != Beginning::Given;
         if let Some(running) = self.running(node).filter(|_| asks) {
@@ -88,7 +88,7 @@ impl World {
     }
 
     /// Those who run hear that they cannot reach each other.
-    pub(super) fn miss(&mut self, a: NodeId, b: NodeId) -> Result<(), Violation> {
+    pub(crate) fn miss(&mut self, a: NodeId, b: NodeId) -> Result<(), Violation> {
         if self.plan.beginning == Beginning::Given {
             return Ok(());
         }
@@ -104,7 +104,7 @@ impl World {
 
     /// An empty disk takes the place of a server's, or one that it had before. Another voter has a history, and knows by it with which
     /// disk each voter votes: before, a vote is nobody's yet. A server that knows of no others founds a cluster at once.
-    pub(super) fn exchange_disk(&mut self, node: NodeId) {
+    pub(crate) fn exchange_disk(&mut self, node: NodeId) {
         let others = self.servers.iter().filter(|(other, _)| **other != node);
         let mut peers = others.filter_map(|(_, server)| server.running.as_ref());
         let is_kept = peers.any(|running| {
@@ -132,7 +132,7 @@ impl World {
     }
 
     /// Somebody has a history, and whoever has the best of those that vote knows too few votes whose disks are there.
-    pub(super) fn is_quorum_lost(&self) -> bool {
+    pub(crate) fn is_quorum_lost(&self) -> bool {
         let peers = self.servers.values().filter_map(|s| s.running.as_ref());
         let peers: Vec<&Peer> = peers.map(|running| &running.peer).collect();
         if self.plan.beginning == Beginning::Given || peers.iter().all(|peer| peer.is_new()) {
@@ -197,13 +197,13 @@ fn a_leader_that_was_lost_after_newleader_does_not_count_as_new() {
 
 #[test]
 fn every_mutation_of_founding_is_found() {
-    super::mutations::find_all(FOUND, run);
+    crate::mutations::find_all(FOUND, run);
 }
 
 #[test]
 #[ignore = "runs for DOHLE_SIM_SECONDS"]
 fn soak() {
-    super::soak::count(|seed| {
+    crate::soak::count(|seed| {
         let run = run(seed, [3, 3, 5, 1][seed as usize % 4]);
         let violation = run.go().violation;
         violation.map_or(Ok(()), |violation| Err(format!("{run}: {violation}")))

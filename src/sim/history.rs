@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::chance::{digest, mix};
-use crate::types::{NodeId, Zxid};
+use crate::chance::{digest, mix};
+use dohle_base::types::{NodeId, Zxid};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Property {
@@ -442,5 +442,4 @@ impl History {
 }
 
 #[cfg(test)]
-#[path = "history_tests.rs"]
 mod tests;

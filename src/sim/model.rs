@@ -11,14 +11,14 @@ use std::hash::{Hash, Hasher};
 
 use stateright::{Checker, Model, Property};
 
-use super::app::{App, content_of, payload};
-use super::history::Property::Sanity;
-use super::history::{History, Observation, Violation, violated};
-use super::network::Heard;
-use crate::state_machine::Tick;
-use crate::types::{NodeId, Zxid};
-use crate::zab::mutation::Mutation;
-use crate::zab::{
+use crate::app::{App, content_of, payload};
+use crate::history::Property::Sanity;
+use crate::history::{History, Observation, Violation, violated};
+use crate::network::Heard;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Zxid};
+use dohle_zab::mutation::Mutation;
+use dohle_zab::{
     Event, Input, Message, Peer, PeerOptions, Persist, Phase, Proposal, Ready, Recovered, Rival,
     Settings, Snapshot, Voters, Write,
 };

@@ -4,9 +4,9 @@
 //! the next ones are tried. What finds a mutation finds nothing in the machine as it is.
 
 use super::founding;
-use super::run::Run;
-use super::soak::from_environment;
-use crate::zab::mutation::Mutation;
+use crate::run::Run;
+use crate::soak::from_environment;
+use dohle_zab::mutation::Mutation;
 
 /// Those that only a run with `founds` shows are in `founding`.
 const FOUND: &[(Mutation, i32, u64)] = &[
@@ -37,7 +37,7 @@ const FOUND: &[(Mutation, i32, u64)] = &[
 const SEEDS: u64 = 10_000;
 
 /// `DOHLE_SIM_MUTATION` names one of them, `DOHLE_SIM_SEED` and `DOHLE_SIM_SEEDS` say where to look for it.
-pub(super) fn find_all(listed: &[(Mutation, i32, u64)], run_of: fn(u64, i32) -> Run) {
+pub(crate) fn find_all(listed: &[(Mutation, i32, u64)], run_of: fn(u64, i32) -> Run) {
     let only: String = from_environment("DOHLE_SIM_MUTATION").unwrap_or_default();
     let asked = listed.iter();
     let missed: Vec<_> = asked

@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::chance::Chance;
-use crate::types::NodeId;
+use crate::chance::Chance;
+use dohle_base::types::NodeId;
 
 /// What one end of a link hears.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 //! Not every run has every fault: a run in which everything fails all the time seldom gets anywhere, and some bugs need
 //! long quiet stretches or one kind of trouble only.
 
-use super::chance::Chance;
-use crate::zab::Settings;
+use crate::chance::Chance;
+use dohle_zab::Settings;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {

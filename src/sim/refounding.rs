@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
-use super::disk::Luck;
-use super::history::{History, Observation, Property, Violation, violated};
-use super::network::Notice;
-use super::plan::Beginning;
-use super::world::{Event, World};
-use crate::types::NodeId;
-use crate::zab::admission::{Belonging, is_of_same_founding, why_link_ends};
-use crate::zab::mutation::Mutation;
-use crate::zab::{Hello, PROTOCOL_VERSION};
+use crate::disk::Luck;
+use crate::history::{History, Observation, Property, Violation, violated};
+use crate::network::Notice;
+use crate::plan::Beginning;
+use crate::world::{Event, World};
+use dohle_base::types::NodeId;
+use dohle_zab::admission::{Belonging, is_of_same_founding, why_link_ends};
+use dohle_zab::mutation::Mutation;
+use dohle_zab::{Hello, PROTOCOL_VERSION};
 
 /// `cluster.id`
 const CLUSTER_ID: &str = "the-same";
@@ -29,7 +29,7 @@ pub(crate) struct Former {
 }
 
 impl World {
-    pub(super) fn refound(&mut self) {
+    pub(crate) fn refound(&mut self) {
         self.note(|| "all voters get empty disks".into());
         for node in self.nodes() {
             self.crash(node, Luck::Everything);
@@ -51,7 +51,7 @@ impl World {
     }
 
     /// Whether a server of the former cluster stays away for another while.
-    pub(super) fn waits_for_founding(&mut self, node: NodeId) -> bool {
+    pub(crate) fn waits_for_founding(&mut self, node: NodeId) -> bool {
         let mut voters = self.configured.nodes();
         let waits = self.former.servers.contains(&node)
             && self.configured.len() > 1
@@ -65,7 +65,7 @@ impl World {
     }
 
     /// Somebody has read why the servers of the former cluster are refused.
-    pub(super) fn empty_former_disks(&mut self) {
+    pub(crate) fn empty_former_disks(&mut self) {
         for node in std::mem::take(&mut self.former.servers) {
             self.crash(node, Luck::Everything);
             self.empty_disk(node);
@@ -73,7 +73,7 @@ impl World {
     }
 
     /// Each server is held to the history of its own cluster.
-    pub(super) fn judge(&mut self, observation: Observation) -> Result<(), Violation> {
+    pub(crate) fn judge(&mut self, observation: Observation) -> Result<(), Violation> {
         match observation {
             _ if self.damages.is_forked => Ok(()),
             Observation::Started { node, .. }
@@ -95,7 +95,7 @@ impl World {
     }
 
     /// What a server says first on a connection.
-    pub(super) fn hello(&self, node: NodeId) -> Hello {
+    pub(crate) fn hello(&self, node: NodeId) -> Hello {
         let server = &self.servers[&node];
         let running = server.running.as_ref();
         let is_new = running.and_then(|r| r.peer.hello(Uuid::nil()).is_new);
@@ -117,7 +117,7 @@ impl World {
     }
 
     /// As a driver does before it sends anything.
-    pub(super) fn judge_links_again(&mut self, node: NodeId) {
+    pub(crate) fn judge_links_again(&mut self, node: NodeId) {
         let is_named = matches!(self.plan.beginning, Beginning::Refounded { .. });
         if !is_named || self.mutation == Mutation::LinksJudgedOnce {
             return;
@@ -142,7 +142,7 @@ impl World {
     }
 
     /// Why a server does not let another one in, if it does not.
-    pub(super) fn refusal(&self, node: NodeId, other: NodeId) -> Option<String> {
+    pub(crate) fn refusal(&self, node: NodeId, other: NodeId) -> Option<String> {
         let (peer, hello) = (
             &self.servers[&node].running.as_ref()?.peer,
             self.hello(other),

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::history::{Property, Violation};
-use super::stats::Stats;
-use super::world::World;
-use crate::zab::mutation::Mutation;
+use crate::history::{Property, Violation};
+use crate::stats::Stats;
+use crate::world::World;
+use dohle_zab::mutation::Mutation;
 
 /// Which run: the seed, how many vote in it at the beginning, and what is broken in the peers on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

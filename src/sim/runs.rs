@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::run::{Outcome, Run};
-use super::soak::{self, from_environment};
-use super::stats::Stats;
-use crate::zab::mutation::Mutation;
+use super::soak::{self};
+use crate::run::{Outcome, Run};
+use crate::soak::from_environment;
+use crate::stats::Stats;
+use dohle_zab::mutation::Mutation;
 
 /// Of many runs.
 #[derive(Debug, Default)]
@@ -104,7 +105,7 @@ fn replay() {
     let mut all = Mutation::ALL
         .into_iter()
         .chain([Mutation::FoundingUnmarked, Mutation::LinksJudgedOnce])
-        .chain(super::damage::FOUND.iter().map(|(mutation, ..)| *mutation));
+        .chain(crate::damage::FOUND.iter().map(|(mutation, ..)| *mutation));
     let mutation = all.find(|m| format!("{m:?}") == name);
     let run = Run {
         seed: from_environment("DOHLE_SIM_SEED").expect("DOHLE_SIM_SEED"),

@@ -10,18 +10,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::app::App;
-use super::chance::Chance;
-use super::clients::Wish;
-use super::disk::{Luck, SimDisk};
-use super::history::RequestId;
-use crate::disk::storage::Storage;
-use crate::state_machine::Tick;
-use crate::types::{NodeId, Zxid};
-use crate::zab::{Peer, PeerOptions, Persist, Settings, Snapshot, Voters};
-use crate::zab_log::{Opened, SnapshotWriter, ZabLog, ZabLogError};
+use crate::app::App;
+use crate::chance::Chance;
+use crate::clients::Wish;
+use crate::disk::{Luck, SimDisk};
+use crate::history::RequestId;
+use dohle_base::disk::storage::Storage;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Zxid};
+use dohle_zab::{Peer, PeerOptions, Persist, Settings, Snapshot, Voters};
+use dohle_zab_log::{Opened, SnapshotWriter, ZabLog, ZabLogError};
 
-pub(super) const DIR: &str = "/data/zab";
+pub(crate) const DIR: &str = "/data/zab";
 /// Enough for a few batches: the sixteen-fold of it in production takes time to write and shows nothing more.
 const PREALLOCATED_BYTES: usize = 2048;
 
@@ -59,7 +59,7 @@ pub(crate) struct Running {
     pub(crate) log: ZabLog,
     pub(crate) app: App,
     /// What the others said when their links came up.
-    pub(crate) hellos: BTreeMap<NodeId, crate::zab::Hello>,
+    pub(crate) hellos: BTreeMap<NodeId, dohle_zab::Hello>,
     /// Not durable yet; the first is being written.
     pub(crate) writes: VecDeque<Persist>,
     /// By a leader, and not applied yet.

@@ -5,13 +5,13 @@ use std::str::FromStr;
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-pub(super) fn from_environment<T: FromStr>(name: &str) -> Option<T> {
+pub(crate) fn from_environment<T: FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok()?.parse().ok()
 }
 
 /// For `DOHLE_SIM_SECONDS`, in `DOHLE_SIM_THREADS` threads, each of which adds up what it sees. It begins with `DOHLE_SIM_SEED`, or
 /// with one that no earlier soak has come to.
-pub(super) fn soak<S: Default + Send>(run: impl Fn(u64, &mut S) + Sync) -> Vec<S> {
+pub(crate) fn soak<S: Default + Send>(run: impl Fn(u64, &mut S) + Sync) -> Vec<S> {
     let seconds = from_environment("DOHLE_SIM_SECONDS").unwrap_or(60);
     let first: u64 = from_environment("DOHLE_SIM_SEED")
         .unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() << 20);
@@ -39,7 +39,7 @@ pub(super) fn soak<S: Default + Send>(run: impl Fn(u64, &mut S) + Sync) -> Vec<S
 }
 
 /// The same where nothing but the seeds is counted.
-pub(super) fn count(run: impl Fn(u64) -> Result<(), String> + Sync) {
+pub(crate) fn count(run: impl Fn(u64) -> Result<(), String> + Sync) {
     let threads = soak(|seed, seeds: &mut u64| {
         assert_eq!(run(seed), Ok(()), "seed {seed}");
         *seeds += 1;
@@ -49,7 +49,7 @@ pub(super) fn count(run: impl Fn(u64) -> Result<(), String> + Sync) {
 
 /// A mistake is found by the check that says `by`, and that seed finds nothing without it. The one that found it last is tried first: a change
 /// of the world gives seeds another meaning, and then the next ones are tried.
-pub(super) fn find<M: Copy + Debug + Default>(
+pub(crate) fn find<M: Copy + Debug + Default>(
     mutation: M,
     first: u64,
     by: &str,

@@ -8,23 +8,23 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use bytes::{Bytes, BytesMut};
 
-use super::app::{App, content_of};
-use super::brief::{brief, brief_message, brief_writes};
-use super::chance::Chance;
-use super::clients::Client;
-use super::damage::Damages;
-use super::history::{History, Observation, Property, Violation, violated};
-use super::network::{Heard, Network, Way};
-use super::plan::{Beginning, Plan};
-use super::refounding::Former;
-use super::run::Run;
-use super::server::{Asked, Running, Server};
-use super::stats::Stats;
-use crate::state_machine::Tick;
-use crate::types::{NodeId, Zxid};
-use crate::zab::codec;
-use crate::zab::mutation::Mutation;
-use crate::zab::{Event as PeerEvent, Input, Message, Ready, Voter, Voters, Write};
+use crate::app::{App, content_of};
+use crate::chance::Chance;
+use crate::clients::Client;
+use crate::damage::Damages;
+use crate::history::{History, Observation, Property, Violation, violated};
+use crate::network::{Heard, Network, Way};
+use crate::plan::{Beginning, Plan};
+use crate::refounding::Former;
+use crate::run::Run;
+use crate::server::{Asked, Running, Server};
+use crate::stats::Stats;
+use crate::trace_format::{brief, brief_message, brief_writes};
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Zxid};
+use dohle_zab::codec;
+use dohle_zab::mutation::Mutation;
+use dohle_zab::{Event as PeerEvent, Input, Message, Ready, Voter, Voters, Write};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Event {

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::TransactionKey;
-use super::metadata::{TransactionMetadata, TransactionState};
-use crate::error::ErrorCode;
-use crate::group::command::append_error_for_clients;
-use crate::state_machine::ReplyToken;
-use crate::types::{ProducerEpoch, ProducerId, TopicPartition};
+use crate::metadata::{TransactionMetadata, TransactionState};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{ProducerEpoch, ProducerId, TopicPartition};
+use dohle_group::command::append_error_for_clients;
+use dohle_group::coordinator::ReplyToken;
 
 #[derive(Debug, Clone)]
 pub enum Command {
@@ -119,7 +119,7 @@ pub struct ListedTransaction {
 
 impl Request {
     /// The transactional id whose transaction it is about.
-    pub(super) fn transactional_id(&self) -> Option<&Arc<str>> {
+    pub fn transactional_id(&self) -> Option<&Arc<str>> {
         match self {
             Request::InitProducerId(init) => Some(&init.transactional_id),
             Request::AddPartitions(add) => Some(&add.transactional_id),

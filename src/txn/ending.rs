@@ -13,12 +13,12 @@
 
 use std::sync::Arc;
 
-use super::command::{Answer, EndTxn};
-use super::metadata::{TransactionMetadata, TransactionState};
-use super::shard::{Next, Turn};
 use super::{EPOCH_BUMPED_SINCE, LAST_EPOCH, TransactionKey, TxnCoordinatorState};
-use crate::error::ErrorCode;
-use crate::types::{ProducerEpoch, ProducerId};
+use crate::command::{Answer, EndTxn};
+use crate::metadata::{TransactionMetadata, TransactionState};
+use crate::shard::{Next, Turn};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{ProducerEpoch, ProducerId};
 
 /// What an EndTxn is to the transaction there is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ enum Asked {
     Again,
 }
 
-pub(super) fn end(
+pub(crate) fn end(
     turn: &mut Turn<'_>,
     hard: &TxnCoordinatorState,
     end: &EndTxn,
@@ -140,7 +140,7 @@ fn decide(turn: &mut Turn<'_>, known: &TransactionMetadata, end: &EndTxn) -> Nex
 }
 
 /// Aborts what is open, under an epoch that its producer does not have.
-pub(super) fn fence(turn: &mut Turn<'_>, id: &Arc<str>, known: &TransactionMetadata) {
+pub(crate) fn fence(turn: &mut Turn<'_>, id: &Arc<str>, known: &TransactionMetadata) {
     let wall = turn.now.wall;
     let next = if turn.transaction_version >= EPOCH_BUMPED_SINCE {
         // Who was only slow may go on from there (KIP-588).

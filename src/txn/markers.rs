@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::TransactionKey;
-use super::command::{Marker, WrittenMarker};
-use super::metadata::TransactionMetadata;
-use crate::error::ErrorCode;
-use crate::state_machine::ReplyToken;
-use crate::types::TopicPartition;
+use crate::command::{Marker, WrittenMarker};
+use crate::metadata::TransactionMetadata;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_group::coordinator::ReplyToken;
 
 /// A transaction between its decision and its end.
 #[derive(Debug, Clone)]
@@ -25,7 +25,7 @@ struct Unmarked {
 
 /// What became of a transaction's markers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(crate) enum Progress {
     /// Others are on their way.
     Waiting,
     /// Some are to be written again.
@@ -35,16 +35,16 @@ pub(super) enum Progress {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Markers {
+pub(crate) struct Markers {
     unmarked: BTreeMap<Arc<str>, Unmarked>,
     ready: Vec<Marker>,
     /// Who waits for the next ones.
-    pub(super) taker: Option<ReplyToken>,
+    pub(crate) taker: Option<ReplyToken>,
 }
 
 impl Markers {
     /// Hands out the markers of a transaction whose decision is committed.
-    pub(super) fn begin(
+    pub(crate) fn begin(
         &mut self,
         transaction: TransactionKey,
         known: &TransactionMetadata,
@@ -68,11 +68,11 @@ impl Markers {
     }
 
     /// What is to be handed out now.
-    pub(super) fn take(&mut self) -> Vec<Marker> {
+    pub(crate) fn take(&mut self) -> Vec<Marker> {
         std::mem::take(&mut self.ready)
     }
 
-    pub(super) fn written(&mut self, written: &WrittenMarker) -> Progress {
+    pub(crate) fn written(&mut self, written: &WrittenMarker) -> Progress {
         let Some(unmarked) = self.of(written) else {
             return Progress::Waiting;
         };
@@ -106,7 +106,7 @@ impl Markers {
     }
 
     /// Hands out once more what could not be written; false when nothing is known of the transaction.
-    pub(super) fn again(&mut self, transactional_id: &str) -> bool {
+    pub(crate) fn again(&mut self, transactional_id: &str) -> bool {
         let Some(unmarked) = self.unmarked.get_mut(transactional_id) else {
             return false;
         };
@@ -122,7 +122,7 @@ impl Markers {
     }
 
     /// How many partitions wait for a marker.
-    pub(super) fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.unmarked.values().map(|one| one.left.len()).sum()
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::{EPOCH_BUMPED_SINCE, LAST_EPOCH};
-use crate::types::{ProducerEpoch, ProducerId, TimestampMs, TopicPartition};
+use dohle_base::types::{ProducerEpoch, ProducerId, TimestampMs, TopicPartition};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TransactionState {

@@ -3,13 +3,13 @@
 //! The first partition starts the transaction and its timeout. A partition is confirmed as part of a transaction only after that is stored,
 //! so the next coordinator writes its marker if this one fails.
 
-use super::command::{AddPartitions, Answer};
-use super::metadata::TransactionState;
-use super::shard::{Next, Turn};
 use super::{TimerKey, TxnCoordinatorState};
-use crate::error::ErrorCode;
+use crate::command::{AddPartitions, Answer};
+use crate::metadata::TransactionState;
+use crate::shard::{Next, Turn};
+use dohle_base::error::ErrorCode;
 
-pub(super) fn add(
+pub(crate) fn add(
     turn: &mut Turn<'_>,
     hard: &TxnCoordinatorState,
     add: &AddPartitions,

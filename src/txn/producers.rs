@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use super::command::{Answer, InitProducerId};
-use super::metadata::TransactionMetadata;
-use super::shard::{Next, Turn};
 use super::{LAST_EPOCH, TxnCoordinatorState, ending};
-use crate::error::ErrorCode;
-use crate::types::{ProducerEpoch, ProducerId};
+use crate::command::{Answer, InitProducerId};
+use crate::metadata::TransactionMetadata;
+use crate::shard::{Next, Turn};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{ProducerEpoch, ProducerId};
 
 /// What the producer of a transactional id is to have now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +21,7 @@ enum Grant {
     NewProducerId,
 }
 
-pub(super) fn init(
+pub(crate) fn init(
     turn: &mut Turn<'_>,
     hard: &TxnCoordinatorState,
     init: &InitProducerId,

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::RECORD_VERSION_1_SINCE;
-use super::metadata::{TransactionMetadata, TransactionState};
-use crate::group::record_bytes::{Malformed, Reader, Writer};
-use crate::types::{PartitionId, ProducerEpoch, ProducerId, TimestampMs, TopicPartition};
+use crate::metadata::{TransactionMetadata, TransactionState};
+use dohle_base::types::{PartitionId, ProducerEpoch, ProducerId, TimestampMs, TopicPartition};
+use dohle_protocol::record_bytes::{Malformed, Reader, Writer};
 
 const KEY: i16 = 0;
 const NEWEST_VALUE: i16 = 1;

@@ -6,24 +6,25 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::command::{Answer, Command, ListedTransaction, Reply, Request, WrittenMarker, failed};
-use super::markers::{Markers, Progress};
-use super::metadata::{TransactionMetadata, TransactionState};
-use super::records::Record;
 use super::{
     EPOCH_BUMPED_SINCE, Pending, RETRY_ABORT_AFTER_MS, RETRY_MARKERS_AFTER_MS, TimerKey,
     TransactionKey, TxnConfig, TxnCoordinatorState, TxnDecision, ending, partitions, producers,
 };
-use crate::error::ErrorCode;
-use crate::state_machine::{Coordinator, Now, Outcome, Release, ReplyToken, Tick, Timers};
-use crate::types::{Offset, ProducerEpoch, ProducerId};
+use crate::command::{Answer, Command, ListedTransaction, Reply, Request, WrittenMarker, failed};
+use crate::markers::{Markers, Progress};
+use crate::metadata::{TransactionMetadata, TransactionState};
+use crate::records::Record;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::{Now, Tick, Timers};
+use dohle_base::types::{Offset, ProducerEpoch, ProducerId};
+use dohle_group::coordinator::{Coordinator, Outcome, Release, ReplyToken};
 
 /// So many requests for one transactional id wait at most.
 const MAX_WAITING: usize = 64;
 
 /// What became of a request for now.
 #[derive(Debug)]
-pub(super) enum Next {
+pub(crate) enum Next {
     Answer(Answer),
     /// The transaction before has to be over first.
     Wait,
@@ -49,21 +50,21 @@ pub struct TxnCoordinatorShard {
 }
 
 /// What a decision in the making needs besides the hard state.
-pub(super) struct Turn<'a> {
-    pub(super) now: Now,
-    pub(super) config: &'a TxnConfig,
-    pub(super) transaction_version: i16,
+pub(crate) struct Turn<'a> {
+    pub(crate) now: Now,
+    pub(crate) config: &'a TxnConfig,
+    pub(crate) transaction_version: i16,
     timers: &'a mut Timers<TimerKey>,
     last_epochs: &'a mut BTreeMap<Arc<str>, ProducerEpoch>,
     out: &'a mut TxnDecision,
 }
 
 impl Turn<'_> {
-    pub(super) fn schedule(&mut self, name: TimerKey, delay_ms: i64) {
+    pub(crate) fn schedule(&mut self, name: TimerKey, delay_ms: i64) {
         self.timers.schedule(name, self.now.tick.plus_ms(delay_ms));
     }
 
-    pub(super) fn store(&mut self, id: &Arc<str>, next: TransactionMetadata) {
+    pub(crate) fn store(&mut self, id: &Arc<str>, next: TransactionMetadata) {
         self.out.records.push(Record {
             transactional_id: id.clone(),
             value: Some(next),
@@ -72,16 +73,16 @@ impl Turn<'_> {
     }
 
     /// Once this decision is committed, markers go out.
-    pub(super) fn decided(&mut self, transaction: TransactionKey) {
+    pub(crate) fn decided(&mut self, transaction: TransactionKey) {
         self.out.pending = Some(Pending::Decided(transaction));
     }
 
-    pub(super) fn last_epoch(&self, id: &str) -> ProducerEpoch {
+    pub(crate) fn last_epoch(&self, id: &str) -> ProducerEpoch {
         let last = self.last_epochs.get(id).copied();
         last.unwrap_or(ProducerEpoch::NONE)
     }
 
-    pub(super) fn set_last_epoch(&mut self, id: &Arc<str>, epoch: ProducerEpoch) {
+    pub(crate) fn set_last_epoch(&mut self, id: &Arc<str>, epoch: ProducerEpoch) {
         if epoch == ProducerEpoch::NONE {
             self.last_epochs.remove(id);
         } else {
@@ -466,7 +467,7 @@ impl TxnCoordinatorShard {
         }
     }
 
-    pub(crate) fn next_expiry(&self) -> Option<Tick> {
+    pub fn next_expiry(&self) -> Option<Tick> {
         self.timers.deadline(&TimerKey::Expiration)
     }
 

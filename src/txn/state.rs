@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::metadata::TransactionMetadata;
-use super::records::Record;
+use crate::metadata::TransactionMetadata;
+use crate::records::Record;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TxnCoordinatorState {

@@ -3,9 +3,9 @@
 
 use uuid::Uuid;
 
-use crate::types::NodeId;
-use crate::zab::founding::Past;
-use crate::zab::voters::{Voter, Voters};
+use crate::founding::Past;
+use crate::voters::{Voter, Voters};
+use dohle_base::types::NodeId;
 
 /// Of the messages and of the handshake.
 pub const PROTOCOL_VERSION: u16 = 1;
@@ -123,18 +123,18 @@ pub fn is_of_same_founding(theirs: &Hello, own: &Hello) -> Result<(), Refusal> {
 
 /// What a server's own disk says of its cluster, and what it does now.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Belonging<'a> {
-    pub(crate) cluster_id: Option<&'a str>,
-    pub(crate) founding: Option<u64>,
+pub struct Belonging<'a> {
+    pub cluster_id: Option<&'a str>,
+    pub founding: Option<u64>,
     /// It leads, or is elected to.
-    pub(crate) leads: bool,
-    pub(crate) voters: &'a Voters,
+    pub leads: bool,
+    pub voters: &'a Voters,
 }
 
 /// Why a link that is up has to end. A server that was new at the handshake had nothing to compare, so it compares when it knows its cluster.
 ///
 /// Until then it leads no observer that has one: it may be founding another. Voters stay, for the founding needs them and they have said that they were new.
-pub(crate) fn why_link_ends(theirs: &Hello, own: Belonging<'_>) -> Option<&'static str> {
+pub fn why_link_ends(theirs: &Hello, own: Belonging<'_>) -> Option<&'static str> {
     let Some(ours) = own.cluster_id else {
         let is_observer = theirs.cluster_id.is_some() && !own.voters.contains(theirs.node);
         let why =

@@ -2,17 +2,17 @@
 
 use bytes::Bytes;
 
-use crate::types::{NodeId, Zxid};
-use crate::zab::leading::{Leading, LeadingStage};
-use crate::zab::learner::Stage;
-use crate::zab::message::{Message, Proposal, ProposalKind};
-use crate::zab::options::NotLeading;
-use crate::zab::peer::{Peer, Role};
-use crate::zab::ready::{Event, Request};
+use crate::leading::{Leading, LeadingStage};
+use crate::learner::Stage;
+use crate::message::{Message, Proposal, ProposalKind};
+use crate::options::NotLeading;
+use crate::peer::{Peer, Role};
+use crate::ready::{Event, Request};
+use dohle_base::types::{NodeId, Zxid};
 
 impl Peer {
     /// The caller drains the inbox.
-    pub(super) fn propose_kind(
+    pub(crate) fn propose_kind(
         &mut self,
         kind: ProposalKind,
         payload: Bytes,
@@ -48,7 +48,7 @@ impl Peer {
 
     /// Sends every learner what it has not been sent: proposals to all who take them, to observers
     /// only with their commit; then how far it is committed.
-    pub(super) fn replicate(&mut self) {
+    pub(crate) fn replicate(&mut self) {
         let committed = self.committed;
         let only_up_to_date = mutated!(self, ProposeToUpToDateOnly);
         let observers_count = mutated!(self, ObserversCounted);
@@ -86,7 +86,7 @@ impl Peer {
     }
 
     /// NEWLEADER's acknowledgement came from it, and there is a quorum of them.
-    pub(super) fn on_synchronized(&mut self, node: NodeId) {
+    pub(crate) fn on_synchronized(&mut self, node: NodeId) {
         let sends_old_commit = mutated!(self, UpToDateCarriesOldCommit);
         let latest = self.committed;
         let Some(leading) = self.leading() else {
@@ -119,7 +119,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn on_own_ack(&mut self, zxid: Zxid) {
+    pub(crate) fn on_own_ack(&mut self, zxid: Zxid) {
         let id = self.id;
         let Some(leading) = self.leading() else {
             return;
@@ -132,7 +132,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn on_message_from_learner(&mut self, from: NodeId, message: Message) {
+    pub(crate) fn on_message_from_learner(&mut self, from: NodeId, message: Message) {
         let now = self.now;
         let Some(leading) = self.leading() else {
             return;
@@ -216,7 +216,7 @@ impl Peer {
 
     /// What a quorum has is committed, by the newest configuration. An acknowledgement counts only of
     /// who has the initial history and its epoch durably, too.
-    pub(super) fn advance_commit(&mut self) {
+    pub(crate) fn advance_commit(&mut self) {
         let Role::Leading(leading) = &self.role else {
             return;
         };
@@ -241,7 +241,7 @@ impl Peer {
             Some(acked) if counts(node) => *acked,
             _ => Zxid::ZERO,
         };
-        #[cfg(test)]
+        #[cfg(any(test, feature = "test-hooks"))]
         if let Some(needed) = self.needed_by_mutation() {
             let is_counted = |node: &NodeId| {
                 mutated!(self, ObserversCounted) || self.counting_voters().contains(*node)
@@ -254,7 +254,7 @@ impl Peer {
         voters.reached(acked)
     }
 
-    pub(super) fn send_pings(&mut self) {
+    pub(crate) fn send_pings(&mut self) {
         let committed = self.committed;
         let next_ping = self.now.plus_ms(self.settings.ping_interval_ms as i64);
         let Some(leading) = self.leading() else {
@@ -270,7 +270,7 @@ impl Peer {
         self.answer_syncs();
     }
 
-    pub(super) fn watch_sessions(&mut self) {
+    pub(crate) fn watch_sessions(&mut self) {
         let now = self.now;
         if now < self.grace_until {
             return;

@@ -8,21 +8,21 @@
 
 use std::collections::VecDeque;
 
-use crate::types::Zxid;
-use crate::zab::message::Proposal;
+use crate::message::Proposal;
+use dohle_base::types::Zxid;
 
 /// The longest range that is compared. Also how many digests are kept beyond the proposals in memory.
 const MAX_COMPARED: usize = 4096;
 
 /// The checksum of one proposal, or of a range that starts with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Digest {
-    pub(crate) zxid: Zxid,
+pub struct Digest {
+    pub zxid: Zxid,
     pub(crate) crc: u32,
 }
 
 impl Digest {
-    pub(crate) fn of(proposal: &Proposal) -> Self {
+    pub fn of(proposal: &Proposal) -> Self {
         let zxid = proposal.zxid;
         let head = crc32c::crc32c(&zxid.0.to_be_bytes());
         let crc = crc32c::crc32c_append(head, &proposal.payload);
@@ -32,33 +32,33 @@ impl Digest {
 
 /// The digests of the newest proposals, oldest first, without gaps.
 #[derive(Debug, Default)]
-#[cfg_attr(test, derive(Clone))]
-pub(super) struct Digests(VecDeque<Digest>);
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub struct Digests(VecDeque<Digest>);
 
 impl Digests {
-    pub(super) fn new(digests: impl Iterator<Item = Digest>) -> Self {
+    pub fn new(digests: impl Iterator<Item = Digest>) -> Self {
         Self(digests.collect())
     }
 
     /// `is_in_memory` tells from which zxid on a learner can still get a DIFF.
-    pub(super) fn push(&mut self, proposal: &Proposal, is_in_memory: impl Fn(Zxid) -> bool) {
+    pub fn push(&mut self, proposal: &Proposal, is_in_memory: impl Fn(Zxid) -> bool) {
         self.0.push_back(Digest::of(proposal));
         while (self.0.get(MAX_COMPARED)).is_some_and(|digest| !is_in_memory(digest.zxid)) {
             self.0.pop_front();
         }
     }
 
-    pub(super) fn truncate(&mut self, last: Zxid) {
+    pub fn truncate(&mut self, last: Zxid) {
         let kept = self.0.partition_point(|digest| digest.zxid <= last);
         self.0.truncate(kept);
     }
 
-    pub(super) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.0.clear();
     }
 
     /// Checksums of the ranges of 1, 2, 4, … proposals that end at `last`.
-    pub(super) fn running(&self, last: Zxid) -> Vec<Digest> {
+    pub fn running(&self, last: Zxid) -> Vec<Digest> {
         let end = self.0.partition_point(|digest| digest.zxid <= last);
         let backward = self.0.range(..end).rev().take(MAX_COMPARED);
         let mut crc = 0;
@@ -71,7 +71,7 @@ impl Digests {
     }
 
     /// Whether a range that both histories cover has different checksums.
-    pub(super) fn differ_from(&self, last: Zxid, theirs: &[Digest]) -> bool {
+    pub(crate) fn differ_from(&self, last: Zxid, theirs: &[Digest]) -> bool {
         let ours = self.running(last);
         ours.iter().zip(theirs).any(|(ours, theirs)| ours != theirs)
     }

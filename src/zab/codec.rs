@@ -6,10 +6,10 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use uuid::Uuid;
 
-use crate::types::{NodeId, Zxid};
-use crate::zab::election::Vote;
-use crate::zab::message::{LearnerInfo, Message, Notification, Proposal, ProposalKind, Standing};
-use crate::zab::voters::Voters;
+use crate::election::Vote;
+use crate::message::{LearnerInfo, Message, Notification, Proposal, ProposalKind, Standing};
+use crate::voters::Voters;
+use dohle_base::types::{NodeId, Zxid};
 
 /// Bytes that are no message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -351,7 +351,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::zab::voters::Voter;
+    use crate::voters::Voter;
 
     fn payload() -> impl Strategy<Value = Bytes> {
         prop::collection::vec(any::<u8>(), 0..40).prop_map(Bytes::from)

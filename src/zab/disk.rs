@@ -6,13 +6,13 @@
 
 use std::collections::VecDeque;
 
-use crate::types::{NodeId, Zxid};
-use crate::zab::message::{Message, Proposal};
-use crate::zab::ready::{Persist, Receipt, Snapshot, Write};
+use crate::message::{Message, Proposal};
+use crate::ready::{Persist, Receipt, Snapshot, Write};
+use dohle_base::types::{NodeId, Zxid};
 
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
-pub(super) struct Waiting {
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub struct Waiting {
     receipt: u64,
     pub attempt: u64,
     pub to: NodeId,
@@ -30,8 +30,8 @@ impl Waiting {
 }
 
 #[derive(Debug, Default)]
-#[cfg_attr(test, derive(Clone))]
-pub(super) struct Disk {
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub struct Disk {
     /// Asked for since the last `take`.
     writes: Vec<Write>,
     next_receipt: u64,
@@ -47,7 +47,7 @@ pub(super) struct Disk {
 
 /// What a receipt lets go.
 #[derive(Debug, Default)]
-pub(super) struct Released {
+pub struct Released {
     pub messages: Vec<Waiting>,
     /// The last one is what counts.
     pub restore: Option<Snapshot>,

@@ -10,9 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::types::{NodeId, Zxid};
-use crate::zab::message::{Notification, Standing};
-use crate::zab::voters::Voters;
+use crate::message::{Notification, Standing};
+use crate::voters::Voters;
+use dohle_base::types::{NodeId, Zxid};
 
 /// Ordered as ZAB orders candidates: the epoch first, then the history, then the id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,7 +23,7 @@ pub struct Vote {
 }
 
 #[derive(Debug, Default)]
-#[cfg_attr(test, derive(Clone))]
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct Election {
     round: u64,
     /// What this server would be itself; an observer would not.
@@ -219,7 +219,7 @@ impl Election {
     }
 
     /// Whether the node has reported that it is an established leader.
-    pub(super) fn is_established(&self, node: NodeId) -> bool {
+    pub fn is_established(&self, node: NodeId) -> bool {
         self.settled
             .get(&node)
             .is_some_and(|settled| settled.epoch > 0)
@@ -235,5 +235,4 @@ impl Election {
 }
 
 #[cfg(test)]
-#[path = "election_tests.rs"]
 mod tests;

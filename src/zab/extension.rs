@@ -12,11 +12,11 @@
 
 use bytes::{Buf, BufMut, BytesMut};
 
-use crate::types::{NodeId, Zxid};
-use crate::zab::checksums::{Digest, Digests};
-use crate::zab::doubt::{Doubt, Inquiry, Position};
-use crate::zab::message::Message;
-use crate::zab::peer::Peer;
+use crate::checksums::{Digest, Digests};
+use crate::lost_proposals::{Doubt, Inquiry, Position};
+use crate::message::Message;
+use crate::peer::Peer;
+use dohle_base::types::{NodeId, Zxid};
 
 const MARK: Zxid = Zxid(u64::MAX);
 const GREETING: u8 = 1;
@@ -24,7 +24,7 @@ const CHECKSUMS: u8 = 2;
 const WANTS_SNAPSHOT: u8 = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Extension {
+pub(crate) enum Extension {
     /// The sender reads extensions, and its history ends here.
     Greeting(Position),
     /// From the leader, before DIFF or TRUNC: running checksums of its history that end at `common`.
@@ -85,19 +85,19 @@ impl Extension {
 impl Peer {
     /// Turns on the checks against damaged and outdated disks. Call it before `Input::Start`; without it the peer behaves
     /// like an earlier release. `earlier` covers the proposals up to the snapshot that are still on disk.
-    pub(crate) fn enable_checks(&mut self, doubt: Option<Doubt>, earlier: Vec<Digest>) {
+    pub fn enable_checks(&mut self, doubt: Option<Doubt>, earlier: Vec<Digest>) {
         let in_memory = self.history.after(Zxid::ZERO).map(Digest::of);
         self.digests = Some(Digests::new(earlier.into_iter().chain(in_memory)));
         self.inquiry = doubt.map(Inquiry::new);
     }
 
     /// Whether every voter is connected and runs a release with extensions.
-    pub(crate) fn are_voters_upgraded(&self) -> bool {
+    pub fn are_voters_upgraded(&self) -> bool {
         let mut voters = self.voters().nodes();
         voters.all(|node| node == self.id || self.greeted_by.contains(&node))
     }
 
-    pub(super) fn greet(&mut self, node: NodeId) {
+    pub(crate) fn greet(&mut self, node: NodeId) {
         if self.digests.is_none() {
             return;
         }
@@ -109,14 +109,14 @@ impl Peer {
         self.send(node, Extension::Greeting(position).encode());
     }
 
-    pub(super) fn send_extension(&mut self, to: NodeId, extension: &Extension) {
+    pub(crate) fn send_extension(&mut self, to: NodeId, extension: &Extension) {
         if self.greeted_by.contains(&to) {
             self.send(to, extension.encode());
         }
     }
 
     /// Returns whether the message was an extension.
-    pub(super) fn on_extension(&mut self, from: NodeId, message: &Message) -> bool {
+    pub(crate) fn on_extension(&mut self, from: NodeId, message: &Message) -> bool {
         let (
             Message::Answer {
                 after: MARK,

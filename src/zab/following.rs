@@ -6,20 +6,20 @@
 //!
 //! A message that does not match the current phase belongs to an earlier attempt or indicates a bug in the peer. It is never acted on.
 
-use crate::state_machine::Tick;
-use crate::types::{NodeId, Zxid};
-use crate::zab::checksums::Digest;
-use crate::zab::extension::Extension;
-use crate::zab::founding::Conflict;
-use crate::zab::history::{Synchronization, follows};
-use crate::zab::message::{LearnerInfo, Message, Proposal};
-use crate::zab::peer::{Peer, Phase, Role};
-use crate::zab::ready::{Answer, Event, Snapshot, Write};
-use crate::zab::receiver::Receiver;
+use crate::checksums::Digest;
+use crate::extension::Extension;
+use crate::founding::Conflict;
+use crate::history::{Synchronization, follows};
+use crate::message::{LearnerInfo, Message, Proposal};
+use crate::peer::{Peer, Phase, Role};
+use crate::ready::{Answer, Event, Snapshot, Write};
+use crate::receiver::Receiver;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Zxid};
 
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
-pub(super) struct Following {
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub struct Following {
     pub leader: NodeId,
     stage: FollowingStage,
     /// Of LEADERINFO.
@@ -30,7 +30,7 @@ pub(super) struct Following {
 }
 
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 enum FollowingStage {
     /// FOLLOWERINFO is sent.
     Discovery,
@@ -70,7 +70,7 @@ struct Violation(&'static str);
 type Step = Result<(), Violation>;
 
 impl Peer {
-    pub(super) fn follow(&mut self, leader: NodeId) {
+    pub fn follow(&mut self, leader: NodeId) {
         self.role = Role::Following(Following {
             leader,
             stage: FollowingStage::Discovery,
@@ -96,7 +96,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn leader_deadline(&self) -> Tick {
+    pub(crate) fn leader_deadline(&self) -> Tick {
         let Role::Following(following) = &self.role else {
             return self.now;
         };
@@ -107,13 +107,13 @@ impl Peer {
             .max(self.grace_until)
     }
 
-    pub(super) fn on_tick_following(&mut self) {
+    pub(crate) fn on_tick_following(&mut self) {
         if self.leader_deadline() <= self.now {
             self.elect();
         }
     }
 
-    pub(super) fn on_message_from_leader(&mut self, message: Message) {
+    pub(crate) fn on_message_from_leader(&mut self, message: Message) {
         let Role::Following(following) = &mut self.role else {
             return;
         };
@@ -263,7 +263,7 @@ impl Peer {
     }
 
     /// DIFF or TRUNC follows, and assumes that both histories are equal up to `common`.
-    pub(super) fn on_checksums(&mut self, from: NodeId, common: Zxid, sums: &[Digest]) {
+    pub(crate) fn on_checksums(&mut self, from: NodeId, common: Zxid, sums: &[Digest]) {
         let (Role::Following(following), Some(digests)) = (&self.role, &self.digests) else {
             return;
         };

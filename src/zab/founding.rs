@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::types::NodeId;
-use crate::zab::voters::Voters;
+use crate::voters::Voters;
+use dohle_base::types::NodeId;
 
 /// What a server says of its disk on every connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -277,5 +277,4 @@ impl Situation<'_> {
 }
 
 #[cfg(test)]
-#[path = "founding_tests.rs"]
 mod tests;

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::zab::codec::{decode, encode};
+use crate::codec::{decode, encode};
 
 /// A message has one form, and anything else is an error.
 pub fn messages(data: &[u8]) {

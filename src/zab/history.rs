@@ -6,8 +6,8 @@
 
 use std::collections::VecDeque;
 
-use crate::types::Zxid;
-use crate::zab::message::Proposal;
+use crate::message::Proposal;
+use dohle_base::types::Zxid;
 
 /// Whether a proposal may stand directly behind another: the next counter of the same epoch, or the
 /// first of a later one.
@@ -20,7 +20,7 @@ pub fn follows(last: Zxid, next: Zxid) -> bool {
 }
 
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct History {
     /// What `proposals` begins behind.
     floor: Zxid,
@@ -97,7 +97,7 @@ impl History {
     }
 
     /// Takes back all deliveries, before the snapshot of a different history is installed.
-    pub(super) fn forget_delivered(&mut self) {
+    pub(crate) fn forget_delivered(&mut self) {
         self.delivered = Zxid::ZERO;
     }
 

@@ -5,15 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::state_machine::Tick;
-use crate::types::{NodeId, Zxid};
-use crate::zab::learner::{Learner, Stage};
-use crate::zab::message::{LearnerInfo, Message};
-use crate::zab::peer::{Peer, Phase, Role};
-use crate::zab::ready::{Event, Write};
+use crate::learner::{Learner, Stage};
+use crate::message::{LearnerInfo, Message};
+use crate::peer::{Peer, Phase, Role};
+use crate::ready::{Event, Write};
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Zxid};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LeadingStage {
+pub enum LeadingStage {
     Discovery,
     Synchronization,
     Broadcast,
@@ -30,8 +30,8 @@ impl LeadingStage {
 }
 
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
-pub(super) struct Leading {
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub struct Leading {
     pub stage: LeadingStage,
     /// 0 until a quorum said which epochs it knows.
     pub epoch: u32,
@@ -57,8 +57,8 @@ pub(super) struct Leading {
 
 /// A SYNC that waits for a quorum to answer a ping sent after it came.
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
-pub(super) struct PendingSync {
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub struct PendingSync {
     pub from: NodeId,
     pub seq: u64,
     pub zxid: Zxid,
@@ -90,25 +90,25 @@ impl Leading {
 }
 
 impl Peer {
-    pub(super) fn leading(&mut self) -> Option<&mut Leading> {
+    pub fn leading(&mut self) -> Option<&mut Leading> {
         match &mut self.role {
             Role::Leading(leading) => Some(leading),
             _ => None,
         }
     }
 
-    pub(super) fn learner(&self, node: NodeId) -> Option<&Learner> {
+    pub(crate) fn learner(&self, node: NodeId) -> Option<&Learner> {
         match &self.role {
             Role::Leading(leading) => leading.learners.get(&node),
             _ => None,
         }
     }
 
-    pub(super) fn is_learner_up_to_date(&self, node: NodeId) -> bool {
+    pub(crate) fn is_learner_up_to_date(&self, node: NodeId) -> bool {
         self.learner(node).is_some_and(Learner::is_up_to_date)
     }
 
-    pub(super) fn lead(&mut self) {
+    pub fn lead(&mut self) {
         self.role = Role::Leading(Box::new(Leading {
             stage: LeadingStage::Discovery,
             epoch: 0,
@@ -132,7 +132,7 @@ impl Peer {
         self.choose_epoch();
     }
 
-    pub(super) fn on_learner_info(&mut self, from: NodeId, info: LearnerInfo) {
+    pub(crate) fn on_learner_info(&mut self, from: NodeId, info: LearnerInfo) {
         if info.accepted_epoch < u32::MAX {
             self.seen_epoch = self.seen_epoch.max(info.accepted_epoch);
         }
@@ -198,7 +198,7 @@ impl Peer {
         self.send_when_durable(self.id, own);
     }
 
-    pub(super) fn on_own_ack_epoch(&mut self) {
+    pub(crate) fn on_own_ack_epoch(&mut self) {
         let id = self.id;
         if let Some(leading) = self.leading()
             && leading.stage == LeadingStage::Discovery
@@ -208,7 +208,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn on_ack_epoch(&mut self, from: NodeId, promised: bool, current: u32, last: Zxid) {
+    pub(crate) fn on_ack_epoch(&mut self, from: NodeId, promised: bool, current: u32, last: Zxid) {
         let is_voter = self.counts_in(self.counting_voters(), from);
         let goes_on_anyway = mutated!(self, BetterHistoryIgnored);
         let Some(leading) = self.leading() else {
@@ -262,7 +262,7 @@ impl Peer {
     }
 
     /// Of this leader's own history, or of a learner's.
-    pub(super) fn on_new_leader_ack(&mut self, from: NodeId) {
+    pub(crate) fn on_new_leader_ack(&mut self, from: NodeId) {
         let end = self.history.last();
         let Some(leading) = self.leading() else {
             return;
@@ -326,13 +326,13 @@ impl Peer {
         self.after_commit();
     }
 
-    pub(super) fn on_learner_left(&mut self, node: NodeId) {
+    pub(crate) fn on_learner_left(&mut self, node: NodeId) {
         if let Some(leading) = self.leading() {
             leading.learners.remove(&node);
         }
     }
 
-    pub(super) fn on_learner_disconnected(&mut self, node: NodeId) {
+    pub(crate) fn on_learner_disconnected(&mut self, node: NodeId) {
         self.on_learner_left(node);
         if let Some(leading) = self.leading()
             && leading.sessions.remove(&node).is_some()
@@ -341,7 +341,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn on_tick_leading(&mut self) {
+    pub(crate) fn on_tick_leading(&mut self) {
         let now = self.now;
         let Role::Leading(leading) = &self.role else {
             return;
@@ -371,7 +371,7 @@ impl Peer {
         ends.max(self.grace_until)
     }
 
-    pub(super) fn leading_deadline(&self, leading: &Leading) -> Tick {
+    pub(crate) fn leading_deadline(&self, leading: &Leading) -> Tick {
         let deadline = self.patience_ends(leading).min(leading.next_ping);
         let sessions_end = self.sessions_end(leading);
         sessions_end.map_or(deadline, |end| end.min(deadline))
@@ -379,7 +379,7 @@ impl Peer {
 
     /// When sessions end next, if nothing is heard until then. Servers that lose their power together have left the same pings without
     /// an answer. They end together, with the last of them: else each takes over from the one before it, though it is gone, too.
-    pub(super) fn sessions_end(&self, leading: &Leading) -> Option<Tick> {
+    pub(crate) fn sessions_end(&self, leading: &Leading) -> Option<Tick> {
         let timeout_ms = self.settings.session_timeout_ms as i64;
         let ping_ms = self.settings.ping_interval_ms as i64;
         let open = leading.sessions.iter();

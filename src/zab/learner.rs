@@ -5,14 +5,14 @@
 
 use bytes::Bytes;
 
-use crate::state_machine::Tick;
-use crate::types::Zxid;
-use crate::zab::message::{LearnerInfo, Message};
-use crate::zab::voters::Voters;
+use crate::message::{LearnerInfo, Message};
+use crate::voters::Voters;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::Zxid;
 
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
-pub(super) struct Learner {
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub struct Learner {
     pub info: LearnerInfo,
     pub stage: Stage,
     /// Sent up to here.
@@ -29,8 +29,8 @@ pub(super) struct Learner {
 }
 
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
-pub(super) enum Stage {
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub enum Stage {
     /// LEADERINFO is sent, or waits for the epoch.
     Discovery,
     /// ACKEPOCH came; synchronization waits for a quorum of them.
@@ -80,8 +80,8 @@ impl Learner {
 
 /// A snapshot, sent piece by piece: only so many pieces are on their way at a time.
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
-pub(super) struct Transfer {
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub struct Transfer {
     body: Bytes,
     sent: usize,
     acked: usize,

@@ -1,13 +1,13 @@
 //! A peer's role in an election: broadcasting its vote, deciding, and responding to looking peers while it is leading or following.
 
-use crate::state_machine::Tick;
-use crate::types::{NodeId, Zxid};
-use crate::zab::election::{Outcome, Verdict, Vote};
-use crate::zab::founding::Conflict;
-use crate::zab::message::{Message, Notification, Standing};
-use crate::zab::peer::{Peer, Role};
-use crate::zab::ready::Event;
-use crate::zab::standalone::is_leap;
+use crate::election::{Outcome, Verdict, Vote};
+use crate::founding::Conflict;
+use crate::message::{Message, Notification, Standing};
+use crate::peer::{Peer, Role};
+use crate::ready::Event;
+use crate::standalone::is_leap;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Zxid};
 
 /// How often it says that it wants a server that it cannot reach, before it gives that up. Longer than it takes
 /// those who can reach it to decide.
@@ -15,8 +15,8 @@ const PATIENCE: u32 = 4;
 const MAX_DOUBLINGS: u32 = 4;
 
 #[derive(Debug, Default)]
-#[cfg_attr(test, derive(Clone))]
-pub(super) struct Looking {
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub struct Looking {
     /// A quorum is for it; decided at the tick, if nothing better comes.
     deciding: Option<(NodeId, Tick)>,
     /// When to say again how this server votes.
@@ -38,7 +38,7 @@ impl Looking {
 
 impl Peer {
     /// Leaves whomever it followed or led, and looks for a leader from the beginning.
-    pub(super) fn elect(&mut self) {
+    pub fn elect(&mut self) {
         if !matches!(self.role, Role::Looking(_)) || self.elections == 0 {
             self.ready.events.push(Event::Looking);
         }
@@ -81,7 +81,7 @@ impl Peer {
     }
 
     /// Where this server stands.
-    pub(super) fn notification(&self) -> Notification {
+    pub(crate) fn notification(&self) -> Notification {
         let round = self.election.round();
         let standing = match &self.role {
             Role::Looking(_) if !self.takes_part() => Standing::Looking(None),
@@ -96,7 +96,7 @@ impl Peer {
         Notification { round, standing }
     }
 
-    pub(super) fn tell_all(&mut self) {
+    pub fn tell_all(&mut self) {
         let notification = self.notification();
         let nodes: Vec<NodeId> = self.links.iter().copied().collect();
         for node in nodes {
@@ -104,7 +104,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn on_notification(&mut self, from: NodeId, notification: Notification) {
+    pub(crate) fn on_notification(&mut self, from: NodeId, notification: Notification) {
         if self.ended.is_some() {
             return;
         }
@@ -186,7 +186,7 @@ impl Peer {
     }
 
     /// By somebody who was told to go on alone (`standalone`), and whose history is not on this disk.
-    pub(super) fn is_overruled(&self, epoch: u32) -> bool {
+    pub(crate) fn is_overruled(&self, epoch: u32) -> bool {
         let last = self.history.last().epoch();
         let lost = self.doubt().map_or(0, |doubt| doubt.limit.epoch);
         is_leap(self.epochs.current.max(last).max(lost), epoch)
@@ -198,7 +198,7 @@ impl Peer {
     }
 
     /// Acts on what the votes say by now.
-    pub(super) fn consider_verdict(&mut self) {
+    pub(crate) fn consider_verdict(&mut self) {
         if !matches!(self.role, Role::Looking(_)) || !self.takes_part() {
             return;
         }
@@ -262,7 +262,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn on_tick_looking(&mut self) {
+    pub(crate) fn on_tick_looking(&mut self) {
         let now = self.now;
         if self
             .awaits_voters_until

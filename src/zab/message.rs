@@ -5,9 +5,9 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::types::{NodeId, Zxid};
-use crate::zab::election::Vote;
-use crate::zab::voters::Voters;
+use crate::election::Vote;
+use crate::voters::Voters;
+use dohle_base::types::{NodeId, Zxid};
 
 /// What a proposal changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -2,6 +2,14 @@
 //!
 //! Each reproduces either a known bug (from a ZOOKEEPER issue or the notes on ZooKeeper's specification) or a plausible mistake in this code.
 
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "test code"
+)]
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mutation {
     #[default]

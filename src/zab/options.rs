@@ -2,9 +2,9 @@
 
 use uuid::Uuid;
 
-use crate::types::{NodeId, Zxid};
-use crate::zab::settings::Settings;
-use crate::zab::voters::{InvalidVoters, Voters};
+use crate::settings::Settings;
+use crate::voters::{InvalidVoters, Voters};
+use dohle_base::types::{NodeId, Zxid};
 
 /// Nothing can be proposed here now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

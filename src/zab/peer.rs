@@ -8,24 +8,24 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::state_machine::Tick;
-use crate::types::{NodeId, Zxid};
-use crate::zab::Recovered;
-use crate::zab::admission::{Hello, PROTOCOL_VERSION, Refusal, admit};
-use crate::zab::checksums::Digests;
-use crate::zab::disk::Disk;
-use crate::zab::doubt::Inquiry;
-use crate::zab::election::Election;
-use crate::zab::following::Following;
-use crate::zab::founding::{Answer, Conflict, Decision};
-use crate::zab::history::History;
-use crate::zab::leading::{Leading, LeadingStage};
-use crate::zab::looking::Looking;
-use crate::zab::message::{LearnerInfo, Message, Proposal, ProposalKind};
-use crate::zab::options::{EnsembleError, NotLeading, PeerOptions};
-use crate::zab::ready::{Event, Input, Ready, Receipt};
-use crate::zab::settings::Settings;
-use crate::zab::voters::{Configurations, InvalidVoters, Voters};
+use crate::Recovered;
+use crate::admission::{Hello, PROTOCOL_VERSION, Refusal, admit};
+use crate::checksums::Digests;
+use crate::disk::Disk;
+use crate::election::Election;
+use crate::following::Following;
+use crate::founding::{Answer, Conflict, Decision};
+use crate::history::History;
+use crate::leading::{Leading, LeadingStage};
+use crate::looking::Looking;
+use crate::lost_proposals::Inquiry;
+use crate::message::{LearnerInfo, Message, Proposal, ProposalKind};
+use crate::options::{EnsembleError, NotLeading, PeerOptions};
+use crate::ready::{Event, Input, Ready, Receipt};
+use crate::settings::Settings;
+use crate::voters::{Configurations, InvalidVoters, Voters};
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Zxid};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
@@ -37,78 +37,78 @@ pub enum Phase {
 
 /// The epochs as they are on disk, or will be when the writes before are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Epochs {
+pub(crate) struct Epochs {
     pub accepted: u32,
     pub current: u32,
 }
 
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
-pub(super) enum Role {
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub enum Role {
     Looking(Looking),
     Following(Following),
     Leading(Box<Leading>),
 }
 
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct Peer {
-    pub(super) id: NodeId,
-    pub(super) directory: Option<Uuid>,
-    pub(super) cluster_id: Option<String>,
+    pub id: NodeId,
+    pub directory: Option<Uuid>,
+    pub cluster_id: Option<String>,
     /// Of which other log directories know, whatever is on this one.
-    pub(super) remembers: Option<String>,
-    pub(super) wanted_cluster: Option<String>,
+    pub(crate) remembers: Option<String>,
+    pub wanted_cluster: Option<String>,
     /// `ensemble.voters`.
-    pub(super) named: Voters,
+    pub named: Voters,
     /// Until it has been up to date with a leader it asks the others before it takes part.
-    pub(super) asks: bool,
-    pub(super) decision: Decision,
-    pub(super) answers: BTreeMap<NodeId, Answer>,
+    pub asks: bool,
+    pub decision: Decision,
+    pub answers: BTreeMap<NodeId, Answer>,
     /// Why this server must not go on; it does nothing more.
-    pub(super) ended: Option<Conflict>,
+    pub ended: Option<Conflict>,
     /// Whom it has to hear before it takes part (`standalone::Rival`).
-    pub(super) rival: Option<NodeId>,
+    pub rival: Option<NodeId>,
     /// Linked, and have not said yet whom they follow.
-    pub(super) unheard: BTreeSet<NodeId>,
+    pub unheard: BTreeSet<NodeId>,
     /// With which disk each server came last.
-    pub(super) disks: BTreeMap<NodeId, Uuid>,
-    pub(super) settings: Settings,
-    pub(super) now: Tick,
+    pub disks: BTreeMap<NodeId, Uuid>,
+    pub settings: Settings,
+    pub now: Tick,
     /// After a pause of this server nobody's silence is held against them until here.
-    pub(super) grace_until: Tick,
-    pub(super) chance: u64,
-    pub(super) links: BTreeSet<NodeId>,
-    pub(super) configurations: Configurations,
-    pub(super) epochs: Epochs,
+    pub(crate) grace_until: Tick,
+    pub chance: u64,
+    pub links: BTreeSet<NodeId>,
+    pub(crate) configurations: Configurations,
+    pub(crate) epochs: Epochs,
     /// The highest epoch that anybody said to have accepted.
-    pub(super) seen_epoch: u32,
-    pub(super) history: History,
+    pub(crate) seen_epoch: u32,
+    pub history: History,
     /// As far as is known here.
-    pub(super) committed: Zxid,
-    pub(super) disk: Disk,
-    pub(super) election: Election,
-    pub(super) elections: u64,
+    pub committed: Zxid,
+    pub disk: Disk,
+    pub(crate) election: Election,
+    pub elections: u64,
     /// Numbers the times that this server looked for a leader: what it promised in one is void in the next.
-    pub(super) attempt: u64,
-    pub(super) role: Role,
+    pub attempt: u64,
+    pub role: Role,
     /// From those who took this server for the leader before it knew.
-    pub(super) early_infos: BTreeMap<NodeId, LearnerInfo>,
+    pub(crate) early_infos: BTreeMap<NodeId, LearnerInfo>,
     /// From this peer to itself.
-    pub(super) inbox: VecDeque<Message>,
-    pub(super) ready: Ready,
+    pub(crate) inbox: VecDeque<Message>,
+    pub ready: Ready,
     /// While this node may have lost proposals that it acknowledged.
-    pub(super) inquiry: Option<Inquiry>,
+    pub(crate) inquiry: Option<Inquiry>,
     /// Until then a node that has just started elects no leader without every voter.
-    pub(super) awaits_voters_until: Option<Tick>,
+    pub(crate) awaits_voters_until: Option<Tick>,
     /// `None` until `enable_checks`.
-    pub(super) digests: Option<Digests>,
+    pub digests: Option<Digests>,
     /// Connected nodes that read extensions.
-    pub(super) greeted_by: BTreeSet<NodeId>,
+    pub(crate) greeted_by: BTreeSet<NodeId>,
     /// For `take_divergence`.
-    pub(super) diverged_from: Option<NodeId>,
-    #[cfg(test)]
-    pub mutation: crate::zab::mutation::Mutation,
+    pub diverged_from: Option<NodeId>,
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub mutation: crate::mutation::Mutation,
 }
 
 impl Peer {
@@ -168,8 +168,8 @@ impl Peer {
             digests: None,
             greeted_by: BTreeSet::new(),
             diverged_from: None,
-            #[cfg(test)]
-            mutation: crate::zab::mutation::Mutation::None,
+            #[cfg(any(test, feature = "test-hooks"))]
+            mutation: crate::mutation::Mutation::None,
         })
     }
 
@@ -210,7 +210,7 @@ impl Peer {
     }
 
     /// The committed proposals after a delivered or committed one, whether or not they are on this node's disk.
-    pub(crate) fn committed_after(&self, zxid: Zxid) -> impl Iterator<Item = &Proposal> {
+    pub fn committed_after(&self, zxid: Zxid) -> impl Iterator<Item = &Proposal> {
         let is_known = self.is_current() && self.history.reaches(zxid);
         let after = self.history.after(zxid);
         after.take_while(move |proposal| is_known && proposal.zxid <= self.committed)
@@ -239,7 +239,7 @@ impl Peer {
 
     /// Whether it is one of them, with this disk: who was recorded with another is not the one that promised and
     /// acknowledged.
-    pub(super) fn votes_in(&self, voters: &Voters) -> bool {
+    pub(crate) fn votes_in(&self, voters: &Voters) -> bool {
         let recorded = voters.get(self.id).map(|voter| voter.directory);
         recorded.is_some_and(|disk| {
             disk.is_none() || self.directory.is_none() || disk == self.directory
@@ -247,7 +247,7 @@ impl Peer {
     }
 
     /// It leads, or gathers its followers.
-    pub(crate) fn is_elected(&self) -> bool {
+    pub fn is_elected(&self) -> bool {
         matches!(self.role, Role::Leading(_))
     }
 
@@ -316,7 +316,7 @@ impl Peer {
     }
 
     /// The leader whose history differs from this node's. Returned once, together with the `ready` that replaces the history.
-    pub(crate) fn take_divergence(&mut self) -> Option<NodeId> {
+    pub fn take_divergence(&mut self) -> Option<NodeId> {
         self.diverged_from.take()
     }
 
@@ -346,7 +346,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn drain_inbox(&mut self) {
+    pub(crate) fn drain_inbox(&mut self) {
         while let Some(message) = self.inbox.pop_front() {
             match message {
                 Message::AckEpoch { .. } => self.on_own_ack_epoch(),
@@ -433,14 +433,14 @@ impl Peer {
     }
 
     /// Over the connection there is; without one it is lost, like the connection.
-    pub(super) fn send(&mut self, to: NodeId, message: Message) {
+    pub fn send(&mut self, to: NodeId, message: Message) {
         if self.links.contains(&to) {
             self.ready.send.push((to, message));
         }
     }
 
     /// Once all that was asked of the disk is done, unless this attempt is over by then.
-    pub(super) fn send_when_durable(&mut self, to: NodeId, message: Message) {
+    pub(crate) fn send_when_durable(&mut self, to: NodeId, message: Message) {
         let Some(message) = self.disk.when_durable(self.attempt, to, message) else {
             return;
         };
@@ -453,7 +453,7 @@ impl Peer {
 
     /// What is committed and on this node's own disk: what was once applied here is here after a
     /// restart, too.
-    pub(super) fn deliver(&mut self) {
+    pub(crate) fn deliver(&mut self) {
         let mut up_to = self.committed.min(self.disk.durable());
         if mutated!(self, DeliverBeforeDurable) {
             up_to = self.committed;
@@ -467,11 +467,7 @@ impl Peer {
     }
 
     /// At the end of the history and of the log; a configuration takes effect.
-    pub(super) fn append(
-        &mut self,
-        proposal: Proposal,
-        is_written: bool,
-    ) -> Result<(), InvalidVoters> {
+    pub fn append(&mut self, proposal: Proposal, is_written: bool) -> Result<(), InvalidVoters> {
         if proposal.kind == ProposalKind::Reconfig {
             let voters = Voters::decode(&proposal.payload)?;
             self.configurations.append(proposal.zxid, voters);
@@ -487,7 +483,7 @@ impl Peer {
         Ok(())
     }
 
-    pub(super) fn next_chance(&mut self, below: u64) -> u64 {
+    pub(crate) fn next_chance(&mut self, below: u64) -> u64 {
         // splitmix64
         self.chance = self.chance.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.chance ^ (self.chance >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

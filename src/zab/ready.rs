@@ -9,11 +9,11 @@
 
 use bytes::Bytes;
 
-use crate::types::{NodeId, Zxid};
-use crate::zab::founding::Conflict;
-use crate::zab::message::{Message, Proposal};
-use crate::zab::standalone::Rival;
-use crate::zab::voters::Voters;
+use crate::founding::Conflict;
+use crate::message::{Message, Proposal};
+use crate::standalone::Rival;
+use crate::voters::Voters;
+use dohle_base::types::{NodeId, Zxid};
 
 /// What happens to a peer.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub enum Input {
 
 /// What a peer wants done.
 #[derive(Debug, Default)]
-#[cfg_attr(test, derive(Clone))]
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct Ready {
     /// To be written in this order and made durable, then answered by `Input::Durable`.
     pub persist: Option<Persist>,
@@ -88,7 +88,7 @@ impl Ready {
 }
 
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub struct Persist {
     pub writes: Vec<Write>,
     pub receipt: Receipt,
@@ -119,10 +119,10 @@ pub struct Snapshot {
 
 /// Proof of a durable write. Only a peer makes one, and only with the write to do.
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
-pub struct Receipt(pub(super) u64);
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub struct Receipt(pub(crate) u64);
 
-#[cfg(test)]
+#[cfg(any(test, feature = "test-hooks"))]
 impl Receipt {
     pub fn of(number: u64) -> Self {
         Self(number)

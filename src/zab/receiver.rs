@@ -2,12 +2,12 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::types::Zxid;
-use crate::zab::voters::Voters;
+use crate::voters::Voters;
+use dohle_base::types::Zxid;
 
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
-pub(super) struct Receiver {
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub(crate) struct Receiver {
     zxid: Zxid,
     voters: Voters,
     length: u64,

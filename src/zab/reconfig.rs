@@ -5,10 +5,10 @@
 
 use uuid::Uuid;
 
-use crate::types::{NodeId, Zxid};
-use crate::zab::message::ProposalKind;
-use crate::zab::peer::Peer;
-use crate::zab::voters::{MAX_HOST_BYTES, MAX_VOTERS, Voter, Voters};
+use crate::message::ProposalKind;
+use crate::peer::Peer;
+use crate::voters::{MAX_HOST_BYTES, MAX_VOTERS, Voter, Voters};
+use dohle_base::types::{NodeId, Zxid};
 
 /// The disk of a vote that nobody has: the voter's old one has lost it, and the new one is still to get it.
 pub const NOBODY: Uuid = Uuid::nil();
@@ -92,7 +92,7 @@ impl Peer {
     }
 
     /// What a leader sees to when something is committed, or a learner has come.
-    pub(super) fn after_commit(&mut self) {
+    pub(crate) fn after_commit(&mut self) {
         if !self.is_leading() || self.has_pending_change() {
             return;
         }
@@ -192,16 +192,16 @@ impl Peer {
     }
 
     /// By which elections and quorums go.
-    pub(super) fn counting_voters(&self) -> &Voters {
+    pub(crate) fn counting_voters(&self) -> &Voters {
         if mutated!(self, ReconfigAtCommit) {
             return self.configurations.at(self.committed);
         }
         self.configurations.newest()
     }
 
-    pub(super) fn is_quorum(&self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
+    pub(crate) fn is_quorum(&self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
         let voters = self.counting_voters();
-        #[cfg(test)]
+        #[cfg(any(test, feature = "test-hooks"))]
         if let Some(needed) = self.needed_by_mutation() {
             let is_counted =
                 |node: &NodeId| mutated!(self, ObserversCounted) || voters.contains(*node);
@@ -214,9 +214,9 @@ impl Peer {
         )
     }
 
-    #[cfg(test)]
-    pub(super) fn needed_by_mutation(&self) -> Option<usize> {
-        use crate::zab::mutation::Mutation;
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub(crate) fn needed_by_mutation(&self) -> Option<usize> {
+        use crate::mutation::Mutation;
         let voters = self.counting_voters();
         match self.mutation {
             Mutation::QuorumOffByOne => Some(voters.len().div_ceil(2)),

@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 
-use crate::types::{NodeId, Zxid};
-use crate::zab::leading::PendingSync;
-use crate::zab::message::Message;
-use crate::zab::peer::{Peer, Role};
-use crate::zab::ready::{Answer, Request};
+use crate::leading::PendingSync;
+use crate::message::Message;
+use crate::peer::{Peer, Role};
+use crate::ready::{Answer, Request};
+use dohle_base::types::{NodeId, Zxid};
 
 /// Nobody can be asked now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -59,7 +59,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn leader_up_to_date(&self) -> Result<NodeId, NoLeader> {
+    pub(crate) fn leader_up_to_date(&self) -> Result<NodeId, NoLeader> {
         match &self.role {
             Role::Following(following) if following.is_up_to_date() => Ok(following.leader),
             Role::Leading(_) if self.is_leading() => Ok(self.id),
@@ -69,7 +69,7 @@ impl Peer {
 
     /// Answered when a quorum has said, after it came, that it still follows: then nobody else
     /// committed anything before it came.
-    pub(super) fn on_sync(&mut self, from: NodeId, seq: u64) {
+    pub(crate) fn on_sync(&mut self, from: NodeId, seq: u64) {
         let zxid = self.committed;
         if mutated!(self, SyncUnconfirmed) {
             self.send_synced(from, seq, zxid);
@@ -110,7 +110,7 @@ impl Peer {
         })
     }
 
-    pub(super) fn answer_syncs(&mut self) {
+    pub(crate) fn answer_syncs(&mut self) {
         let confirmed = self.confirmed_round();
         loop {
             let Some(leading) = self.leading() else {

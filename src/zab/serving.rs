@@ -5,15 +5,15 @@
 
 use bytes::Bytes;
 
-use crate::types::{NodeId, Zxid};
-use crate::zab::extension::Extension;
-use crate::zab::history::Synchronization;
-use crate::zab::learner::{Stage, Transfer};
-use crate::zab::message::Message;
-use crate::zab::peer::{Peer, Role};
+use crate::extension::Extension;
+use crate::history::Synchronization;
+use crate::learner::{Stage, Transfer};
+use crate::message::Message;
+use crate::peer::{Peer, Role};
+use dohle_base::types::{NodeId, Zxid};
 
 impl Peer {
-    pub(super) fn synchronize(&mut self, node: NodeId) {
+    pub(crate) fn synchronize(&mut self, node: NodeId) {
         let Role::Leading(leading) = &mut self.role else {
             return;
         };
@@ -48,7 +48,7 @@ impl Peer {
     }
 
     /// The learner has rejected DIFF or TRUNC, and ignores the proposals and the NEWLEADER that followed.
-    pub(super) fn on_wants_snapshot(&mut self, node: NodeId) {
+    pub(crate) fn on_wants_snapshot(&mut self, node: NodeId) {
         let stage = self.learner(node).map(|learner| &learner.stage);
         if matches!(stage, Some(Stage::NewLeader { is_acked: false })) {
             self.begin_snapshot(node);
@@ -74,7 +74,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn on_snapshot_taken(&mut self, zxid: Zxid, body: &Bytes) {
+    pub(crate) fn on_snapshot_taken(&mut self, zxid: Zxid, body: &Bytes) {
         let voters = self.configurations.at(zxid).clone();
         let is_usable = self.history.reaches(zxid) && zxid <= self.history.delivered();
         let Some(leading) = self.leading() else {
@@ -103,7 +103,7 @@ impl Peer {
     }
 
     /// As many pieces as may be on their way; behind the last one the history that follows.
-    pub(super) fn send_snapshot(&mut self, node: NodeId) {
+    pub(crate) fn send_snapshot(&mut self, node: NodeId) {
         let (bytes, window) = (
             self.settings.snapshot_chunk_bytes,
             self.settings.snapshot_window,

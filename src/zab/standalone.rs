@@ -5,15 +5,15 @@
 
 use uuid::Uuid;
 
-use crate::types::{NodeId, Zxid};
-use crate::zab::{Proposal, ProposalKind, Recovered, Voter, Voters, Write};
+use crate::{Proposal, ProposalKind, Recovered, Voter, Voters, Write};
+use dohle_base::types::{NodeId, Zxid};
 
 /// Epochs between the old voters' and the first one of a voter alone: should the others go on by themselves after all, no change of
 /// theirs has the number of one made here.
 const LEAP: u32 = 1 << 16;
 
 /// Whether a leader's epoch is so far above the last one of a disk that elections cannot have brought it there.
-pub(super) fn is_leap(from: u32, to: u32) -> bool {
+pub(crate) fn is_leap(from: u32, to: u32) -> bool {
     to.saturating_sub(from) >= LEAP / 2
 }
 

@@ -1,9 +1,9 @@
 //! A peer's status, for metrics, `dohle status` and DescribeQuorum.
 
-use crate::state_machine::Tick;
-use crate::types::{NodeId, Zxid};
-use crate::zab::peer::{Peer, Phase, Role as PeerRole};
-use crate::zab::voters::Voters;
+use crate::peer::{Peer, Phase, Role as PeerRole};
+use crate::voters::Voters;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Zxid};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {

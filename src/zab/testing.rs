@@ -1,6 +1,14 @@
 //! An in-memory ensemble: several peers, a FIFO queue in each direction between every pair, disks that complete writes immediately unless
 //! stalled, and a manual clock. After every step, it checks that all peers agree on what was applied.
 
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "test code"
+)]
+
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -8,14 +16,14 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::state_machine::Tick;
-use crate::types::{NodeId, Zxid};
-use crate::zab::message::Standing;
-use crate::zab::mutation::Mutation;
-use crate::zab::{
+use crate::message::Standing;
+use crate::mutation::Mutation;
+use crate::{
     Event, Input, Message, Peer, PeerOptions, Persist, Proposal, ProposalKind, Ready, Recovered,
     Rival, Settings, Snapshot, Voter, Voters, Write,
 };
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Zxid};
 
 thread_local! {
     /// How the machines of this thread's ensembles are broken, if they are.

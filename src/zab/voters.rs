@@ -9,7 +9,7 @@ use std::fmt;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use uuid::Uuid;
 
-use crate::types::{NodeId, Zxid};
+use dohle_base::types::{NodeId, Zxid};
 
 /// More would not be an ensemble any more.
 pub const MAX_VOTERS: usize = 64;
@@ -213,8 +213,8 @@ fn decode_voter(bytes: &mut impl Buf) -> Option<(NodeId, Voter)> {
 
 /// The configurations of a history, by the zxid from which each counts.
 #[derive(Debug)]
-#[cfg_attr(test, derive(Clone))]
-pub(super) struct Configurations {
+#[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
+pub(crate) struct Configurations {
     /// Ascending; never empty. The first counts for everything before the second.
     by_zxid: Vec<(Zxid, Voters)>,
 }
@@ -277,5 +277,4 @@ impl Configurations {
 }
 
 #[cfg(test)]
-#[path = "voters_tests.rs"]
 mod tests;

@@ -8,15 +8,15 @@
 
 use uuid::Uuid;
 
-use crate::types::{NodeId, Zxid};
-use crate::zab::admission::Hello;
-use crate::zab::election::Vote;
-use crate::zab::founding::{Answer, Conflict, Decision, Missing, Own, Past, Situation};
-use crate::zab::message::Standing;
-use crate::zab::peer::{Peer, Role};
-use crate::zab::ready::{Event, Write};
-use crate::zab::standalone::Rival;
-use crate::zab::voters::{Voter, Voters};
+use crate::admission::Hello;
+use crate::election::Vote;
+use crate::founding::{Answer, Conflict, Decision, Missing, Own, Past, Situation};
+use crate::message::Standing;
+use crate::peer::{Peer, Role};
+use crate::ready::{Event, Write};
+use crate::standalone::Rival;
+use crate::voters::{Voter, Voters};
+use dohle_base::types::{NodeId, Zxid};
 
 impl Peer {
     /// What the other end of a new connection says of itself: to be told before `Input::Connected`.
@@ -52,7 +52,7 @@ impl Peer {
     }
 
     /// That somebody is in a cluster stays true when it is gone; that a disk is new does not.
-    pub(super) fn forget_answer(&mut self, node: NodeId) {
+    pub(crate) fn forget_answer(&mut self, node: NodeId) {
         if !self.knows_cluster_of(node) {
             self.answers.insert(node, Answer::Away);
         }
@@ -63,7 +63,7 @@ impl Peer {
     }
 
     /// An established leader is in a cluster, whatever it said of itself before.
-    pub(super) fn learn_of_cluster(&mut self, node: NodeId) {
+    pub(crate) fn learn_of_cluster(&mut self, node: NodeId) {
         let answer = self.answers.get_mut(&node);
         if let Some(answer @ Answer::Said(Past::New | Past::Untold)) = answer {
             *answer = Answer::Said(Past::Member(None));
@@ -74,7 +74,7 @@ impl Peer {
     /// A founding was interrupted: that server has its first proposal, and this one has begun a later epoch without it. So the proposal was never
     /// committed. That server cannot lead this one, which would wait for it as for a member. The same holds for a leader that gave up before its first
     /// proposal.
-    pub(super) fn learn_of_false_start(&mut self, node: NodeId, vote: Vote) {
+    pub(crate) fn learn_of_false_start(&mut self, node: NodeId, vote: Vote) {
         let has_no_claim = vote.current_epoch < self.epochs.current || vote.last_zxid == Zxid::ZERO;
         let is_passed_over = vote.candidate == node && has_no_claim;
         if is_passed_over
@@ -107,7 +107,7 @@ impl Peer {
 
     /// What others are told: it would found a cluster with them. One that is to begin alone asks nobody and is waited for by
     /// nobody: it is as good as in its cluster.
-    pub(super) fn would_found(&self) -> bool {
+    pub(crate) fn would_found(&self) -> bool {
         self.is_new() && self.named.len() > 1 && !self.is_damaged()
     }
 
@@ -117,12 +117,12 @@ impl Peer {
     }
 
     /// It has a history, or has decided what to do without one.
-    pub(super) fn takes_part(&self) -> bool {
+    pub(crate) fn takes_part(&self) -> bool {
         !matches!(self.decision, Decision::Wait(_) | Decision::Refuse(_))
     }
 
     /// What is true of two clusters only.
-    pub(super) fn end(&mut self, conflict: Conflict) {
+    pub fn end(&mut self, conflict: Conflict) {
         if let Conflict::LedWithout(leader) = conflict {
             self.remember_rival(leader);
         }
@@ -131,7 +131,7 @@ impl Peer {
     }
 
     /// This server may be started again while that one is away. With others like it, it would then go on as a second cluster.
-    pub(super) fn remember_rival(&mut self, node: NodeId) {
+    pub(crate) fn remember_rival(&mut self, node: NodeId) {
         if self.rival.replace(node) != Some(node) {
             let current_epoch = self.epochs.current;
             let rival = Rival {
@@ -149,7 +149,7 @@ impl Peer {
 
     /// Whether this server goes to somebody without an election of its own: the voters on its disk decide nothing any more, or
     /// not before it has heard its rival.
-    pub(super) fn is_led_by(&self, from: NodeId, standing: Standing) -> bool {
+    pub(crate) fn is_led_by(&self, from: NodeId, standing: Standing) -> bool {
         let Some(rival) = self.rival else {
             // A node in doubt helps to elect few candidates, but an established leader has all that was committed.
             let joins = |epoch| self.is_overruled(epoch) || self.doubt().is_some();
@@ -170,7 +170,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn decide_founding(&self) -> Decision {
+    pub(crate) fn decide_founding(&self) -> Decision {
         if let Some(conflict) = &self.ended {
             return Decision::Refuse(conflict.clone());
         }
@@ -202,13 +202,13 @@ impl Peer {
     }
 
     /// By its own disk: nobody can be elected without it.
-    pub(super) fn votes_alone(&self) -> bool {
+    pub(crate) fn votes_alone(&self) -> bool {
         !self.is_new() && !self.is_damaged() && self.voters().nodes().eq([self.id])
     }
 
     /// The first word of a server that has just been linked, or any while a rival is waited for. One that votes alone and hears of another
     /// leader would be a second cluster.
-    pub(super) fn hear(&mut self, from: NodeId, standing: Standing) -> Result<(), Conflict> {
+    pub fn hear(&mut self, from: NodeId, standing: Standing) -> Result<(), Conflict> {
         if !self.unheard.contains(&from) && self.rival.is_none() {
             return Ok(());
         }
@@ -226,7 +226,7 @@ impl Peer {
     }
 
     /// Before it looks for a leader.
-    pub(super) fn decide_again(&mut self) {
+    pub(crate) fn decide_again(&mut self) {
         let decision = self.decide_founding();
         if let Decision::Refuse(conflict) = &decision
             && decision != self.decision
@@ -237,7 +237,7 @@ impl Peer {
     }
 
     /// Looks for a leader anew when it may do so now, or may not any more. Who follows or leads goes on.
-    pub(super) fn reconsider(&mut self) {
+    pub(crate) fn reconsider(&mut self) {
         let is_settled = !self.asks && self.takes_part();
         if is_settled || !matches!(self.role, Role::Looking(_)) {
             return;
@@ -270,7 +270,7 @@ impl Peer {
 
     /// Whether what a server says is the word of a voter: it is one, and has the disk that the vote belongs to. A disk
     /// that nobody has recorded yet is that of whoever comes first.
-    pub(super) fn counts_in(&self, voters: &Voters, node: NodeId) -> bool {
+    pub(crate) fn counts_in(&self, voters: &Voters, node: NodeId) -> bool {
         if node == self.id {
             return self.votes_in(voters);
         }
@@ -284,13 +284,13 @@ impl Peer {
     }
 
     /// It comes under the id of a voter, and the vote is not its disk's.
-    pub(super) fn is_other_disk(&self, node: NodeId) -> bool {
+    pub(crate) fn is_other_disk(&self, node: NodeId) -> bool {
         let voters = self.counting_voters();
         voters.contains(node) && !self.counts_in(voters, node)
     }
 
     /// With another disk a server is another one: what it promised and acknowledged before is not on this one.
-    pub(super) fn know_disk(&mut self, node: NodeId, disk: Uuid) {
+    pub(crate) fn know_disk(&mut self, node: NodeId, disk: Uuid) {
         let before = self.disks.insert(node, disk);
         if before.is_some_and(|before| before != disk)
             && !mutated!(self, AnyDiskVotes)

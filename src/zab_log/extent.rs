@@ -16,14 +16,14 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::segment::{crc_of, u32_at, u64_at};
 use super::{ZabLog, ZabLogError, snapshot};
-use crate::disk::storage::{File, OpenMode, Storage, write_privately};
-use crate::types::Zxid;
-use crate::zab::doubt::{Cause, Doubt, Position};
-use crate::zab::{Recovered, Write};
+use crate::segment::{crc_of, u32_at, u64_at};
+use dohle_base::disk::storage::{File, OpenMode, Storage, write_privately};
+use dohle_base::types::Zxid;
+use dohle_zab::lost_proposals::{Cause, Doubt, Position};
+use dohle_zab::{Recovered, Write};
 
-pub(super) const EXTENT: &str = "extent";
+pub(crate) const EXTENT: &str = "extent";
 const MAGIC: &[u8; 8] = b"dohleext";
 const VERSION: u32 = 1;
 const FILE_BYTES: usize = 512;
@@ -32,14 +32,14 @@ const LANDMARKS_AT: usize = 48;
 const MAX_LANDMARKS: usize = (CRC_AT - LANDMARKS_AT) / 8;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Extent {
-    pub(super) accepted_epoch: u32,
-    pub(super) current_epoch: u32,
-    pub(super) last: Zxid,
+pub(crate) struct Extent {
+    pub(crate) accepted_epoch: u32,
+    pub(crate) current_epoch: u32,
+    pub(crate) last: Zxid,
     /// The newest ends of closed segments and zxids of snapshots. A gap before the first proposal of an epoch shows only here.
-    pub(super) landmarks: BTreeSet<Zxid>,
+    pub(crate) landmarks: BTreeSet<Zxid>,
     /// Kept until the node has synchronized with a leader.
-    pub(super) doubt: Option<Doubt>,
+    pub(crate) doubt: Option<Doubt>,
 }
 
 impl Extent {
@@ -71,7 +71,7 @@ impl Extent {
         bytes
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let checked = bytes.get(..CRC_AT)?;
         let is_intact = u32_at(bytes, CRC_AT)? == crc_of(&[checked]);
         if !is_intact || !checked.starts_with(MAGIC) || u32_at(checked, 8)? != VERSION {
@@ -98,7 +98,7 @@ impl Extent {
     }
 
     /// Replaces the file atomically and durably.
-    pub(super) fn store(&self, storage: &dyn Storage, dir: &Path) -> Result<(), ZabLogError> {
+    pub(crate) fn store(&self, storage: &dyn Storage, dir: &Path) -> Result<(), ZabLogError> {
         let path = dir.join(EXTENT);
         write_privately(storage, &path, &self.encode()).map_err(|e| ZabLogError::io(&path, e))
     }
@@ -106,7 +106,7 @@ impl Extent {
 
 /// The open file and its content.
 #[derive(Debug)]
-pub(super) struct ExtentFile {
+pub(crate) struct ExtentFile {
     file: Arc<dyn File>,
     extent: Extent,
     is_flushed: bool,
@@ -122,10 +122,7 @@ impl ExtentFile {
 
 impl ZabLog {
     /// Keeps the file `extent` up to date from now on. Returns the doubt that `repair` has recorded in it.
-    pub(crate) fn track_extent(
-        &mut self,
-        recovered: &Recovered,
-    ) -> Result<Option<Doubt>, ZabLogError> {
+    pub fn track_extent(&mut self, recovered: &Recovered) -> Result<Option<Doubt>, ZabLogError> {
         let path = self.dir.join(EXTENT);
         let bytes = snapshot::read_file(&*self.storage, &path).ok();
         let stored = bytes.and_then(|bytes| Extent::decode(&bytes));
@@ -161,7 +158,7 @@ impl ZabLog {
     }
 
     /// Before a write that takes something back.
-    pub(super) fn lower_extent(&mut self, write: &Write) -> Result<(), ZabLogError> {
+    pub(crate) fn lower_extent(&mut self, write: &Write) -> Result<(), ZabLogError> {
         let Some(ExtentFile { extent, .. }) = &mut self.extent else {
             return Ok(());
         };
@@ -183,7 +180,7 @@ impl ZabLog {
     }
 
     /// After a write has become durable.
-    pub(super) fn raise_extent(&mut self, write: &Write) -> Result<(), ZabLogError> {
+    pub(crate) fn raise_extent(&mut self, write: &Write) -> Result<(), ZabLogError> {
         let Some(mut open) = self.extent.take() else {
             return Ok(());
         };
@@ -214,11 +211,11 @@ impl ZabLog {
     }
 
     /// Whether a power cut would set the file back.
-    pub(crate) fn has_unflushed_extent(&self) -> bool {
+    pub fn has_unflushed_extent(&self) -> bool {
         self.extent.as_ref().is_some_and(|open| !open.is_flushed)
     }
 
-    pub(crate) fn flush_extent(&mut self) -> Result<(), ZabLogError> {
+    pub fn flush_extent(&mut self) -> Result<(), ZabLogError> {
         let Some(open) = self.extent.as_mut().filter(|open| !open.is_flushed) else {
             return Ok(());
         };

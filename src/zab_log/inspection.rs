@@ -6,46 +6,47 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::extent::{EXTENT, Extent};
-use super::place::Place;
-use super::segment::{self, Header, HeaderError, Tail};
-use super::{ACCEPTED_EPOCH, CURRENT_EPOCH, LOG_PREFIX, RIVAL, ZabLogError, line, snapshot};
-use crate::disk::log_dir_storage::is_process_limit;
-use crate::disk::storage::Storage;
-use crate::types::Zxid;
-use crate::zab::doubt::{Cause, Doubt, Position};
-use crate::zab::{Recovered, Rival, follows};
+use super::segment::{self};
+use super::{ACCEPTED_EPOCH, CURRENT_EPOCH, LOG_PREFIX, RIVAL, ZabLogError, epoch_files, snapshot};
+use crate::extent::{EXTENT, Extent};
+use crate::file_names::Place;
+use crate::segment::{Header, HeaderError, Tail};
+use dohle_base::disk::log_dir_storage::is_process_limit;
+use dohle_base::disk::storage::Storage;
+use dohle_base::types::Zxid;
+use dohle_zab::lost_proposals::{Cause, Doubt, Position};
+use dohle_zab::{Recovered, Rival, follows};
 
 /// The limit of a history whose end is unknown.
 const UNKNOWN: Zxid = Zxid(u64::MAX);
 
 /// A damaged file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Finding {
-    pub(crate) path: PathBuf,
-    pub(crate) why: String,
+pub struct Finding {
+    pub path: PathBuf,
+    pub why: String,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Inspection {
+pub struct Inspection {
     /// The intact prefix of the history, with epochs that fit it.
-    pub(crate) recovered: Recovered,
+    pub recovered: Recovered,
     /// The body of the snapshot that the prefix starts with.
-    pub(crate) snapshot: Option<Bytes>,
-    pub(crate) findings: Vec<Finding>,
-    pub(crate) doubt: Option<Doubt>,
+    pub snapshot: Option<Bytes>,
+    pub findings: Vec<Finding>,
+    pub doubt: Option<Doubt>,
     /// Neither copy of `acceptedEpoch` is left, so the node does not know what it has promised.
-    pub(crate) is_promise_lost: bool,
+    pub is_promise_lost: bool,
     /// Before it was lowered to fit the prefix.
-    pub(super) current_epoch_as_found: u32,
+    pub(crate) current_epoch_as_found: u32,
     /// As found, if it is intact.
-    pub(super) extent: Option<Extent>,
+    pub(crate) extent: Option<Extent>,
     /// All segments and snapshots, oldest first.
-    pub(super) files: Vec<PathBuf>,
+    pub files: Vec<PathBuf>,
     /// Those of `files` that hold nothing of the prefix, or cannot be read.
-    pub(super) unusable: Vec<PathBuf>,
+    pub(crate) unusable: Vec<PathBuf>,
     /// Segments of which only the beginning is usable.
-    pub(super) partly_usable: Vec<PathBuf>,
+    pub(crate) partly_usable: Vec<PathBuf>,
 }
 
 /// What a small file holds.
@@ -80,7 +81,7 @@ struct Inspector<'a> {
 }
 
 /// Fails only for errors that do not indicate damage, such as missing permissions or a newer format.
-pub(crate) fn inspect(storage: &dyn Storage, dir: &Path) -> Result<Inspection, ZabLogError> {
+pub fn inspect(storage: &dyn Storage, dir: &Path) -> Result<Inspection, ZabLogError> {
     if !storage.exists(dir) {
         return Ok(Inspection::default());
     }
@@ -95,9 +96,9 @@ pub(crate) fn inspect(storage: &dyn Storage, dir: &Path) -> Result<Inspection, Z
         torn_proposals: None,
     };
     let extent = inspector.read_small(EXTENT, Extent::decode)?;
-    let accepted = inspector.read_small(ACCEPTED_EPOCH, line::decode_epoch)?;
-    let current = inspector.read_small(CURRENT_EPOCH, line::decode_epoch)?;
-    let rival = inspector.read_small(RIVAL, line::decode_rival)?;
+    let accepted = inspector.read_small(ACCEPTED_EPOCH, epoch_files::decode_epoch)?;
+    let current = inspector.read_small(CURRENT_EPOCH, epoch_files::decode_epoch)?;
+    let rival = inspector.read_small(RIVAL, epoch_files::decode_rival)?;
     inspector.read_history()?;
     let is_extent_damaged = extent == Small::Damaged;
     // An earlier release has accepted an epoch without updating the file, and may have truncated the log since.
@@ -451,7 +452,7 @@ impl Inspector<'_> {
 }
 
 /// Whether the snapshot or the log has the change.
-pub(super) fn contains(recovered: &Recovered, zxid: Zxid) -> bool {
+pub(crate) fn contains(recovered: &Recovered, zxid: Zxid) -> bool {
     let in_log = || recovered.proposals.binary_search_by_key(&zxid, |p| p.zxid);
     zxid <= recovered.snapshot || in_log().is_ok()
 }

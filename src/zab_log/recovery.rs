@@ -9,18 +9,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::disk::log_dir_storage::in_words;
-use crate::disk::storage::{OpenMode, Storage};
-use crate::types::Zxid;
-use crate::zab::checksums::Digest;
-use crate::zab::{Proposal, Recovered, Rival, Voters, follows};
-use crate::zab_log::place::Place;
-use crate::zab_log::segment::{self, Header, HeaderError, Tail};
-use crate::zab_log::spares::{self, Spares};
-use crate::zab_log::{
+use crate::file_names::Place;
+use crate::segment::{self, Header, HeaderError, Tail};
+use crate::spares::{self, Spares};
+use crate::{
     ACCEPTED_EPOCH, CURRENT_EPOCH, LOCK, LOG_PREFIX, OpenSegment, PREALLOCATED_BYTES, RIVAL,
-    SegmentInfo, ZabLog, line, snapshot,
+    SegmentInfo, ZabLog, epoch_files, snapshot,
 };
+use dohle_base::disk::log_dir_storage::in_words;
+use dohle_base::disk::storage::{OpenMode, Storage};
+use dohle_base::types::Zxid;
+use dohle_zab::checksums::Digest;
+use dohle_zab::{Proposal, Recovered, Rival, Voters, follows};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ZabLogError {
@@ -52,14 +52,14 @@ pub enum ZabLogError {
 }
 
 impl ZabLogError {
-    pub(super) fn io(path: &Path, source: io::Error) -> Self {
+    pub fn io(path: &Path, source: io::Error) -> Self {
         Self::Io {
             path: path.to_owned(),
             source,
         }
     }
 
-    pub(super) fn damaged(path: &Path, why: impl Into<String>) -> Self {
+    pub fn damaged(path: &Path, why: impl Into<String>) -> Self {
         Self::Damaged {
             path: path.to_owned(),
             dir: path.parent().unwrap_or(path).to_owned(),
@@ -67,7 +67,7 @@ impl ZabLogError {
         }
     }
 
-    pub(super) fn hole(path: &Path, before: Zxid, next: Zxid) -> Self {
+    pub(crate) fn hole(path: &Path, before: Zxid, next: Zxid) -> Self {
         let why = format!("the changes between zxid {before:#x} and {next:#x} are missing");
         Self::damaged(path, why)
     }
@@ -247,7 +247,7 @@ impl Names {
                 }
                 // Whether the log makes up for it shows when the log is read.
                 Err(why) => {
-                    tracing::warn!("cannot use metadata snapshot {}: {why}", path.display());
+                    dohle_base::warn!("cannot use metadata snapshot {}: {why}", path.display());
                     unreadable = Some((path, why));
                 }
             }
@@ -289,7 +289,7 @@ fn read_epoch(storage: &dyn Storage, path: &Path) -> Result<u32, ZabLogError> {
     let Some(bytes) = read_if_present(storage, path)? else {
         return Ok(0);
     };
-    line::decode_epoch(&bytes)
+    epoch_files::decode_epoch(&bytes)
         .ok_or_else(|| ZabLogError::damaged(path, "the file does not contain a valid epoch"))
 }
 
@@ -297,7 +297,7 @@ fn read_rival(storage: &dyn Storage, path: &Path) -> Result<Option<Rival>, ZabLo
     let invalid =
         || ZabLogError::damaged(path, "the file does not contain a valid node ID and epoch");
     let bytes = read_if_present(storage, path)?;
-    let rival = bytes.map(|bytes| line::decode_rival(&bytes).ok_or_else(invalid));
+    let rival = bytes.map(|bytes| epoch_files::decode_rival(&bytes).ok_or_else(invalid));
     rival.transpose()
 }
 
@@ -369,7 +369,7 @@ impl LogReader<'_> {
                 return Err(ZabLogError::damaged(path, why));
             }
             // Nobody was told that it is durable, or it is of another segment. It goes before anything is written over it.
-            tracing::debug!(
+            dohle_base::debug!(
                 "truncating metadata log segment {} at byte {end}",
                 path.display()
             );

@@ -6,19 +6,20 @@
 
 use std::path::{Path, PathBuf};
 
-use super::extent::{EXTENT, Extent};
-use super::inspection::{Inspection, contains};
-use super::segment::{self, Header};
-use super::{ACCEPTED_EPOCH, CURRENT_EPOCH, RIVAL, ZabLog, ZabLogError, line, snapshot};
-use crate::disk::storage::{Storage, write_privately};
-use crate::zab::doubt::Cause;
+use super::segment::{self};
+use super::{ACCEPTED_EPOCH, CURRENT_EPOCH, RIVAL, ZabLog, ZabLogError, epoch_files, snapshot};
+use crate::extent::{EXTENT, Extent};
+use crate::inspection::{Inspection, contains};
+use crate::segment::Header;
+use dohle_base::disk::storage::{Storage, write_privately};
+use dohle_zab::lost_proposals::Cause;
 
 const QUARANTINE_PREFIX: &str = "damaged.";
 const MAX_QUARANTINES: usize = 4;
 
 /// Where lost changes can come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
+pub enum Source {
     /// Other voters have them.
     Peers,
     /// This node is the only voter: damage is repaired only if no change is lost.
@@ -30,7 +31,7 @@ pub(crate) enum Source {
 /// Returns the directory that holds the damaged files, if there were any.
 ///
 /// If the promise is lost and there are peers, no file of the ensemble remains. The node then needs a new directory id.
-pub(crate) fn repair(
+pub fn repair(
     storage: &dyn Storage,
     dir: &Path,
     inspection: &Inspection,
@@ -88,7 +89,7 @@ pub(crate) fn repair(
     let lines = [
         (ACCEPTED_EPOCH, Some(recovered.accepted_epoch.to_string())),
         (CURRENT_EPOCH, Some(recovered.current_epoch.to_string())),
-        (RIVAL, recovered.rival.map(line::encode_rival)),
+        (RIVAL, recovered.rival.map(epoch_files::encode_rival)),
     ];
     for (name, value) in lines {
         let path = dir.join(name);
@@ -96,7 +97,7 @@ pub(crate) fn repair(
             quarantine.move_in(&path)?;
         }
         if let Some(value) = value {
-            write(storage, &path, line::encode(&value).as_bytes())?;
+            write(storage, &path, epoch_files::encode(&value).as_bytes())?;
         }
     }
     repaired.store(storage, dir)?;
@@ -198,7 +199,7 @@ impl<'a> Quarantine<'a> {
 
 impl ZabLog {
     /// Copies the history before a leader's different history replaces it. Returns the directory of the copy.
-    pub(crate) fn quarantine(&self) -> Result<PathBuf, ZabLogError> {
+    pub fn quarantine(&self) -> Result<PathBuf, ZabLogError> {
         let quarantine = Quarantine::create(&*self.storage, &self.dir, false)?;
         let snapshots = self.snapshots.iter().map(|zxid| self.snapshot_path(*zxid));
         let segments = self.segments.iter().map(|segment| segment.path.clone());
@@ -213,5 +214,4 @@ impl ZabLog {
 }
 
 #[cfg(test)]
-#[path = "repair_tests.rs"]
 mod tests;

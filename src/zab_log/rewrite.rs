@@ -3,16 +3,16 @@
 //! Truncation deletes segments newest first and then renames a shortened copy over the last remaining one, so the log never has a gap.
 //! Installing a snapshot starts a new generation. The snapshot's rename is the commit point, because it makes all older files obsolete.
 
-use crate::disk::storage::write_privately;
-use crate::types::Zxid;
-use crate::zab::Snapshot;
-use crate::zab_log::place::Place;
-use crate::zab_log::segment::{self, Header};
-use crate::zab_log::{SegmentInfo, ZabLog, ZabLogError, snapshot};
+use crate::file_names::Place;
+use crate::segment::{self, Header};
+use crate::{SegmentInfo, ZabLog, ZabLogError, snapshot};
+use dohle_base::disk::storage::write_privately;
+use dohle_base::types::Zxid;
+use dohle_zab::Snapshot;
 
 impl ZabLog {
     /// Nothing behind `zxid` is there afterwards, and none of it comes back.
-    pub(super) fn truncate(&mut self, zxid: Zxid) -> Result<(), ZabLogError> {
+    pub fn truncate(&mut self, zxid: Zxid) -> Result<(), ZabLogError> {
         if let Some(snapshot) = self.snapshots.back().filter(|taken| **taken > zxid) {
             return Err(ZabLogError::IntoSnapshot {
                 zxid,
@@ -54,7 +54,7 @@ impl ZabLog {
     }
 
     /// The snapshot instead of everything that is there.
-    pub(super) fn install(&mut self, snapshot: &Snapshot) -> Result<(), ZabLogError> {
+    pub(crate) fn install(&mut self, snapshot: &Snapshot) -> Result<(), ZabLogError> {
         let generation = self.generation.checked_add(1).ok_or(ZabLogError::Failed)?;
         let zxid = snapshot.zxid;
         let path = self
@@ -90,7 +90,7 @@ impl ZabLog {
         Ok((bytes, header))
     }
 
-    pub(super) fn sync_dir(&self) -> Result<(), ZabLogError> {
+    pub fn sync_dir(&self) -> Result<(), ZabLogError> {
         self.storage
             .sync_dir(&self.dir)
             .map_err(|error| ZabLogError::io(&self.dir, error))

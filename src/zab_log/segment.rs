@@ -14,15 +14,15 @@
 //! or by nothing if a later segment exists. The salt is part of every marker and CRC, so neither a payload nor another segment's batch can
 //! be mistaken for a batch.
 
-use crate::types::Zxid;
-use crate::zab::{Proposal, ProposalKind};
+use dohle_base::types::Zxid;
+use dohle_zab::{Proposal, ProposalKind};
 
 pub const HEADER_LEN: usize = 32;
 const MAGIC: &[u8; 8] = b"dohlezab";
 const VERSION: u32 = 3;
 const BATCH_HEADER_LEN: usize = 16;
 const MARKER: u32 = 0x4841_5442;
-pub(super) const ALIGNMENT: usize = 8;
+pub(crate) const ALIGNMENT: usize = 8;
 /// A batch above this cannot be written: a payload's length has 30 bits.
 pub const MAX_BODY_LEN: usize = (1 << KIND_SHIFT) - 1;
 const KIND_SHIFT: u32 = 30;
@@ -225,7 +225,7 @@ fn decode_body(body: &[u8], into: &mut Vec<Proposal>) -> Option<()> {
 }
 
 /// The highest zxid of any valid batch from `position` on.
-pub(super) fn highest_zxid(segment: &[u8], mut position: usize, stamp: Stamp) -> Zxid {
+pub(crate) fn highest_zxid(segment: &[u8], mut position: usize, stamp: Stamp) -> Zxid {
     let mut highest = Zxid::ZERO;
     while position < segment.len() {
         let mut batch = Vec::new();
@@ -238,7 +238,7 @@ pub(super) fn highest_zxid(segment: &[u8], mut position: usize, stamp: Stamp) ->
 
 /// How many proposals the invalid batch at `position` may hold; `u32::MAX` if that is unknown. `None` if no batch starts
 /// there: a reused file has bytes of its earlier content after the last batch.
-pub(super) fn torn_proposals(segment: &[u8], position: usize, stamp: Stamp) -> Option<u32> {
+pub(crate) fn torn_proposals(segment: &[u8], position: usize, stamp: Stamp) -> Option<u32> {
     const MAX_FLIPPED_BITS: u32 = 4;
     let marker = u32_at(segment, position).filter(|marker| *marker != 0)?;
     if (marker ^ stamp.marker).count_ones() > MAX_FLIPPED_BITS {

@@ -16,16 +16,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::disk::storage::{OpenMode, Storage, read_exact_at, write_privately};
-use crate::zab::{Snapshot, Voters};
-use crate::zab_log::place::Place;
-use crate::zab_log::segment::{crc_of, u32_at, u64_at};
+use crate::file_names::Place;
+use crate::segment::{crc_of, u32_at, u64_at};
+use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at, write_privately};
+use dohle_zab::{Snapshot, Voters};
 
 const HEADER_LEN: usize = 44;
 const HEADER_LEN_V1: usize = 40;
 const MAGIC: &[u8; 8] = b"dohlesnp";
 const VERSION: u32 = 2;
-pub(super) const PREFIX: &str = "snapshot.";
+pub(crate) const PREFIX: &str = "snapshot.";
 
 /// Writes snapshots, on whatever thread has the time.
 #[derive(Debug, Clone)]
@@ -37,7 +37,7 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(super) fn new(storage: Arc<dyn Storage>, dir: PathBuf, generation: u32) -> Self {
+    pub fn new(storage: Arc<dyn Storage>, dir: PathBuf, generation: u32) -> Self {
         Self {
             storage,
             dir,
@@ -56,7 +56,7 @@ impl SnapshotWriter {
     }
 }
 
-pub(super) fn encode(generation: u32, snapshot: &Snapshot) -> Vec<u8> {
+pub(crate) fn encode(generation: u32, snapshot: &Snapshot) -> Vec<u8> {
     let voters = snapshot.voters.encode();
     let body = &snapshot.body;
     let mut bytes = Vec::with_capacity(HEADER_LEN + voters.len() + body.len());
@@ -75,7 +75,7 @@ pub(super) fn encode(generation: u32, snapshot: &Snapshot) -> Vec<u8> {
 }
 
 /// Who votes, where it is known, and the body; or what is wrong.
-pub(super) fn decode(place: Place, bytes: &[u8]) -> Result<(Option<Voters>, Bytes), String> {
+pub(crate) fn decode(place: Place, bytes: &[u8]) -> Result<(Option<Voters>, Bytes), String> {
     let version = match (bytes.starts_with(MAGIC), u32_at(bytes, 8)) {
         (true, Some(version)) => version,
         _ => return Err("the file header is invalid".into()),
@@ -113,7 +113,7 @@ pub(super) fn decode(place: Place, bytes: &[u8]) -> Result<(Option<Voters>, Byte
     Ok((Some(voters), body))
 }
 
-pub(super) fn read_file(storage: &dyn Storage, path: &Path) -> io::Result<Vec<u8>> {
+pub(crate) fn read_file(storage: &dyn Storage, path: &Path) -> io::Result<Vec<u8>> {
     let file = storage.open(path, OpenMode::Read)?;
     let len = file.len()?;
     let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
@@ -124,8 +124,8 @@ pub(super) fn read_file(storage: &dyn Storage, path: &Path) -> io::Result<Vec<u8
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Zxid;
-    use crate::zab_log::tests::voters;
+    use crate::tests::voters;
+    use dohle_base::types::Zxid;
 
     fn place(generation: u32, zxid: Zxid) -> Place {
         Place { generation, zxid }

@@ -8,23 +8,23 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
-use crate::disk::storage::{OpenMode, Storage};
+use dohle_base::disk::storage::{OpenMode, Storage};
 
-pub(super) const PREFIX: &str = "spare.";
+pub(crate) const PREFIX: &str = "spare.";
 /// As many as one snapshot usually makes superfluous, and a few more.
 const MOST: usize = 4;
 
 /// Oldest first: what follows a snapshot is as long as what followed the one before.
 #[derive(Debug, Default)]
-pub(super) struct Spares(VecDeque<PathBuf>);
+pub(crate) struct Spares(VecDeque<PathBuf>);
 
 impl Spares {
-    pub(super) fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.0.len() < MOST
     }
 
     /// The file goes by this name from now on. Durable when its directory is.
-    pub(super) fn put(
+    pub(crate) fn put(
         &mut self,
         storage: &dyn Storage,
         from: &Path,
@@ -36,7 +36,7 @@ impl Spares {
     }
 
     /// One with a new beginning and a new name, which is durable when the directory is; its length.
-    pub(super) fn take(
+    pub(crate) fn take(
         &mut self,
         storage: &dyn Storage,
         to: &Path,

@@ -1,9 +1,12 @@
+mod crash;
+mod history_crash;
+
 use bytes::Bytes;
 
 use super::*;
-use crate::disk::storage::{File, RealStorage};
-use crate::types::NodeId;
-use crate::zab::{ProposalKind, Recovered, Rival, Snapshot, Voter, Voters};
+use dohle_base::disk::storage::{File, RealStorage};
+use dohle_base::types::NodeId;
+use dohle_zab::{ProposalKind, Recovered, Rival, Snapshot, Voter, Voters};
 
 const SALT: u32 = 7;
 
@@ -31,7 +34,7 @@ fn large(counter: u32, len: usize) -> Proposal {
     Proposal::data(Zxid::new(1, counter), vec![1; len])
 }
 
-pub(super) fn voters(count: i32) -> Voters {
+pub(crate) fn voters(count: i32) -> Voters {
     Voters::new((1..=count).map(|id| {
         let voter = Voter::at(format!("host{id}"), 9093);
         let directory = uuid::Uuid::from_u128(id as u128);

@@ -16,8 +16,8 @@ use super::kafka_log::{CHECKPOINTS, KafkaLog, damaged, read_lines};
 use super::kraft_image::KraftImage;
 use super::kraft_log::{self, KraftLog};
 use super::{Result, at, entries, name_of, side_by_side};
-use crate::controller::records::ConfigResourceType;
-use crate::types::TopicId;
+use dohle_base::types::TopicId;
+use dohle_controller::records::ConfigResourceType;
 
 pub(super) const METADATA: &str = "__cluster_metadata-0";
 pub(super) const CLEAN: &str = ".kafka_cleanshutdown";

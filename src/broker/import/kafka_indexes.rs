@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Buf as _;
 
-use crate::protocol::record_batch::BatchHeader;
+use dohle_protocol::record_batch::BatchHeader;
 
 const OFFSET_ENTRY: usize = 8;
 const TIME_ENTRY: usize = 12;
@@ -120,9 +120,9 @@ impl Indexes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::compression::Compression;
-    use crate::protocol::record_batch::BatchBuilder;
-    use crate::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+    use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+    use dohle_protocol::compression::Compression;
+    use dohle_protocol::record_batch::BatchBuilder;
 
     /// Batches of 100 bytes with the offsets 10, 11 and 12 and the timestamps 5, 9 and 7. The last one aborts the second.
     fn fit(offsets: &[(u32, u32)], times: &[(i64, u32)], aborted: &[[i64; 4]]) -> bool {

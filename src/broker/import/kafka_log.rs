@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use super::kafka_indexes::{Indexes, Transactions};
 use super::{Result, at, entries, name_of};
-use crate::protocol::end_txn_marker::EndTxnMarker;
-use crate::protocol::record_batch::{BatchHeader, ensure_crc};
-use crate::types::{TimestampMs, TopicId};
+use dohle_base::types::{TimestampMs, TopicId};
+use dohle_protocol::end_txn_marker::EndTxnMarker;
+use dohle_protocol::record_batch::{BatchHeader, ensure_crc};
 
 /// Offset and length of a batch, which says how long the rest is.
 const OVERHEAD: usize = 12;

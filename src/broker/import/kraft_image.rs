@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
-use crate::protocol::kraft::{KraftPartition, KraftRecord, KraftScram};
-use crate::security::acl::AclCodes;
+use dohle_controller::kraft::{KraftPartition, KraftRecord, KraftScram};
+use dohle_security::acl::AclCodes;
 
 pub(super) type Entity = Vec<(String, Option<String>)>;
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use super::kafka_log::{LARGEST_BATCH, each_batch};
 use super::kraft_image::KraftImage;
 use super::{Result, entries, name_of};
-use crate::protocol::kraft::KraftRecord;
-use crate::protocol::record_batch::Records;
+use dohle_controller::kraft::KraftRecord;
+use dohle_protocol::record_batch::Records;
 
 /// The key of the control record with which a snapshot ends.
 const SNAPSHOT_FOOTER: &[u8] = &[0, 0, 0, 4];

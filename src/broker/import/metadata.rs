@@ -7,22 +7,22 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use super::Result;
 use super::kafka_dirs::KafkaDirs;
 use super::kraft_image::KraftImage;
-use crate::config::{self, BrokerConfig, ConfigOverrides, UpdateMode};
-use crate::controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
-use crate::controller::command::{
+use dohle_base::config::{self, BrokerConfig, ConfigOverrides, UpdateMode};
+use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
+use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
+use dohle_controller::command::{
     AlterConfigOp, AlterResourceConfigs, Command, ConfigEntry, IncrementalAlterConfigs, OpType,
     Reply,
 };
-use crate::controller::links::options::{self, Fate};
-use crate::controller::links::{LinkCommand, MirrorTopic};
-use crate::controller::records::ConfigResourceType;
-use crate::controller::schema::OptionsTables;
-use crate::controller::security_changes::{ScramChange, SecurityCommand, SecurityReply};
-use crate::controller::{ConfigResource, ConfigSchema as _};
-use crate::runtime::Node;
-use crate::security::quota::Limit;
-use crate::security::scram::ScramCredential;
-use crate::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
+use dohle_controller::links::options::{self, Fate};
+use dohle_controller::links::{LinkCommand, MirrorTopic};
+use dohle_controller::records::ConfigResourceType;
+use dohle_controller::schema::OptionsTables;
+use dohle_controller::security_changes::{ScramChange, SecurityCommand, SecurityReply};
+use dohle_controller::{ConfigResource, ConfigSchema as _};
+use dohle_runtime::Node;
+use dohle_security::quota::Limit;
+use dohle_security::scram::ScramCredential;
 
 /// Topics that wait for the controller together, and share a flush.
 const AT_ONCE: usize = 200;

@@ -5,9 +5,9 @@ use uuid::Uuid;
 use super::kafka_dirs::{CLEAN, METADATA, closed, read};
 use super::kafka_log::{CHECKPOINTS, EPOCHS, IDENTITY};
 use super::*;
-use crate::protocol::compression::Compression;
-use crate::protocol::record_batch::BatchBuilder;
-use crate::types::{Offset, TimestampMs, TopicId};
+use dohle_base::types::{Offset, TimestampMs, TopicId};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::BatchBuilder;
 
 const A: Uuid = Uuid::from_u128(1);
 const B: Uuid = Uuid::from_u128(2);
@@ -241,7 +241,7 @@ fn only_what_nobody_writes_again_is_shared_with_kafka() {
     let found = read(&paths(&[&dir])).unwrap();
     for (links, expected) in [(false, [1, 1, 1]), (true, [2, 1, 1])] {
         let new = tempfile::tempdir().unwrap();
-        taking::take(&paths(&[&new]), &found.logs, links).unwrap();
+        log_adoption::take(&paths(&[&new]), &found.logs, links).unwrap();
         let names =
             [0, 2, 4].map(|base| new.path().join(segment(base)).metadata().unwrap().nlink());
         assert_eq!(
@@ -265,7 +265,7 @@ fn what_a_server_would_do_to_kafkas_records_and_directory_is_said_first() {
     let advice = |dir: PathBuf, more: &[&str]| {
         let mut options = vec![format!("log.dirs={}", dir.display())];
         options.extend(more.iter().map(|option| (*option).to_owned()));
-        found.advice(&crate::config::load(None, &options).unwrap())
+        found.advice(&dohle_base::config::load(None, &options).unwrap())
     };
     std::os::unix::fs::symlink(old.path(), new.path().join("same")).unwrap();
     for within in [old.path().join("x/y"), new.path().join("same/x")] {
@@ -316,7 +316,7 @@ async fn a_server_names_an_import_that_has_not_ended() {
     let id = "MkU3OEVBNTcwNTJENDM2Qg";
     let config = alone(&BrokerConfig::default(), &paths(&[&dir]), id).unwrap();
     let levels = LogLevels::detached("error").unwrap();
-    let started = crate::broker::start(config, levels.into()).await;
+    let started = crate::start(config, levels.into()).await;
     let refused = started.err().unwrap().to_string();
     assert!(refused.contains("Run dohle import again"), "{refused}");
 }
@@ -336,7 +336,7 @@ async fn an_import_opens_nothing_to_other_users_of_the_machine() {
         fs::set_permissions(dir, fs::Permissions::from_mode(mode)).unwrap();
     }
     let dirs = format!("log.dirs={},{}", made.display(), waiting.display());
-    let config = crate::config::load(None, &[dirs]).unwrap();
+    let config = dohle_base::config::load(None, &[dirs]).unwrap();
     let levels = LogLevels::detached("error").unwrap();
     let found = examine(&[old.path().to_owned()]).unwrap();
     import(config, (found, true), levels.into()).await.unwrap();

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dohle::client::{Client, Refusal};
-use dohle::security::authorizer::CLUSTER;
-use dohle::security::{Operation, ResourceType};
+use dohle_client::{Client, Refusal};
+use dohle_security::authorizer::CLUSTER;
+use dohle_security::{Operation, ResourceType};
 
 use super::flags::{Given, Takes};
 use super::{Ended, ask, client, joined};
-use crate::cli::acl_bindings::{
+use crate::acl_bindings::{
     self, ALLOW, ANY, Binding, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED, Pattern,
 };
-use crate::cli::println_line;
+use crate::println_line;
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),

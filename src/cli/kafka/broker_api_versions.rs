@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use dohle::client::{Refusal, To};
-use dohle::protocol::messages::api_versions_response::ApiVersion;
-use dohle::protocol::messages::metadata_response::MetadataResponseBroker;
-use dohle::protocol::messages::{ApiVersionsRequest, StrBytes};
-use dohle::protocol::schema;
+use dohle_client::{Refusal, To};
+use dohle_protocol::messages::api_versions_response::ApiVersion;
+use dohle_protocol::messages::metadata_response::MetadataResponseBroker;
+use dohle_protocol::messages::{ApiVersionsRequest, StrBytes};
+use dohle_protocol::schema;
 
 use super::flags::{Given, Takes};
 use super::{Ended, ask, client, java};
-use crate::cli::print_text;
+use crate::print_text;
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dohle::client::configs::{BROKER, TOPIC};
-use dohle::client::{Client, Refusal, To};
-use dohle::config;
-use dohle::controller::topics::validate_name;
-use dohle::protocol::messages::ListConfigResourcesRequest;
-use dohle::protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+use dohle_base::config;
+use dohle_client::configs::{BROKER, TOPIC};
+use dohle_client::{Client, Refusal, To};
+use dohle_controller::topics::validate_name;
+use dohle_protocol::messages::ListConfigResourcesRequest;
+use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 
 use super::flags::{Given, Takes};
 use super::{Ended, ask, client, joined, quotas};
-use crate::cli::configs::{self, CLIENT_METRICS, GROUP, LOGGER, Resource, changes, describe};
-use crate::cli::println_line;
+use crate::configs::{self, CLIENT_METRICS, GROUP, LOGGER, Resource, changes, describe};
+use crate::println_line;
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),

@@ -7,11 +7,11 @@ use std::io::{self, Write as _};
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use dohle::client::moment::Moment;
-use dohle::client::{Client, each_record};
-use dohle::config;
-use dohle::protocol::record::Record;
-use dohle::protocol::record_batch::{BatchHeader, TimestampType};
+use dohle_base::config;
+use dohle_client::log_position::Moment;
+use dohle_client::{Client, each_record};
+use dohle_protocol::record::Record;
+use dohle_protocol::record_batch::{BatchHeader, TimestampType};
 use regex::Regex;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -19,7 +19,7 @@ use super::flags::{Given, Takes};
 use super::reading::{Reading, Wanted};
 use super::reset_offsets::duration_ms;
 use super::{Ended, Properties, ask, client, complain_plainly, properties};
-use crate::cli::println_line;
+use crate::println_line;
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),
@@ -453,10 +453,10 @@ impl Format {
 
 #[cfg(test)]
 mod tests {
-    use dohle::protocol::batch_builder::BatchBuilder;
-    use dohle::protocol::compression::Compression;
-    use dohle::protocol::record::{Header, Records};
-    use dohle::types::{Offset, TimestampMs};
+    use dohle_base::types::{Offset, TimestampMs};
+    use dohle_protocol::batch_builder::BatchBuilder;
+    use dohle_protocol::compression::Compression;
+    use dohle_protocol::record::{Header, Records};
 
     use super::*;
 

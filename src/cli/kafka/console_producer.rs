@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use dohle::client::record_json::OwnedRecord;
-use dohle::client::{Acks, Producer, ProducerOptions};
-use dohle::config;
-use dohle::protocol::compression::Compression;
+use dohle_base::config;
+use dohle_client::record_json::OwnedRecord;
+use dohle_client::{Acks, Producer, ProducerOptions};
+use dohle_protocol::compression::Compression;
 
 use super::flags::{Given, Takes};
 use super::{Ended, Properties, ask, client, properties};
-use crate::cli::println_line;
-use crate::cli::produce::{split, waits, write_lines};
+use crate::println_line;
+use crate::produce::{split, waits, write_lines};
 
 /// Sizes and times of Java's client, without effect here, are among them.
 pub const FLAGS: &[(&str, Takes)] = &[

@@ -2,20 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dohle::client::{Client, ClientError, Group, GroupMember, ListedGroup, Refusal, To};
-use dohle::error::ErrorCode;
-use dohle::group::consumer::fault_of_regex;
-use dohle::protocol::messages::offset_delete_request::{
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_client::{Client, ClientError, Group, GroupMember, ListedGroup, Refusal, To};
+use dohle_group::consumer::fault_of_regex;
+use dohle_protocol::messages::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
-use dohle::protocol::messages::{GroupId, OffsetDeleteRequest, StrBytes, TopicName};
-use dohle::types::TopicPartition;
+use dohle_protocol::messages::{GroupId, OffsetDeleteRequest, StrBytes, TopicName};
 
 use super::flags::{Given, Takes};
 use super::reset_offsets::{named, reset};
 use super::{Ended, ask, client, complain_plainly, java};
-use crate::cli::groups::{Progress, ends, progress};
-use crate::cli::{print_text, println_line};
+use crate::groups::{Progress, ends, progress};
+use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use dohle::types::TopicPartition;
+use dohle_base::types::TopicPartition;
 
 use super::flags::{Given, Takes};
 use super::{Ended, ask, client, java, json_file};
-use crate::cli::log::delete_before;
-use crate::cli::println_line;
+use crate::log::delete_before;
+use crate::println_line;
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),

@@ -8,15 +8,15 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Buf;
-use dohle::protocol::end_txn_marker::EndTxnMarker;
-use dohle::protocol::record::{Record, Records};
-use dohle::protocol::record_batch::{BatchHeader, TimestampType, verify_crc};
+use dohle_protocol::end_txn_marker::EndTxnMarker;
+use dohle_protocol::record::{Record, Records};
+use dohle_protocol::record_batch::{BatchHeader, TimestampType, verify_crc};
 
 use super::console_consumer::Type;
 use super::dumped_records::Decoder;
 use super::flags::{Given, Takes};
 use super::{Ended, complain_plainly, joined};
-use crate::cli::{print_text, println_line};
+use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("files", Takes::Value),

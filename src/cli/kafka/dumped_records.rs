@@ -6,16 +6,14 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use dohle::group::consumer::{AssignedPartitions, ConsumerRecord, TargetMetadata, TopicPartitions};
-use dohle::group::record_bytes::{Malformed, Reader};
-use dohle::group::records::{
-    Decoded, GroupMetadataValue, OffsetCommitValue, Record as GroupRecord,
-};
-use dohle::group::share::records::{NamedPartitions, ShareRecord, StateTopics};
-use dohle::protocol::record::Record;
-use dohle::txn::records::Record as TransactionRecord;
-use dohle::txn::{TransactionMetadata, TransactionState};
-use dohle::types::{ProducerId, TopicId};
+use dohle_base::types::{ProducerId, TopicId};
+use dohle_group::consumer::{AssignedPartitions, ConsumerRecord, TargetMetadata, TopicPartitions};
+use dohle_group::records::{Decoded, GroupMetadataValue, OffsetCommitValue, Record as GroupRecord};
+use dohle_group::share::records::{NamedPartitions, ShareRecord, StateTopics};
+use dohle_protocol::record::Record;
+use dohle_protocol::record_bytes::{Malformed, Reader};
+use dohle_txn::records::Record as TransactionRecord;
+use dohle_txn::{TransactionMetadata, TransactionState};
 use serde_json::json;
 
 use super::console_consumer::Type;

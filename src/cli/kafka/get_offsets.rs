@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use dohle::client::When;
-use dohle::types::TopicPartition;
+use dohle_base::types::TopicPartition;
+use dohle_client::When;
 use regex::Regex;
 
 use super::flags::{Given, Takes};
 use super::{Ended, ask, client, complain_plainly, topic_pattern};
-use crate::cli::print_text;
+use crate::print_text;
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),

@@ -1,7 +1,7 @@
 //! Formats errors like Kafka's Java client, because scripts match on the exception class names.
 
-use dohle::client::{ClientError, Refusal};
-use dohle::error::ErrorCode;
+use dohle_base::error::ErrorCode;
+use dohle_client::{ClientError, Refusal};
 
 const PACKAGE: &str = "org.apache.kafka.common.errors.";
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dohle::types::TopicPartition;
+use dohle_base::types::TopicPartition;
 use serde_json::Value;
 
 use super::Ended;

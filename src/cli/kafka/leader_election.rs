@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use dohle::client::{Refusal, To};
-use dohle::error::ErrorCode;
-use dohle::protocol::messages::elect_leaders_request::TopicPartitions;
-use dohle::protocol::messages::{ElectLeadersRequest, StrBytes, TopicName};
-use dohle::types::TopicPartition;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_client::{Refusal, To};
+use dohle_protocol::messages::elect_leaders_request::TopicPartitions;
+use dohle_protocol::messages::{ElectLeadersRequest, StrBytes, TopicName};
 
 use super::flags::{Given, Takes};
 use super::{Ended, ask, client, java, joined, json_file};
-use crate::cli::println_line;
+use crate::println_line;
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use dohle::client::Refusal;
-use dohle::protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
+use dohle_client::Refusal;
+use dohle_protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
 use serde::Serialize;
 
 use super::flags::{Given, Takes};
 use super::{Ended, ask, client, java, joined};
-use crate::cli::println_line;
+use crate::println_line;
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),

@@ -2,21 +2,21 @@
 
 use std::fmt::Write as _;
 
-use dohle::client::{Client, Refusal, To};
-use dohle::config;
-use dohle::protocol::messages::add_raft_voter_request::Listener as VoterListener;
-use dohle::protocol::messages::describe_quorum_request::{PartitionData as Asked, TopicData};
-use dohle::protocol::messages::describe_quorum_response::{Node, PartitionData, ReplicaState};
-use dohle::protocol::messages::{
+use dohle_base::config;
+use dohle_base::types::TopicId;
+use dohle_client::{Client, Refusal, To};
+use dohle_protocol::messages::add_raft_voter_request::Listener as VoterListener;
+use dohle_protocol::messages::describe_quorum_request::{PartitionData as Asked, TopicData};
+use dohle_protocol::messages::describe_quorum_response::{Node, PartitionData, ReplicaState};
+use dohle_protocol::messages::{
     AddRaftVoterRequest, DescribeQuorumRequest, RemoveRaftVoterRequest, StrBytes, TopicName,
 };
-use dohle::types::TopicId;
 use jiff::Timestamp;
 
 use super::flags::{Given, Takes};
 use super::table::tabs;
 use super::{Ended, ask, client, joined};
-use crate::cli::{print_text, println_line};
+use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),

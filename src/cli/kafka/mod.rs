@@ -35,12 +35,13 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use dohle::client::{Client, ClientError};
-use dohle::config;
+use dohle_base::config;
+use dohle_client::{Client, ClientError};
 use regex::Regex;
 
-use super::connect::{self, Failure, block_on};
+use super::connect::{self};
 use super::{complain, println_line};
+use crate::connect::{Failure, block_on};
 use flags::{Given, Takes};
 
 /// How a tool ends that does not simply succeed.
@@ -142,7 +143,7 @@ pub fn run(mut words: impl Iterator<Item = OsString>) -> Option<ExitCode> {
         .collect();
     let ended = Given::parse(tool.flags, &words).and_then(|given| {
         if given.has("version") {
-            println_line(&format!("{} (dohle)", dohle::KAFKA_VERSION));
+            println_line(&format!("{} (dohle)", dohle_base::KAFKA_VERSION));
             return Ok(());
         }
         if given.has("help") {

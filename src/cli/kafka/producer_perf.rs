@@ -3,13 +3,13 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use dohle::client::{Client, NewRecord, Producer, ProducerOptions};
+use dohle_client::{Client, NewRecord, Producer, ProducerOptions};
 use rand::Rng as _;
 
 use super::console_producer::{acks, compression};
 use super::flags::{Given, Takes};
 use super::{Ended, ask, client, properties};
-use crate::cli::println_line;
+use crate::println_line;
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),

@@ -2,23 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use dohle::client::{Client, Refusal, To};
-use dohle::protocol::messages::alter_client_quotas_request::OpData;
-use dohle::protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
-use dohle::protocol::messages::describe_client_quotas_request::ComponentData;
-use dohle::protocol::messages::describe_client_quotas_response::EntityData;
-use dohle::protocol::messages::{
+use dohle_client::{Client, Refusal, To};
+use dohle_protocol::messages::alter_client_quotas_request::OpData;
+use dohle_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
+use dohle_protocol::messages::describe_client_quotas_request::ComponentData;
+use dohle_protocol::messages::describe_client_quotas_response::EntityData;
+use dohle_protocol::messages::{
     AlterUserScramCredentialsRequest, DescribeClientQuotasRequest, StrBytes,
 };
-use dohle::security::quota::QuotaKey;
-use dohle::security::scram::{MIN_ITERATIONS, ScramMechanism};
+use dohle_security::quota::QuotaKey;
+use dohle_security::scram::{MIN_ITERATIONS, ScramMechanism};
 
 use super::configs::{Change, Entities};
 use super::java;
 use super::{Ended, joined};
-use crate::cli::println_line;
-use crate::cli::quotas::alter_quotas;
-use crate::cli::users::{self, credential, credentials};
+use crate::println_line;
+use crate::quotas::alter_quotas;
+use crate::users::{self, credential, credentials};
 
 /// Kafka's words for a kind in requests, and in front of people.
 const KINDS: [(&str, &str, &str); 3] = [

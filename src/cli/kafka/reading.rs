@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dohle::client::moment::Moment;
-use dohle::client::{Client, Committed, Fetched, Member, Position, Range, Read, Reader};
-use dohle::types::TopicPartition;
+use dohle_base::types::TopicPartition;
+use dohle_client::log_position::Moment;
+use dohle_client::{Client, Committed, Fetched, Member, Position, Range, Read, Reader};
 use regex::Regex;
 use tokio::time::{Instant, sleep};
 

@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dohle::client::{Client, ClientError, Refusal, To};
-use dohle::error::ErrorCode;
-use dohle::protocol::messages::alter_replica_log_dirs_request::{
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_protocol::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic,
 };
-use dohle::protocol::messages::{AlterReplicaLogDirsRequest, StrBytes, TopicName};
-use dohle::types::TopicPartition;
+use dohle_protocol::messages::{AlterReplicaLogDirsRequest, StrBytes, TopicName};
 use tokio::time::Instant;
 
 use super::flags::{Given, Takes};
 use super::reassign_plan::{self, Plan, Replica, Throttles};
 use super::{Ended, ask, client, java, joined};
-use crate::cli::configs::{self, Resource, changes};
-use crate::cli::reassign::{Places, alter, moving, spread};
-use crate::cli::{print_text, println_line};
-use dohle::client::configs::BROKER;
+use crate::configs::{self, Resource, changes};
+use crate::reassign::{Places, alter, moving, spread};
+use crate::{print_text, println_line};
+use dohle_client::configs::BROKER;
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Perhaps),
@@ -162,7 +162,7 @@ async fn list(client: &Client) -> Result<(), Ended> {
     println_line("Current partition reassignments:");
     for one in moving {
         let ids =
-            |ids: &[dohle::protocol::messages::BrokerId]| joined(ids.iter().map(|id| id.0), ",");
+            |ids: &[dohle_protocol::messages::BrokerId]| joined(ids.iter().map(|id| id.0), ",");
         let part = |word: &str, ids: String| match ids.is_empty() {
             true => String::new(),
             false => format!(" {word}: {ids}."),

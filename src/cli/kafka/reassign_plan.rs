@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use dohle::types::TopicPartition;
+use dohle_base::types::TopicPartition;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::{Ended, joined, json_file};
-use crate::cli::reassign::Moving;
+use crate::reassign::Moving;
 
 /// A copy of a partition, in the order in which Kafka's tool names them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -251,7 +251,7 @@ impl Throttles {
 
 #[cfg(test)]
 mod tests {
-    use dohle::protocol::messages::BrokerId;
+    use dohle_protocol::messages::BrokerId;
 
     use super::*;
 

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dohle::client::moment::{self, Moment};
-use dohle::client::{Client, Range};
-use dohle::error::ErrorCode;
-use dohle::types::TopicPartition;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_client::log_position::{self, Moment};
+use dohle_client::{Client, Range};
 use jiff::{SignedDuration, Span, Timestamp};
 
 use super::consumer_groups::width;
 use super::flags::Given;
 use super::{Ended, complain_plainly, java};
-use crate::cli::{print_text, println_line};
+use crate::{print_text, println_line};
 
 /// `topic` or `topic:0,1`, each as often as one likes. No partitions: all of them.
 pub fn named(topics: &[String]) -> Result<BTreeMap<String, Vec<i32>>, Ended> {
@@ -91,7 +91,7 @@ fn target(given: &Given) -> Result<Target, Ended> {
     }
     if let Some(text) = given.text("by-duration") {
         let ms = duration_ms(text).ok_or_else(|| wrong("by-duration"))?;
-        return Ok(Target::At(Moment::Time(moment::before_now(ms))));
+        return Ok(Target::At(Moment::Time(log_position::before_now(ms))));
     }
     match ["to-earliest", "to-latest", "to-current"].map(|name| given.has(name)) {
         [true, ..] => Ok(Target::At(Moment::Start)),

@@ -2,28 +2,28 @@
 
 use std::collections::BTreeSet;
 
-use dohle::client::{Client, DescribedTopic, Refusal, To};
-use dohle::error::ErrorCode;
-use dohle::facts::soon;
-use dohle::protocol::messages::create_partitions_request::{
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicId;
+use dohle_client::facts::soon;
+use dohle_client::{Client, DescribedTopic, Refusal, To};
+use dohle_protocol::messages::create_partitions_request::{
     CreatePartitionsAssignment, CreatePartitionsTopic,
 };
-use dohle::protocol::messages::create_topics_request::{
+use dohle_protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
 };
-use dohle::protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
-use dohle::protocol::messages::describe_topic_partitions_response::DescribeTopicPartitionsResponsePartition as Partition;
-use dohle::protocol::messages::{
+use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+use dohle_protocol::messages::describe_topic_partitions_response::DescribeTopicPartitionsResponsePartition as Partition;
+use dohle_protocol::messages::{
     BrokerId, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, StrBytes,
     TopicName,
 };
-use dohle::types::TopicId;
 
 use super::flags::{Given, Takes};
 use super::{Ended, ask, client, complain_plainly, java, joined, topic_pattern};
-use crate::cli::configs::{self, Resource};
-use crate::cli::reassign::{Moving, moving};
-use crate::cli::{print_text, println_line};
+use crate::configs::{self, Resource};
+use crate::reassign::{Moving, moving};
+use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),

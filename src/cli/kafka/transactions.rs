@@ -2,23 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dohle::client::{Client, ClientError, Refusal, To};
-use dohle::error::ErrorCode;
-use dohle::protocol::messages::describe_producers_response::ProducerState;
-use dohle::protocol::messages::write_txn_markers_request::{
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_protocol::messages::describe_producers_response::ProducerState;
+use dohle_protocol::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic,
 };
-use dohle::protocol::messages::{
+use dohle_protocol::messages::{
     ListTransactionsRequest, ProducerId, StrBytes, TopicName, WriteTxnMarkersRequest,
 };
-use dohle::types::TopicPartition;
 use jiff::Timestamp;
 
 use super::flags::{Given, Takes};
 use super::table::tabs;
 use super::{Ended, ask, client, java};
-use crate::cli::print_text;
-use crate::cli::transactions::partitions_of;
+use crate::print_text;
+use crate::transactions::partitions_of;
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),

@@ -1,10 +1,10 @@
 //! Valid and invalid ISR changes, and the controller's responses.
 
 use super::*;
-use crate::controller::command::{Command, Reply};
-use crate::controller::records::{DirectoryId, PartitionChangeRecord};
-use crate::controller::testing::{SETTINGS, cluster_of, commit, fence, lies_in, partition_of, run};
-use crate::types::{LeaderEpoch, Zxid};
+use crate::command::{Command, Reply};
+use crate::records::{DirectoryId, PartitionChangeRecord};
+use crate::testing::{SETTINGS, cluster_of, commit, fence, lies_in, partition_of, run};
+use dohle_base::types::{LeaderEpoch, Zxid};
 
 /// Partition `t`-0 of replicas 1, 2, 3, led by 1, and 4, which is fenced.
 fn cluster(isr: &[i32]) -> MetadataImage {

@@ -6,16 +6,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::controller::command::{
+use crate::command::{
     AlterConfigOp, AlterReassignments, AlterResourceConfigs, Command, IncrementalAlterConfigs,
     OpType, Reassignment,
 };
-use crate::controller::delta::ConfigResource;
-use crate::controller::image::MetadataImage;
-use crate::controller::records::ConfigResourceType;
-use crate::controller::topic_image::PartitionState;
-use crate::controller::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
-use crate::types::{NodeId, PartitionId, TopicId};
+use crate::delta::ConfigResource;
+use crate::image::MetadataImage;
+use crate::records::ConfigResourceType;
+use crate::topic_image::PartitionState;
+use crate::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
+use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 const MIN_ISR: &str = "min.insync.replicas";
 const TOPICS: [&str; 3] = [CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_GROUP_STATE];
@@ -170,10 +170,10 @@ fn next_replica(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::balance::{Scope, plan};
-    use crate::controller::command::{ConfigEntry, MarkBrokers};
-    use crate::controller::records::{PartitionChangeRecord, Record};
-    use crate::controller::testing::{cluster_of, commit, make, registration, run, topic};
+    use crate::balance::{Scope, plan};
+    use crate::command::{ConfigEntry, MarkBrokers};
+    use crate::records::{PartitionChangeRecord, Record};
+    use crate::testing::{cluster_of, commit, make, registration, run, topic};
 
     #[test]
     fn the_copies_that_have_to_be_in_sync_follow_those_that_are_there() {

@@ -3,11 +3,11 @@
 //! Preferred leaders are restored by one command after another until a command has no effect, which means that the remaining ones cannot
 //! lead yet. The check for partitions without a leader runs even if preferred leader election is disabled.
 
-use crate::config::BrokerConfig;
-use crate::controller::command::Command;
-use crate::controller::elect_leaders::away_from_preferred;
-use crate::controller::image::MetadataImage;
-use crate::state_machine::Tick;
+use crate::command::Command;
+use crate::elect_leaders::away_from_preferred;
+use crate::image::MetadataImage;
+use dohle_base::config::BrokerConfig;
+use dohle_base::state_machine::Tick;
 
 /// What is done again and again, with a time between.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ impl Repeated {
 
 /// Of one leader of the ensemble.
 #[derive(Debug)]
-pub(crate) struct Elections {
+pub struct Elections {
     preferred: Repeated,
     unclean: Repeated,
     /// Preferred leaders that come back in one command: others are decided between two of them.
@@ -37,7 +37,7 @@ pub(crate) struct Elections {
 }
 
 impl Elections {
-    pub(crate) fn begin(now: Tick, config: &BrokerConfig, at_once: u32) -> Self {
+    pub fn begin(now: Tick, config: &BrokerConfig, at_once: u32) -> Self {
         Self {
             // Whoever was elected with this leader has just begun: the first look comes after a whole interval.
             preferred: Repeated {
@@ -50,12 +50,12 @@ impl Elections {
     }
 
     /// Replicas have been spread: their preferred leaders need not wait for the interval.
-    pub(crate) fn on_settled(&mut self, now: Tick) {
+    pub fn on_settled(&mut self, now: Tick) {
         self.preferred.due = now;
     }
 
     /// The next command of the look that began at `now`, to be asked for when the one before is decided. `None` ends the look.
-    pub(crate) fn next(
+    pub fn next(
         &mut self,
         image: &MetadataImage,
         config: &BrokerConfig,
@@ -84,9 +84,9 @@ fn interval_ms(config: &BrokerConfig) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Origin;
-    use crate::controller::records::{PartitionChangeRecord, Record};
-    use crate::controller::testing::{cluster_of, commit, fence, make, run, topic};
+    use crate::records::{PartitionChangeRecord, Record};
+    use crate::testing::{cluster_of, commit, fence, make, run, topic};
+    use dohle_base::config::Origin;
 
     const AT_ONCE: u32 = 1_000;
 

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use super::{Plan, Scope, plan};
-use crate::controller::command::{AlterReassignments, Command, MarkBrokers, Reassignment};
-use crate::controller::image::MetadataImage;
-use crate::controller::topic_image::PartitionState;
-use crate::types::{NodeId, PartitionId, TopicId};
+use crate::command::{AlterReassignments, Command, MarkBrokers, Reassignment};
+use crate::image::MetadataImage;
+use crate::topic_image::PartitionState;
+use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 /// Preferred leaders that change in one command: they cost no copies.
 const TURNS: usize = 1_000;
@@ -113,9 +113,9 @@ pub fn next(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::command::RegisterBroker;
-    use crate::controller::records::{PartitionChangeRecord, Record};
-    use crate::controller::testing::{cluster_of, commit, fence, make, registration, run, topic};
+    use crate::command::RegisterBroker;
+    use crate::records::{PartitionChangeRecord, Record};
+    use crate::testing::{cluster_of, commit, fence, make, registration, run, topic};
     use uuid::Uuid;
 
     /// All that is being copied has been copied.
@@ -126,7 +126,7 @@ mod tests {
                 if state.is_reassigned() {
                     let kept = state.replicas.iter();
                     let kept = kept.filter(|id| !state.removing_replicas().contains(id));
-                    let kept: crate::controller::node_list::NodeList = kept.copied().collect();
+                    let kept: crate::node_list::NodeList = kept.copied().collect();
                     let mut change = PartitionChangeRecord::new(topic.id, partition);
                     change.isr = Some(kept.clone());
                     change.replicas = Some(kept);

@@ -1,11 +1,9 @@
 //! Growing, shrinking and rack-aware clusters: the resulting balance, the number of moves, and that rebalancing terminates.
 
 use super::*;
-use crate::controller::command::{AlterReassignments, Command, Reassignment, RegisterBroker};
-use crate::controller::records::{PartitionChangeRecord, Record};
-use crate::controller::testing::{
-    cluster_of, commit, fence, make, partition_of, registration, run, topic,
-};
+use crate::command::{AlterReassignments, Command, Reassignment, RegisterBroker};
+use crate::records::{PartitionChangeRecord, Record};
+use crate::testing::{cluster_of, commit, fence, make, partition_of, registration, run, topic};
 
 fn add(image: &mut MetadataImage, id: i32, rack: Option<&str>) {
     let broker: RegisterBroker = registration(id, rack);

@@ -1,8 +1,8 @@
 use super::*;
-use crate::controller::command::{Command, CreateTopics, ElectLeaders, ElectionType, Reply};
-use crate::controller::records::{ConfigRecord, ConfigResourceType, FeatureLevelRecord};
-use crate::controller::testing::*;
-use crate::types::PartitionId;
+use crate::command::{Command, CreateTopics, ElectLeaders, ElectionType, Reply};
+use crate::records::{ConfigRecord, ConfigResourceType, FeatureLevelRecord};
+use crate::testing::*;
+use dohle_base::types::PartitionId;
 use uuid::Uuid;
 
 #[test]
@@ -255,7 +255,7 @@ fn an_unclean_election_prefers_who_lacks_a_little_to_an_empty_disk() {
     for elr in [true, false] {
         let mut image = cluster_of(&[(1, None), (2, None)]);
         if !elr {
-            let name = crate::controller::features::ELIGIBLE_LEADER_REPLICAS.to_owned();
+            let name = crate::features::ELIGIBLE_LEADER_REPLICAS.to_owned();
             let level = FeatureLevelRecord { name, level: 0 };
             commit(&mut image, &[Record::FeatureLevel(level)]);
         }
@@ -326,11 +326,8 @@ fn a_broker_whose_directories_are_all_cordoned_gets_no_new_replicas() {
         on_one.count()
     };
     let by_hand = |image: &MetadataImage| {
-        let checked = crate::controller::partitions::check_manual_assignment(
-            image,
-            &[NodeId(2), NodeId(1)],
-            None,
-        );
+        let checked =
+            crate::partitions::check_manual_assignment(image, &[NodeId(2), NodeId(1)], None);
         checked.map_err(|error| error.to_string())
     };
     let command = change(&image, &[1001], &[]);

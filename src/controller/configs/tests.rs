@@ -1,6 +1,6 @@
 use super::*;
-use crate::controller::command::{Command, ConfigEntry, Reply};
-use crate::controller::testing::*;
+use crate::command::{Command, ConfigEntry, Reply};
+use crate::testing::*;
 
 const TOPIC: ConfigResourceType = ConfigResourceType::Topic;
 const BROKER: ConfigResourceType = ConfigResourceType::Broker;

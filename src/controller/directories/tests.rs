@@ -1,9 +1,9 @@
 use uuid::Uuid;
 
 use super::*;
-use crate::controller::command::{Command, Reply};
-use crate::controller::testing::*;
-use crate::types::{PartitionId, TopicId, Zxid};
+use crate::command::{Command, Reply};
+use crate::testing::*;
+use dohle_base::types::{PartitionId, TopicId, Zxid};
 
 fn dir(n: u128) -> DirectoryId {
     DirectoryId(Uuid::from_u128(n))
@@ -70,7 +70,7 @@ fn a_broker_that_was_replaced_is_not_heard() {
     let Reply::AssignReplicasToDirs(Err(error)) = reply else {
         panic!("{reply:?}");
     };
-    assert_eq!(error.error, crate::error::ErrorCode::StaleBrokerEpoch);
+    assert_eq!(error.error, dohle_base::error::ErrorCode::StaleBrokerEpoch);
 }
 
 #[test]

@@ -1,12 +1,10 @@
 //! Leader and ISR after reports of slow and full disks.
 
 use super::*;
-use crate::controller::command::{AlterPartition, InSyncReplica, PartitionIsr, Reply};
-use crate::controller::records::{ConfigRecord, ConfigResourceType};
-use crate::controller::testing::{
-    cluster_of, commit, fence, lies_in, partition_of, restarted, run,
-};
-use crate::error::ErrorCode;
+use crate::command::{AlterPartition, InSyncReplica, PartitionIsr, Reply};
+use crate::records::{ConfigRecord, ConfigResourceType};
+use crate::testing::{cluster_of, commit, fence, lies_in, partition_of, restarted, run};
+use dohle_base::error::ErrorCode;
 
 const HEALTHY: DiskHealth = timed(Speed::Normal, 0);
 const HANGING: DiskHealth = timed(Speed::Stalled, 12);
@@ -112,7 +110,7 @@ fn duties_move_only_to_better_disks() {
             reports(&mut image, *node, *health);
         }
         assert_eq!(state(&image), (leader, expected.to_vec()), "{name}");
-        let again = reroute(&image, &crate::controller::testing::SETTINGS);
+        let again = reroute(&image, &crate::testing::SETTINGS);
         assert_eq!(again, [], "{name}");
     }
 }

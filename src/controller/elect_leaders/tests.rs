@@ -1,10 +1,8 @@
 //! Which replica a requested election chooses, and the errors when it chooses none.
 
 use super::*;
-use crate::controller::command::{Command, Reply};
-use crate::controller::testing::{
-    SETTINGS, cluster_of, fence, lies_in, partition_of, restarted, run,
-};
+use crate::command::{Command, Reply};
+use crate::testing::{SETTINGS, cluster_of, fence, lies_in, partition_of, restarted, run};
 
 fn ask(image: &mut MetadataImage, kind: ElectionType, topic: &str, partition: i32) -> ErrorCode {
     let partitions = Some(vec![(topic.to_owned(), PartitionId(partition))]);

@@ -1,7 +1,7 @@
 //! The state of a partition after each kind of event.
 
 use super::*;
-use crate::controller::testing::{SETTINGS, cluster_of, commit, fence, lies_in, partition_of};
+use crate::testing::{SETTINGS, cluster_of, commit, fence, lies_in, partition_of};
 
 type Ids = &'static [i32];
 
@@ -149,8 +149,8 @@ fn who_is_in_sync_in_a_directory_that_is_gone_does_not_take_over() {
 
 #[test]
 fn who_is_eligible_leads_where_the_directory_of_another_is_gone() {
-    use crate::controller::records::ConfigResourceType::Topic;
-    use crate::controller::testing::restarted;
+    use crate::records::ConfigResourceType::Topic;
+    use crate::testing::restarted;
 
     let directory = |id| DirectoryId(uuid::Uuid::from_u128(id));
     // Who is fenced, one after the other, before 1 comes back without its log; who is eligible then; who leads when 2 is back, too.
@@ -180,12 +180,12 @@ fn who_is_eligible_leads_where_the_directory_of_another_is_gone() {
 
 #[test]
 fn who_was_eligible_is_not_once_less_is_enough() {
-    use crate::controller::command::{
+    use crate::command::{
         AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType, Reply,
     };
-    use crate::controller::delta::ConfigResource;
-    use crate::controller::records::ConfigResourceType::{Broker, Topic};
-    use crate::controller::testing::{restarted, run};
+    use crate::delta::ConfigResource;
+    use crate::records::ConfigResourceType::{Broker, Topic};
+    use crate::testing::{restarted, run};
 
     // The resource; whether the leader goes before the minimum is lower, too; who leads when 2 comes back.
     for (kind, name, is_gone, leader) in [
@@ -236,12 +236,12 @@ fn who_was_eligible_is_not_once_less_is_enough() {
 
 #[test]
 fn an_unclean_leader_comes_as_soon_as_it_is_allowed() {
-    use crate::controller::command::{
+    use crate::command::{
         AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType,
     };
-    use crate::controller::delta::ConfigResource;
-    use crate::controller::records::ConfigResourceType::{Broker, Topic};
-    use crate::controller::testing::run;
+    use crate::delta::ConfigResource;
+    use crate::records::ConfigResourceType::{Broker, Topic};
+    use crate::testing::run;
 
     for (kind, name) in [(Topic, "t"), (Broker, "")] {
         let mut image = cluster_of(&[(1, None), (2, None)]);

@@ -7,15 +7,15 @@ use std::fmt;
 use minicbor::{Decode, Encode};
 
 use super::{LinkRecord, known};
-use crate::controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
-use crate::controller::command::ApiError;
-use crate::controller::image::MetadataImage;
-use crate::controller::partitions::replay_on_scratch;
-use crate::controller::records::Record;
-use crate::controller::security_changes::{self, SecurityCommand, SecurityReply};
-use crate::controller::security_image::SecurityRecord;
-use crate::security::acl::Acl;
-use crate::security::quota::Limit;
+use crate::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
+use crate::command::ApiError;
+use crate::image::MetadataImage;
+use crate::partitions::replay_on_scratch;
+use crate::records::Record;
+use crate::security_changes::{self, SecurityCommand, SecurityReply};
+use crate::security_image::SecurityRecord;
+use dohle_security::acl::Acl;
+use dohle_security::quota::Limit;
 
 /// One thing that somebody may do, or one limit to it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]

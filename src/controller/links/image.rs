@@ -7,7 +7,7 @@ use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::access::{Brought, Grant};
-use crate::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 
 /// Under the rules of `records`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -256,7 +256,7 @@ impl LinkedTopic {
     }
 
     /// From which offset on the source has other records than those that were written back, if it may have any.
-    pub(crate) fn passed_at(&self, partition: PartitionId) -> Option<i64> {
+    pub fn passed_at(&self, partition: PartitionId) -> Option<i64> {
         let troubles = self.troubles.iter();
         let passed =
             troubles.filter(|of| (of.partition, of.trouble) == (partition, Trouble::Passed));
@@ -371,7 +371,7 @@ impl LinksImage {
         self.copies.iter().map(|(topic, count)| (&**topic, *count))
     }
 
-    pub(in crate::controller) fn replay(&mut self, record: &LinkRecord) {
+    pub fn replay(&mut self, record: &LinkRecord) {
         match record {
             LinkRecord::Link(link) => {
                 let name: Arc<str> = link.name.as_str().into();
@@ -427,13 +427,13 @@ impl LinksImage {
     }
 
     /// It is deleted here. If it was still mirrored, it comes anew.
-    pub(in crate::controller) fn forget_topic(&mut self, name: &str) {
+    pub(crate) fn forget_topic(&mut self, name: &str) {
         self.topics.remove(name);
         self.copies.remove(name);
     }
 
     /// What makes this image anew.
-    pub(in crate::controller) fn records(&self) -> impl Iterator<Item = LinkRecord> {
+    pub fn records(&self) -> impl Iterator<Item = LinkRecord> {
         let links = self.links().map(|link| LinkRecord::Link((**link).clone()));
         let topics = self.topics.values();
         let topics = topics.map(|topic| LinkRecord::Topic((**topic).clone()));

@@ -1,6 +1,6 @@
 //! Selects the topic configs of another cluster that are valid in this one. Used by cluster links and by imports.
 
-use crate::config::{ConfigOverrides, topic};
+use dohle_base::config::{ConfigOverrides, topic};
 
 /// They name brokers of the other cluster.
 const OF_BROKERS: [&str; 2] = [

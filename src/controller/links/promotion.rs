@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use minicbor::{Decode, Encode};
 
 use super::{LinkRecord, LinkedGroup, LinkedTopic, MirrorState, known, mirrored, refuse};
-use crate::controller::command::ApiError;
-use crate::controller::image::MetadataImage;
-use crate::controller::records::{PartitionChangeRecord, Record};
-use crate::types::PartitionId;
+use crate::command::ApiError;
+use crate::image::MetadataImage;
+use crate::records::{PartitionChangeRecord, Record};
+use dohle_base::types::PartitionId;
 
 /// Where no topic and no group is named, everything is meant.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]

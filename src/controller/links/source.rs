@@ -4,9 +4,9 @@ use super::{
     AddMirrored, Link, LinkCommand, LinkedTopic, MirrorState, MirrorTopic, PartitionTrouble,
     Report, Trouble,
 };
-use crate::config::TopicPattern;
-use crate::controller::image::MetadataImage;
-use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId};
+use crate::image::MetadataImage;
+use dohle_base::config::TopicPattern;
+use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
 /// A topic as the source has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,8 +118,8 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::controller::command::Command;
-    use crate::controller::testing::{cluster_of, make, run, topic};
+    use crate::command::Command;
+    use crate::testing::{cluster_of, make, run, topic};
 
     #[test]
     fn what_is_new_at_the_source_is_asked_for_once() {

@@ -1,11 +1,11 @@
 use uuid::Uuid;
 
 use super::*;
-use crate::controller::command::{AllocateProducerIds, Command, CreatePartitions, Reply};
-use crate::controller::testing::{cluster_of, make, run, topic};
-use crate::security::acl::{Acl, AclCodes};
-use crate::security::quota::Limit;
-use crate::types::Offset;
+use crate::command::{AllocateProducerIds, Command, CreatePartitions, Reply};
+use crate::testing::{cluster_of, make, run, topic};
+use dohle_base::types::Offset;
+use dohle_security::acl::{Acl, AclCodes};
+use dohle_security::quota::Limit;
 
 fn link(name: &str, topics: &str) -> LinkCommand {
     LinkCommand::Create(Link {
@@ -439,8 +439,8 @@ fn acl(user: &str) -> Acl {
 
 #[test]
 fn what_the_source_has_granted_follows_it_and_nothing_else_does() {
-    use crate::controller::links::access::{Grant, changes};
-    use crate::controller::security_changes::SecurityCommand;
+    use crate::links::access::{Grant, changes};
+    use crate::security_changes::SecurityCommand;
 
     let mut image = linked(&[0]);
     let own = SecurityCommand::CreateAcls(vec![acl("own"), acl("both")]);

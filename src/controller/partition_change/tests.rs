@@ -1,8 +1,8 @@
 //! Partition states, requested changes and their results.
 
 use super::*;
-use crate::controller::records::PartitionRecord;
-use crate::types::LeaderEpoch;
+use crate::records::PartitionRecord;
+use dohle_base::types::LeaderEpoch;
 
 const RULES: Rules = Rules {
     min_isr: 2,

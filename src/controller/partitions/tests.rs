@@ -1,6 +1,6 @@
 use super::*;
-use crate::controller::command::{Command, Reply};
-use crate::controller::testing::*;
+use crate::command::{Command, Reply};
+use crate::testing::*;
 
 fn ask(image: &MetadataImage, name: &str, count: i32, by_hand: Option<&[&[i32]]>) -> String {
     let assignments = by_hand.map(|partitions| {

@@ -3,8 +3,8 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::controller::command::{Command, CreateTopics, MarkBrokers, Reply};
-use crate::controller::testing::*;
+use crate::command::{Command, CreateTopics, MarkBrokers, Reply};
+use crate::testing::*;
 
 /// The difference between the most and the least loaded.
 fn spread(loads: impl IntoIterator<Item = u32> + Clone) -> u32 {

@@ -1,10 +1,10 @@
 //! Complete reassignments, and rejected ones.
 
 use super::*;
-use crate::controller::command::{Command, Reply};
-use crate::controller::records::PartitionChangeRecord;
-use crate::controller::testing::{cluster_of, commit, partition_of, run};
-use crate::types::PartitionId;
+use crate::command::{Command, Reply};
+use crate::records::PartitionChangeRecord;
+use crate::testing::{cluster_of, commit, partition_of, run};
+use dohle_base::types::PartitionId;
 
 fn nodes(ids: &[i32]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId).collect()
@@ -173,11 +173,7 @@ fn refusals_are_kafkas() {
     let alone = image.partition("t", PartitionId(0)).unwrap().clone();
     let mut change = PartitionChange::new(
         &alone,
-        Rules::of(
-            &image,
-            &crate::controller::testing::SETTINGS,
-            image.topic("t").unwrap(),
-        ),
+        Rules::of(&image, &crate::testing::SETTINGS, image.topic("t").unwrap()),
     );
     change.isr = nodes(&[3]);
     assert!(revert(&mut change));

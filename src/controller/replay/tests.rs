@@ -2,11 +2,11 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::*;
-use crate::controller::TopicDelta;
-use crate::controller::command::*;
-use crate::controller::testing::*;
-use crate::security::token_bucket::Buckets;
-use crate::state_machine::Tick;
+use crate::TopicDelta;
+use crate::command::*;
+use crate::testing::*;
+use dohle_base::state_machine::Tick;
+use dohle_security::token_bucket::Buckets;
 
 /// Something to do, with small numbers that often meet what is there.
 fn any_command() -> impl Strategy<Value = u64> {
@@ -94,16 +94,16 @@ proptest! {
                 Uuid::from_u128(ids)
             };
             let mut buckets = Buckets::default();
-            let mut env = crate::controller::Environment {
+            let mut env = crate::Environment {
                 new_id: &mut new_id,
                 schema: &TwoKeys,
                 settings: &SETTINGS,
-                mutations: crate::controller::Mutations::new(&mut buckets, Tick(0)),
+                mutations: crate::Mutations::new(&mut buckets, Tick(0)),
             };
             let command = command_of(*bits, &image);
             let bytes = minicbor::to_vec(&command).unwrap();
             prop_assert_eq!(&minicbor::decode::<Command>(&bytes).unwrap(), &command);
-            let decision = crate::controller::decide(&image, &command, &mut env);
+            let decision = crate::decide(&image, &command, &mut env);
             let bytes = minicbor::to_vec(&decision.reply).unwrap();
             prop_assert_eq!(minicbor::decode::<Reply>(&bytes).unwrap(), decision.reply);
             if !decision.records.is_empty() {
@@ -116,7 +116,7 @@ proptest! {
                 records.extend(decision.records);
                 heard = commit_into(&mut image, &records, heard);
                 let mut payload = Vec::new();
-                crate::controller::snapshot::encode_records(&records, &mut payload);
+                crate::snapshot::encode_records(&records, &mut payload);
                 log.push((image.applied(), payload));
             }
             if index == snapshot_at {
@@ -129,7 +129,7 @@ proptest! {
             let mut delta = MetadataDelta::default();
             let since = from.applied();
             for (zxid, payload) in log.iter().filter(|(zxid, _)| *zxid > since) {
-                let records = crate::controller::snapshot::decode_records(payload).unwrap();
+                let records = crate::snapshot::decode_records(payload).unwrap();
                 from.replay_all(*zxid, &records, &mut delta).unwrap();
             }
             from

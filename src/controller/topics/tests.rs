@@ -1,7 +1,7 @@
 use super::*;
-use crate::controller::command::{Command, ConfigEntry, Reply};
-use crate::controller::testing::*;
-use crate::types::{NodeId, PartitionId};
+use crate::command::{Command, ConfigEntry, Reply};
+use crate::testing::*;
+use dohle_base::types::{NodeId, PartitionId};
 
 fn ask(image: &MetadataImage, topic: CreatableTopic) -> String {
     let command = Command::CreateTopics(CreateTopics {

@@ -12,8 +12,8 @@ mod uniform_mixed;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::group::consumer::TopicPartitions;
-use crate::types::TopicId;
+use crate::consumer::TopicPartitions;
+use dohle_base::types::TopicId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Assignor {

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use super::{Assignment, GroupSpec};
-use crate::group::consumer::TopicPartitions;
-use crate::types::TopicId;
+use crate::consumer::TopicPartitions;
+use dohle_base::types::TopicId;
 
 /// How far the ranges of a topic have been given out.
 struct Ranges {

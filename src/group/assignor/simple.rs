@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Assignment, MemberSpec};
-use crate::group::consumer::TopicPartitions;
-use crate::types::TopicId;
+use crate::consumer::TopicPartitions;
+use dohle_base::types::TopicId;
 
 type Place = (TopicId, i32);
 

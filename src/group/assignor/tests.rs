@@ -201,7 +201,7 @@ fn check(spec: &GroupSpec, assignment: &Assignment, assignor: Assignor) {
 
 #[test]
 fn every_name_that_the_options_take_is_an_assignors() {
-    for name in crate::config::group::CONSUMER_ASSIGNORS {
+    for name in dohle_base::config::group::CONSUMER_ASSIGNORS {
         assert!(Assignor::from_name(name).is_some(), "{name}");
     }
 }

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use super::{Assignment, GroupSpec};
-use crate::group::consumer::TopicPartitions;
-use crate::types::TopicId;
+use crate::consumer::TopicPartitions;
+use dohle_base::types::TopicId;
 
 pub(super) fn assign(group: &GroupSpec) -> Assignment {
     let members = group.members.len();

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::uniform::size;
 use super::{Assignment, GroupSpec};
-use crate::types::TopicId;
+use dohle_base::types::TopicId;
 
 /// The members, fewest partitions first; of equals the first by id.
 type Loads = BTreeSet<(usize, usize)>;

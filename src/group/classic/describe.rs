@@ -2,16 +2,16 @@
 
 use super::group::{ClassicGroup, ClassicGroupState as State};
 use super::member::ClassicGroupMember;
-use crate::error::ErrorCode;
-use crate::explain::inside::Rebalance;
-use crate::group::command::{DescribedGroup, ListedGroup};
-use crate::types::TimestampMs;
+use crate::command::{DescribedGroup, ListedGroup};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TimestampMs;
+use dohle_explain::diagnostics::Rebalance;
 
 /// The name of a group type, as ListGroups shows and filters it.
 pub const GROUP_TYPE: &str = "classic";
 
 /// Only a Stable group shows its protocol and its members' metadata.
-pub(in crate::group) fn describe(group: &ClassicGroup) -> DescribedGroup {
+pub fn describe(group: &ClassicGroup) -> DescribedGroup {
     let protocol = group
         .protocol_name
         .clone()
@@ -30,7 +30,7 @@ pub(in crate::group) fn describe(group: &ClassicGroup) -> DescribedGroup {
     }
 }
 
-pub(in crate::group) fn listed(group: &ClassicGroup) -> ListedGroup {
+pub(crate) fn listed(group: &ClassicGroup) -> ListedGroup {
     ListedGroup {
         group_id: group.group_id.clone(),
         protocol_type: group.protocol_type.clone().unwrap_or_else(|| "".into()),

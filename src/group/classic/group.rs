@@ -12,12 +12,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::member::ClassicGroupMember;
-use crate::error::ErrorCode;
-use crate::group::command::{JoinGroupReply, JoinedMember, Protocol, SyncGroupReply};
-use crate::group::consumer_protocol;
-use crate::group::records::{GroupMetadataValue, Record};
-use crate::state_machine::ReplyToken;
-use crate::types::TimestampMs;
+use crate::command::{JoinGroupReply, JoinedMember, Protocol, SyncGroupReply};
+use crate::coordinator::ReplyToken;
+use crate::records::{GroupMetadataValue, Record};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TimestampMs;
+use dohle_protocol::consumer_protocol;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ClassicGroupState {
@@ -542,12 +542,12 @@ impl ClassicGroup {
     }
 
     /// Ids that were given out count no more.
-    pub(in crate::group) fn forget_pending(&mut self) {
+    pub(crate) fn forget_pending(&mut self) {
         self.pending_join.clear();
     }
 
     /// Panics where the group contradicts itself.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-hooks"))]
     pub fn check(&self) {
         if let Some(leader) = &self.leader {
             assert!(

@@ -11,13 +11,13 @@ use super::rebalance::{
     maybe_prepare_rebalance_or_complete_join, park_join, remove_member, reply_join,
 };
 use super::static_member::static_member_rejoins;
-use crate::error::ErrorCode;
-use crate::group::command::{JoinGroup, JoinGroupReply};
-use crate::group::{TimerKey, Turn};
-use crate::state_machine::ReplyToken;
+use crate::command::{JoinGroup, JoinGroupReply};
+use crate::coordinator::ReplyToken;
+use crate::{TimerKey, Turn};
+use dohle_base::error::ErrorCode;
 
 /// Lets a member into a group that exists by now.
-pub(in crate::group) fn join(
+pub(crate) fn join(
     group: &mut ClassicGroup,
     turn: &mut Turn<'_>,
     token: ReplyToken,

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use super::group::{ClassicGroup, ClassicGroupState as State};
 use super::rebalance::{maybe_complete_join_phase, prepare_rebalance, remove_member};
-use crate::error::ErrorCode;
-use crate::group::Turn;
-use crate::group::command::{LeaveGroup, LeavingMember, LeftMember};
+use crate::Turn;
+use crate::command::{LeaveGroup, LeavingMember, LeftMember};
+use dohle_base::error::ErrorCode;
 
-pub(in crate::group) fn leave(
+pub(crate) fn leave(
     group: &mut ClassicGroup,
     turn: &mut Turn<'_>,
     request: &LeaveGroup,

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::group::command::{DescribedMember, JoinedMember, Protocol};
-use crate::group::records::MemberMetadata;
-use crate::state_machine::ReplyToken;
+use crate::command::{DescribedMember, JoinedMember, Protocol};
+use crate::coordinator::ReplyToken;
+use crate::records::MemberMetadata;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClassicGroupMember {

@@ -23,12 +23,12 @@ pub use member::ClassicGroupMember;
 pub use static_member::StaticRejoin;
 pub use sync::AwaitedAssignment;
 
-pub(super) use describe::{describe, listed};
-pub(super) use heartbeat::heartbeat;
-pub(super) use join::join;
-pub(super) use leave::leave;
-pub(super) use rebalance::{
+pub(crate) use describe::{describe, listed};
+pub(crate) use heartbeat::heartbeat;
+pub(crate) use join::join;
+pub(crate) use leave::leave;
+pub(crate) use rebalance::{
     answer_everybody, expire_join, expire_session, expire_sync, prepare_rebalance, schedule_session,
 };
-pub(super) use static_member::settle_static_rejoin;
-pub(super) use sync::{settle_sync, sync};
+pub(crate) use static_member::settle_static_rejoin;
+pub(crate) use sync::{settle_sync, sync};

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use super::group::{ClassicGroup, ClassicGroupState as State, InitialRebalance};
 use super::member::ClassicGroupMember;
-use crate::error::ErrorCode;
-use crate::group::command::{JoinGroupReply, Reply, SyncGroupReply};
-use crate::group::{TimerKey, Turn};
-use crate::state_machine::{Release, ReplyToken};
+use crate::command::{JoinGroupReply, Reply, SyncGroupReply};
+use crate::coordinator::{Release, ReplyToken};
+use crate::{TimerKey, Turn};
+use dohle_base::error::ErrorCode;
 
 /// How long a new member may take until its first rebalance is over, before it is taken for gone.
 pub const NEW_MEMBER_JOIN_TIMEOUT_MS: i64 = 5 * 60 * 1000;
@@ -47,11 +47,7 @@ pub(super) fn park_join(
 }
 
 /// Starts the member's session anew.
-pub(in crate::group) fn schedule_session(
-    group: &ClassicGroup,
-    turn: &mut Turn<'_>,
-    member_id: &Arc<str>,
-) {
+pub(crate) fn schedule_session(group: &ClassicGroup, turn: &mut Turn<'_>, member_id: &Arc<str>) {
     if let Some(member) = group.member(member_id) {
         let timeout_ms = i64::from(member.session_timeout_ms);
         turn.schedule(TimerKey::session(group, member_id), timeout_ms);
@@ -84,7 +80,7 @@ pub(super) fn maybe_prepare_rebalance_or_complete_join(
 }
 
 /// Everybody has to join again. An empty group waits a little for more members to come.
-pub(in crate::group) fn prepare_rebalance(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
+pub(crate) fn prepare_rebalance(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     if group.is(State::CompletingRebalance) {
         reset_and_propagate_error(group, turn, ErrorCode::RebalanceInProgress);
     }
@@ -183,7 +179,7 @@ pub(super) fn reset_and_propagate_error(
 }
 
 /// The wait for members to join is over.
-pub(in crate::group) fn expire_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
+pub(crate) fn expire_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     if !group.is(State::PreparingRebalance) {
         return;
     }
@@ -231,7 +227,7 @@ fn wait_on(group: &mut ClassicGroup, turn: &mut Turn<'_>, waited: InitialRebalan
 }
 
 /// Members who never asked for their assignment are out.
-pub(in crate::group) fn expire_sync(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
+pub(crate) fn expire_sync(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     let settled = matches!(group.state, State::CompletingRebalance | State::Stable);
     if !settled || group.pending_sync.is_empty() {
         return;
@@ -243,11 +239,7 @@ pub(in crate::group) fn expire_sync(group: &mut ClassicGroup, turn: &mut Turn<'_
 }
 
 /// A member has not been heard of for its session timeout, or never used the id it was given.
-pub(in crate::group) fn expire_session(
-    group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
-    member_id: &Arc<str>,
-) {
+pub(crate) fn expire_session(group: &mut ClassicGroup, turn: &mut Turn<'_>, member_id: &Arc<str>) {
     if group.pending_join.contains(member_id) {
         group.remove(member_id);
         if group.is(State::PreparingRebalance) && group.has_all_members_joined() {
@@ -276,11 +268,7 @@ pub(in crate::group) fn expire_session(
 }
 
 /// Everybody who waits gets the error: the group moves elsewhere, or was never stored.
-pub(in crate::group) fn answer_everybody(
-    group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
-    error: ErrorCode,
-) {
+pub(crate) fn answer_everybody(group: &mut ClassicGroup, turn: &mut Turn<'_>, error: ErrorCode) {
     for member_id in group.member_ids() {
         let token = group.take_join(&member_id);
         reply_join(

@@ -12,12 +12,12 @@ use super::rebalance::{
     maybe_complete_join_phase, park_join, prepare_rebalance, reply_join, reply_sync,
     schedule_session,
 };
-use crate::error::ErrorCode;
-use crate::group::command::{
+use crate::command::{
     JoinGroup, JoinGroupReply, Protocol, SyncGroupReply, append_error_for_clients,
 };
-use crate::group::{Pending, TimerKey, Turn};
-use crate::state_machine::{Outcome, ReplyToken};
+use crate::coordinator::{Outcome, ReplyToken};
+use crate::{Pending, TimerKey, Turn};
+use dohle_base::error::ErrorCode;
 
 /// A static member has taken its old place, and its record is on its way.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,7 +101,7 @@ fn replace(
 }
 
 /// The record with the member's new id is committed, or the member gets its old id back.
-pub(in crate::group) fn settle_static_rejoin(
+pub(crate) fn settle_static_rejoin(
     group: &mut ClassicGroup,
     turn: &mut Turn<'_>,
     rejoin: StaticRejoin,

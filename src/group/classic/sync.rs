@@ -12,10 +12,10 @@ use super::rebalance::{
     maybe_prepare_rebalance_or_complete_join, reply_sync, reset_and_propagate_error,
     schedule_session,
 };
-use crate::error::ErrorCode;
-use crate::group::command::{Reply, SyncGroup, SyncGroupReply, append_error_for_clients};
-use crate::group::{Pending, TimerKey, Turn};
-use crate::state_machine::{Outcome, Release, ReplyToken};
+use crate::command::{Reply, SyncGroup, SyncGroupReply, append_error_for_clients};
+use crate::coordinator::{Outcome, Release, ReplyToken};
+use crate::{Pending, TimerKey, Turn};
+use dohle_base::error::ErrorCode;
 
 /// A generation's assignment on its way into the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,12 +25,7 @@ pub struct AwaitedAssignment {
     assignments: BTreeMap<Arc<str>, Bytes>,
 }
 
-pub(in crate::group) fn sync(
-    group: &mut ClassicGroup,
-    turn: &mut Turn<'_>,
-    token: ReplyToken,
-    request: SyncGroup,
-) {
+pub fn sync(group: &mut ClassicGroup, turn: &mut Turn<'_>, token: ReplyToken, request: SyncGroup) {
     if let Err(error) = validate(group, &request) {
         reply_sync(turn, Some(token), SyncGroupReply::failed(error));
         return;
@@ -97,7 +92,7 @@ fn remove_pending_sync(group: &mut ClassicGroup, turn: &mut Turn<'_>, member_id:
 }
 
 /// The assignment is stored: hand it out. Or it is not: tell everybody, and start over.
-pub(in crate::group) fn settle_sync(
+pub(crate) fn settle_sync(
     group: &mut ClassicGroup,
     turn: &mut Turn<'_>,
     awaited: AwaitedAssignment,

@@ -3,14 +3,14 @@
 
 use super::group::ConsumerGroup;
 use super::records::{ConsumerRecord, MemberMetadata, MemberState};
-use crate::explain::inside::Rebalance;
-use crate::group::GroupCoordinatorState;
-use crate::group::shard::GroupCoordinatorShard;
-use crate::types::TimestampMs;
+use crate::GroupCoordinatorState;
+use crate::shard::GroupCoordinatorShard;
+use dohle_base::types::TimestampMs;
+use dohle_explain::diagnostics::Rebalance;
 
 /// What began the group's last epoch.
 #[derive(Debug, Clone)]
-pub(in crate::group) struct Cause {
+pub(crate) struct Cause {
     at: TimestampMs,
     what: String,
 }

@@ -14,13 +14,13 @@ use super::records::{
 };
 use super::target::keep_assigned;
 use super::{MemberTimer, regex};
-use crate::config::MigrationPolicy;
-use crate::controller::image::MetadataImage;
-use crate::error::ErrorCode;
-use crate::group::command::{
+use crate::command::{
     Heartbeat, JoinGroup, JoinGroupReply, LeavingMember, SyncGroup, SyncGroupReply,
 };
-use crate::group::consumer_protocol::{
+use dohle_base::config::MigrationPolicy;
+use dohle_base::error::ErrorCode;
+use dohle_controller::image::MetadataImage;
+use dohle_protocol::consumer_protocol::{
     NamedPartitions, PROTOCOL_TYPE, Subscription, encode_assignment,
 };
 

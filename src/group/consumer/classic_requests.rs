@@ -5,18 +5,19 @@ use std::sync::Arc;
 use super::draft::{Draft, Refusal};
 use super::group::{ConsumerGroup, Member};
 use super::{MemberTimer, classic_member, leave, migration};
-use crate::error::ErrorCode;
-use crate::group::classic::{self, ClassicGroup, ClassicGroupState};
-use crate::group::command::{
+use crate::classic::{self, ClassicGroup, ClassicGroupState};
+use crate::command::{
     Heartbeat, JoinGroup, JoinGroupReply, LeaveGroup, LeftMember, Reply, SyncGroup, SyncGroupReply,
 };
-use crate::group::records::Record;
-use crate::group::shard::GroupCoordinatorShard;
-use crate::group::{GroupCoordinatorState, GroupDecision, Pending, TimerKey};
-use crate::state_machine::{Now, Release, ReplyToken};
+use crate::coordinator::{Release, ReplyToken};
+use crate::records::Record;
+use crate::shard::GroupCoordinatorShard;
+use crate::{GroupCoordinatorState, GroupDecision, Pending, TimerKey};
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Now;
 
 /// A consumer group with members: an empty one becomes whatever comes first.
-pub(in crate::group) fn lives<'a>(
+pub(crate) fn lives<'a>(
     hard: &'a GroupCoordinatorState,
     group_id: &str,
 ) -> Option<&'a ConsumerGroup> {
@@ -26,7 +27,7 @@ pub(in crate::group) fn lives<'a>(
 
 impl GroupCoordinatorShard {
     /// Whether the group is no consumer group any more by the time that this member joins it.
-    pub(in crate::group) fn make_way(
+    pub(crate) fn make_way(
         &mut self,
         hard: &GroupCoordinatorState,
         request: &JoinGroup,
@@ -43,7 +44,7 @@ impl GroupCoordinatorShard {
         true
     }
 
-    pub(in crate::group) fn join_consumer_group(
+    pub(crate) fn join_consumer_group(
         &mut self,
         hard: &GroupCoordinatorState,
         token: ReplyToken,
@@ -67,7 +68,7 @@ impl GroupCoordinatorShard {
         out.reply(token, Reply::JoinGroup(reply), release);
     }
 
-    pub(in crate::group) fn sync_consumer_group(
+    pub(crate) fn sync_consumer_group(
         &mut self,
         hard: &GroupCoordinatorState,
         token: ReplyToken,
@@ -81,7 +82,7 @@ impl GroupCoordinatorShard {
         out.reply(token, Reply::SyncGroup(reply), Release::WhenCommitted);
     }
 
-    pub(in crate::group) fn heartbeat_to_consumer_group(
+    pub(crate) fn heartbeat_to_consumer_group(
         &mut self,
         hard: &GroupCoordinatorState,
         request: &Heartbeat,
@@ -95,7 +96,7 @@ impl GroupCoordinatorShard {
             .map_or(ErrorCode::None, |refusal| refusal.error)
     }
 
-    pub(in crate::group) fn leave_consumer_group(
+    pub(crate) fn leave_consumer_group(
         &mut self,
         hard: &GroupCoordinatorState,
         request: &LeaveGroup,
@@ -124,7 +125,7 @@ impl GroupCoordinatorShard {
     }
 
     /// These members are no more; if only classic ones stay, so is the consumer group.
-    pub(in crate::group) fn put_out(
+    pub(crate) fn put_out(
         &mut self,
         mut draft: Draft,
         members: &[Arc<Member>],
@@ -167,7 +168,7 @@ impl GroupCoordinatorShard {
 
     /// The classic group of that name as the beginning of a consumer group. Of an empty one its offsets are left, and its generation: a
     /// number that has meant something is not given out again, or a request that was long on its way could be taken for a new one.
-    pub(in crate::group) fn upgrade(&self, draft: &mut Draft) -> Result<(), Refusal> {
+    pub fn upgrade(&self, draft: &mut Draft) -> Result<(), Refusal> {
         match self.group(&draft.group_id) {
             Some(group) if !group.is(ClassicGroupState::Empty) => migration::upgrade(draft, group),
             Some(group) => {
@@ -180,7 +181,7 @@ impl GroupCoordinatorShard {
     }
 
     /// The classic group has become a consumer group: its members are to ask anew.
-    pub(in crate::group) fn retire_classic(
+    pub(crate) fn retire_classic(
         &mut self,
         group_id: &Arc<str>,
         (out, now): (&mut GroupDecision, Now),

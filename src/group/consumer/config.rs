@@ -1,8 +1,8 @@
 //! The options for consumer groups: broker defaults and per-group overrides.
 
 use super::draft::GroupSettings;
-use crate::config::{BrokerConfig, ConfigOverrides, MigrationPolicy};
-use crate::group::assignor::Assignor;
+use crate::assignor::Assignor;
+use dohle_base::config::{BrokerConfig, ConfigOverrides, MigrationPolicy};
 
 /// `group.consumer.*`
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,18 +7,18 @@ use super::draft::Cluster;
 use super::group::{ConsumerGroup, Member};
 use super::records::TopicPartitions;
 use super::target::preferred_assignor;
-use crate::error::ErrorCode;
-use crate::group::assignor::Assignor;
-use crate::group::command::{
+use crate::assignor::Assignor;
+use crate::command::{
     ConsumerGroupDescription, ConsumerMemberDescription, DescribedGroup, DescribedPartitions,
     ListedGroup,
 };
-use crate::group::consumer_protocol::PROTOCOL_TYPE;
+use dohle_base::error::ErrorCode;
+use dohle_protocol::consumer_protocol::PROTOCOL_TYPE;
 
 /// The name of a group type, as ListGroups shows and filters it.
 const GROUP_TYPE: &str = "consumer";
 
-pub(in crate::group) fn describe(
+pub fn describe(
     group_id: Arc<str>,
     group: &ConsumerGroup,
     offered: &[Assignor],
@@ -78,7 +78,7 @@ fn with_names(partitions: &TopicPartitions, cluster: &Cluster) -> Vec<DescribedP
 }
 
 /// To DescribeGroups such a group is none.
-pub(in crate::group) fn described_as_classic(
+pub(crate) fn described_as_classic(
     group_id: &Arc<str>,
     supports_group_id_not_found: bool,
 ) -> DescribedGroup {
@@ -91,7 +91,7 @@ pub(in crate::group) fn described_as_classic(
     dead
 }
 
-pub(in crate::group) fn listed(group_id: &Arc<str>, group: &ConsumerGroup) -> ListedGroup {
+pub(crate) fn listed(group_id: &Arc<str>, group: &ConsumerGroup) -> ListedGroup {
     ListedGroup {
         group_id: group_id.clone(),
         protocol_type: PROTOCOL_TYPE.into(),

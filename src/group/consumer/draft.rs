@@ -8,12 +8,12 @@ use super::Seen;
 use super::group::{ConsumerGroup, Member};
 use super::records::{ConsumerRecord, GroupValue};
 use super::{MemberTimer, cause, metadata_hash::metadata_hash};
-use crate::controller::image::MetadataImage;
-use crate::error::ErrorCode;
-use crate::group::GroupConfig;
-use crate::group::heartbeats;
-use crate::state_machine::Now;
-use crate::types::TopicId;
+use crate::GroupConfig;
+use crate::heartbeats;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Now;
+use dohle_base::types::TopicId;
+use dohle_controller::image::MetadataImage;
 
 /// Why a request is refused, in Kafka's words.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use super::records::{
     AssignedPartitions, ConsumerRecord, CurrentAssignment, MemberMetadata, MemberState,
     ResolvedRegex, TargetMetadata, TopicPartitions,
 };
-use crate::types::{TimestampMs, TopicId};
+use dohle_base::types::{TimestampMs, TopicId};
 
 /// The member has left.
 pub const LEAVE_EPOCH: i32 = -1;
@@ -268,7 +268,7 @@ impl ConsumerGroup {
     }
 
     /// Panics where the group contradicts itself.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-hooks"))]
     pub fn check(&self) {
         let mut owners = std::collections::BTreeMap::new();
         for member in self.members() {

@@ -11,10 +11,10 @@ use super::reconcile::reconcile;
 use super::records::{ConsumerRecord, CurrentAssignment, MemberMetadata, TopicPartitions};
 use super::target::{due_in_ms, keep_assigned};
 use super::{MemberTimer, regex};
-use crate::error::ErrorCode;
-use crate::group::command::{ConsumerGroupHeartbeat, ConsumerGroupHeartbeatReply};
-use crate::group::heartbeats;
-use crate::types::TopicId;
+use crate::command::{ConsumerGroupHeartbeat, ConsumerGroupHeartbeatReply};
+use crate::heartbeats;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicId;
 
 pub(super) fn heartbeat(
     draft: &mut Draft,

@@ -6,8 +6,8 @@ use super::draft::{Draft, Refusal};
 use super::group::{LEAVE_STATIC_EPOCH, Member};
 use super::records::{AssignedPartitions, ConsumerRecord, CurrentAssignment, TargetMetadata};
 use super::{MemberTimer, regex};
-use crate::group::command::ConsumerGroupHeartbeat;
-use crate::types::TimestampMs;
+use crate::command::ConsumerGroupHeartbeat;
+use dohle_base::types::TimestampMs;
 
 /// Between two attempts to put a member out.
 const RETRY_MS: i32 = 500;

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use twox_hash::XxHash3_64;
 
-use crate::controller::image::MetadataImage;
-use crate::controller::topic_image::TopicImage;
+use dohle_controller::image::MetadataImage;
+use dohle_controller::topic_image::TopicImage;
 
 /// Of those of the topics that exist; 0 for none.
-pub(in crate::group) fn metadata_hash(topics: &BTreeSet<Arc<str>>, image: &MetadataImage) -> i64 {
+pub(crate) fn metadata_hash(topics: &BTreeSet<Arc<str>>, image: &MetadataImage) -> i64 {
     let mut hashes = Vec::new();
     let mut names: Vec<&Arc<str>> = topics.iter().collect();
     // Java's order of strings.

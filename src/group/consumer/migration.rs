@@ -14,14 +14,14 @@ use super::records::{
     TargetMetadata,
 };
 use super::{Cluster, Seen};
-use crate::error::ErrorCode;
-use crate::group::classic::{ClassicGroup, ClassicGroupMember};
-use crate::group::command::JoinGroup;
-use crate::group::consumer_protocol::{
+use crate::classic::{ClassicGroup, ClassicGroupMember};
+use crate::command::JoinGroup;
+use crate::records::{GroupMetadataValue, MemberMetadata as ClassicMember};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TimestampMs;
+use dohle_protocol::consumer_protocol::{
     PROTOCOL_TYPE, Subscription, decode_assignment, encode_assignment,
 };
-use crate::group::records::{GroupMetadataValue, MemberMetadata as ClassicMember};
-use crate::types::TimestampMs;
 
 /// Makes a draft of what the classic group is, or says why it cannot be one.
 pub(super) fn upgrade(draft: &mut Draft, classic: &ClassicGroup) -> Result<(), Refusal> {

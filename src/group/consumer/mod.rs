@@ -10,7 +10,7 @@
 //! Invariants: a partition has one owner, and gets a new one only after the old owner has revoked it or left; group and member epochs never
 //! decrease; a fenced member is removed before its partitions are reassigned.
 
-pub(super) mod cause;
+pub(crate) mod cause;
 mod classic_member;
 mod classic_requests;
 mod config;
@@ -19,19 +19,19 @@ mod draft;
 mod group;
 mod heartbeat;
 mod leave;
-pub(super) mod metadata_hash;
+pub(crate) mod metadata_hash;
 mod migration;
 mod offsets;
 mod re2;
 mod reconcile;
-pub(super) mod records;
+pub mod records;
 mod regex;
 mod shard;
 mod target;
 
 use std::sync::Arc;
 
-use crate::state_machine::Tick;
+use dohle_base::state_machine::Tick;
 
 pub use config::ConsumerGroupConfig;
 pub use draft::{Cluster, GroupSettings, Refusal};
@@ -40,10 +40,10 @@ pub use records::{
     AssignedPartitions, ConsumerRecord, MemberMetadata, TargetMetadata, TopicPartitions,
 };
 
-pub(super) use classic_requests::lives;
-pub(super) use describe::{described_as_classic, listed};
-pub(super) use offsets::{check_commit, check_txn_commit, validate_fetch};
-pub(super) use shard::delete;
+pub(crate) use classic_requests::lives;
+pub(crate) use describe::{described_as_classic, listed};
+pub(crate) use offsets::{check_commit, check_txn_commit, validate_fetch};
+pub(crate) use shard::delete;
 
 /// What is wrong with an expression that consumers would subscribe by, in the words of RE2/J.
 pub fn fault_of_regex(pattern: &str) -> Option<String> {

@@ -8,9 +8,9 @@
 
 use super::Cluster;
 use super::group::{ConsumerGroup, Member};
-use crate::error::ErrorCode;
-use crate::group::command::{OffsetCommit, OffsetFetch};
-use crate::types::TopicId;
+use crate::command::{OffsetCommit, OffsetFetch};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicId;
 
 fn stale(member: &Member) -> ErrorCode {
     match member.uses_classic_protocol() {
@@ -20,7 +20,7 @@ fn stale(member: &Member) -> ErrorCode {
 }
 
 /// Whether all of the request may be stored: one partition that may not fails the others, too.
-pub(in crate::group) fn check_commit(
+pub(crate) fn check_commit(
     group: &ConsumerGroup,
     cluster: &Cluster,
     request: &OffsetCommit,
@@ -39,7 +39,7 @@ pub(in crate::group) fn check_commit(
 }
 
 /// The same for a commit in a transaction, whose producer may name nobody, and knows stale epochs only from version 6 on.
-pub(in crate::group) fn check_txn_commit(
+pub(crate) fn check_txn_commit(
     group: &ConsumerGroup,
     cluster: &Cluster,
     request: &OffsetCommit,
@@ -115,7 +115,7 @@ fn check_epoch(member: &Member, request: &OffsetCommit) -> Result<(), ErrorCode>
 }
 
 /// Whoever names no member may read them.
-pub(in crate::group) fn validate_fetch(
+pub(crate) fn validate_fetch(
     group: &ConsumerGroup,
     request: &OffsetFetch,
 ) -> Result<(), ErrorCode> {

@@ -514,5 +514,4 @@ fn in_unicode(name: &str) -> Option<Set> {
 }
 
 #[cfg(test)]
-#[path = "re2_tests.rs"]
 mod tests;

@@ -12,8 +12,8 @@ use super::group::Member;
 use super::records::{
     AssignedPartitions, ConsumerRecord, CurrentAssignment, MemberState, TopicPartitions,
 };
-use crate::error::ErrorCode;
-use crate::types::TopicId;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicId;
 
 /// What the reconciliation of a member depends on besides its group.
 struct Step<'a> {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::group::record_bytes::{Malformed, Reader, Writer};
-use crate::types::{TimestampMs, TopicId};
+use dohle_base::types::{TimestampMs, TopicId};
+use dohle_protocol::record_bytes::{Malformed, Reader, Writer};
 
 /// Partitions by topic.
 pub type TopicPartitions = BTreeMap<TopicId, BTreeSet<i32>>;
@@ -225,7 +225,7 @@ fn decode_group(value: &mut Reader<'_>) -> Result<GroupValue, Malformed> {
     })
 }
 
-pub(in crate::group) fn encode_metadata(target: TargetMetadata, out: &mut Writer) {
+pub(crate) fn encode_metadata(target: TargetMetadata, out: &mut Writer) {
     out.int32(target.epoch);
     match target.timestamp.0 {
         0 => out.no_tagged_fields(),
@@ -233,9 +233,7 @@ pub(in crate::group) fn encode_metadata(target: TargetMetadata, out: &mut Writer
     }
 }
 
-pub(in crate::group) fn decode_metadata(
-    value: &mut Reader<'_>,
-) -> Result<TargetMetadata, Malformed> {
+pub(crate) fn decode_metadata(value: &mut Reader<'_>) -> Result<TargetMetadata, Malformed> {
     let epoch = value.int32()?;
     let timestamp = TimestampMs(tagged_int64(value)?);
     Ok(TargetMetadata { epoch, timestamp })
@@ -326,7 +324,7 @@ fn strings(value: &mut Reader<'_>) -> Result<BTreeSet<Arc<str>>, Malformed> {
     (0..value.array_length()?).map(|_| value.string()).collect()
 }
 
-pub(in crate::group) fn encode_target(target: &TopicPartitions, out: &mut Writer) {
+pub(crate) fn encode_target(target: &TopicPartitions, out: &mut Writer) {
     out.array_length(target.len());
     for (topic, partitions) in target {
         out.uuid(topic.0);
@@ -339,9 +337,7 @@ pub(in crate::group) fn encode_target(target: &TopicPartitions, out: &mut Writer
     out.no_tagged_fields();
 }
 
-pub(in crate::group) fn decode_target(
-    value: &mut Reader<'_>,
-) -> Result<TopicPartitions, Malformed> {
+pub(crate) fn decode_target(value: &mut Reader<'_>) -> Result<TopicPartitions, Malformed> {
     let mut target = TopicPartitions::new();
     for _ in 0..value.array_length()? {
         let topic = TopicId(value.uuid()?);

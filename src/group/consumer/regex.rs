@@ -12,7 +12,7 @@ use super::Visibility;
 use super::draft::{Draft, Refusal};
 use super::re2;
 use super::records::{ConsumerRecord, ResolvedRegex};
-use crate::error::ErrorCode;
+use dohle_base::error::ErrorCode;
 
 /// Bytes that a compiled expression may take.
 const MAX_COMPILED_BYTES: usize = 4 << 20;

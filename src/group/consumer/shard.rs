@@ -5,16 +5,17 @@ use std::sync::Arc;
 use super::cause::Cause;
 use super::draft::{Draft, GroupSettings, Refusal, TimerChange};
 use super::{ConsumerGroup, MemberTimer, describe, heartbeat, leave};
-use crate::controller::records::ConfigResourceType;
-use crate::error::ErrorCode;
-use crate::group::command::{
+use crate::command::{
     ConsumerGroupDescription, ConsumerGroupHeartbeat, ConsumerGroupHeartbeatReply, Reply,
 };
-use crate::group::consumer::records::{ConsumerRecord, MemberState};
-use crate::group::records::Record;
-use crate::group::shard::GroupCoordinatorShard;
-use crate::group::{GroupCoordinatorState, GroupDecision, TimerKey};
-use crate::state_machine::{Now, Release, ReplyToken};
+use crate::consumer::records::{ConsumerRecord, MemberState};
+use crate::coordinator::{Release, ReplyToken};
+use crate::records::Record;
+use crate::shard::GroupCoordinatorShard;
+use crate::{GroupCoordinatorState, GroupDecision, TimerKey};
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Now;
+use dohle_controller::records::ConfigResourceType;
 
 impl GroupCoordinatorShard {
     fn group_settings(&self, group_id: &str) -> GroupSettings {
@@ -25,7 +26,7 @@ impl GroupCoordinatorShard {
     }
 
     /// A draft of the group as it is, or of a new one.
-    pub(in crate::group) fn draft(
+    pub(crate) fn draft(
         &self,
         hard: &GroupCoordinatorState,
         group_id: &Arc<str>,
@@ -47,7 +48,7 @@ impl GroupCoordinatorShard {
     }
 
     /// What was drafted is to happen.
-    pub(in crate::group) fn adopt(&mut self, draft: Draft, out: &mut GroupDecision) {
+    pub(crate) fn adopt(&mut self, draft: Draft, out: &mut GroupDecision) {
         let group_id = &draft.group_id;
         let begins_epoch = |record| matches!(record, &ConsumerRecord::Group(Some(_)));
         if draft.records.iter().any(begins_epoch) {
@@ -73,7 +74,7 @@ impl GroupCoordinatorShard {
         self.seen.insert(group_id.clone(), draft.seen);
     }
 
-    pub(in crate::group) fn consumer_heartbeat(
+    pub(crate) fn consumer_heartbeat(
         &mut self,
         hard: &GroupCoordinatorState,
         token: ReplyToken,
@@ -132,7 +133,7 @@ impl GroupCoordinatorShard {
         Ok(reply)
     }
 
-    pub(in crate::group) fn consumer_describe(
+    pub(crate) fn consumer_describe(
         &self,
         hard: &GroupCoordinatorState,
         group_ids: Vec<Arc<str>>,
@@ -154,7 +155,7 @@ impl GroupCoordinatorShard {
     }
 
     /// A member was silent, or has not given back what it must.
-    pub(in crate::group) fn consumer_timer(
+    pub(crate) fn consumer_timer(
         &mut self,
         hard: &GroupCoordinatorState,
         key: (MemberTimer, Arc<str>, Arc<str>),
@@ -176,22 +177,13 @@ impl GroupCoordinatorShard {
     }
 
     /// Starts the clocks of the members of a loaded partition.
-    pub(in crate::group) fn load_consumer_groups(
-        &mut self,
-        hard: &GroupCoordinatorState,
-        now: Now,
-    ) {
+    pub(crate) fn load_consumer_groups(&mut self, hard: &GroupCoordinatorState, now: Now) {
         for (group_id, group) in hard.consumer_groups() {
             self.start_clocks(group_id, group, now);
         }
     }
 
-    pub(in crate::group) fn start_clocks(
-        &mut self,
-        group_id: &Arc<str>,
-        group: &ConsumerGroup,
-        now: Now,
-    ) {
+    pub(crate) fn start_clocks(&mut self, group_id: &Arc<str>, group: &ConsumerGroup, now: Now) {
         let settings = self.group_settings(group_id);
         for member in group.members() {
             let mut schedule = |timer, delay_ms: i32| {
@@ -224,7 +216,7 @@ fn not_found(is_other: bool, group_id: &str) -> Refusal {
 }
 
 /// Tombstones for all that is left of a group, in the order in which they can be replayed.
-pub(in crate::group) fn delete(group_id: &Arc<str>, group: &ConsumerGroup) -> Vec<Record> {
+pub(crate) fn delete(group_id: &Arc<str>, group: &ConsumerGroup) -> Vec<Record> {
     let members = || group.members().map(|member| member.member_id.clone());
     let regexes = group.regexes().map(|(regex, _)| regex.clone());
     members()

@@ -13,9 +13,9 @@ use super::draft::Draft;
 use super::group::{ConsumerGroup, Member};
 use super::reconcile::subscribed_topic_ids;
 use super::records::{ConsumerRecord, TargetMetadata};
-use crate::group::assignor::{Assignor, GroupSpec, MemberSpec};
-use crate::group::heartbeats;
-use crate::types::TopicId;
+use crate::assignor::{Assignor, GroupSpec, MemberSpec};
+use crate::heartbeats;
+use dohle_base::types::TopicId;
 
 /// When the next assignment may be computed: in so many milliseconds from now.
 pub(super) fn due_in_ms(draft: &Draft) -> i64 {

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::records::MemberMetadata;
-use crate::error::ErrorCode;
-use crate::group::command::{DescribedPartitions, append_error_for_clients};
-use crate::group::consumer::{Refusal, TopicPartitions};
-use crate::types::TopicId;
+use crate::command::{DescribedPartitions, append_error_for_clients};
+use crate::consumer::{Refusal, TopicPartitions};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicId;
 
 #[derive(Debug, Clone)]
 pub enum ShareRequest {

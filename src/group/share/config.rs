@@ -1,7 +1,7 @@
 //! The options for share groups: broker defaults and per-group overrides.
 
 use super::partition::Limits;
-use crate::config::{BrokerConfig, ConfigOverrides, GroupConfig};
+use dohle_base::config::{BrokerConfig, ConfigOverrides, GroupConfig};
 
 /// What the members of a group are held to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

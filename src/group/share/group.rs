@@ -6,9 +6,9 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::records::{CurrentAssignment, MemberMetadata, ShareRecord, StateTopics};
-use crate::group::consumer::TopicPartitions;
-use crate::group::consumer::records::TargetMetadata;
-use crate::types::TimestampMs;
+use crate::consumer::TopicPartitions;
+use crate::consumer::records::TargetMetadata;
+use dohle_base::types::TimestampMs;
 
 /// The member has left.
 const LEAVE_EPOCH: i32 = -1;

@@ -12,14 +12,14 @@ use super::group::{Member, ShareGroup};
 use super::records::{
     CurrentAssignment, MemberMetadata, NamedPartitions, ShareRecord, StateTopics,
 };
-use crate::error::ErrorCode;
-use crate::group::assignor::{MemberSpec, simple};
-use crate::group::consumer::metadata_hash::metadata_hash;
-use crate::group::consumer::records::{GroupValue, TargetMetadata};
-use crate::group::consumer::{Cluster, Refusal, TopicPartitions};
-use crate::group::heartbeats;
-use crate::state_machine::{Now, Tick};
-use crate::types::{TimestampMs, TopicId};
+use crate::assignor::{MemberSpec, simple};
+use crate::consumer::metadata_hash::metadata_hash;
+use crate::consumer::records::{GroupValue, TargetMetadata};
+use crate::consumer::{Cluster, Refusal, TopicPartitions};
+use crate::heartbeats;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::{Now, Tick};
+use dohle_base::types::{TimestampMs, TopicId};
 
 /// The soft state of a group: what it has seen of the cluster, and when.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use super::command::{AlterOffsets, InitializeState};
 use super::heartbeat::Draft;
 use super::records::{NamedPartitions, StateTopics};
-use crate::error::ErrorCode;
-use crate::group::consumer::{Refusal, TopicPartitions};
-use crate::types::TopicId;
+use crate::consumer::{Refusal, TopicPartitions};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicId;
 
 impl Draft {
     fn check_empty(&self) -> Result<(), Refusal> {

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::group::consumer::TopicPartitions;
-use crate::group::consumer::records::{self as parts, GroupValue, TargetMetadata};
-use crate::group::record_bytes::{Malformed, Reader, Writer};
-use crate::types::TopicId;
+use crate::consumer::TopicPartitions;
+use crate::consumer::records::{self as parts, GroupValue, TargetMetadata};
+use dohle_base::types::TopicId;
+use dohle_protocol::record_bytes::{Malformed, Reader, Writer};
 
 pub const MEMBER_KEY: i16 = 10;
 pub const GROUP_KEY: i16 = 11;

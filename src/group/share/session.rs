@@ -10,9 +10,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::error::ErrorCode;
-use crate::state_machine::Tick;
-use crate::types::TopicId;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::TopicId;
 
 pub const INITIAL_EPOCH: i32 = 0;
 pub const FINAL_EPOCH: i32 = -1;
@@ -110,7 +110,7 @@ impl ShareSessions {
 
     /// The group's coordinator does not give this partition to the member. It may do so again before the member has heard of that, and the member lists
     /// nothing twice. So it is asked again a few times.
-    pub(crate) fn doubt(&mut self, key: &SessionKey, place: Place, now: Tick) {
+    pub fn doubt(&mut self, key: &SessionKey, place: Place, now: Tick) {
         let Some(session) = self.0.get_mut(key) else {
             return;
         };
@@ -121,7 +121,7 @@ impl ShareSessions {
         }
     }
 
-    pub(crate) fn doubts_due(&self, key: &SessionKey, now: Tick) -> Vec<Place> {
+    pub fn doubts_due(&self, key: &SessionKey, now: Tick) -> Vec<Place> {
         let doubted = self.0.get(key).into_iter().flat_map(|own| &own.doubted);
         let due = doubted.filter(|(_, (_, again))| *again <= now);
         due.map(|(place, _)| *place).collect()

@@ -9,18 +9,19 @@ use super::command::{
 use super::group::{Member, ShareGroup};
 use super::heartbeat::Draft;
 use super::records::ShareRecord;
-use crate::controller::records::ConfigResourceType;
-use crate::error::ErrorCode;
-use crate::group::command::{
+use crate::command::{
     ConsumerGroupHeartbeatReply, DescribedPartitions, JoinGroupReply, ListedGroup,
     OffsetDeleteReply, Reply, Request,
 };
-use crate::group::consumer::{Cluster, Refusal};
-use crate::group::records::Record;
-use crate::group::shard::GroupCoordinatorShard;
-use crate::group::{GroupCoordinatorState, GroupDecision, TimerKey};
-use crate::state_machine::{Now, Release, ReplyToken};
-use crate::types::TopicId;
+use crate::consumer::{Cluster, Refusal};
+use crate::coordinator::{Release, ReplyToken};
+use crate::records::Record;
+use crate::shard::GroupCoordinatorShard;
+use crate::{GroupCoordinatorState, GroupDecision, TimerKey};
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Now;
+use dohle_base::types::TopicId;
+use dohle_controller::records::ConfigResourceType;
 
 /// The name of a group type, as ListGroups shows and filters it; its members' protocol has the same.
 const GROUP_TYPE: &str = "share";
@@ -75,7 +76,7 @@ impl GroupCoordinatorShard {
         Err(Refusal::new(ErrorCode::GroupIdNotFound, why))
     }
 
-    pub(in crate::group) fn share_request(
+    pub(crate) fn share_request(
         &mut self,
         hard: &GroupCoordinatorState,
         token: ReplyToken,
@@ -197,7 +198,7 @@ impl GroupCoordinatorShard {
     }
 
     /// A member was silent for too long.
-    pub(in crate::group) fn share_timer(
+    pub(crate) fn share_timer(
         &mut self,
         hard: &GroupCoordinatorState,
         (group_id, member_id): (&Arc<str>, &Arc<str>),
@@ -214,7 +215,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Starts the clocks of the members of a loaded partition.
-    pub(in crate::group) fn load_share_groups(&mut self, hard: &GroupCoordinatorState, now: Now) {
+    pub(crate) fn load_share_groups(&mut self, hard: &GroupCoordinatorState, now: Now) {
         for (group_id, group) in hard.share_groups() {
             let draft = self.share_draft(hard, group_id, now);
             for member in group.members() {
@@ -224,7 +225,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Topics are gone, and with them what the share coordinator had of share groups there.
-    pub(in crate::group) fn forget_share_topics(
+    pub(crate) fn forget_share_topics(
         &mut self,
         hard: &GroupCoordinatorState,
         is_gone: impl Fn(TopicId) -> bool,
@@ -242,10 +243,7 @@ impl GroupCoordinatorShard {
 }
 
 /// What is not for share groups: they have no generations, and commit no offsets.
-pub(in crate::group) fn refuse_share_group(
-    hard: &GroupCoordinatorState,
-    request: &Request,
-) -> Option<Reply> {
+pub(crate) fn refuse_share_group(hard: &GroupCoordinatorState, request: &Request) -> Option<Reply> {
     let is_share = |group_id: &Arc<str>| hard.share_group(group_id).is_some();
     let error = ErrorCode::GroupIdNotFound;
     match request {
@@ -301,7 +299,7 @@ fn describe(group_id: Arc<str>, group: &ShareGroup, cluster: &Cluster) -> ShareG
     }
 }
 
-pub(in crate::group) fn listed(group_id: &Arc<str>, group: &ShareGroup) -> ListedGroup {
+pub(crate) fn listed(group_id: &Arc<str>, group: &ShareGroup) -> ListedGroup {
     ListedGroup {
         group_id: group_id.clone(),
         protocol_type: GROUP_TYPE.into(),
@@ -311,7 +309,7 @@ pub(in crate::group) fn listed(group_id: &Arc<str>, group: &ShareGroup) -> Liste
 }
 
 /// Tombstones for all that is left of a group that nobody is in, in the order in which they can be replayed.
-pub(in crate::group) fn delete(group_id: &Arc<str>) -> Vec<Record> {
+pub(crate) fn delete(group_id: &Arc<str>) -> Vec<Record> {
     let records = [
         ShareRecord::TargetMetadata(None),
         ShareRecord::State(None),

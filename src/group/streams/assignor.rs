@@ -274,5 +274,4 @@ fn assign_standby<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>, replicas: u
 }
 
 #[cfg(test)]
-#[path = "assignor_tests.rs"]
 mod tests;

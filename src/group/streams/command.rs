@@ -7,8 +7,8 @@ use super::description::TopologyDescription;
 use super::records::{Endpoint, MemberMetadata};
 use super::task::{Duties, TaskOffsets};
 use super::topology::{InternalTopic, Topology};
-use crate::error::ErrorCode;
-use crate::group::consumer::Refusal;
+use crate::consumer::Refusal;
+use dohle_base::error::ErrorCode;
 
 #[derive(Debug, Clone)]
 pub enum StreamsRequest {

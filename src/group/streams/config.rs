@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use super::topology::Pairs;
-use crate::config::{BrokerConfig, ConfigOverrides};
+use dohle_base::config::{BrokerConfig, ConfigOverrides};
 
 /// What the members of a group are held to.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,11 +13,11 @@ use super::group::{Member, StreamsGroup};
 use super::plan::Plan;
 use super::records::{GroupValue, StreamsRecord};
 use super::task::Task;
-use crate::group::consumer::records::TargetMetadata;
-use crate::group::consumer::{Cluster, Refusal};
-use crate::group::heartbeats;
-use crate::state_machine::{Now, Tick};
-use crate::types::TimestampMs;
+use crate::consumer::records::TargetMetadata;
+use crate::consumer::{Cluster, Refusal};
+use crate::heartbeats;
+use dohle_base::state_machine::{Now, Tick};
+use dohle_base::types::TimestampMs;
 
 /// The soft state of a group: the next coordinator does without it.
 #[derive(Debug, Clone, Default)]

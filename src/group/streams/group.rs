@@ -9,8 +9,8 @@ use super::records::{
 };
 use super::task::{Duties, Role, Task};
 use super::topology::Topology;
-use crate::group::consumer::records::TargetMetadata;
-use crate::types::TimestampMs;
+use crate::consumer::records::TargetMetadata;
+use dohle_base::types::TimestampMs;
 
 /// The member has left.
 const LEAVE_EPOCH: i32 = -1;
@@ -218,7 +218,7 @@ impl StreamsGroup {
     }
 
     /// The invariants.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-hooks"))]
     pub fn check(&self) {
         let holdings = self.members().flat_map(|member| member.holdings());
         assert_eq!(holdings.collect::<OrdSet<Holding>>(), self.holdings);

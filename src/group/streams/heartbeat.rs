@@ -15,10 +15,10 @@ use super::records::{
 use super::task::{Duties, HeldDuties, Task, TaskOffsets};
 use super::topology::Topology;
 use super::{endpoints, reconcile, target};
-use crate::error::ErrorCode;
-use crate::group::consumer::Refusal;
-use crate::group::consumer::metadata_hash::metadata_hash;
-use crate::group::heartbeats;
+use crate::consumer::Refusal;
+use crate::consumer::metadata_hash::metadata_hash;
+use crate::heartbeats;
+use dohle_base::error::ErrorCode;
 
 /// Of all that a member says of itself.
 const MAX_MEMBER_BYTES: usize = 64 * 1024;

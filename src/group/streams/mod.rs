@@ -29,8 +29,8 @@ pub use draft::Seen;
 pub use group::StreamsGroup;
 pub use records::StreamsRecord;
 
-pub(super) use offsets::{check_commit, validate_fetch};
-pub(super) use shard::{delete, listed, refuse_streams_group};
+pub(crate) use offsets::{check_commit, validate_fetch};
+pub(crate) use shard::{delete, listed, refuse_streams_group};
 
 /// The only assignor.
 pub const ASSIGNOR: &str = "sticky";

@@ -5,11 +5,11 @@
 
 use super::group::{Member, StreamsGroup};
 use super::task::{Role, Task};
-use crate::error::ErrorCode;
-use crate::group::command::{OffsetCommit, OffsetFetch};
+use crate::command::{OffsetCommit, OffsetFetch};
+use dohle_base::error::ErrorCode;
 
 /// Whether all of the request may be stored: one partition that may not fails the others, too.
-pub(in crate::group) fn check_commit(
+pub(crate) fn check_commit(
     group: &StreamsGroup,
     request: &OffsetCommit,
     is_transactional: bool,
@@ -57,10 +57,7 @@ fn had_all(group: &StreamsGroup, member: &Member, request: &OffsetCommit) -> boo
 }
 
 /// Whoever names no member may read them.
-pub(in crate::group) fn validate_fetch(
-    group: &StreamsGroup,
-    request: &OffsetFetch,
-) -> Result<(), ErrorCode> {
+pub(crate) fn validate_fetch(group: &StreamsGroup, request: &OffsetFetch) -> Result<(), ErrorCode> {
     let Some((member_id, epoch)) = &request.member else {
         return Ok(());
     };

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use super::command::{Status, StatusCode};
 use super::task::{MAX_TASKS, Task};
 use super::topology::{InternalTopic, Subtopology, Topology, invalid};
-use crate::controller::image::MetadataImage;
-use crate::group::consumer::Refusal;
+use crate::consumer::Refusal;
+use dohle_controller::image::MetadataImage;
 
 /// Topics that a status names.
 const NAMED: usize = 3;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use super::task::{Duties, HeldDuties, Role, Task, by_subtopology};
 use super::topology::{CopartitionGroup, InternalTopic, Pairs, Subtopology, Topology};
-use crate::group::consumer::records::{self as parts, TargetMetadata};
-use crate::group::record_bytes::{Malformed, Reader, Writer};
+use crate::consumer::records::{self as parts, TargetMetadata};
+use dohle_protocol::record_bytes::{Malformed, Reader, Writer};
 
 const GROUP_KEY: i16 = 17;
 const MEMBER_KEY: i16 = 19;
@@ -450,5 +450,4 @@ fn decode_topic(value: &mut Reader<'_>) -> Result<InternalTopic, Malformed> {
 }
 
 #[cfg(test)]
-#[path = "records_tests.rs"]
 mod tests;

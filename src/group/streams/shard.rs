@@ -12,17 +12,16 @@ use super::draft::{Draft, Seen};
 use super::group::StreamsGroup;
 use super::records::{MemberState, StreamsRecord};
 use super::{MemberTimer, description, heartbeat};
-use crate::controller::records::ConfigResourceType;
-use crate::error::ErrorCode;
-use crate::group::classic::ClassicGroupState;
-use crate::group::command::{
-    ConsumerGroupHeartbeatReply, JoinGroupReply, ListedGroup, Reply, Request,
-};
-use crate::group::consumer::Refusal;
-use crate::group::records::Record;
-use crate::group::shard::GroupCoordinatorShard;
-use crate::group::{GroupCoordinatorState, GroupDecision, TimerKey};
-use crate::state_machine::{Now, Release, ReplyToken};
+use crate::classic::ClassicGroupState;
+use crate::command::{ConsumerGroupHeartbeatReply, JoinGroupReply, ListedGroup, Reply, Request};
+use crate::consumer::Refusal;
+use crate::coordinator::{Release, ReplyToken};
+use crate::records::Record;
+use crate::shard::GroupCoordinatorShard;
+use crate::{GroupCoordinatorState, GroupDecision, TimerKey};
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Now;
+use dohle_controller::records::ConfigResourceType;
 
 /// The name of a group type, as ListGroups shows and filters it; its members' protocol has the same.
 const GROUP_TYPE: &str = "streams";
@@ -85,7 +84,7 @@ impl GroupCoordinatorShard {
         Refusal::new(ErrorCode::GroupIdNotFound, why)
     }
 
-    pub(in crate::group) fn streams_request(
+    pub(crate) fn streams_request(
         &mut self,
         hard: &GroupCoordinatorState,
         token: ReplyToken,
@@ -186,7 +185,7 @@ impl GroupCoordinatorShard {
     }
 
     /// A member was silent, or has not given back what it must.
-    pub(in crate::group) fn streams_timer(
+    pub(crate) fn streams_timer(
         &mut self,
         hard: &GroupCoordinatorState,
         (timer, group_id, member_id): (MemberTimer, Arc<str>, Arc<str>),
@@ -206,7 +205,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Starts the clocks of the members of a loaded partition.
-    pub(in crate::group) fn load_streams_groups(&mut self, hard: &GroupCoordinatorState, now: Now) {
+    pub(crate) fn load_streams_groups(&mut self, hard: &GroupCoordinatorState, now: Now) {
         for (group_id, group) in hard.streams_groups() {
             let mut draft = self.streams_draft(hard, group_id, now);
             for member in group.members() {
@@ -220,7 +219,7 @@ impl GroupCoordinatorShard {
 }
 
 /// Members of other protocols do not get into a streams group.
-pub(in crate::group) fn refuse_streams_group(
+pub(crate) fn refuse_streams_group(
     hard: &GroupCoordinatorState,
     request: &Request,
 ) -> Option<Reply> {
@@ -267,7 +266,7 @@ fn describe(group: &StreamsGroup, seen: Option<&Seen>) -> StreamsGroupDescriptio
     }
 }
 
-pub(in crate::group) fn listed(group_id: &Arc<str>, group: &StreamsGroup) -> ListedGroup {
+pub(crate) fn listed(group_id: &Arc<str>, group: &StreamsGroup) -> ListedGroup {
     ListedGroup {
         group_id: group_id.clone(),
         protocol_type: GROUP_TYPE.into(),
@@ -285,7 +284,7 @@ fn of_group(group_id: &Arc<str>, records: Vec<StreamsRecord>) -> Vec<Record> {
 }
 
 /// Tombstones for all that is left of a group that nobody is in, in Kafka's order.
-pub(in crate::group) fn delete(group_id: &Arc<str>) -> Vec<Record> {
+pub(crate) fn delete(group_id: &Arc<str>) -> Vec<Record> {
     let records = vec![
         StreamsRecord::TargetMetadata(None),
         StreamsRecord::Group(None),

@@ -11,9 +11,9 @@ use super::plan::Plan;
 use super::records::StreamsRecord;
 use super::task::{Duties, Role, Task};
 use super::topology::Topology;
-use crate::group::consumer::records::TargetMetadata;
-use crate::group::heartbeats;
-use crate::types::TimestampMs;
+use crate::consumer::records::TargetMetadata;
+use crate::heartbeats;
+use dohle_base::types::TimestampMs;
 
 /// A task moves after so long, however far its warm-up has come: a member that cannot catch up keeps no group uneven for good.
 const WARMS_UP_WITHIN_MS: i64 = 600_000;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::error::ErrorCode;
-use crate::group::consumer::Refusal;
+use crate::consumer::Refusal;
+use dohle_base::error::ErrorCode;
 
 const MAX_SUBTOPOLOGIES: usize = 2_000;
 /// Of its record.

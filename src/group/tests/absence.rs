@@ -5,12 +5,12 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::harness::{Event, Harness, config};
-use crate::controller::command::Command as ControllerCommand;
-use crate::controller::testing::{cluster_of, make, run, topic};
-use crate::group::GroupCoordinatorShard;
-use crate::group::command::*;
-use crate::group::consumer::{TopicPartitions, Visibility};
-use crate::types::{LeaderEpoch, Offset, TopicId};
+use crate::GroupCoordinatorShard;
+use crate::command::*;
+use crate::consumer::{TopicPartitions, Visibility};
+use dohle_base::types::{LeaderEpoch, Offset, TopicId};
+use dohle_controller::command::Command as ControllerCommand;
+use dohle_controller::testing::{cluster_of, make, run, topic};
 
 fn commit(harness: &mut Harness, name: &str, topic_id: TopicId) {
     harness.request(Request::OffsetCommit(OffsetCommit {
@@ -87,7 +87,8 @@ fn a_topic_made_again_while_nobody_coordinated_begins_without_offsets() {
         harness.unload();
         harness.soft = GroupCoordinatorShard::new(harness.config.clone());
         harness.command(Command::Load);
-        harness.fail_next_append = (!stores).then_some(crate::error::ErrorCode::NotEnoughReplicas);
+        harness.fail_next_append =
+            (!stores).then_some(dohle_base::error::ErrorCode::NotEnoughReplicas);
         harness.command(Command::Metadata(Arc::new(image.clone())));
         assert_eq!(fetched(&mut harness, None), ["old", "stays"]);
         assert_eq!(fetched(&mut harness, Some(&all)), ["old", "stays"]);

@@ -8,18 +8,18 @@ use uuid::Uuid;
 
 use super::harness::Harness;
 use super::transcript::Line;
-use crate::controller::command::{
-    Command as ControllerCommand, CreatePartitions, CreatePartitionsTopic,
-};
-use crate::controller::image::MetadataImage;
-use crate::controller::testing::{cluster_of, make, run, topic};
-use crate::group::command::{
+use crate::command::{
     Command, ConsumerGroupHeartbeat, ConsumerGroupHeartbeatReply, DescribedPartitions, Reply,
     Request,
 };
-use crate::group::consumer::{ConsumerRecord, TopicPartitions, Visibility};
-use crate::group::consumer_protocol::{NamedPartitions, decode_assignment, encode_assignment};
-use crate::types::TopicId;
+use crate::consumer::{ConsumerRecord, TopicPartitions, Visibility};
+use dohle_base::types::TopicId;
+use dohle_controller::command::{
+    Command as ControllerCommand, CreatePartitions, CreatePartitionsTopic,
+};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::testing::{cluster_of, make, run, topic};
+use dohle_protocol::consumer_protocol::{NamedPartitions, decode_assignment, encode_assignment};
 
 /// `topic t 3`: makes it, or gives it so many partitions.
 pub(super) fn make_topic(harness: &mut Harness, line: &Line) {
@@ -178,7 +178,7 @@ pub(super) fn show_record(record: &ConsumerRecord, image: &MetadataImage) -> Str
             format!("target {id} {}", show_partitions(target, image))
         }
         ConsumerRecord::Current(id, Some(current)) => {
-            let shown = |partitions: &crate::group::consumer::AssignedPartitions| {
+            let shown = |partitions: &crate::consumer::AssignedPartitions| {
                 let topics = partitions.iter().map(|(id, partitions)| {
                     let each = partitions.iter();
                     (

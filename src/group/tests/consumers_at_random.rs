@@ -10,14 +10,14 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::harness::{Event, Harness, config};
-use crate::controller::testing::{cluster_of, make, topic};
-use crate::error::ErrorCode;
-use crate::group::command::{
+use crate::command::{
     Command, ConsumerGroupHeartbeat, OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, Reply,
     Request,
 };
-use crate::group::consumer::{TopicPartitions, Visibility};
-use crate::types::{LeaderEpoch, Offset, TopicId};
+use crate::consumer::{TopicPartitions, Visibility};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, TopicId};
+use dohle_controller::testing::{cluster_of, make, topic};
 
 const PARTITIONS: i32 = 7;
 

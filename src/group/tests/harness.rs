@@ -5,21 +5,22 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::config::BrokerConfig;
-use crate::controller::image::MetadataImage;
-use crate::error::ErrorCode;
-use crate::group::classic::ClassicGroupState;
-use crate::group::command::{Command, Reply, Request};
-use crate::group::consumer::ConsumerGroupConfig;
-use crate::group::records::{Decoded, Record};
-use crate::group::share::ShareGroupConfig;
-use crate::group::streams::StreamsGroupConfig;
-use crate::group::{
+use crate::classic::ClassicGroupState;
+use crate::command::{Command, Reply, Request};
+use crate::consumer::ConsumerGroupConfig;
+use crate::coordinator::{Coordinator, InTransaction, Outcome, Release, ReplyToken};
+use crate::records::{Decoded, Record};
+use crate::share::ShareGroupConfig;
+use crate::streams::StreamsGroupConfig;
+use crate::{
     GroupConfig, GroupCoordinator, GroupCoordinatorShard, GroupCoordinatorState, GroupDecision,
     Pending,
 };
-use crate::state_machine::{Coordinator, InTransaction, Now, Outcome, Release, ReplyToken, Tick};
-use crate::types::{Offset, ProducerId, TimestampMs};
+use dohle_base::config::BrokerConfig;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::{Now, Tick};
+use dohle_base::types::{Offset, ProducerId, TimestampMs};
+use dohle_controller::image::MetadataImage;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {

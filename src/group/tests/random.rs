@@ -13,13 +13,13 @@ use rand::{RngExt, SeedableRng};
 use uuid::Uuid;
 
 use super::harness::{Event, Harness, config};
-use crate::error::ErrorCode;
-use crate::group::classic::ClassicGroupState;
-use crate::group::command::*;
-use crate::group::consumer_protocol::subscription;
-use crate::group::records::Record;
-use crate::state_machine::ReplyToken;
-use crate::types::{LeaderEpoch, Offset, TopicId};
+use crate::classic::ClassicGroupState;
+use crate::command::*;
+use crate::coordinator::ReplyToken;
+use crate::records::Record;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, TopicId};
+use dohle_protocol::consumer_protocol::subscription;
 
 #[derive(Debug, Clone, Default)]
 struct Client {

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use super::consumer::{name, partitions, show_partitions};
 use super::harness::Harness;
 use super::transcript::Line;
-use crate::controller::image::MetadataImage;
-use crate::group::command::{Reply, Request};
-use crate::group::consumer::Refusal;
-use crate::group::share::command::{
+use crate::command::{Reply, Request};
+use crate::consumer::Refusal;
+use crate::share::command::{
     AlterOffsets, InitializeState, ShareGroupHeartbeat, ShareGroupHeartbeatReply, ShareReply,
     ShareRequest,
 };
-use crate::group::share::records::{NamedPartitions, ShareRecord, StateTopics};
+use crate::share::records::{NamedPartitions, ShareRecord, StateTopics};
+use dohle_controller::image::MetadataImage;
 
 pub(super) fn request(line: &Line, harness: &Harness) -> Option<Request> {
     let image = &harness.image;

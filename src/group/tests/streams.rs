@@ -9,17 +9,17 @@ use std::sync::Arc;
 
 use super::harness::Harness;
 use super::transcript::Line;
-use crate::controller::records::{ConfigRecord, ConfigResourceType, Record};
-use crate::controller::testing::commit;
-use crate::group::command::{Command, Request};
-use crate::group::consumer::Refusal;
-use crate::group::streams::StreamsRecord;
-use crate::group::streams::command::{
+use crate::command::{Command, Request};
+use crate::consumer::Refusal;
+use crate::streams::StreamsRecord;
+use crate::streams::command::{
     StreamsGroupDescription, StreamsHeartbeat, StreamsHeartbeatReply, StreamsReply, StreamsRequest,
 };
-use crate::group::streams::records::Endpoint;
-use crate::group::streams::task::{Duty, Role, Task, TaskOffsets};
-use crate::group::streams::topology::{CopartitionGroup, InternalTopic, Subtopology, Topology};
+use crate::streams::records::Endpoint;
+use crate::streams::task::{Duty, Role, Task, TaskOffsets};
+use crate::streams::topology::{CopartitionGroup, InternalTopic, Subtopology, Topology};
+use dohle_controller::records::{ConfigRecord, ConfigResourceType, Record};
+use dohle_controller::testing::commit;
 
 const LETTERS: [(char, Role); 3] = [
     ('a', Role::Active),

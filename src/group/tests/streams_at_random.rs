@@ -12,16 +12,14 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::harness::{Event, Harness, config};
 use super::streams::{set, topology};
-use crate::controller::testing::{cluster_of, make, topic};
-use crate::error::ErrorCode;
-use crate::group::command::{
-    OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, Reply, Request,
-};
-use crate::group::records::Record;
-use crate::group::streams::command::{StreamsHeartbeat, StreamsReply, StreamsRequest};
-use crate::group::streams::task::{Duties, Role, Task};
-use crate::group::streams::{StreamsRecord, check_commit};
-use crate::types::{LeaderEpoch, Offset, TopicId};
+use crate::command::{OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, Reply, Request};
+use crate::records::Record;
+use crate::streams::command::{StreamsHeartbeat, StreamsReply, StreamsRequest};
+use crate::streams::task::{Duties, Role, Task};
+use crate::streams::{StreamsRecord, check_commit};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, TopicId};
+use dohle_controller::testing::{cluster_of, make, topic};
 
 const PARTITIONS: i32 = 5;
 const PROCESSES: u64 = 3;

@@ -13,19 +13,19 @@ use uuid::Uuid;
 use super::consumer;
 use super::harness::{Event, Harness, config};
 use super::{share, streams};
-use crate::config::MigrationPolicy;
-use crate::controller::image::MetadataImage;
-use crate::error::ErrorCode;
-use crate::group::command::*;
-use crate::group::consumer_protocol::subscription;
-use crate::group::records::{OffsetCommitValue, Record};
-use crate::protocol::end_txn_marker::EndTxnMarker;
-use crate::state_machine::TransactionEnd;
-use crate::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use crate::command::*;
+use crate::coordinator::TransactionEnd;
+use crate::records::{OffsetCommitValue, Record};
+use dohle_base::config::MigrationPolicy;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use dohle_controller::image::MetadataImage;
+use dohle_protocol::consumer_protocol::subscription;
+use dohle_protocol::end_txn_marker::EndTxnMarker;
 
 #[test]
 fn transcripts() {
-    let directory = format!("{}/src/group/tests/transcripts", env!("CARGO_MANIFEST_DIR"));
+    let directory = format!("{}/tests/transcripts", env!("CARGO_MANIFEST_DIR"));
     let mut paths: Vec<_> = std::fs::read_dir(&directory)
         .unwrap()
         .map(|entry| entry.unwrap().path())

@@ -15,13 +15,13 @@ use super::raw_record;
 use super::state::{CleaningPlan, PlannedSegment};
 use super::swap::{self, CLEANED, CleanedSegment};
 use super::transactions::CleanedTransactions;
-use crate::disk::storage::{File, OpenMode, read_exact_at};
-use crate::log::integrity::DamagedRange;
-use crate::log::log_segment::{LogSegment, file_name};
-use crate::log::offset_index;
-use crate::log::transaction_index::TransactionIndex;
-use crate::protocol::record_batch::{BatchError, BatchHeader, Batches, ensure_crc};
-use crate::types::{Offset, TimestampMs};
+use crate::integrity::DamagedRange;
+use crate::segment::log_segment::{LogSegment, file_name};
+use crate::segment::offset_index;
+use crate::segment::transaction_index::TransactionIndex;
+use dohle_base::disk::storage::{File, OpenMode, read_exact_at};
+use dohle_base::types::{Offset, TimestampMs};
+use dohle_protocol::record_batch::{BatchError, BatchHeader, Batches, ensure_crc};
 
 /// A compressed batch is decompressed as a whole. One that becomes more, which no client makes by accident, must
 /// not take this server's memory, nor stand in the way of its log's compaction: it stays as it is.
@@ -161,7 +161,7 @@ impl Cleaner {
         if let Some(first) = members.first().filter(|_| !half_way) {
             let removed = swap::remove_cleaned(&*plan.storage, &plan.dir, first.base_offset);
             if let Err(error) = removed {
-                tracing::warn!(dir = %plan.dir.display(), %error, "cannot remove temporary compaction files");
+                dohle_base::warn!(dir = %plan.dir.display(), %error, "cannot remove temporary compaction files");
             }
         }
     }
@@ -536,5 +536,4 @@ impl Copying<'_> {
 }
 
 #[cfg(test)]
-#[path = "clean_tests.rs"]
 pub(super) mod tests;

@@ -12,12 +12,12 @@ use std::collections::HashMap;
 
 use super::offset_map::OffsetMap;
 use super::raw_record::{self, RawRecord};
-use crate::protocol::compression::{Compression, DecompressError, compress, decompress_into};
-use crate::protocol::record_batch::{
+use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_protocol::compression::{Compression, DecompressError, compress, decompress_into};
+use dohle_protocol::record_batch::{
     BatchError, BatchFlags, BatchHeader, HEADER_BYTES, LOG_OVERHEAD, TimestampType, compute_crc,
     ensure_crc,
 };
-use crate::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 /// The last that is known of a producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -295,5 +295,4 @@ fn seal(header: &mut BatchHeader, out: &mut [u8], start: usize) -> Result<(), Ba
 }
 
 #[cfg(test)]
-#[path = "filter_tests.rs"]
 mod tests;

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use crate::types::Offset;
+use dohle_base::types::Offset;
 
 /// A segment as grouping sees it. Sizes in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,23 +8,22 @@
 //! a producer's last batch is kept, even if empty; each swap is atomic across a crash.
 
 mod clean;
-#[cfg(test)]
-mod crash_tests;
 mod filter;
 mod group;
-#[cfg(test)]
-mod model_tests;
 mod offset_map;
 mod raw_record;
 mod select;
 mod state;
-pub(super) mod swap;
+pub(crate) mod swap;
 mod throttle;
 mod transactions;
 
 pub use clean::{CleanError, Cleaner, CleanerStats, CleaningHost};
 pub use select::{Cleanable, filthiest};
-pub(super) use state::Cleaning;
+pub(crate) use state::Cleaning;
 pub use state::CleaningPlan;
 pub use swap::CleanedSegment;
 pub use throttle::Throttle;
+
+#[cfg(test)]
+mod tests;

@@ -11,7 +11,7 @@
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::hash::Hasher;
 
-use crate::types::Offset;
+use dohle_base::types::Offset;
 
 /// High half, low half, offset + 1; all zero: empty.
 type Slot = [u64; 3];

@@ -2,8 +2,8 @@
 //!
 //! Headers and values are not decoded. Kept records are copied byte for byte, including duplicate header keys.
 
-use crate::protocol::record_batch::BatchError;
-use crate::protocol::varint;
+use dohle_protocol::record_batch::BatchError;
+use dohle_protocol::varint;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RawRecord<'a> {
@@ -80,9 +80,9 @@ impl RawRecord<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::compression::Compression;
-    use crate::protocol::record_batch::{BatchBuilder, HEADER_BYTES, Header};
-    use crate::types::{Offset, TimestampMs};
+    use dohle_base::types::{Offset, TimestampMs};
+    use dohle_protocol::compression::Compression;
+    use dohle_protocol::record_batch::{BatchBuilder, HEADER_BYTES, Header};
     use proptest::prelude::*;
 
     fn payload() -> Vec<u8> {

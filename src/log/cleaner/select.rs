@@ -4,7 +4,7 @@
 //! offset, or the first segment with records younger than `min.compaction.lag.ms`, whichever comes first. A log qualifies if its dirty ratio
 //! exceeds `min.cleanable.dirty.ratio` or it has dirty records older than `max.compaction.lag.ms`. The dirtiest log goes first.
 
-use crate::types::{Offset, TimestampMs};
+use dohle_base::types::{Offset, TimestampMs};
 
 /// A log as selection sees it.
 #[derive(Debug)]

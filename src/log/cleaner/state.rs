@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use super::filter::LastRecord;
 use super::select::{self, Cleanable, LogFacts};
-use crate::disk::storage::Storage;
-use crate::log::integrity::SegmentVerifier;
-use crate::log::log_segment::LogSegment;
-use crate::log::partition_log::PartitionLog;
-use crate::log::{AbortedTxn, LogConfig};
-use crate::types::{Offset, ProducerId, TimestampMs};
+use crate::integrity::SegmentVerifier;
+use crate::partition::partition_log::PartitionLog;
+use crate::segment::log_segment::LogSegment;
+use crate::{AbortedTxn, LogConfig};
+use dohle_base::disk::storage::Storage;
+use dohle_base::types::{Offset, ProducerId, TimestampMs};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Phase {
@@ -27,29 +27,29 @@ enum Phase {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::log) struct Cleaning {
+pub(crate) struct Cleaning {
     checkpoint: Option<Offset>,
     phase: Phase,
     uncleanable: bool,
 }
 
 impl Cleaning {
-    pub(in crate::log) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.phase == Phase::Running
     }
 
-    pub(in crate::log) fn begin(&mut self) {
+    pub(crate) fn begin(&mut self) {
         self.phase = Phase::Running;
     }
 
-    pub(in crate::log) fn abort(&mut self) {
+    pub(crate) fn abort(&mut self) {
         if self.phase == Phase::Running {
             self.phase = Phase::Aborted;
         }
     }
 
     /// What was written beyond since is dirty.
-    pub(in crate::log) fn log_was_cut(&mut self, end: Offset) {
+    pub(crate) fn log_was_cut(&mut self, end: Offset) {
         self.abort();
         self.checkpoint = self.checkpoint.map(|clean| clean.min(end));
     }
@@ -123,7 +123,7 @@ impl PartitionLog {
     }
 
     /// The damage that may have made the log uncleanable is gone.
-    pub(crate) fn resume_cleaning(&mut self) {
+    pub fn resume_cleaning(&mut self) {
         self.cleaning.uncleanable = false;
     }
 

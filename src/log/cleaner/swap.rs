@@ -14,15 +14,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::clean::CleanError;
-use crate::disk::storage::{DirEntry, File, OpenMode, Storage, read_exact_at};
-use crate::log::batch_scan::BatchScan;
-use crate::log::integrity::ManifestUpdate;
-use crate::log::log_segment::{LogSegment, file_name};
-use crate::log::partition_log::{PartitionLog, remove_files};
-use crate::log::retention::{DELETED, DoomedFiles};
-use crate::types::{Offset, TimestampMs};
+use crate::integrity::ManifestUpdate;
+use crate::partition::partition_log::{PartitionLog, remove_files};
+use crate::partition::retention::{DELETED, DoomedFiles};
+use crate::segment::batch_scan::BatchScan;
+use crate::segment::log_segment::{LogSegment, file_name};
+use dohle_base::disk::storage::{DirEntry, File, OpenMode, Storage, read_exact_at};
+use dohle_base::types::{Offset, TimestampMs};
 
-pub(in crate::log) const CLEANED: &str = ".cleaned";
+pub(crate) const CLEANED: &str = ".cleaned";
 const SWAP: &str = ".swap";
 const REPLACES: &str = ".replaces";
 /// What belongs to a segment.
@@ -33,9 +33,9 @@ const COPY: [&str; 5] = [".index", ".timeindex", ".txnindex", REPLACES, ".log"];
 /// A copy that is on disk as `.cleaned`.
 #[derive(Debug)]
 pub struct CleanedSegment {
-    pub(in crate::log) segment: LogSegment,
+    pub segment: LogSegment,
     /// Base offset and size of the segments that it replaces.
-    pub(in crate::log) replaced: Vec<(Offset, u32)>,
+    pub replaced: Vec<(Offset, u32)>,
 }
 
 impl CleanedSegment {
@@ -49,7 +49,7 @@ fn place(dir: &Path, base_offset: Offset, kind: &str, suffix: &str) -> PathBuf {
 }
 
 /// Takes away what a copy that came to nothing has left.
-pub(in crate::log) fn remove_cleaned(
+pub(crate) fn remove_cleaned(
     storage: &dyn Storage,
     dir: &Path,
     base_offset: Offset,
@@ -82,7 +82,7 @@ fn rename_if_there(storage: &dyn Storage, from: &Path, to: &Path) -> io::Result<
 
 impl PartitionLog {
     /// The manifest that `swap_cleaned` needs on disk. A caller that writes it first keeps the partition's lock free meanwhile.
-    pub(crate) fn announce_swap(
+    pub fn announce_swap(
         &mut self,
         cleaned: &CleanedSegment,
     ) -> Result<ManifestUpdate, CleanError> {
@@ -200,7 +200,7 @@ fn parse(name: &str) -> Option<(Offset, &str, &str)> {
 
 /// Brings a directory from between into one of the two states. Changes nothing when it is in one. Gives what is there
 /// then.
-pub(in crate::log) fn recover(storage: &dyn Storage, dir: &Path) -> io::Result<Vec<DirEntry>> {
+pub(crate) fn recover(storage: &dyn Storage, dir: &Path) -> io::Result<Vec<DirEntry>> {
     let entries = storage.list(dir)?;
     let names: Vec<&str> = entries.iter().map(|entry| entry.name.as_str()).collect();
     let mut cleaned = BTreeSet::new();
@@ -245,7 +245,7 @@ fn complete(
     kinds: &[&str],
     names: &[&str],
 ) -> io::Result<()> {
-    tracing::info!(dir = %dir.display(), %base_offset, "completing an interrupted swap of a compacted segment");
+    dohle_base::info!(dir = %dir.display(), %base_offset, "completing an interrupted swap of a compacted segment");
     // Without the log among them the old files were gone already.
     if kinds.contains(&".log") {
         let end = replaced_end(storage, dir, base_offset, kinds)?;
@@ -297,5 +297,4 @@ fn replaced_end(
 }
 
 #[cfg(test)]
-#[path = "swap_tests.rs"]
 mod tests;

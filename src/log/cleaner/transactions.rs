@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::log::AbortedTxn;
-use crate::protocol::record_batch::{BatchError, BatchHeader, Records};
-use crate::types::{Offset, ProducerId};
+use crate::AbortedTxn;
+use dohle_base::types::{Offset, ProducerId};
+use dohle_protocol::record_batch::{BatchError, BatchHeader, Records};
 
 const ABORT: i16 = 0;
 const COMMIT: i16 = 1;
@@ -108,9 +108,9 @@ impl CleanedTransactions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::compression::Compression;
-    use crate::protocol::record_batch::BatchBuilder;
-    use crate::types::{ProducerEpoch, TimestampMs};
+    use dohle_base::types::{ProducerEpoch, TimestampMs};
+    use dohle_protocol::compression::Compression;
+    use dohle_protocol::record_batch::BatchBuilder;
 
     fn aborted(producer: i64, first: i64, last: i64) -> AbortedTxn {
         AbortedTxn {

@@ -3,22 +3,22 @@
 //! Invariants: blocks follow each other without a gap, from position 0 to the segment's size; their end offsets never decrease; every
 //! block but an unchecked one begins and ends at a batch boundary. A damaged block may have no bytes, or no offsets.
 
-use crate::protocol::record_batch::BatchHeader;
-use crate::types::Offset;
+use dohle_base::types::Offset;
+use dohle_protocol::record_batch::BatchHeader;
 
 /// A block is closed when it reaches this size. It bounds the extra bytes that a cold read verifies; a terabyte has 8 MB of blocks.
-pub(in crate::log) const BLOCK_BYTES: u32 = if cfg!(test) { 4 << 10 } else { 4 << 20 };
+pub(crate) const BLOCK_BYTES: u32 = if cfg!(test) { 4 << 10 } else { 4 << 20 };
 
 /// A boundary between two batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::log) struct Point {
+pub struct Point {
     pub position: u32,
     /// Every batch before the point ends below this offset, and no batch behind it begins below.
     pub offset: Offset,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::log) enum BlockState {
+pub enum BlockState {
     /// Written by Kafka or an earlier release, and not read since. The end offset is only an upper bound.
     Unchecked,
     /// Holds the checksum of the batch headers.
@@ -28,7 +28,7 @@ pub(in crate::log) enum BlockState {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::log) struct Block {
+pub struct Block {
     pub end: Point,
     pub state: BlockState,
 }
@@ -64,7 +64,7 @@ impl Block {
 }
 
 /// Adds a batch to a block's checksum. The batch's own CRC stands for the rest of its bytes.
-pub(in crate::log) fn add_to_checksum(checksum: u32, header: &BatchHeader) -> u32 {
+pub(crate) fn add_to_checksum(checksum: u32, header: &BatchHeader) -> u32 {
     let mut fields = [0; 20];
     let (base_offset, rest) = fields.split_at_mut(8);
     base_offset.copy_from_slice(&header.base_offset.0.to_be_bytes());
@@ -79,7 +79,7 @@ pub(in crate::log) fn add_to_checksum(checksum: u32, header: &BatchHeader) -> u3
 
 /// The length and CRC-32C of an index file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(in crate::log) struct FileChecksum {
+pub struct FileChecksum {
     pub len: u64,
     pub crc: u32,
 }
@@ -95,7 +95,7 @@ impl FileChecksum {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::log) struct Blocks {
+pub struct Blocks {
     start: Point,
     list: Vec<Block>,
     /// The next batch starts a new block.

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use super::blocks::Point;
 use super::verify::SegmentVerifier;
-use crate::explain::damage::{DamagedFile, OffsetRange};
-use crate::log::partition_log::PartitionLog;
-use crate::types::Offset;
+use crate::partition::partition_log::PartitionLog;
+use dohle_base::types::Offset;
+use dohle_explain::damage::{DamagedFile, OffsetRange};
 
 /// Offsets that cannot be read from this replica. Reads return it inside an `io::Error`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) struct DamagedRange {
+pub struct DamagedRange {
     pub file: PathBuf,
     /// Where the damaged bytes begin in the file.
     pub position: u32,
@@ -21,7 +21,7 @@ pub(crate) struct DamagedRange {
 }
 
 impl DamagedRange {
-    pub(in crate::log) fn new(file: PathBuf, start: Point, end: Point) -> Self {
+    pub fn new(file: PathBuf, start: Point, end: Point) -> Self {
         Self {
             file,
             position: start.position,
@@ -75,7 +75,7 @@ impl From<DamagedRange> for io::Error {
 
 /// A segment that needs repair.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct DamagedSegment {
+pub struct DamagedSegment {
     pub base_offset: Offset,
     /// Never empty.
     pub ranges: Vec<DamagedRange>,
@@ -83,7 +83,7 @@ pub(crate) struct DamagedSegment {
 
 impl PartitionLog {
     /// The damaged segments, oldest first. Segments that retention is about to delete do not count.
-    pub(crate) fn damage(&self) -> Vec<DamagedSegment> {
+    pub fn damage(&self) -> Vec<DamagedSegment> {
         let segments = self.segments.iter().enumerate();
         let live = segments
             .filter(|(at, _)| self.end_of(*at) > self.log_start || at + 1 == self.segments.len());
@@ -98,7 +98,7 @@ impl PartitionLog {
     }
 
     /// A verifier for the first segment that begins at or after `offset` and has bytes.
-    pub(crate) fn verifier_from(&self, offset: Offset) -> Option<SegmentVerifier> {
+    pub fn verifier_from(&self, offset: Offset) -> Option<SegmentVerifier> {
         let from = self
             .segments
             .partition_point(|segment| segment.base_offset() < offset);
@@ -111,8 +111,8 @@ impl PartitionLog {
     }
 
     /// Verifies all files at once.
-    #[cfg(test)]
-    pub(crate) fn scrub_now(&self) -> io::Result<()> {
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub fn scrub_now(&self) -> io::Result<()> {
         let mut next = Offset(i64::MIN);
         while let Some(verifier) = self.verifier_from(next) {
             let mut position = Some(0);
@@ -126,15 +126,15 @@ impl PartitionLog {
     }
 
     /// Lets every read pass without verification, as it did before there were checksums.
-    #[cfg(test)]
-    pub(crate) fn trust_files(&self) {
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub fn trust_files(&self) {
         self.segments
             .iter()
             .for_each(|segment| segment.state().trust_all());
     }
 
     /// Makes every read verify its bytes again.
-    pub(crate) fn distrust_files(&self) {
+    pub fn distrust_files(&self) {
         self.segments
             .iter()
             .for_each(|segment| segment.state().distrust());

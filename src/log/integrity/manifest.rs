@@ -16,15 +16,15 @@ use bytes::{Buf, BufMut};
 
 use super::blocks::{Block, BlockState, Blocks, FileChecksum, Point};
 use super::verify::IndexChecksums;
-use crate::log::checkpoint::PartitionMetadata;
-use crate::log::log_segment::Largest;
-use crate::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
+use crate::directory::checkpoint::PartitionMetadata;
+use crate::segment::log_segment::Largest;
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 
 const MAGIC: &[u8] = b"DSM\x02";
 
 /// Lists only what is durable.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::log) struct Manifest {
+pub(crate) struct Manifest {
     pub owner: PartitionMetadata,
     pub log_start: Offset,
     /// The epochs that begin below `end()`.
@@ -35,14 +35,14 @@ pub(in crate::log) struct Manifest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::log) struct SegmentEntry {
+pub struct SegmentEntry {
     pub blocks: Blocks,
     /// `None` if the segment was still growing.
     pub summary: Option<Summary>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::log) struct Summary {
+pub struct Summary {
     pub largest: Option<Largest>,
     pub indexes: Option<IndexChecksums>,
     /// `None` if the transaction index may be incomplete and has to be rebuilt.
@@ -50,7 +50,7 @@ pub(in crate::log) struct Summary {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::log) struct Replacement {
+pub(crate) struct Replacement {
     pub segment: SegmentEntry,
     pub replaces_until: Offset,
 }

@@ -14,17 +14,17 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::manifest::{Manifest, Replacement, SegmentEntry};
-use crate::disk::log_dir_storage::{is_disk_full, is_process_limit};
-use crate::disk::storage::{File, OpenMode, Storage};
-use crate::log::checkpoint::{SmallFile, read_small_file};
-use crate::log::partition_log::{PartitionLog, remove_files};
-use crate::types::Offset;
+use crate::directory::checkpoint::{SmallFile, read_small_file};
+use crate::partition::partition_log::{PartitionLog, remove_files};
+use dohle_base::disk::log_dir_storage::{is_disk_full, is_process_limit};
+use dohle_base::disk::storage::{File, OpenMode, Storage};
+use dohle_base::types::Offset;
 
-pub(in crate::log) const MANIFEST: &str = "segments.manifest.tmp";
-pub(in crate::log) const NEXT_MANIFEST: &str = "segments.manifest.next.tmp";
+pub(crate) const MANIFEST: &str = "segments.manifest.tmp";
+pub(crate) const NEXT_MANIFEST: &str = "segments.manifest.next.tmp";
 
 /// The manifest in a partition's folder, if there is a valid one.
-pub(in crate::log) fn read_manifest(
+pub(crate) fn read_manifest(
     storage: &dyn Storage,
     dir: &Path,
     warns: bool,
@@ -40,7 +40,7 @@ pub(in crate::log) fn read_manifest(
             return Ok(manifest);
         }
         if warns {
-            tracing::warn!(file = %path.display(), "ignoring damaged segment manifest; it will be rebuilt");
+            dohle_base::warn!(file = %path.display(), "ignoring damaged segment manifest; it will be rebuilt");
         }
     }
     Ok(None)
@@ -56,7 +56,7 @@ struct Progress {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::log) struct ManifestFile {
+pub(crate) struct ManifestFile {
     progress: Arc<Mutex<Progress>>,
     last_update: u64,
     /// The files may list offsets up to this one. `None` if there are no files.
@@ -90,7 +90,7 @@ impl ManifestFile {
 /// A new manifest, to be written without the partition's lock.
 #[derive(Debug)]
 #[must_use]
-pub(crate) struct ManifestUpdate {
+pub struct ManifestUpdate {
     storage: Arc<dyn Storage>,
     dir: Arc<Path>,
     bytes: Vec<u8>,
@@ -100,7 +100,7 @@ pub(crate) struct ManifestUpdate {
 
 impl ManifestUpdate {
     /// Blocks on the disk. A full disk or a deleted folder is not an error: the log tries again later.
-    pub(crate) fn run(&self) -> io::Result<()> {
+    pub fn run(&self) -> io::Result<()> {
         match self.write() {
             Err(error) if can_wait(&error) || error.kind() == io::ErrorKind::NotFound => Ok(()),
             written => written,
@@ -173,11 +173,7 @@ impl PartitionLog {
         manifest
     }
 
-    pub(in crate::log) fn prepare_manifest(
-        &mut self,
-        durable: Offset,
-        is_closing: bool,
-    ) -> ManifestUpdate {
+    pub(crate) fn prepare_manifest(&mut self, durable: Offset, is_closing: bool) -> ManifestUpdate {
         let manifest = self.build_manifest(durable, is_closing);
         let lacks_segment = self.has_closed_segment_above(durable);
         let file = &mut self.manifest;
@@ -200,7 +196,7 @@ impl PartitionLog {
         active.is_some_and(|active| active.base_offset() > offset)
     }
 
-    pub(in crate::log) fn is_manifest_stale(&self) -> bool {
+    pub(crate) fn is_manifest_stale(&self) -> bool {
         // A busy lock means that an update is being written.
         let progress = self.manifest.progress.try_lock();
         let is_unwritten = progress.is_some_and(|progress| {
@@ -212,7 +208,7 @@ impl PartitionLog {
     }
 
     /// The update that the manifest needs, if any. After a roll it is left to the flush that makes the closed segment durable.
-    pub(crate) fn manifest_update(&mut self) -> Option<ManifestUpdate> {
+    pub fn manifest_update(&mut self) -> Option<ManifestUpdate> {
         let is_due = self.is_made()
             && !self.has_closed_segment_above(self.flushed)
             && self.is_manifest_stale();
@@ -220,13 +216,13 @@ impl PartitionLog {
     }
 
     /// The update for a flush up to `durable`. A log with one segment does without: thousands may have their first flush together.
-    pub(in crate::log) fn manifest_for_flush(&mut self, durable: Offset) -> Option<ManifestUpdate> {
+    pub(crate) fn manifest_for_flush(&mut self, durable: Offset) -> Option<ManifestUpdate> {
         let is_due = self.manifest.is_stale && self.segments.len() > 1;
         is_due.then(|| self.prepare_manifest(durable, false))
     }
 
     /// For a clean shutdown. The caller syncs the file and the folder.
-    pub(in crate::log) fn write_closing_manifest(&mut self) -> io::Result<()> {
+    pub(crate) fn write_closing_manifest(&mut self) -> io::Result<()> {
         let update = self.prepare_manifest(self.log_end, true);
         self.manifest.cancel_updates();
         let file = update.write_next()?;
@@ -236,7 +232,7 @@ impl PartitionLog {
     }
 
     /// Writes the manifest of everything below `until` now. On a full disk the manifest is deleted instead, so that retention can free space.
-    pub(in crate::log) fn retract_manifest(&mut self, until: Offset) -> io::Result<()> {
+    pub(crate) fn retract_manifest(&mut self, until: Offset) -> io::Result<()> {
         if self.manifest.listed_until.is_none() {
             self.manifest.is_stale = true;
             return Ok(());
@@ -255,13 +251,13 @@ impl PartitionLog {
     }
 
     /// Call before retention deletes segments, so that the next start does not take them for lost.
-    pub(in crate::log) fn record_log_start(&mut self) -> io::Result<()> {
+    pub(crate) fn record_log_start(&mut self) -> io::Result<()> {
         self.manifest.listed_until.get_or_insert(Offset::ZERO);
         self.retract_manifest(self.log_end)
     }
 
     /// Call before the log is truncated to `offset`.
-    pub(in crate::log) fn retract_manifest_from(&mut self, offset: Offset) -> io::Result<()> {
+    pub(crate) fn retract_manifest_from(&mut self, offset: Offset) -> io::Result<()> {
         if self
             .manifest
             .listed_until
@@ -275,7 +271,7 @@ impl PartitionLog {
     }
 
     /// Not synced.
-    pub(in crate::log) fn remove_manifest(&mut self) -> io::Result<()> {
+    pub(crate) fn remove_manifest(&mut self) -> io::Result<()> {
         self.manifest.cancel_updates();
         self.manifest.forget_replacement();
         if self.manifest.listed_until.is_some() {
@@ -287,7 +283,7 @@ impl PartitionLog {
     }
 
     /// Adds a segment that is about to be swapped in. Running the update saves `require_replacement` from writing under the lock.
-    pub(in crate::log) fn announce_replacement(
+    pub(crate) fn announce_replacement(
         &mut self,
         segment: SegmentEntry,
         replaces_until: Offset,
@@ -301,7 +297,7 @@ impl PartitionLog {
     }
 
     /// Returns once the manifest on disk accepts both the old segments and their replacement.
-    pub(in crate::log) fn require_replacement(
+    pub(crate) fn require_replacement(
         &mut self,
         segment: SegmentEntry,
         replaces_until: Offset,

@@ -11,21 +11,21 @@
 //! Invariants: the log end never moves back below a block that the manifest lists; the manifest stops listing bytes before the log
 //! deletes or replaces them; damaged bytes stay on disk until they are replaced or an operator skips them.
 
-pub(super) mod blocks;
+pub(crate) mod blocks;
 mod damage;
-pub(super) mod manifest;
-pub(super) mod manifest_file;
-pub(super) mod offline;
+pub(crate) mod manifest;
+pub(crate) mod manifest_file;
+pub(crate) mod offline;
 mod repair;
 mod repair_source;
-pub(super) mod scan;
+pub(crate) mod scan;
 #[cfg(test)]
 mod tests;
 mod unlisted;
-pub(super) mod verify;
+pub(crate) mod verify;
 mod window;
 
-pub(crate) use damage::DamagedRange;
+pub use damage::DamagedRange;
 pub(crate) use manifest_file::ManifestUpdate;
-pub(crate) use repair_source::{ReplicaAnswer, ReplicaSource};
-pub(crate) use verify::SegmentVerifier;
+pub use repair_source::{ReplicaAnswer, ReplicaSource};
+pub use verify::SegmentVerifier;

@@ -13,12 +13,14 @@ use super::manifest::{Manifest, SegmentEntry, Summary};
 use super::manifest_file::{MANIFEST, NEXT_MANIFEST, read_manifest};
 use super::scan::{Depth, check_block, looks_torn};
 use super::verify::{INDEXES, SegmentFiles, file_checksum};
-use crate::disk::storage::{DirEntry, File, OpenMode, Storage};
-use crate::explain::damage::{DamagedFile, JobReport, Scope};
-use crate::log::checkpoint::{self, CLEAN_SHUTDOWN, LEADER_EPOCHS, Offsets, PARTITION_METADATA};
-use crate::log::leader_epoch_cache::LeaderEpochCache;
-use crate::log::log_segment::file_name;
-use crate::types::{Offset, TopicPartition};
+use crate::directory::checkpoint::{
+    self, CLEAN_SHUTDOWN, LEADER_EPOCHS, Offsets, PARTITION_METADATA,
+};
+use crate::partition::leader_epoch_cache::LeaderEpochCache;
+use crate::segment::log_segment::file_name;
+use dohle_base::disk::storage::{DirEntry, File, OpenMode, Storage};
+use dohle_base::types::{Offset, TopicPartition};
+use dohle_explain::damage::{DamagedFile, JobReport, Scope};
 
 const OPEN_END: Offset = Offset(i64::MAX);
 
@@ -115,7 +117,7 @@ impl<'a> LogDirectory<'a> {
     fn read(storage: &dyn Storage, path: &'a Path, scope: &Scope) -> io::Result<Self> {
         let entries = storage.list(path)?;
         let is_known = |entry: &DirEntry| {
-            entry.name == crate::disk::log_dir::META_PROPERTIES
+            entry.name == dohle_base::disk::log_dir::META_PROPERTIES
                 || entry.is_dir && checkpoint::parse_directory_name(&entry.name).is_some()
         };
         if !entries.iter().any(is_known) {

@@ -15,21 +15,21 @@ use super::repair_source::{Offer, ReplicaSource, Replicas, relabel, salvage};
 use super::scan::{Depth, FoundBatch};
 use super::verify::SegmentVerifier;
 use super::window::{CHUNK_BYTES, PAGE_BYTES, Window};
-use crate::disk::storage::{File, OpenMode, read_exact_at};
-use crate::log::append_as_leader::marker_of;
-use crate::log::cleaner::CleanedSegment;
-use crate::log::cleaner::swap::{CLEANED, remove_cleaned};
-use crate::log::leader_epoch_cache::LeaderEpochCache;
-use crate::log::log_segment::LogSegment;
-use crate::log::partition_log::PartitionLog;
-use crate::log::producer_recovery::{invalid, record_producer};
-use crate::log::producer_state_manager::ProducerStateManager;
-use crate::log::transaction_index::{AbortedTxn, TransactionIndex};
-use crate::protocol::record_batch::{
+use crate::cleaner::CleanedSegment;
+use crate::cleaner::swap::{CLEANED, remove_cleaned};
+use crate::partition::append_as_leader::marker_of;
+use crate::partition::leader_epoch_cache::LeaderEpochCache;
+use crate::partition::partition_log::PartitionLog;
+use crate::producers::producer_recovery::{invalid, record_producer};
+use crate::producers::producer_state_manager::ProducerStateManager;
+use crate::segment::log_segment::LogSegment;
+use crate::segment::transaction_index::{AbortedTxn, TransactionIndex};
+use dohle_base::disk::storage::{File, OpenMode, read_exact_at};
+use dohle_base::shortfall::Shortfall;
+use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_protocol::record_batch::{
     BatchHeader, HEADER_BYTES, LOG_OVERHEAD, MAGIC, NO_SEQUENCE, compute_crc,
 };
-use crate::replication::repair::Shortfall;
-use crate::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 const WRITE_BYTES: usize = 1 << 20;
 
@@ -43,7 +43,7 @@ enum Aborts {
 
 /// Everything that the repair of one segment needs from its log.
 #[derive(Debug)]
-pub(crate) struct RepairPlan {
+pub struct RepairPlan {
     verifier: SegmentVerifier,
     /// The log's own descriptor, which still reads a file that was deleted.
     file: Arc<dyn File>,
@@ -61,7 +61,7 @@ pub(crate) struct RepairPlan {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Repaired {
+pub struct Repaired {
     /// `None` if nothing could be improved.
     pub segment: Option<CleanedSegment>,
     /// The other replicas have deleted everything below. To be applied before the swap.
@@ -85,7 +85,7 @@ enum Piece {
 
 impl PartitionLog {
     /// Closes the segment at `base_offset` if it is the active one. The log must be flushed before `begin_repair`.
-    pub(crate) fn prepare_repair(&mut self, base_offset: Offset) -> io::Result<()> {
+    pub fn prepare_repair(&mut self, base_offset: Offset) -> io::Result<()> {
         self.cleaning.abort();
         self.restore_folder()?;
         match self.active()?.base_offset() == base_offset {
@@ -95,7 +95,7 @@ impl PartitionLog {
     }
 
     /// Takes the cleaner's slot, which `end_repair` frees. `None` if the segment is gone or not ready.
-    pub(crate) fn begin_repair(
+    pub fn begin_repair(
         &mut self,
         base_offset: Offset,
         high_watermark: Offset,
@@ -157,14 +157,14 @@ impl PartitionLog {
         Ok(Some(plan))
     }
 
-    pub(crate) fn end_repair(&mut self) {
+    pub fn end_repair(&mut self) {
         self.end_cleaning(None);
     }
 }
 
 impl RepairPlan {
     /// Blocks on the disk and on the other replicas. Offsets in `skip` that no replica has are replaced with an empty batch.
-    pub(crate) fn run(
+    pub fn run(
         &self,
         source: &dyn ReplicaSource,
         skip: Option<&Range<Offset>>,
@@ -196,7 +196,7 @@ impl RepairPlan {
     }
 
     /// Deletes a new segment that will not be swapped in.
-    pub(crate) fn discard_copy(&self) {
+    pub fn discard_copy(&self) {
         let SegmentVerifier {
             storage,
             dir,
@@ -430,7 +430,7 @@ impl<'a> Target<'a> {
             Piece::Deleted(log_start) => repaired.log_start = Some(log_start),
             Piece::Gap(offsets) => {
                 let file = self.segment.path(".log");
-                tracing::warn!(file = %file.display(), first = offsets.start.0, last = offsets.end.0 - 1, "no replica has these offsets; assuming that compaction or retention removed them");
+                dohle_base::warn!(file = %file.display(), first = offsets.start.0, last = offsets.end.0 - 1, "no replica has these offsets; assuming that compaction or retention removed them");
                 if offsets.start <= repaired.log_start.unwrap_or(self.plan.log_start) {
                     repaired.log_start = Some(offsets.end);
                 }

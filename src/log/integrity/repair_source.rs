@@ -10,21 +10,21 @@ use bytes::Bytes;
 use super::blocks::{Block, Blocks, Point, add_to_checksum};
 use super::scan::{Depth, FoundBatch, Unchecked, scan_unchecked};
 use super::window::{CHUNK_BYTES, Window};
-use crate::disk::storage::File;
-use crate::log::leader_epoch_cache::LeaderEpochCache;
-use crate::log::transaction_index::AbortedTxn;
-use crate::protocol::record_batch::{
+use crate::partition::leader_epoch_cache::LeaderEpochCache;
+use crate::segment::transaction_index::AbortedTxn;
+use dohle_base::disk::storage::File;
+use dohle_base::shortfall::Shortfall;
+use dohle_base::types::{NodeId, Offset, ProducerId};
+use dohle_protocol::record_batch::{
     BatchHeader, Batches, LOG_OVERHEAD, MAGIC, stored_prefix, verify_crc,
 };
-use crate::replication::repair::Shortfall;
-use crate::types::{NodeId, Offset, ProducerId};
 
 /// Larger ranges are not loaded into memory to have their headers corrected.
 const MAX_RELABELLED_BYTES: u32 = 64 << 20;
 const MAGIC_POSITION: usize = 16;
 
 /// The other replicas of a partition. Calls block.
-pub(crate) trait ReplicaSource {
+pub trait ReplicaSource {
     /// In the order in which they are asked.
     fn replicas(&self) -> Vec<NodeId>;
 
@@ -37,7 +37,7 @@ pub(crate) trait ReplicaSource {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum ReplicaAnswer {
+pub enum ReplicaAnswer {
     Records {
         /// Begins with the first batch that ends at or after the offset.
         records: Bytes,

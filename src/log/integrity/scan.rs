@@ -7,13 +7,13 @@ use std::io;
 
 use super::blocks::{BLOCK_BYTES, Block, BlockState, Blocks, Point, add_to_checksum};
 use super::window::{CHUNK_BYTES, PAGE_BYTES, Window};
-use crate::disk::storage::File;
-use crate::log::append_as_leader::marker_of;
-use crate::log::leader_epoch_cache::LeaderEpochCache;
-use crate::log::log_segment::LARGEST_RELATIVE_OFFSET;
-use crate::protocol::end_txn_marker::EndTxnMarker;
-use crate::protocol::record_batch::{BatchHeader, HEADER_BYTES};
-use crate::types::{LeaderEpoch, Offset};
+use crate::partition::append_as_leader::marker_of;
+use crate::partition::leader_epoch_cache::LeaderEpochCache;
+use crate::segment::log_segment::LARGEST_RELATIVE_OFFSET;
+use dohle_base::disk::storage::File;
+use dohle_base::types::{LeaderEpoch, Offset};
+use dohle_protocol::end_txn_marker::EndTxnMarker;
+use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES};
 
 /// The disk reads the pages of such a batch anyway when its neighbours' headers are read.
 const SMALL_BATCH_BYTES: u32 = PAGE_BYTES;
@@ -21,7 +21,7 @@ const SECTOR_BYTES: u32 = 512;
 
 /// Which batches have their CRC checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::log) enum Depth {
+pub enum Depth {
     Full,
     /// Below this offset only small batches and control batches. The caller needs nothing but the headers.
     HeadersBelow(Offset),
@@ -51,7 +51,7 @@ impl Depth {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(in crate::log) struct FoundBatch {
+pub struct FoundBatch {
     pub header: BatchHeader,
     pub position: u32,
     pub size: u32,
@@ -69,7 +69,7 @@ impl FoundBatch {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::log) struct Scanned {
+pub struct Scanned {
     pub blocks: Vec<Block>,
     /// The batches of the sound blocks.
     pub batches: Vec<FoundBatch>,
@@ -121,7 +121,7 @@ fn is_intact(window: &mut Window<'_>, batch: &mut FoundBatch, depth: Depth) -> i
 }
 
 /// Checks a block that has a checksum. If the headers match it, only the batches with a wrong CRC are damaged; otherwise all are.
-pub(in crate::log) fn check_block(
+pub(crate) fn check_block(
     file: Option<&dyn File>,
     start: Point,
     block: Block,
@@ -174,7 +174,7 @@ pub(in crate::log) fn check_block(
 
 /// A stretch without a checksum, and what is known about it from elsewhere.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::log) struct Unchecked<'a> {
+pub(crate) struct Unchecked<'a> {
     pub segment: Offset,
     pub start: Point,
     /// The offset is an upper bound.
@@ -189,7 +189,7 @@ pub(in crate::log) struct Unchecked<'a> {
 }
 
 /// Scans about one block's worth of the stretch. The caller continues at the end of the last block that is returned.
-pub(in crate::log) fn scan_unchecked(
+pub(crate) fn scan_unchecked(
     file: Option<&dyn File>,
     stretch: &Unchecked<'_>,
     depth: Depth,
@@ -393,7 +393,7 @@ fn is_epoch_outlier(
 
 /// Whether the damage that begins at `position` looks like a write that a power cut interrupted: a sector of the first batch, or the
 /// batch's share of one, was never written and reads as zeroes.
-pub(in crate::log) fn looks_torn(file: &dyn File, position: u32, end: u32) -> io::Result<bool> {
+pub(crate) fn looks_torn(file: &dyn File, position: u32, end: u32) -> io::Result<bool> {
     let mut window = Depth::Full.window(Some(file), end)?;
     let header_end = position.saturating_add(HEADER_BYTES as u32).min(end);
     let size = window

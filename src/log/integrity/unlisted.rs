@@ -9,13 +9,14 @@ use std::io;
 use super::blocks::{Block, BlockState, Point};
 use super::scan::FoundBatch;
 use super::verify::SegmentFiles;
-use crate::disk::log_dir_storage::is_damage;
-use crate::log::checkpoint::{SmallFile, read_small_file};
-use crate::log::log_segment::file_name;
-use crate::log::producer_recovery::snapshot_path;
-use crate::log::transaction_index::{AbortedTxn, TransactionIndex};
-use crate::log::{offset_index, producer_snapshot};
-use crate::types::{Offset, ProducerId};
+use crate::directory::checkpoint::{SmallFile, read_small_file};
+use crate::producers::producer_recovery::snapshot_path;
+use crate::producers::producer_snapshot;
+use crate::segment::log_segment::file_name;
+use crate::segment::offset_index;
+use crate::segment::transaction_index::{AbortedTxn, TransactionIndex};
+use dohle_base::disk::log_dir_storage::is_damage;
+use dohle_base::types::{Offset, ProducerId};
 
 impl SegmentFiles<'_> {
     /// The block for the offsets between the last batch, which ends at `reached`, and the next segment. `None` if compaction explains the gap.

@@ -15,13 +15,13 @@ use super::blocks::{BLOCK_BYTES, Block, BlockState, Blocks, FileChecksum, Point}
 use super::damage::DamagedRange;
 use super::scan::{Depth, Scanned, Unchecked, check_block, scan_unchecked};
 use super::window::{CHUNK_BYTES, PAGE_BYTES, Window};
-use crate::disk::log_dir_storage::is_unreadable;
-use crate::disk::storage::{File, OpenMode, Storage, is_cached};
-use crate::log::leader_epoch_cache::LeaderEpochCache;
-use crate::log::log_segment::file_name;
-use crate::log::offset_index;
-use crate::protocol::record_batch::BatchHeader;
-use crate::types::{Offset, TimestampMs};
+use crate::partition::leader_epoch_cache::LeaderEpochCache;
+use crate::segment::log_segment::file_name;
+use crate::segment::offset_index;
+use dohle_base::disk::log_dir_storage::is_unreadable;
+use dohle_base::disk::storage::{File, OpenMode, Storage, is_cached};
+use dohle_base::types::{Offset, TimestampMs};
+use dohle_protocol::record_batch::BatchHeader;
 
 const TRUSTED_FOR_MS: u64 = 60_000;
 /// Readers at the tail skip all checks for this long after an append.
@@ -39,14 +39,14 @@ fn is_within(ms: u64, at: TimestampMs, now: TimestampMs) -> bool {
     now.0.abs_diff(at.0) < ms
 }
 
-pub(in crate::log) const INDEXES: [&str; 2] = [".index", ".timeindex"];
+pub(crate) const INDEXES: [&str; 2] = [".index", ".timeindex"];
 
 /// The checksums of the `INDEXES`.
-pub(in crate::log) type IndexChecksums = [FileChecksum; 2];
+pub(crate) type IndexChecksums = [FileChecksum; 2];
 
 /// The result of checking one block, or a part of an unchecked one.
 #[derive(Debug, Clone)]
-pub(in crate::log) struct Verdict {
+pub struct Verdict {
     start: Point,
     block: Block,
     /// The blocks that replace it.
@@ -63,7 +63,7 @@ enum Finding {
 
 /// What a log knows about the integrity of one segment. Shared with the threads that verify it.
 #[derive(Debug)]
-pub(in crate::log) struct SegmentState {
+pub struct SegmentState {
     pub blocks: Blocks,
     /// `None` while the indexes are in memory, and until the files of an earlier release are first read.
     pub index_checksums: Option<IndexChecksums>,
@@ -141,7 +141,7 @@ impl SegmentState {
         self.written = [None; 2];
     }
 
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-hooks"))]
     pub fn trust_all(&mut self) {
         self.written = [Some((self.blocks.start_of(0), now())), None];
         self.trust_indexes();
@@ -253,7 +253,7 @@ impl SegmentState {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::log) enum Readable {
+pub enum Readable {
     /// The segment has no batch at or after the offset.
     Nothing,
     Until(Point),
@@ -263,7 +263,7 @@ pub(in crate::log) enum Readable {
 }
 
 /// What it takes to check a segment's blocks.
-pub(in crate::log) struct SegmentFiles<'a> {
+pub struct SegmentFiles<'a> {
     pub storage: &'a dyn Storage,
     pub dir: &'a Path,
     pub base_offset: Offset,
@@ -286,7 +286,7 @@ impl SegmentFiles<'_> {
     }
 
     /// Checks one block. Of an unchecked block only a part is read: the one near `wanted`.
-    pub(in crate::log) fn check(
+    pub fn check(
         &self,
         file: Option<&dyn File>,
         (start, block): (Point, Block),
@@ -378,10 +378,10 @@ impl SegmentFiles<'_> {
 
 /// Verifies one segment without the partition's lock.
 #[derive(Debug, Clone)]
-pub(crate) struct SegmentVerifier {
-    pub(in crate::log) storage: Arc<dyn Storage>,
-    pub(in crate::log) dir: Arc<Path>,
-    pub(crate) base_offset: Offset,
+pub struct SegmentVerifier {
+    pub storage: Arc<dyn Storage>,
+    pub dir: Arc<Path>,
+    pub base_offset: Offset,
     state: Arc<Mutex<SegmentState>>,
     generation: u64,
     epochs: LeaderEpochCache,
@@ -392,7 +392,7 @@ pub(crate) struct SegmentVerifier {
 }
 
 impl SegmentVerifier {
-    pub(in crate::log) fn new(
+    pub fn new(
         (storage, dir): (Arc<dyn Storage>, Arc<Path>),
         state: &Arc<Mutex<SegmentState>>,
         epochs: LeaderEpochCache,
@@ -413,11 +413,11 @@ impl SegmentVerifier {
         }
     }
 
-    pub(in crate::log) fn path(&self, suffix: &str) -> PathBuf {
+    pub fn path(&self, suffix: &str) -> PathBuf {
         self.dir.join(file_name(self.base_offset, suffix))
     }
 
-    pub(in crate::log) fn files(&self) -> SegmentFiles<'_> {
+    pub fn files(&self) -> SegmentFiles<'_> {
         SegmentFiles {
             storage: &*self.storage,
             dir: &self.dir,
@@ -467,7 +467,7 @@ impl SegmentVerifier {
     }
 
     /// Verifies the untrusted blocks of a read: see `SegmentState::readable`. Stops at the first damage. Returns whether there was none.
-    pub(in crate::log) fn verify_read(&self, offset: Offset, limit: u32) -> io::Result<bool> {
+    pub(crate) fn verify_read(&self, offset: Offset, limit: u32) -> io::Result<bool> {
         loop {
             let next =
                 self.update(|state| match state.readable(offset, limit) {
@@ -511,7 +511,7 @@ impl SegmentVerifier {
 
     /// One step of a scrub: verifies the block at `position`, and returns where the next one begins. `None` at the end of the segment.
     /// Pages that only this step has brought into the cache are dropped again.
-    pub(crate) fn scrub(&self, position: u32) -> io::Result<Option<u32>> {
+    pub fn scrub(&self, position: u32) -> io::Result<Option<u32>> {
         let file = self.files().open(".log")?;
         let cold = file.filter(|file| !is_cached(&**file, u64::from(position), 1));
         let next = self.verify_at(position, true)?.map(|(next, _)| next);
@@ -526,12 +526,12 @@ impl SegmentVerifier {
     }
 
     /// The size of the segment.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         u64::from(self.state.lock().blocks.end().position)
     }
 
     /// Verifies the block at `position` for a reader that scans the file itself. Returns where that block ends.
-    pub(in crate::log) fn require_sound_at(&self, position: u32) -> io::Result<u32> {
+    pub(crate) fn require_sound_at(&self, position: u32) -> io::Result<u32> {
         match self.verify_at(position, false)? {
             Some((end, true)) => Ok(end),
             None => Ok(u32::MAX),
@@ -540,7 +540,7 @@ impl SegmentVerifier {
     }
 
     /// Verifies all batches for a reader that scans the file itself.
-    pub(in crate::log) fn require_sound(&self) -> io::Result<()> {
+    pub(crate) fn require_sound(&self) -> io::Result<()> {
         let mut position = 0;
         while position < u32::MAX {
             position = self.require_sound_at(position)?;
@@ -559,7 +559,7 @@ impl SegmentVerifier {
     }
 
     /// Compares the index files with their checksums. Files of an earlier release get theirs now. Returns whether all are sound.
-    pub(crate) fn verify_indexes(&self) -> io::Result<bool> {
+    pub fn verify_indexes(&self) -> io::Result<bool> {
         let expected = self.update(|state| state.index_checksums)?;
         let mut modified = TimestampMs::NONE;
         let mut checksum = |suffix, limit: u64| {
@@ -607,10 +607,7 @@ impl SegmentVerifier {
 }
 
 /// The checksum of at most `limit` bytes; `None` if the disk cannot read them.
-pub(in crate::log) fn file_checksum(
-    file: &dyn File,
-    limit: u64,
-) -> io::Result<Option<FileChecksum>> {
+pub(crate) fn file_checksum(file: &dyn File, limit: u64) -> io::Result<Option<FileChecksum>> {
     let len = file.len()?.min(limit);
     let mut buffer = vec![0; usize::try_from(len.min(u64::from(CHUNK_BYTES))).unwrap_or(0)];
     let mut checksum = FileChecksum::default();

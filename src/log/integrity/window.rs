@@ -5,9 +5,9 @@
 use std::io;
 use std::ops::Range;
 
-use crate::disk::log_dir_storage::is_unreadable;
-use crate::disk::storage::{File, read_exact_at};
-use crate::protocol::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_BYTES};
+use dohle_base::disk::log_dir_storage::is_unreadable;
+use dohle_base::disk::storage::{File, read_exact_at};
+use dohle_protocol::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_BYTES};
 
 /// Small enough to stay in the CPU cache between the copy and the CRC.
 pub(super) const CHUNK_BYTES: u32 = 128 << 10;

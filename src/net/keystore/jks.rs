@@ -4,7 +4,7 @@ use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::{Chain, Contents, KeyEntry, Passwords, java_maps, pkcs8_key};
-use crate::security::der::Reader;
+use dohle_security::der::Reader;
 
 pub(super) const MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
 

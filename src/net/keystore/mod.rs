@@ -9,7 +9,7 @@ mod pem;
 use p12_keystore::{Certificate, CertificateBag, Pkcs12Archive, PrivateKeyBag};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
-use crate::security::der::{Reader, element};
+use dohle_security::der::{Reader, element};
 pub(crate) use pem::read as read_pem;
 
 type Chain = Vec<CertificateDer<'static>>;

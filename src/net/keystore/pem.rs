@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use sha1::Sha1;
 
 use super::{Chain, Contents, KeyEntry, pkcs8_key};
-use crate::security::der::Reader;
+use dohle_security::der::Reader;
 
 /// Certificates are both: those of a key, where there is one, and trusted.
 pub(crate) fn read(bytes: &[u8], password: &str) -> Result<Contents, String> {

@@ -12,7 +12,7 @@
     reason = "which fields are read depends on the version"
 )]
 mod generated;
-pub(crate) mod wire;
+pub mod wire;
 
 pub use kafka_protocol::messages::*;
 pub use kafka_protocol::protocol::StrBytes;

@@ -1,7 +1,7 @@
 use super::*;
-use crate::protocol::guard;
-use crate::protocol::schema::sample::{self, Choices};
-use crate::protocol::schema::{self, Api};
+use crate::guard;
+use crate::schema::sample::{self, Choices};
+use crate::schema::{self, Api};
 use bytes::Bytes;
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, Request};
 use proptest::prelude::*;

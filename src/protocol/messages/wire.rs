@@ -9,10 +9,10 @@ use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::protocol::buf::ByteBuf;
 use uuid::Uuid;
 
-use crate::protocol::varint;
+use crate::varint;
 
 /// What a message is written to: a buffer, or only a count of its bytes.
-pub(crate) trait Sink {
+pub trait Sink {
     fn put(&mut self, bytes: &[u8]);
 
     fn bool(&mut self, value: bool) {
@@ -179,7 +179,7 @@ pub(crate) fn uuid<B: ByteBuf>(input: &mut B) -> Result<Uuid> {
     Ok(Uuid::from_u128(input.get_u128()))
 }
 
-pub(crate) fn varint<B: ByteBuf>(input: &mut B) -> Result<u32> {
+pub fn varint<B: ByteBuf>(input: &mut B) -> Result<u32> {
     let mut bytes = [0; 5];
     for length in 1..=bytes.len() {
         let Some(last) = bytes.get_mut(length - 1) else {

@@ -1,7 +1,7 @@
 //! Generates valid message bodies from the table for tests, covering every field and null, empty and tagged values.
 
 use super::{Kind, Message, Struct};
-use crate::protocol::varint;
+use crate::varint;
 
 /// A stream of choices: the same bytes make the same body.
 pub(crate) struct Choices<'a> {

@@ -9,20 +9,20 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::{Part, is_first, looking, submit};
-use crate::client::{Client, ClientError, Refusal, To};
-use crate::controller::links::access::{self, Bring, Grant};
-use crate::controller::links::{Link, LinkCommand, Note};
-use crate::controller::records::ConfigResourceType;
-use crate::error::ErrorCode;
-use crate::protocol::messages::{
+use super::{Part, is_first, offset_lookup, submit};
+use crate::node::Node;
+use dohle_base::error::ErrorCode;
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_controller::links::access::{self, Bring, Grant};
+use dohle_controller::links::{Link, LinkCommand, Note};
+use dohle_controller::records::ConfigResourceType;
+use dohle_protocol::messages::{
     DescribeAclsRequest, DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest,
     ListConfigResourcesRequest,
 };
-use crate::runtime::node::Node;
-use crate::security::acl::AclCodes;
-use crate::security::quota::Limit;
-use crate::security::scram::ScramMechanism;
+use dohle_security::acl::AclCodes;
+use dohle_security::quota::Limit;
+use dohle_security::scram::ScramMechanism;
 
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 const ANY: i8 = 1;
@@ -268,7 +268,7 @@ async fn users(node: &Node, client: &Client, found: &mut Found) -> Result<(), Cl
 /// Those of a Kafka that cannot tell where they are.
 async fn share_groups(client: &Client, found: &mut Found) -> Result<(), ClientError> {
     let mut groups = client.groups().await?;
-    groups.retain(looking::is_share_group);
+    groups.retain(offset_lookup::is_share_group);
     let Some(first) = groups.first() else {
         return Ok(());
     };

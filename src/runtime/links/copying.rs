@@ -15,25 +15,25 @@ use tokio::time::{Instant, sleep};
 use super::promotion::is_at_source;
 use super::source::{Leader, Source};
 use super::{Part, submit};
-use crate::client::{Client, ClientError, Refusal, To, When};
-use crate::controller::image::MetadataImage;
-use crate::controller::links::{
+use crate::node::Node;
+use crate::replicas::partition::Partition;
+use crate::replicas::partition::mirroring::{FromSource, MirrorError};
+use crate::storage::checkpoints::Beginning;
+use crate::{monotonic_clock, wall_clock};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
+use dohle_client::{Client, ClientError, Refusal, To, When};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::links::{
     Link, LinkCommand, MirrorState, Note, PartitionTrouble, RaiseEpoch, Report, Trouble,
 };
-use crate::error::ErrorCode;
-use crate::log::AppendError;
-use crate::protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
-use crate::protocol::messages::fetch_response::PartitionData;
-use crate::protocol::messages::{FetchRequest, FetchResponse, StrBytes, TopicName};
-use crate::replication::diverging::LeadersEpoch;
-use crate::replication::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
-use crate::replication::mirroring::{self, Allowance, Next, Offsets, Outside};
-use crate::runtime::checkpoints::Beginning;
-use crate::runtime::node::Node;
-use crate::runtime::partition::Partition;
-use crate::runtime::partition::mirroring::{FromSource, MirrorError};
-use crate::runtime::{monotonic_clock, wall_clock};
-use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
+use dohle_log::AppendError;
+use dohle_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
+use dohle_protocol::messages::fetch_response::PartitionData;
+use dohle_protocol::messages::{FetchRequest, FetchResponse, StrBytes, TopicName};
+use dohle_replication::diverging::LeadersEpoch;
+use dohle_replication::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
+use dohle_replication::mirroring::{self, Allowance, Next, Offsets, Outside};
 
 /// Topics, partitions and leaders of the source; sooner where it says that they have changed.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -549,7 +549,7 @@ impl Copying {
                 return;
             }
             MirrorError::Append(AppendError::Batch(error)) => {
-                tracing::warn!(topic = %key.0, partition = %key.1, %error, "rejected a batch from the source cluster");
+                dohle_base::warn!(topic = %key.0, partition = %key.1, %error, "rejected a batch from the source cluster");
                 let end = self
                     .followed
                     .get(&key)
@@ -633,7 +633,7 @@ impl Copying {
                 partition.append_from_source(from(&data, (here, offset)), wall_clock())
             });
             if let Some(Err(error)) = taken {
-                tracing::warn!(%partition, %error, "failed to start the mirror log in the middle of a batch");
+                dohle_base::warn!(%partition, %error, "failed to start the mirror log in the middle of a batch");
             }
             partition.mirrored_position()
         });
@@ -652,7 +652,7 @@ impl Copying {
                 to: offsets.1,
             };
             let topic = followed.partition.topic.to_string();
-            tracing::warn!(
+            dohle_base::warn!(
                 link = self.link.name,
                 topic,
                 partition = %key.1,

@@ -11,24 +11,24 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::looking::{self, Positions};
+use super::offset_lookup::{self, Positions};
 use super::promotion::is_at_source;
 use super::source::Source;
-use super::{Part, current, is_first, returning, submit};
-use crate::client::{Client, ClientError, ListedGroup};
-use crate::controller::command::{Command, CreateTopics};
-use crate::controller::image::MetadataImage;
-use crate::controller::links::{GroupNews, Link, LinkCommand, MirrorState, Note};
-use crate::controller::topics::CONSUMER_OFFSETS;
-use crate::error::ErrorCode;
-use crate::group::command::{
+use super::{Part, current, is_first, reverse_link, submit};
+use crate::node::Node;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
+use dohle_client::{Client, ClientError, ListedGroup};
+use dohle_controller::command::{Command, CreateTopics};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::links::{GroupNews, Link, LinkCommand, MirrorState, Note};
+use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_group::command::{
     OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, OffsetDelete, OffsetFetch, Reply,
     Request,
 };
-use crate::group::share::command::{ShareReply, ShareRequest};
-use crate::replication::mirrored_offsets::{Offsets, Owner, take_over};
-use crate::runtime::node::Node;
-use crate::types::{LeaderEpoch, Offset, TopicPartition};
+use dohle_group::share::command::{ShareReply, ShareRequest};
+use dohle_replication::mirrored_offsets::{Offsets, Owner, take_over};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Of the time that a look takes: many groups are looked at more seldom.
@@ -161,14 +161,14 @@ impl Groups {
         if image.links().topics_of(&self.link.name).next().is_none() {
             return Ok(notes);
         }
-        let groups = looking::groups(&self.client).await?;
+        let groups = offset_lookup::groups(&self.client).await?;
         if !groups.is_empty() && image.topic(CONSUMER_OFFSETS).is_none() {
             return Ok(self.make_offsets_topic(&image).await);
         }
         let ours = self.groups_to_ask_for(groups).await;
         let mut found = Vec::new();
         let mut partitions: BTreeSet<_> = self.there.keys().map(|key| key.1.clone()).collect();
-        for (group, positions) in looking::positions(&self.client, ours, false).await {
+        for (group, positions) in offset_lookup::positions(&self.client, ours, false).await {
             match positions {
                 Ok(mut positions) => {
                     positions.retain(|at, _| is_of_link(&image, &self.link.name, &at.topic));
@@ -201,7 +201,7 @@ impl Groups {
     /// Those that are coordinated here. One that is not listed any more is asked for by its name: only its coordinator can say that it is deleted.
     async fn groups_to_ask_for(&mut self, mut groups: Vec<ListedGroup>) -> Vec<ListedGroup> {
         let node = &self.node;
-        let is_ours = |group: &str| looking::coordinator_here(node, group) == Some(node.id.0);
+        let is_ours = |group: &str| offset_lookup::coordinator_here(node, group) == Some(node.id.0);
         groups.retain(|group| is_ours(&group.group));
         // Of groups that are gone, or another node's by now, nothing is kept.
         self.there.retain(|(group, _), _| is_ours(group));
@@ -214,7 +214,11 @@ impl Groups {
             let name = group.group.as_str().into();
             self.listed.insert(name, group.clone());
         }
-        if !unlisted.is_empty() && looking::check_coordinators(&self.client).await.is_ok() {
+        if !unlisted.is_empty()
+            && offset_lookup::check_coordinators(&self.client)
+                .await
+                .is_ok()
+        {
             for (name, group) in &unlisted {
                 if let Ok(coordinator) = self.client.coordinator(name).await {
                     groups.push(ListedGroup {
@@ -230,9 +234,9 @@ impl Groups {
 
     /// Behind a promotion the same offset may be another record at the source, unless that was written back from here.
     async fn common(&self, partitions: BTreeSet<TopicPartition>) -> Result<Common, ClientError> {
-        let copied = looking::here(&self.node, partitions.clone()).await?;
+        let copied = offset_lookup::here(&self.node, partitions.clone()).await?;
         let returned = match current(&self.node, &self.link).and_then(|link| link.returns) {
-            Some(_) => returning::noted(&self.node, &self.client, &self.link).await?,
+            Some(_) => reverse_link::noted(&self.node, &self.client, &self.link).await?,
             None => BTreeMap::new(),
         };
         let mut names: Vec<&str> = partitions.iter().map(|at| &*at.topic).collect();
@@ -280,7 +284,7 @@ impl Groups {
         common: &Common,
     ) -> Option<Note> {
         let group: Arc<str> = listed.group.as_str().into();
-        let is_shared = looking::is_share_group(listed);
+        let is_shared = offset_lookup::is_share_group(listed);
         // Who cannot say it now would be put back.
         let here = match is_shared {
             true => match self.shared_here(&group).await {
@@ -329,7 +333,7 @@ impl Groups {
                 common,
             };
             // What moves there is then what this cluster has told it.
-            let is_told = returns && returning::is_told(owner, is_promoted);
+            let is_told = returns && reverse_link::is_told(owner, is_promoted);
             if let Some(offset) = take_over(offsets, owner, is_promoted).filter(|_| !is_told) {
                 // Epochs of the source mean something here only for what was copied.
                 let has_epoch = offset == at.offset && !is_promoted;
@@ -393,7 +397,7 @@ impl Groups {
             return errors.iter().all(|(_, error)| !error.is_retriable());
         }
         let topics = partitions.iter().map(|at| Arc::clone(&at.topic));
-        if looking::is_share_group(listed) {
+        if offset_lookup::is_share_group(listed) {
             // It forgets whole topics only, there as here.
             let request = ShareRequest::DeleteOffsets {
                 group_id: Arc::clone(&group),
@@ -419,7 +423,7 @@ impl Groups {
 
     /// Where a share group is here.
     async fn shared_here(&self, group: &str) -> Result<BTreeMap<TopicPartition, i64>, ClientError> {
-        let here = looking::own_client(&self.node)?;
+        let here = offset_lookup::own_client(&self.node)?;
         here.share_offsets(group, self.node.id.0).await
     }
 
@@ -438,7 +442,7 @@ impl Groups {
             return None;
         }
         let set = async {
-            let here = looking::own_client(&self.node)?;
+            let here = offset_lookup::own_client(&self.node)?;
             here.set_share_offsets(group, &offsets).await
         };
         match set.await {

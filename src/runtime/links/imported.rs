@@ -10,10 +10,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::{is_first, submit};
-use crate::controller::balance::coordinators::missing_copies;
-use crate::controller::image::MetadataImage;
-use crate::controller::links::LinkCommand;
-use crate::runtime::node::Node;
+use crate::node::Node;
+use dohle_controller::balance::coordinators::missing_copies;
+use dohle_controller::image::MetadataImage;
+use dohle_controller::links::LinkCommand;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
@@ -30,7 +30,7 @@ pub(super) async fn run(node: Arc<Node>) {
         match look(&node, &image).await {
             Ok(()) => seen = Some(image.applied()),
             Err(error) => {
-                tracing::debug!(%error, "cannot add replicas to imported topics at the moment")
+                dohle_base::debug!(%error, "cannot add replicas to imported topics at the moment")
             }
         }
     }

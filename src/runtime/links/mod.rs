@@ -8,10 +8,10 @@ pub mod access;
 mod copying;
 mod groups;
 mod imported;
-mod looking;
+mod offset_lookup;
 pub mod promotion;
-mod returning;
-mod returning_groups;
+mod reverse_groups;
+mod reverse_link;
 mod sealing;
 mod source;
 pub mod status;
@@ -29,12 +29,12 @@ use tokio::time::sleep;
 
 use self::copying::Copying;
 use self::groups::Groups;
-use super::node::Node;
-use crate::client::{Client, ClientError};
-use crate::controller::command::{Command, Reply};
-use crate::controller::image::MetadataImage;
-use crate::controller::links::{Link, LinkCommand, Note, Notes};
-use crate::types::{NodeId, TopicPartition};
+use crate::node::Node;
+use dohle_base::types::{NodeId, TopicPartition};
+use dohle_client::{Client, ClientError};
+use dohle_controller::command::{Command, Reply};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::links::{Link, LinkCommand, Note, Notes};
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// After a login that was refused, or a file that cannot be read: somebody has to act.
@@ -134,7 +134,7 @@ impl Links {
     }
 
     /// Records that are still to come, as the source last said.
-    pub(super) fn lags_of(&self, link: &str) -> Vec<(TopicPartition, i64)> {
+    pub(crate) fn lags_of(&self, link: &str) -> Vec<(TopicPartition, i64)> {
         let lags = self.lags.lock();
         let lags = lags.get(link).into_iter().flatten();
         lags.map(|(partition, lag)| (partition.clone(), *lag))
@@ -142,7 +142,7 @@ impl Links {
     }
 
     /// Why a link does not get on from here.
-    pub(super) fn error_of(&self, link: &str) -> Option<String> {
+    pub(crate) fn error_of(&self, link: &str) -> Option<String> {
         self.notes_of(link).into_iter().find_map(|note| match note {
             Note::Fails(why) => Some(why),
             Note::Waits(_) | Note::Lacks(_) => None,
@@ -171,7 +171,7 @@ impl Links {
         let before = self.notes_of(&link.name);
         for note in notes.iter().filter(|note| !before.contains(note)) {
             if let Note::Fails(error) = note {
-                tracing::warn!(link = link.name, %error, "cluster link failed; retrying");
+                dohle_base::warn!(link = link.name, %error, "cluster link failed; retrying");
             }
         }
         let mut all = self.notes.lock();
@@ -287,8 +287,8 @@ async fn work(node: &Arc<Node>, client: &Arc<Client>, link: &Arc<Link>, part: Pa
         Part::Groups => Groups::new(node, client, link).run().await,
         Part::Access => access::run(node, client, link).await,
         Part::Promotion => promotion::run(node, client, link).await,
-        Part::Returning => returning::run(node, client, link).await,
-        Part::ReturningGroups => returning_groups::run(node, client, link).await,
+        Part::Returning => reverse_link::run(node, client, link).await,
+        Part::ReturningGroups => reverse_groups::run(node, client, link).await,
     }
 }
 
@@ -304,7 +304,7 @@ async fn tell(node: Arc<Node>, link: String) {
                 notes,
             };
             if let Err(error) = submit(&node, LinkCommand::Tell(notes)).await {
-                tracing::debug!(link, %error, "failed to store cluster link status");
+                dohle_base::debug!(link, %error, "failed to store cluster link status");
             }
         }
     }
@@ -327,7 +327,7 @@ fn current(node: &Node, link: &Link) -> Option<Arc<Link>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::testing::{cluster_of, fence};
+    use dohle_controller::testing::{cluster_of, fence};
 
     #[test]
     fn one_broker_does_what_is_done_once() {

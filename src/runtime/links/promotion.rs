@@ -11,20 +11,20 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::sleep;
 
 use super::groups::{is_of_link, owner};
-use super::looking::{self, Positions, offset_in};
+use super::offset_lookup::{self, Positions, offset_in};
 use super::source::Source;
 use super::{Part, access, is_first, submit, topics};
-use crate::client::{Client, ClientError, ListedGroup};
-use crate::controller::image::MetadataImage;
-use crate::controller::links::source::{absent, name_is_taken};
-use crate::controller::links::{
+use crate::monotonic_clock;
+use crate::node::Node;
+use dohle_base::types::TopicPartition;
+use dohle_client::{Client, ClientError, ListedGroup};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::links::source::{absent, name_is_taken};
+use dohle_controller::links::{
     GroupNews, Link, LinkCommand, LinkedTopic, MirrorState, Note, Promote, Promoted,
 };
-use crate::replication::cutover::{self, Progress, Seen};
-use crate::replication::mirrored_offsets::{Offsets, Owner, has_arrived};
-use crate::runtime::monotonic_clock;
-use crate::runtime::node::Node;
-use crate::types::TopicPartition;
+use dohle_replication::cutover::{self, Progress, Seen};
+use dohle_replication::mirrored_offsets::{Offsets, Owner, has_arrived};
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Commands that wait for the controller together.
@@ -198,10 +198,10 @@ impl Promotion<'_> {
             access::follow(self.node, self.client, self.link).await?;
         }
         let source = Source::look_at(self.client, &names).await?;
-        let there = looking::at_source(self.client, &source, &names).await?;
+        let there = offset_lookup::at_source(self.client, &source, &names).await?;
         let now = monotonic_clock();
-        let partitions = looking::partitions_of(self.node, names.iter().copied());
-        let here = looking::here(self.node, partitions).await?;
+        let partitions = offset_lookup::partitions_of(self.node, names.iter().copied());
+        let here = offset_lookup::here(self.node, partitions).await?;
         for linked in promoting {
             let name = linked.name.as_str();
             let seen = self.seen.entry(name.to_owned()).or_default();
@@ -244,28 +244,28 @@ impl Promotion<'_> {
     }
 
     async fn compare(&self, image: &MetadataImage) -> Result<Compared, ClientError> {
-        looking::check_coordinators(self.client).await?;
+        offset_lookup::check_coordinators(self.client).await?;
         let mut compared = Compared {
-            listed: looking::groups(self.client).await?,
+            listed: offset_lookup::groups(self.client).await?,
             ..Compared::default()
         };
         let (there, mut here) = (compared.listed.clone(), Vec::new());
-        for (group, positions) in looking::positions(self.client, there, true).await {
+        for (group, positions) in offset_lookup::positions(self.client, there, true).await {
             let mut positions = positions?;
             positions.retain(|partition, _| is_of_link(image, &self.link.name, &partition.topic));
             if positions.is_empty() {
                 continue;
             }
             compared.there.insert(group.group.clone(), positions);
-            if let Some(coordinator) = looking::coordinator_here(self.node, &group.group) {
+            if let Some(coordinator) = offset_lookup::coordinator_here(self.node, &group.group) {
                 here.push(ListedGroup {
                     coordinator,
                     ..group
                 });
             }
         }
-        let client = looking::own_client(self.node)?;
-        for (group, positions) in looking::positions(&client, here, false).await {
+        let client = offset_lookup::own_client(self.node)?;
+        for (group, positions) in offset_lookup::positions(&client, here, false).await {
             // A coordinator that still loads has nothing yet.
             let positions = positions.unwrap_or_default();
             compared.here.insert(group.group, positions);

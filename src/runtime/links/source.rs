@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::client::{Client, ClientError};
-use crate::controller::links::source::SourceTopic;
-use crate::protocol::messages::MetadataResponse;
-use crate::types::{LeaderEpoch, PartitionId, TopicId};
+use dohle_base::types::{LeaderEpoch, PartitionId, TopicId};
+use dohle_client::{Client, ClientError};
+use dohle_controller::links::source::SourceTopic;
+use dohle_protocol::messages::MetadataResponse;
 
 /// A leader at the source, and its epoch.
 pub(super) type Leader = (i32, LeaderEpoch);
@@ -97,10 +97,10 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::protocol::messages::metadata_response::{
+    use dohle_protocol::messages::metadata_response::{
         MetadataResponsePartition, MetadataResponseTopic,
     };
-    use crate::protocol::messages::{StrBytes, TopicName};
+    use dohle_protocol::messages::{StrBytes, TopicName};
 
     #[test]
     fn only_whole_topics_of_users_are_seen() {

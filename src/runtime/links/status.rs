@@ -6,18 +6,18 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
-use super::looking::{self, Ends};
+use super::offset_lookup::{self, Ends};
 use super::promotion::is_at_source;
-use super::returning::{self, Noted};
+use super::reverse_link::{self, Noted};
 use super::source::Source;
-use crate::client::ClientError;
-use crate::controller::image::MetadataImage;
-use crate::controller::links::source::{absent, name_is_taken};
-use crate::controller::links::{Link, LinkedTopic, MirrorState, Note, Returns};
-use crate::replication::cutover::SourceEnd;
-use crate::replication::returning::Written;
-use crate::runtime::node::Node;
-use crate::types::{TopicPartition, Zxid};
+use crate::node::Node;
+use dohle_base::types::{TopicPartition, Zxid};
+use dohle_client::ClientError;
+use dohle_controller::image::MetadataImage;
+use dohle_controller::links::source::{absent, name_is_taken};
+use dohle_controller::links::{Link, LinkedTopic, MirrorState, Note, Returns};
+use dohle_replication::cutover::SourceEnd;
+use dohle_replication::reverse_link::Written;
 
 /// A source that is silent must not keep anybody from seeing the rest.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -162,15 +162,19 @@ async fn ask(node: &Node, link: &Link) -> Result<Asked, String> {
     let topics = image.links().topics_of(&link.name);
     let names: Vec<&str> = topics.map(|topic| topic.name.as_str()).collect();
     // What comes meanwhile is not taken for missing, and what is written back not for somebody else's.
-    let there = looking::at_source(&client, &source, &names).await;
+    let there = offset_lookup::at_source(&client, &source, &names).await;
     let noted = match link.returns {
-        Some(_) => Some(returning::noted(node, &client, link).await.map_err(said)?),
+        Some(_) => Some(
+            reverse_link::noted(node, &client, link)
+                .await
+                .map_err(said)?,
+        ),
         None => None,
     };
-    let partitions = looking::partitions_of(node, names);
+    let partitions = offset_lookup::partitions_of(node, names);
     Ok(Asked {
         there: there.map_err(said)?,
-        here: looking::here(node, partitions).await.map_err(said)?,
+        here: offset_lookup::here(node, partitions).await.map_err(said)?,
         source,
         noted,
     })

@@ -11,22 +11,22 @@ use tokio::time::{Instant, sleep};
 
 use super::source::Source;
 use super::{Part, is_first, submit};
-use crate::client::configs::TOPIC;
-use crate::client::{Client, ClientError, Refusal, To};
-use crate::config::ConfigOverrides;
-use crate::controller::ConfigResource;
-use crate::controller::command::{
+use crate::node::Node;
+use dohle_base::config::ConfigOverrides;
+use dohle_client::configs::TOPIC;
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_controller::ConfigResource;
+use dohle_controller::command::{
     AlterConfigOp, AlterResourceConfigs, Command, ConfigEntry, IncrementalAlterConfigs, OpType,
     Reply,
 };
-use crate::controller::links::options::{Fate, fate, is_no_choice};
-use crate::controller::links::source::news;
-use crate::controller::links::{Link, LinkCommand, MirrorState, Note};
-use crate::controller::records::ConfigResourceType;
-use crate::protocol::messages::describe_configs_request::DescribeConfigsResource;
-use crate::protocol::messages::describe_configs_response::DescribeConfigsResult;
-use crate::protocol::messages::{DescribeConfigsRequest, StrBytes};
-use crate::runtime::node::Node;
+use dohle_controller::links::options::{Fate, fate, is_no_choice};
+use dohle_controller::links::source::news;
+use dohle_controller::links::{Link, LinkCommand, MirrorState, Note};
+use dohle_controller::records::ConfigResourceType;
+use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use dohle_protocol::messages::describe_configs_response::DescribeConfigsResult;
+use dohle_protocol::messages::{DescribeConfigsRequest, StrBytes};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const OPTIONS_EVERY: Duration = Duration::from_secs(10);
@@ -251,7 +251,7 @@ async fn describe(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+    use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 
     #[test]
     fn a_topic_has_the_options_of_its_source_and_no_record_goes_earlier() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::types::TopicId;
+use dohle_base::types::TopicId;
 
 type Group = Arc<str>;
 

@@ -12,12 +12,12 @@ use super::coordinator::{Coordinators, TOPIC, Topic};
 use super::history::History;
 use super::patterns::{OTHER_TOPICS, Pattern};
 use super::world::SESSION_MS;
-use crate::error::ErrorCode;
-use crate::group::command::*;
-use crate::group::consumer::{TopicPartitions, Visibility};
-use crate::group::consumer_protocol::{decode_assignment, encode_assignment, subscription};
-use crate::sim::chance::Chance;
-use crate::types::{LeaderEpoch, Offset, TopicId};
+use crate::chance::Chance;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, TopicId};
+use dohle_group::command::*;
+use dohle_group::consumer::{TopicPartitions, Visibility};
+use dohle_protocol::consumer_protocol::{decode_assignment, encode_assignment, subscription};
 
 /// What a static member says when it will be back (KIP-848).
 const BACK_SOON: i32 = -2;

@@ -6,14 +6,14 @@ use super::member::Member;
 use super::mutation::Mutation;
 use super::patterns::{PATTERNS, Pattern};
 use super::world::SESSION_MS;
-use crate::controller::testing::{cluster_of, make, topic};
-use crate::error::ErrorCode;
-use crate::group::command::*;
-use crate::sim::chance::Chance;
-use crate::sim::disk::Luck;
-use crate::sim::replication::cluster::{self, Cluster};
-use crate::sim::replication::mutation::Mutation as ClusterMutation;
-use crate::types::{LeaderEpoch, Offset, TopicId};
+use crate::chance::Chance;
+use crate::disk::Luck;
+use crate::replication::cluster::{self, Cluster};
+use crate::replication::mutation::Mutation as ClusterMutation;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, TopicId};
+use dohle_controller::testing::{cluster_of, make, topic};
+use dohle_group::command::*;
 
 const PARTITIONS: i32 = 4;
 

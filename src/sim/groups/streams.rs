@@ -12,19 +12,19 @@ use tokio::sync::oneshot::error::TryRecvError;
 use super::coordinator::{Coordinators, TOPIC};
 use super::mutation::Mutation;
 use super::world::SESSION_MS;
-use crate::controller::testing::{cluster_of, make, topic};
-use crate::error::ErrorCode;
-use crate::group::command::{
+use crate::chance::Chance;
+use crate::replication::cluster::Cluster;
+use crate::replication::mutation::Mutation as ClusterMutation;
+use crate::soak;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset};
+use dohle_controller::testing::{cluster_of, make, topic};
+use dohle_group::command::{
     OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, Reply, Request,
 };
-use crate::group::streams::command::{StreamsHeartbeat, StreamsReply, StreamsRequest};
-use crate::group::streams::task::{Role, Task};
-use crate::group::streams::topology::{Subtopology, Topology};
-use crate::sim::chance::Chance;
-use crate::sim::replication::cluster::Cluster;
-use crate::sim::replication::mutation::Mutation as ClusterMutation;
-use crate::sim::soak;
-use crate::types::{LeaderEpoch, NodeId, Offset};
+use dohle_group::streams::command::{StreamsHeartbeat, StreamsReply, StreamsRequest};
+use dohle_group::streams::task::{Role, Task};
+use dohle_group::streams::topology::{Subtopology, Topology};
 
 const TASKS: i32 = 7;
 const THREADS: u64 = 4;

@@ -10,12 +10,12 @@ use super::history::History;
 use super::member::{About, Member};
 use super::mutation::Mutation;
 use super::patterns::PATTERNS;
-use crate::controller::testing::{cluster_of, make, topic};
-use crate::group::command::{Reply, Request};
-use crate::sim::chance::Chance;
-use crate::sim::replication::cluster::Cluster;
-use crate::sim::replication::mutation::Mutation as ClusterMutation;
-use crate::types::NodeId;
+use crate::chance::Chance;
+use crate::replication::cluster::Cluster;
+use crate::replication::mutation::Mutation as ClusterMutation;
+use dohle_base::types::NodeId;
+use dohle_controller::testing::{cluster_of, make, topic};
+use dohle_group::command::{Reply, Request};
 
 /// At first, and at most.
 const PARTITIONS: (i32, i32) = (5, 8);

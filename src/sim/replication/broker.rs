@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::versions::Version;
-use crate::broker::stop::close_logs;
-use crate::config::BrokerConfig;
-use crate::controller::MetadataDelta;
-use crate::controller::command::DirectoryAssignment;
-use crate::controller::records::DirectoryId;
-use crate::disk::storage::{OpenMode, Storage, read_exact_at, write_atomically};
-use crate::log::{CheckpointKind, LogConfig, LogManager, PartitionLog, RecoveryProgress};
-use crate::runtime::directory_assignments::NotAssigned;
-use crate::runtime::flusher::by_hand::FlusherByHand;
-use crate::runtime::lease::HeldLease;
-use crate::runtime::partition::Partition;
-use crate::runtime::partitions::{Partitions, TopicConfigs};
-use crate::runtime::replica_mover::MoveContext;
-use crate::sim::disk::SimDisk;
-use crate::types::{NodeId, PartitionId, TimestampMs, TopicId, Zxid};
+use crate::disk::SimDisk;
+use dohle_base::config::BrokerConfig;
+use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at, write_atomically};
+use dohle_base::types::{NodeId, PartitionId, TimestampMs, TopicId, Zxid};
+use dohle_broker::stop::close_logs;
+use dohle_controller::MetadataDelta;
+use dohle_controller::command::DirectoryAssignment;
+use dohle_controller::records::DirectoryId;
+use dohle_log::{CheckpointKind, LogConfig, LogManager, PartitionLog, RecoveryProgress};
+use dohle_runtime::replicas::lease::HeldLease;
+use dohle_runtime::replicas::partition::Partition;
+use dohle_runtime::replicas::partitions::{Partitions, TopicConfigs};
+use dohle_runtime::storage::directory_assignments::NotAssigned;
+use dohle_runtime::storage::flusher::manual::FlusherByHand;
+use dohle_runtime::storage::replica_mover::MoveContext;
 
 /// Of each of the two files: a few dozen flushes.
 const JOURNAL_BYTES: u64 = 8 << 10;

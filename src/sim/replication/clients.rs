@@ -11,9 +11,9 @@ use super::history::History;
 use super::mutation::Mutation;
 use super::producer::{Batch, Producer};
 use super::versions::Version;
-use crate::error::ErrorCode;
-use crate::runtime::partition::CommitOutcome;
-use crate::types::{LeaderEpoch, NodeId, TopicId};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, TopicId};
+use dohle_runtime::replicas::partition::CommitOutcome;
 
 /// Broken connections whose last batches may still arrive.
 const MOST_STRAYS: usize = 8;

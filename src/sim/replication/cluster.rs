@@ -8,45 +8,45 @@ use super::ensemble::{Ensemble, Process};
 use super::mutation::Mutation;
 use super::node::{Fetch, SimNode};
 use super::versions::{TOPIC, Version, state_in};
-use crate::controller::command::{Command, RegisterBroker, Reply};
-use crate::controller::features::ELIGIBLE_LEADER_REPLICAS;
-use crate::controller::image::MetadataImage;
-use crate::controller::records::{ConfigResourceType, DirectoryId, FeatureLevelRecord, Record};
-use crate::controller::testing::{cluster_of, commit, partition_of, registration, run};
-use crate::controller::{MetadataDelta, PartitionState};
-use crate::runtime::clock::testing::SIMULATED;
-use crate::sim::chance::Chance;
-use crate::sim::disk::Luck;
-use crate::state_machine::Tick;
-use crate::types::{LeaderEpoch, NodeId, TimestampMs, TopicId};
+use crate::chance::Chance;
+use crate::disk::Luck;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{LeaderEpoch, NodeId, TimestampMs, TopicId};
+use dohle_controller::command::{Command, RegisterBroker, Reply};
+use dohle_controller::features::ELIGIBLE_LEADER_REPLICAS;
+use dohle_controller::image::MetadataImage;
+use dohle_controller::records::{ConfigResourceType, DirectoryId, FeatureLevelRecord, Record};
+use dohle_controller::testing::{cluster_of, commit, partition_of, registration, run};
+use dohle_controller::{MetadataDelta, PartitionState};
+use dohle_runtime::clock::testing::SIMULATED;
 
 pub(super) const NODES: i32 = 5;
 const LAG_MS: i64 = 200;
 /// A silent node is fenced after so long.
-pub(in crate::sim) const SESSION_MS: u64 = 100;
+pub(crate) const SESSION_MS: u64 = 100;
 
-pub(in crate::sim) struct Cluster {
-    pub(in crate::sim) chance: Chance,
-    pub(in crate::sim) now: u64,
-    pub(in crate::sim) nodes: Vec<SimNode>,
+pub(crate) struct Cluster {
+    pub(crate) chance: Chance,
+    pub(crate) now: u64,
+    pub(crate) nodes: Vec<SimNode>,
     pub(super) image: MetadataImage,
     /// Who orders the changes of metadata. Without one each is committed at once.
     pub(super) ensemble: Option<Box<Ensemble>>,
-    pub(in crate::sim) versions: Vec<Version>,
-    pub(in crate::sim) mutation: Mutation,
-    pub(in crate::sim) durable: bool,
-    pub(in crate::sim) leaders: u64,
+    pub(crate) versions: Vec<Version>,
+    pub(crate) mutation: Mutation,
+    pub(crate) durable: bool,
+    pub(crate) leaders: u64,
     /// Disks are replaced by empty ones. Where a record may be on one alone they are not.
     pub(super) loses_disks: bool,
     /// A node has damaged files, so no other disk may be lost.
     pub(super) has_damage: bool,
     /// How many were.
     pub(super) disks: u64,
-    pub(in crate::sim) reassignments: u64,
+    pub(crate) reassignments: u64,
     /// How often `min.insync.replicas` was changed.
     pub(super) minimums: u64,
     /// Leaders answer by their leases alone, until when each goes.
-    pub(in crate::sim) leases: Option<Vec<u64>>,
+    pub(crate) leases: Option<Vec<u64>>,
     /// The topic is deleted now and then, and made again.
     pub(super) remakes_topics: bool,
     /// How often it was made again.
@@ -62,14 +62,14 @@ pub(in crate::sim) struct Cluster {
     /// Which two have them just now.
     mixed_up: Option<(usize, usize)>,
     /// Nothing goes wrong any more.
-    pub(in crate::sim) is_calm: bool,
+    pub(crate) is_calm: bool,
     /// What went wrong and what metadata said, for who looks at one seed.
-    pub(in crate::sim) events: Vec<String>,
+    pub(crate) events: Vec<String>,
 }
 
 impl Cluster {
     /// With `durable` what is acknowledged is on disk, and machines lose their power; without, only processes die.
-    pub(in crate::sim) fn new(mut chance: Chance, durable: bool, mutation: Mutation) -> Self {
+    pub(crate) fn new(mut chance: Chance, durable: bool, mutation: Mutation) -> Self {
         let loses_disks = chance.permille(500);
         SIMULATED.set(Some(Tick(1)));
         let dirs = chance.between(1, 2) as usize;
@@ -126,7 +126,7 @@ impl Cluster {
     }
 
     /// Of the same nodes; before anything else happens.
-    pub(in crate::sim) fn with_ensemble(mut self) -> Self {
+    pub(crate) fn with_ensemble(mut self) -> Self {
         let ensemble = Ensemble::new(self.nodes.len(), &mut self.chance);
         self.ensemble = Some(Box::new(ensemble));
         self
@@ -139,16 +139,16 @@ impl Cluster {
         ensemble.map_or(all, |ensemble| ensemble.known_by(at))
     }
 
-    pub(in crate::sim) fn pass(&mut self, ms: u64) {
+    pub(crate) fn pass(&mut self, ms: u64) {
         self.now += ms;
         SIMULATED.set(Some(Tick(self.now)));
     }
 
-    pub(in crate::sim) fn time(&self) -> TimestampMs {
+    pub(crate) fn time(&self) -> TimestampMs {
         TimestampMs(self.now as i64)
     }
 
-    pub(in crate::sim) fn state(&self) -> PartitionState {
+    pub(crate) fn state(&self) -> PartitionState {
         state_in(&self.image)
     }
 
@@ -158,7 +158,7 @@ impl Cluster {
     }
 
     /// Those that have the partition now.
-    pub(in crate::sim) fn replicas(&self) -> Vec<&SimNode> {
+    pub(crate) fn replicas(&self) -> Vec<&SimNode> {
         let replicas = self.state().replicas;
         let nodes = self.nodes.iter();
         nodes
@@ -167,7 +167,7 @@ impl Cluster {
     }
 
     /// Whether every replica has everything, and everything is committed.
-    pub(in crate::sim) fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         let state = self.state();
         let partitions = self.replicas().into_iter().map(|node| &node.partition);
         let ends: Option<Vec<_>> = partitions
@@ -185,7 +185,7 @@ impl Cluster {
     }
 
     /// Where everybody is, when it does not become whole.
-    pub(in crate::sim) fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let nodes = self.nodes.iter().map(|node| {
             let at = node.partition.as_ref().map(|partition| {
                 let epochs = partition.with_log(|log| log.leader_epochs().clone());
@@ -200,7 +200,7 @@ impl Cluster {
     }
 
     /// Something happens somewhere; on which node, where it is one that goes on.
-    pub(in crate::sim) fn step(&mut self) -> Option<usize> {
+    pub(crate) fn step(&mut self) -> Option<usize> {
         let ms = self.chance.below(3);
         self.pass(ms);
         self.follow_ensemble();
@@ -242,7 +242,7 @@ impl Cluster {
     }
 
     /// The ensemble hears of a node that knows all there is.
-    pub(in crate::sim) fn renew_lease(&mut self, at: usize) {
+    pub(crate) fn renew_lease(&mut self, at: usize) {
         let is_current = self.nodes[at].applied + 1 == self.versions.len();
         if let Some(leases) = &mut self.leases
             && is_current
@@ -254,7 +254,7 @@ impl Cluster {
 
     /// Somebody tells a client of the metadata, of which it knows so much. Clients believe nothing older than that: they would go back to
     /// a leader that does not know that it is none any more.
-    pub(in crate::sim) fn tell(&mut self, knows: usize) -> usize {
+    pub(crate) fn tell(&mut self, knows: usize) -> usize {
         let running = self.running();
         let told = self.chance.pick(&running);
         told.map_or(knows, |node| self.nodes[node].applied.max(knows))
@@ -271,7 +271,7 @@ impl Cluster {
         nodes.filter(|at| self.nodes[*at].is_running).collect()
     }
 
-    pub(in crate::sim) fn is_paused(&self, at: usize) -> bool {
+    pub(crate) fn is_paused(&self, at: usize) -> bool {
         self.nodes[at].paused_until > self.now && !self.is_calm
     }
 
@@ -316,7 +316,7 @@ impl Cluster {
     }
 
     /// For who wants more leaders than chance gives: this one stands still, or dies. Where there is an ensemble, it is for that to say.
-    pub(in crate::sim) fn disturb_leader(&mut self) {
+    pub(crate) fn disturb_leader(&mut self) {
         let Ok(at) = usize::try_from(self.state().leader.0 - 1) else {
             return;
         };
@@ -364,7 +364,7 @@ impl Cluster {
         self.nodes[at].stop(epoch, luck, &mut self.chance);
     }
 
-    pub(in crate::sim) fn lose_power(&mut self, at: usize, luck: Luck) {
+    pub(crate) fn lose_power(&mut self, at: usize, luck: Luck) {
         let offsets = self.nodes[at].partition.as_ref();
         let offsets = offsets.map(|partition| partition.offsets());
         self.note(at, &format!("loses its power at {offsets:?}"));
@@ -451,7 +451,7 @@ impl Cluster {
     }
 
     /// One move of a follower's fetch; a message may be lost.
-    pub(in crate::sim) fn fetch(&mut self, at: usize) {
+    pub(crate) fn fetch(&mut self, at: usize) {
         let lost = !self.is_calm && self.chance.permille(10);
         let fetch = std::mem::replace(&mut self.nodes[at].fetch, Fetch::Idle);
         let me = NodeId(self.nodes[at].id);
@@ -485,12 +485,12 @@ impl Cluster {
     }
 
     /// The next changes of metadata get there.
-    pub(in crate::sim) fn learn(&mut self, at: usize) {
+    pub(crate) fn learn(&mut self, at: usize) {
         let last = self.nodes[at].applied + self.chance.between(1, 3) as usize;
         self.learn_up_to(at, last.min(self.last_known(at)));
     }
 
-    pub(in crate::sim) fn learn_all(&mut self, at: usize) {
+    pub(crate) fn learn_all(&mut self, at: usize) {
         self.learn_up_to(at, self.last_known(at));
     }
 
@@ -560,7 +560,7 @@ impl Cluster {
     }
 
     /// A process starts: it is registered anew before it serves.
-    pub(in crate::sim) fn start(&mut self, at: usize) {
+    pub(crate) fn start(&mut self, at: usize) {
         if self.mutation != Mutation::ServeUnregistered {
             self.register(at);
         }

@@ -5,9 +5,9 @@
 use super::cluster::Cluster;
 use super::history::History;
 use super::mutation::Mutation;
-use crate::error::ErrorCode;
-use crate::runtime::partition::{Isolation, ReadRequest};
-use crate::types::{LeaderEpoch, NodeId, Offset, TopicId};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, TopicId};
+use dohle_runtime::replicas::partition::{Isolation, ReadRequest};
 
 #[derive(Debug)]
 pub(super) struct Consumer {

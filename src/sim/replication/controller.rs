@@ -6,18 +6,18 @@ use uuid::Uuid;
 use super::cluster::{Cluster, NODES};
 use super::mutation::Mutation;
 use super::versions::{TOPIC, Version};
-use crate::broker::stop::others_go_on;
-use crate::controller::MetadataDelta;
-use crate::controller::command::{
+use dohle_base::types::{NodeId, PartitionId, TopicId, Zxid};
+use dohle_broker::stop::others_go_on;
+use dohle_controller::MetadataDelta;
+use dohle_controller::command::{
     AlterConfigOp, AlterPartition, AlterReassignments, AlterResourceConfigs, AssignReplicasToDirs,
     ChangeBroker, Command, ConfigEntry, CreatableTopic, CreateTopics, InSyncReplica,
     IncrementalAlterConfigs, OpType, PartitionIsr, Reassignment, RegisterBroker, ReplicaAssignment,
     Reply,
 };
-use crate::controller::delta::ConfigResource;
-use crate::controller::records::{ConfigRecord, ConfigResourceType, PartitionChangeRecord, Record};
-use crate::controller::testing::{commit, decided, registration};
-use crate::types::{NodeId, PartitionId, TopicId, Zxid};
+use dohle_controller::delta::ConfigResource;
+use dohle_controller::records::{ConfigRecord, ConfigResourceType, PartitionChangeRecord, Record};
+use dohle_controller::testing::{commit, decided, registration};
 
 const MIN_ISR: &str = "min.insync.replicas";
 pub(super) const DURABLE_ACKS: &str = "durable.acks";
@@ -79,7 +79,7 @@ impl Cluster {
         decision.reply
     }
 
-    pub(in crate::sim) fn change_isr(&mut self, at: usize) {
+    pub(crate) fn change_isr(&mut self, at: usize) {
         let is_decided = self.ensemble.is_none();
         if self.ask_for_isr(at) && is_decided {
             let is_lost = !self.is_calm && self.chance.permille(100);
@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     /// A leader has the ISR changed, if that should be; it has no answer yet.
-    pub(in crate::sim) fn ask_for_isr(&mut self, at: usize) -> bool {
+    pub(crate) fn ask_for_isr(&mut self, at: usize) -> bool {
         let ensemble = self.ensemble.as_ref();
         if ensemble.is_some_and(|ensemble| ensemble.is_asked_by(at)) {
             return false;
@@ -129,7 +129,7 @@ impl Cluster {
     }
 
     /// The answer comes when the node has applied what was decided by now, or not at all.
-    pub(in crate::sim) fn answer_isr(&mut self, at: usize, is_lost: bool) {
+    pub(crate) fn answer_isr(&mut self, at: usize, is_lost: bool) {
         let node = &mut self.nodes[at];
         match &node.partition {
             Some(partition) if is_lost && self.mutation == Mutation::ForgetUnanswered => {
@@ -290,7 +290,7 @@ impl Cluster {
     }
 
     /// The controller hears nothing of a node, or hears of it again.
-    pub(in crate::sim) fn fence(&mut self, at: usize, fenced: bool) {
+    pub(crate) fn fence(&mut self, at: usize, fenced: bool) {
         let id = NodeId(self.nodes[at].id);
         let broker = self.image.broker(id).unwrap();
         let ensemble = self.ensemble.as_ref();

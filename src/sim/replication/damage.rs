@@ -17,13 +17,13 @@ use super::cluster::Cluster;
 use super::mutation::Mutation;
 use super::node::{Fetch, bytes_of};
 use super::world::World;
-use crate::log::CheckpointKind;
-use crate::log::integrity::{ReplicaAnswer, ReplicaSource};
-use crate::runtime::partition::{Isolation, Partition, ReadRequest};
-use crate::runtime::repairs::answer_of;
-use crate::sim::chance::Chance;
-use crate::sim::disk::Luck;
-use crate::types::{LeaderEpoch, NodeId, Offset, TopicId};
+use crate::chance::Chance;
+use crate::disk::Luck;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, TopicId};
+use dohle_log::CheckpointKind;
+use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
+use dohle_runtime::replicas::partition::{Isolation, Partition, ReadRequest};
+use dohle_runtime::storage::repairs::answer_of;
 
 /// Faults of earlier releases, put back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

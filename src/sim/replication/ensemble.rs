@@ -6,13 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::controller::Command;
-use crate::sim::chance::Chance;
-use crate::sim::history::RequestId;
-use crate::sim::plan::Plan;
-use crate::sim::world::World;
-use crate::types::{NodeId, Zxid};
-use crate::zab::mutation::Mutation;
+use crate::chance::Chance;
+use crate::history::RequestId;
+use crate::plan::Plan;
+use crate::world::World;
+use dohle_base::types::{NodeId, Zxid};
+use dohle_controller::Command;
+use dohle_zab::mutation::Mutation;
 
 #[derive(Debug)]
 pub(super) struct Ensemble {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::node::{Found, SimNode, SimRecord};
 use super::producer::producer_of;
-use crate::types::{LeaderEpoch, TopicId};
+use dohle_base::types::{LeaderEpoch, TopicId};
 
 /// By the number in its value.
 type Value = u64;

@@ -7,19 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::mutation::Mutation;
 use super::versions::TOPIC;
-use crate::config::{BrokerConfig, Origin};
-use crate::controller::PartitionState;
-use crate::controller::balance::elections::Elections;
-use crate::controller::balance::steps;
-use crate::controller::command::{
+use crate::chance::Chance;
+use crate::soak;
+use dohle_base::config::{BrokerConfig, Origin};
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId};
+use dohle_controller::PartitionState;
+use dohle_controller::balance::elections::Elections;
+use dohle_controller::balance::steps;
+use dohle_controller::command::{
     AlterPartition, ChangeBroker, Command, InSyncReplica, PartitionIsr,
 };
-use crate::controller::image::MetadataImage;
-use crate::controller::testing::{cluster_of, make, registration, run, topic};
-use crate::sim::chance::Chance;
-use crate::sim::soak;
-use crate::state_machine::Tick;
-use crate::types::{LeaderEpoch, NodeId, PartitionId};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::testing::{cluster_of, make, registration, run, topic};
 
 /// In seconds, with a look in each.
 const INTERVAL: u64 = 5;

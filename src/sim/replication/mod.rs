@@ -24,13 +24,13 @@
 //! Not here: sockets, threads.
 
 mod broker;
+mod broker_requests;
 mod clients;
 pub(crate) mod cluster;
 mod consumer;
 mod controller;
 mod damage;
 mod ensemble;
-mod errands;
 mod health;
 mod history;
 mod leaders;

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::mutation::Mutation;
-use crate::disk::storage::{Storage, write_atomically};
-use crate::log::{Admitted, LogManager, OpenError, RecoveryProgress, ZAB_DIR, test_log};
-use crate::sim::chance::Chance;
-use crate::sim::disk::SimDisk;
-use crate::sim::soak;
-use crate::types::{NodeId, TopicId, TopicPartition};
+use crate::chance::Chance;
+use crate::disk::SimDisk;
+use crate::soak;
+use dohle_base::disk::storage::{Storage, write_atomically};
+use dohle_base::types::{NodeId, TopicId, TopicPartition};
+use dohle_log::{Admitted, LogManager, OpenError, RecoveryProgress, ZAB_DIR, test_log};
 
 const ME: NodeId = NodeId(1);
 const STARTS: usize = 12;

@@ -1,11 +1,11 @@
 //! Mistakes that brokers have been shipped with, to see that the simulation finds them.
 
-use crate::replication::fetcher::Position;
-use crate::runtime::partition::Partition;
-use crate::types::{LeaderEpoch, Offset};
+use dohle_base::types::{LeaderEpoch, Offset};
+use dohle_replication::fetcher::Position;
+use dohle_runtime::replicas::partition::Partition;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(in crate::sim) enum Mutation {
+pub(crate) enum Mutation {
     #[default]
     None,
     /// A follower of a new leader cuts its log to its high watermark, and asks for no more (KAFKA-1211, KIP-101).

@@ -10,29 +10,31 @@ use uuid::Uuid;
 use super::broker::{SimBroker, delete_strangers, forget_numbers, format, has_album};
 use super::mutation::Mutation;
 use super::versions::{TOPIC, Version};
-use crate::controller::command::DirectoryAssignment;
-use crate::controller::records::DirectoryId;
-use crate::controller::testing::CLUSTER_ID;
-use crate::disk::log_dir_storage::is_damage;
-use crate::disk::storage::read_exact_at;
-use crate::error::ErrorCode;
-use crate::log::integrity::DamagedRange;
-use crate::log::{FetchedSlice, LogManager, PartitionLog, ReadError};
-use crate::protocol::record_batch::{Batches, Records};
-use crate::replication::diverging::LeadersEpoch;
-use crate::replication::fetcher::Position;
-use crate::replication::repair::FollowerAlert;
-use crate::replication::replicas::FollowerFetch;
-use crate::runtime::flusher::by_hand::forget_cut;
-use crate::runtime::lease::HeldLease;
-use crate::runtime::partition::following::{FollowError, FromLeader, OnDisk};
-use crate::runtime::partition::{Appended, Isolation, Partition, ProduceError, ReadRequest};
-use crate::runtime::partitions::Partitions;
-use crate::sim::chance::{Chance, digest};
-use crate::sim::disk::{Luck, SimDisk};
-use crate::types::{
+use crate::chance::{Chance, digest};
+use crate::disk::{Luck, SimDisk};
+use dohle_base::disk::log_dir_storage::is_damage;
+use dohle_base::disk::storage::read_exact_at;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{
     AppendOrigin, LeaderEpoch, NodeId, Offset, TimestampMs, TopicId, TopicPartition, Zxid,
 };
+use dohle_controller::command::DirectoryAssignment;
+use dohle_controller::records::DirectoryId;
+use dohle_controller::testing::CLUSTER_ID;
+use dohle_log::integrity::DamagedRange;
+use dohle_log::{FetchedSlice, LogManager, PartitionLog, ReadError};
+use dohle_protocol::record_batch::{Batches, Records};
+use dohle_replication::diverging::LeadersEpoch;
+use dohle_replication::fetcher::Position;
+use dohle_replication::repair::FollowerAlert;
+use dohle_replication::replicas::FollowerFetch;
+use dohle_runtime::replicas::lease::HeldLease;
+use dohle_runtime::replicas::partition::following::{FollowError, FromLeader, OnDisk};
+use dohle_runtime::replicas::partition::{
+    Appended, Isolation, Partition, ProduceError, ReadRequest,
+};
+use dohle_runtime::replicas::partitions::Partitions;
+use dohle_runtime::storage::flusher::manual::forget_cut;
 
 const MAX_BATCH: usize = 1 << 20;
 /// What may still reach the disk when a machine loses its power in the middle of something.
@@ -40,7 +42,7 @@ const LAST_CHANGES: u64 = 12;
 
 /// What a leader answered to a fetch.
 #[derive(Debug)]
-pub(in crate::sim) struct Answer {
+pub(crate) struct Answer {
     topic: TopicId,
     leader_epoch: LeaderEpoch,
     records: Vec<u8>,
@@ -78,7 +80,7 @@ pub(super) struct SimRecord {
 
 /// What a follower asks for.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::sim) struct Asked {
+pub(crate) struct Asked {
     topic: TopicId,
     position: Position,
     /// Its log was compared with the leader's under this epoch already.
@@ -87,7 +89,7 @@ pub(in crate::sim) struct Asked {
 
 /// Where a follower's fetch is.
 #[derive(Debug)]
-pub(in crate::sim) enum Fetch {
+pub(crate) enum Fetch {
     Idle,
     /// On its way to a leader, from this incarnation of the broker.
     Asked(NodeId, i64, Asked),
@@ -106,25 +108,25 @@ pub(super) struct Found {
     pub(super) records: Vec<SimRecord>,
 }
 
-pub(in crate::sim) struct SimNode {
-    pub(in crate::sim) id: i32,
+pub(crate) struct SimNode {
+    pub(crate) id: i32,
     pub(super) disk: SimDisk,
     /// Its log directories, each a disk.
     dirs: Vec<(PathBuf, DirectoryId)>,
-    pub(in crate::sim) is_running: bool,
+    pub(crate) is_running: bool,
     /// How often it has died.
-    pub(in crate::sim) deaths: u64,
+    pub(crate) deaths: u64,
     /// How often a disk of it was replaced by an empty one.
     pub(super) disks: u64,
     /// `None` while the node is down.
     pub(super) broker: Option<SimBroker>,
     /// `None` while the node is down, or is none of the partition's.
-    pub(in crate::sim) partition: Option<Arc<Partition>>,
+    pub(crate) partition: Option<Arc<Partition>>,
     pub(super) fetch: Fetch,
     /// Under which its log was last compared with the leader's.
     compared: LeaderEpoch,
     /// How much of the metadata it has applied.
-    pub(in crate::sim) applied: usize,
+    pub(crate) applied: usize,
     /// How much that must be before the controller's answer to a change of the ISR is heard.
     pub(super) hears_of_isr_at: Option<usize>,
     /// Which of its processes has asked to be registered, and the version of metadata in which it is.
@@ -335,7 +337,7 @@ impl SimNode {
     }
 
     /// How far it may be read is seen.
-    pub(in crate::sim) fn see(&mut self) {
+    pub(crate) fn see(&mut self) {
         if let Some(partition) = &self.partition {
             self.shown = partition.offsets().high_watermark.0;
         }
@@ -566,7 +568,7 @@ impl SimNode {
     }
 
     /// As a leader: a client's batch.
-    pub(in crate::sim) fn produce(
+    pub(crate) fn produce(
         &self,
         topic: TopicId,
         batch: &[u8],

@@ -6,10 +6,10 @@
 
 use std::collections::VecDeque;
 
-use crate::protocol::compression::Compression;
-use crate::protocol::record_batch::BatchBuilder;
-use crate::sim::chance::Chance;
-use crate::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use crate::chance::Chance;
+use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::BatchBuilder;
 
 /// As many batches as a log remembers.
 const WINDOW: usize = 5;

@@ -3,8 +3,8 @@
 use super::cluster::Cluster;
 use super::mutation::Mutation;
 use super::world::World;
-use crate::sim::chance::Chance;
-use crate::sim::disk::Luck;
+use crate::chance::Chance;
+use crate::disk::Luck;
 
 impl World {
     /// The leader's followers get all that it has, and it hears of it.

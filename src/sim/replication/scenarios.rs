@@ -6,9 +6,9 @@ use super::cluster::Cluster;
 use super::mutation::Mutation;
 use super::node::Fetch;
 use super::world::World;
-use crate::sim::chance::Chance;
-use crate::sim::disk::Luck;
-use crate::types::NodeId;
+use crate::chance::Chance;
+use crate::disk::Luck;
+use dohle_base::types::NodeId;
 
 struct Scenario {
     name: &'static str,

@@ -2,11 +2,11 @@
 
 use super::cluster::Cluster;
 use super::node::Fetch;
-use crate::sim::disk::Luck;
+use crate::disk::Luck;
 
 impl Cluster {
     /// A follower gets all that its leader has, and its leader hears that it has it; what it answers does not come any more.
-    pub(in crate::sim) fn copies(&mut self, node: usize) {
+    pub(crate) fn copies(&mut self, node: usize) {
         let leader = self.state().leader.0 as usize - 1;
         let end = |cluster: &Cluster, at: usize| {
             let partition = cluster.nodes[at].partition.as_ref().unwrap();
@@ -39,19 +39,19 @@ impl Cluster {
         }
     }
 
-    pub(in crate::sim) fn fails(&mut self, node: usize, luck: Luck) {
+    pub(crate) fn fails(&mut self, node: usize, luck: Luck) {
         self.lose_power(node - 1, luck);
         self.is_gone(node);
     }
 
     /// The controller takes a node to be gone, and all others hear of it.
-    pub(in crate::sim) fn is_gone(&mut self, node: usize) {
+    pub(crate) fn is_gone(&mut self, node: usize) {
         self.fence(node - 1, true);
         self.all_but(node);
     }
 
     /// They hear of all that was decided.
-    pub(in crate::sim) fn all_but(&mut self, node: usize) {
+    pub(crate) fn all_but(&mut self, node: usize) {
         for at in (0..self.nodes.len()).filter(|at| at + 1 != node) {
             self.learn_all(at);
         }
@@ -62,7 +62,7 @@ impl Cluster {
         self.all_but(node);
     }
 
-    pub(in crate::sim) fn leader(&self) -> i32 {
+    pub(crate) fn leader(&self) -> i32 {
         self.state().leader.0
     }
 }

@@ -1,22 +1,22 @@
 //! The cluster's metadata as each change has left it. What a node or a client knows is how far it has come in them.
 
-use crate::controller::image::MetadataImage;
-use crate::controller::node_list::NodeList;
-use crate::controller::{MetadataDelta, PartitionState};
-use crate::types::{LeaderEpoch, NodeId, PartitionId, TimestampMs, TopicId};
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TimestampMs, TopicId};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::node_list::NodeList;
+use dohle_controller::{MetadataDelta, PartitionState};
 
 /// Of the topic that all is about.
-pub(in crate::sim) const TOPIC: &str = "t";
+pub(crate) const TOPIC: &str = "t";
 
-pub(in crate::sim) struct Version {
-    pub(in crate::sim) image: MetadataImage,
+pub(crate) struct Version {
+    pub(crate) image: MetadataImage,
     /// From the one before.
     pub(super) delta: MetadataDelta,
     pub(super) at: TimestampMs,
     /// `ZERO` where there is none by the name.
-    pub(in crate::sim) topic: TopicId,
+    pub(crate) topic: TopicId,
     /// Its one partition's; nobody's where there is no topic.
-    pub(in crate::sim) state: PartitionState,
+    pub(crate) state: PartitionState,
 }
 
 impl Version {

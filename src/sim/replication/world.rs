@@ -3,17 +3,17 @@
 use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::TryRecvError;
 
+use super::broker_requests::Errands;
 use super::clients::Client;
 use super::cluster::Cluster;
 use super::consumer::Consumer;
-use super::errands::Errands;
 use super::history::History;
 use super::mutation::Mutation;
-use crate::protocol::compression::Compression;
-use crate::protocol::record_batch::BatchBuilder;
-use crate::runtime::partition::CommitOutcome;
-use crate::sim::chance::Chance;
-use crate::types::{LeaderEpoch, Offset, TopicId};
+use crate::chance::Chance;
+use dohle_base::types::{LeaderEpoch, Offset, TopicId};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::BatchBuilder;
+use dohle_runtime::replicas::partition::CommitOutcome;
 
 const PRODUCERS: u64 = 2;
 

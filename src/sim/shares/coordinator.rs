@@ -9,17 +9,17 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
 use super::mutation::Mutation;
-use crate::config::{BrokerConfig, Origin};
-use crate::controller::addressee::Addressee;
-use crate::controller::image::MetadataImage;
-use crate::error::ErrorCode;
-use crate::group::share::coordinator::{
+use crate::replication::cluster::Cluster;
+use dohle_base::config::{BrokerConfig, Origin};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::request_target::Addressee;
+use dohle_group::share::coordinator::{
     Asked, Command, Reply, Request, ShareCoordinator, ShareKey, ShareState,
 };
-use crate::runtime::coordinator::shards::{LedPartition, Shard, read_state};
-use crate::runtime::coordinator::{RunningShard, ShardMachine};
-use crate::sim::replication::cluster::Cluster;
-use crate::types::{LeaderEpoch, NodeId};
+use dohle_runtime::coordinators::coordinator::shards::{LedPartition, Shard, read_state};
+use dohle_runtime::coordinators::coordinator::{RunningShard, ShardMachine};
 
 /// `request.timeout.ms`
 const REQUEST_MS: u64 = 500;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::group::share::coordinator::ShareState;
-use crate::group::share::partition::{AcknowledgeType, DeliveryState, Limits};
+use dohle_group::share::coordinator::ShareState;
+use dohle_group::share::partition::{AcknowledgeType, DeliveryState, Limits};
 
 /// Counts the times that a share partition was loaded.
 pub(super) type LeaderNumber = u64;

@@ -8,16 +8,16 @@ use tokio::sync::oneshot::Sender;
 use super::coordinator::{Call, Coordinators};
 use super::history::{History, LeaderNumber, Visit, Word};
 use super::mutation::Mutation;
-use crate::disk::storage::read_exact_at;
-use crate::error::ErrorCode;
-use crate::group::share::coordinator::{Answer, Asked, Reply, Write, merged};
-use crate::group::share::partition::{
+use dohle_base::disk::storage::read_exact_at;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{LeaderEpoch, Offset};
+use dohle_group::share::coordinator::{Answer, Asked, Reply, Write, merged};
+use dohle_group::share::partition::{
     AcknowledgeType, Acknowledgement, AcquiredRecords, Limits, ReadBatch, SharePartition, Wanted,
 };
-use crate::protocol::record_batch::Batches;
-use crate::runtime::partition::{Isolation, Partition, ReadRequest};
-use crate::state_machine::Tick;
-use crate::types::{LeaderEpoch, Offset};
+use dohle_protocol::record_batch::Batches;
+use dohle_runtime::replicas::partition::{Isolation, Partition, ReadRequest};
 
 /// Dead letters take so long at most.
 const BURIAL_MS: u64 = 400;

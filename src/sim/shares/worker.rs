@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::leader::Told;
 use super::world::LOCK_MS;
-use crate::group::share::partition::{AcknowledgeType, Acknowledgement, Wanted};
-use crate::sim::chance::Chance;
+use crate::chance::Chance;
+use dohle_group::share::partition::{AcknowledgeType, Acknowledgement, Wanted};
 
 #[derive(Debug)]
 pub(super) enum Wish {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::history::{History, Promise};
-use crate::error::ErrorCode;
-use crate::sim::chance::Chance;
-use crate::types::{ProducerEpoch, ProducerId};
+use crate::chance::Chance;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{ProducerEpoch, ProducerId};
 
 /// What it waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

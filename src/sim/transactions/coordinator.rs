@@ -5,18 +5,19 @@ use std::sync::Arc;
 
 use super::mutation::Mutation;
 use super::world::{name, now_at};
-use crate::error::ErrorCode;
-use crate::sim::chance::Chance;
-use crate::state_machine::{Coordinator as _, Now, Outcome, Release, ReplyToken, Tick};
-use crate::txn::command::{
+use crate::chance::Chance;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::{Now, Tick};
+use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_group::coordinator::{Coordinator as _, Outcome, Release, ReplyToken};
+use dohle_txn::command::{
     AddPartitions, Answer, Command, InitProducerId, Marker, Reply, Request, failed,
 };
-use crate::txn::records::Record;
-use crate::txn::{
+use dohle_txn::records::Record;
+use dohle_txn::{
     Pending, TransactionState, TxnConfig, TxnCoordinator, TxnCoordinatorShard, TxnCoordinatorState,
     TxnDecision,
 };
-use crate::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 /// What waits until the log is committed up to `end`.
 struct Append {

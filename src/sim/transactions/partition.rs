@@ -4,16 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::mutation::Mutation;
-use crate::disk::memory::MemStorage;
-use crate::disk::storage::Storage;
-use crate::error::ErrorCode;
-use crate::log::test_log::{DIR, config, log, open_log, read_bytes};
-use crate::log::{
-    AppendError, AppendOrigin, NewTransaction, PartitionLog, VerificationGuard, open,
-};
-use crate::protocol::record_batch::Batches;
-use crate::txn::command::Marker;
-use crate::types::{LeaderEpoch, Offset, ProducerId, TimestampMs};
+use dohle_base::disk::memory::MemStorage;
+use dohle_base::disk::storage::Storage;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, ProducerId, TimestampMs};
+use dohle_log::test_log::{DIR, config, log, open_log, read_bytes};
+use dohle_log::{AppendError, AppendOrigin, NewTransaction, PartitionLog, VerificationGuard, open};
+use dohle_protocol::record_batch::Batches;
+use dohle_txn::command::Marker;
 
 pub(super) struct SimPartition {
     storage: Arc<dyn Storage>,
@@ -71,7 +69,7 @@ impl SimPartition {
     }
 
     pub(super) fn mark(&mut self, marker: &Marker, now: TimestampMs) -> ErrorCode {
-        let end = crate::protocol::end_txn_marker::EndTxnMarker {
+        let end = dohle_protocol::end_txn_marker::EndTxnMarker {
             committed: marker.committed,
             coordinator_epoch: marker.coordinator_epoch,
         };

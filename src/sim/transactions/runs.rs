@@ -2,7 +2,7 @@
 
 use super::mutation::Mutation;
 use super::world::World;
-use crate::sim::soak::{self, from_environment};
+use crate::soak::{self, from_environment};
 
 const STEPS: u64 = 5_000;
 

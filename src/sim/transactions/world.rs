@@ -8,16 +8,17 @@ use super::coordinator::{REFUSED, SimCoordinator};
 use super::history::{History, MOST_RECORDS};
 use super::mutation::Mutation;
 use super::partition::SimPartition;
-use crate::error::ErrorCode;
-use crate::log::{NewTransaction, VerificationGuard};
-use crate::protocol::compression::Compression;
-use crate::protocol::record_batch::BatchBuilder;
-use crate::sim::chance::Chance;
-use crate::state_machine::{Now, Outcome, ReplyToken, Tick};
-use crate::txn::command::{
+use crate::chance::Chance;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::{Now, Tick};
+use dohle_base::types::{Offset, PartitionId, ProducerId, TimestampMs, TopicPartition};
+use dohle_group::coordinator::{Outcome, ReplyToken};
+use dohle_log::{NewTransaction, VerificationGuard};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::BatchBuilder;
+use dohle_txn::command::{
     AddPartitions, Answer, EndTxn, InitProducerId, Marker, Reply, Request, WrittenMarker,
 };
-use crate::types::{Offset, PartitionId, ProducerId, TimestampMs, TopicPartition};
 
 pub(super) const PARTITIONS: usize = 3;
 const PRODUCERS: usize = 3;

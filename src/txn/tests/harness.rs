@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::error::ErrorCode;
-use crate::state_machine::{Coordinator, Now, Outcome, Release, ReplyToken, Tick};
-use crate::txn::command::*;
-use crate::txn::records::Record;
-use crate::txn::*;
-use crate::types::{Offset, ProducerEpoch, ProducerId, TimestampMs, TopicPartition};
+use crate::command::*;
+use crate::records::Record;
+use crate::*;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::{Now, Tick};
+use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs, TopicPartition};
+use dohle_group::coordinator::{Coordinator, Outcome, Release, ReplyToken};
 
 pub(super) const TIMEOUT_MS: i32 = 60_000;
 pub(super) const MAX_WAIT_MS: i64 = 100;

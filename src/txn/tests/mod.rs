@@ -4,11 +4,12 @@ mod harness;
 
 use harness::{MAX_WAIT_MS, TIMEOUT_MS, World, partitions, producer};
 
-use super::command::{Answer, Command, Request};
-use super::metadata::TransactionState as State;
-use crate::error::ErrorCode;
-use crate::state_machine::{Outcome, Tick};
-use crate::types::ProducerId;
+use crate::command::{Answer, Command, Request};
+use crate::metadata::TransactionState as State;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::ProducerId;
+use dohle_group::coordinator::Outcome;
 
 const FENCED: ErrorCode = ErrorCode::ProducerFenced;
 const INVALID: ErrorCode = ErrorCode::InvalidTxnState;
@@ -143,7 +144,7 @@ fn the_next_transaction_waits_for_the_markers_of_the_last() {
 #[test]
 fn a_new_producer_fences_the_one_before_and_aborts_what_it_has_open() {
     let (mut world, elder) = ongoing(2);
-    let init = Request::InitProducerId(super::command::InitProducerId {
+    let init = Request::InitProducerId(crate::command::InitProducerId {
         transactional_id: "tx".into(),
         timeout_ms: TIMEOUT_MS,
         expected: None,
@@ -242,10 +243,13 @@ fn the_end_is_stored_until_it_is() {
     world.ask(end).unwrap();
     let markers = world.take_markers();
     world.next_append = Some(Outcome::NotAppended(ErrorCode::NotEnoughReplicas));
-    let written = Request::MarkersWritten(vec![super::command::WrittenMarker {
+    let written = Request::MarkersWritten(vec![crate::command::WrittenMarker {
         transaction: markers[0].transaction.clone(),
         coordinator_epoch: markers[0].coordinator_epoch,
-        partitions: vec![(crate::types::TopicPartition::new("t", 0), ErrorCode::None)],
+        partitions: vec![(
+            dohle_base::types::TopicPartition::new("t", 0),
+            ErrorCode::None,
+        )],
     }]);
     assert!(world.ask(written).is_err());
     assert_eq!(world.state(), State::PrepareAbort);
@@ -283,7 +287,7 @@ fn a_producer_whose_epochs_are_used_up_gets_a_new_id() {
 #[test]
 fn a_producer_id_is_asked_for_where_one_is_needed() {
     let mut world = World::new();
-    let mut init = super::command::InitProducerId {
+    let mut init = crate::command::InitProducerId {
         transactional_id: "tx".into(),
         timeout_ms: TIMEOUT_MS,
         expected: None,

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::state_machine::Tick;
-use crate::types::{NodeId, Zxid};
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Zxid};
 
 fn voters() -> Voters {
     Voters::of([NodeId(1)])

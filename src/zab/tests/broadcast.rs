@@ -1,7 +1,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::types::{NodeId, Zxid};
+use dohle_base::types::{NodeId, Zxid};
 
 const BROADCAST: &[&str] = &["PROPOSE", "ACK", "COMMIT", "INFORM"];
 

@@ -2,8 +2,8 @@
 
 use super::*;
 use super::{broadcast, reconfiguration, synchronization};
-use crate::types::{NodeId, Zxid};
-use crate::zab::mutation::Mutation;
+use crate::mutation::Mutation;
+use dohle_base::types::{NodeId, Zxid};
 
 /// A retained in-memory history makes logs diverge: after TRUNC the memory is as short as the disk, and
 /// so is the vote.

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::types::NodeId;
+use dohle_base::types::NodeId;
 
 struct Chance(u64);
 

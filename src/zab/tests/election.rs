@@ -1,8 +1,8 @@
 use super::*;
-use crate::state_machine::Tick;
-use crate::types::{NodeId, Zxid};
-use crate::zab::election::Vote;
-use crate::zab::message::{Message, Notification, Standing};
+use crate::election::Vote;
+use crate::message::{Message, Notification, Standing};
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Zxid};
 
 const ELECTION: &[&str] = &["NOTIFICATION", "FOLLOWERINFO", "OBSERVERINFO"];
 

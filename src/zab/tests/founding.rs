@@ -4,8 +4,8 @@
 use uuid::Uuid;
 
 use super::*;
-use crate::types::NodeId;
-use crate::zab::founding::{Conflict, Missing};
+use crate::founding::{Conflict, Missing};
+use dohle_base::types::NodeId;
 
 fn named(nodes: &[i32]) -> Voters {
     Voters::new(nodes.iter().map(|node| {

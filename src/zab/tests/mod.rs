@@ -1,7 +1,7 @@
 //! Transcripts of each phase of the state machine, and known bugs of other implementations.
 
-use super::testing::*;
 use super::*;
+use crate::testing::*;
 
 mod alone;
 mod broadcast;

@@ -2,7 +2,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::*;
-use crate::types::{NodeId, Zxid};
+use dohle_base::types::{NodeId, Zxid};
 
 fn voter(node: i32) -> Voter {
     Voter::at("localhost", 9000 + node as u16)

@@ -1,5 +1,5 @@
 use super::*;
-use crate::types::{NodeId, Zxid};
+use dohle_base::types::{NodeId, Zxid};
 
 const SYNC: &[&str] = &[
     "LEADERINFO",

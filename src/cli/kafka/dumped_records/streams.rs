@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use dohle::group::streams::StreamsRecord;
-use dohle::group::streams::records::{
-    CurrentAssignment, GroupValue, MemberMetadata, NOT_VALIDATED,
-};
-use dohle::group::streams::task::{Duty, HeldDuties, Role, by_subtopology};
-use dohle::group::streams::topology::{InternalTopic, Subtopology};
+use dohle_group::streams::StreamsRecord;
+use dohle_group::streams::records::{CurrentAssignment, GroupValue, MemberMetadata, NOT_VALIDATED};
+use dohle_group::streams::task::{Duty, HeldDuties, Role, by_subtopology};
+use dohle_group::streams::topology::{InternalTopic, Subtopology};
 
 use super::{Record, Shown, key, list, object, perhaps, text, value};
 

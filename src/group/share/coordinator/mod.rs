@@ -17,12 +17,11 @@ pub use records::{Change, Record, RecordError, Snapshot, Update};
 pub use state::{ShareCoordinatorState, ShareState, merged};
 
 use super::partition::{DeliveryState, StateBatch};
-use crate::controller::image::MetadataImage;
-use crate::error::ErrorCode;
-use crate::state_machine::{
-    Coordinator, Decision, Now, Outcome, Release, ReplyToken, Tick, Timers,
-};
-use crate::types::{Offset, ProducerId, TopicId};
+use crate::coordinator::{Coordinator, Decision, Outcome, Release, ReplyToken};
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::{Now, Tick, Timers};
+use dohle_base::types::{Offset, ProducerId, TopicId};
+use dohle_controller::image::MetadataImage;
 
 /// A group in a partition.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use super::{ShareKey, Span, Status};
-use crate::group::record_bytes::{Malformed, Reader, Writer};
-use crate::group::share::partition::{DeliveryState, StateBatch};
-use crate::types::{TimestampMs, TopicId};
+use crate::share::partition::{DeliveryState, StateBatch};
+use dohle_base::types::{TimestampMs, TopicId};
+use dohle_protocol::record_bytes::{Malformed, Reader, Writer};
 
 const SNAPSHOT_KEY: i16 = 0;
 const UPDATE_KEY: i16 = 1;

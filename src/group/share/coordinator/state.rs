@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::records::{Change, Record, Snapshot, Update, batch_of, span_of};
 use super::{ShareKey, Span, Status};
-use crate::group::share::partition::StateBatch;
-use crate::group::share::runs::Runs;
-use crate::types::{Offset, TimestampMs};
+use crate::share::partition::StateBatch;
+use crate::share::runs::Runs;
+use dohle_base::types::{Offset, TimestampMs};
 
 /// A share partition as it is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 use super::*;
-use crate::controller::testing::{cluster_of, partition_of};
-use crate::types::TimestampMs;
+use dohle_base::types::TimestampMs;
+use dohle_controller::testing::{cluster_of, partition_of};
 
 struct Shard {
     hard: ShareCoordinatorState,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::in_flight::{DeliveryState, Lock, RecordState};
 use super::{Limits, SharePartition};
-use crate::state_machine::Tick;
+use dohle_base::state_machine::Tick;
 
 /// A batch of the log, from its first offset to its last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

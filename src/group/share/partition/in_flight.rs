@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::state_machine::Tick;
+use dohle_base::state_machine::Tick;
 
 /// A member's hold on records.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -22,8 +22,8 @@ use in_flight::{InFlight, Lock, RecordState};
 pub use tally::Tally;
 
 use super::runs::Runs;
-use crate::error::ErrorCode;
-use crate::state_machine::Tick;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
 
 /// Records that are alike, as they are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::group::share::coordinator::merged;
+use crate::share::coordinator::merged;
 use AcknowledgeType::{Accept, Gap, Reject, Release, Renew};
 
 const LIMITS: Limits = Limits {

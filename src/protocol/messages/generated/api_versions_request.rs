@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, Request, StrBytes, VersionRange};
 
-use crate::protocol::messages::wire::{self, Count, Out, Sink};
+use crate::messages::wire::{self, Count, Out, Sink};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct ApiVersionsRequest {

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, StrBytes, VersionRange};
 
-use crate::protocol::messages::wire::{self, Count, Out, Sink};
-use crate::protocol::messages::wire::unavailable;
+use crate::messages::wire::{self, Count, Out, Sink};
+use crate::messages::wire::unavailable;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct ApiVersionsResponse {

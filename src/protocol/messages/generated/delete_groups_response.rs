@@ -10,7 +10,7 @@ use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, StrBytes, VersionRange};
 use kafka_protocol::messages::{GroupId};
 
-use crate::protocol::messages::wire::{self, Count, Out, Sink};
+use crate::messages::wire::{self, Count, Out, Sink};
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct DeleteGroupsResponse {

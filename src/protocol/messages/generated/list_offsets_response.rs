@@ -10,8 +10,8 @@ use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, VersionRange};
 use kafka_protocol::messages::{TopicName};
 
-use crate::protocol::messages::wire::{self, Count, Out, Sink};
-use crate::protocol::messages::wire::unavailable;
+use crate::messages::wire::{self, Count, Out, Sink};
+use crate::messages::wire::unavailable;
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ListOffsetsResponse {

@@ -11,8 +11,8 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, Str
 use kafka_protocol::messages::{GroupId, TopicName};
 use uuid::Uuid;
 
-use crate::protocol::messages::wire::{self, Count, Out, Sink};
-use crate::protocol::messages::wire::unavailable;
+use crate::messages::wire::{self, Count, Out, Sink};
+use crate::messages::wire::unavailable;
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct OffsetFetchResponse {

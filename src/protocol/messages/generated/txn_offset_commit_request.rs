@@ -11,8 +11,8 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, Req
 use kafka_protocol::messages::{GroupId, ProducerId, TopicName, TransactionalId};
 use uuid::Uuid;
 
-use crate::protocol::messages::wire::{self, Count, Out, Sink};
-use crate::protocol::messages::wire::unavailable;
+use crate::messages::wire::{self, Count, Out, Sink};
+use crate::messages::wire::unavailable;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct TxnOffsetCommitRequest {

@@ -11,7 +11,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, Ver
 use kafka_protocol::messages::{TopicName};
 use uuid::Uuid;
 
-use crate::protocol::messages::wire::{self, Count, Out, Sink};
+use crate::messages::wire::{self, Count, Out, Sink};
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct TxnOffsetCommitResponse {

@@ -416,10 +416,10 @@ fn generate(api: &Api, message: &Message, is_request: bool) -> String {
     line!(
         out,
         0,
-        "use crate::protocol::messages::wire::{{self, Count, Out, Sink}};"
+        "use crate::messages::wire::{{self, Count, Out, Sink}};"
     );
     if body.contains("unavailable(") {
-        line!(out, 0, "use crate::protocol::messages::wire::unavailable;");
+        line!(out, 0, "use crate::messages::wire::unavailable;");
     }
     out += &body;
     let header = match (is_request, api.key) {
@@ -507,10 +507,7 @@ fn files() -> BTreeMap<String, String> {
 
 #[test]
 fn the_generated_messages_follow_the_table() {
-    let folder = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/src/protocol/messages/generated"
-    );
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/messages/generated");
     let bless = std::env::var_os("DOHLE_BLESS").is_some();
     let files = files();
     for entry in std::fs::read_dir(folder).unwrap() {

@@ -5,9 +5,9 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
 use super::{Mistake, Occasion};
-use crate::disk::storage::{OpenMode, Storage};
-use crate::sim::chance::Chance;
-use crate::sim::disk::SimDisk;
+use crate::chance::Chance;
+use crate::disk::SimDisk;
+use dohle_base::disk::storage::{OpenMode, Storage};
 
 const SECTOR_BYTES: usize = 512;
 

@@ -2,9 +2,9 @@
 
 use super::harm::overwrite;
 use super::{Counts, DamageWorld, Mistake};
-use crate::protocol::record_batch::Batches;
-use crate::sim::disk::Luck;
-use crate::sim::soak::{self, from_environment};
+use crate::disk::Luck;
+use crate::soak::{self, from_environment};
+use dohle_protocol::record_batch::Batches;
 
 const STEPS: u64 = 6_000;
 

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use crate::protocol::compression::Compression;
-use crate::protocol::record_batch::BatchBuilder;
-use crate::runtime::partition::CommitOutcome;
-use crate::sim::replication::cluster::Cluster;
-use crate::sim::replication::history::History;
-use crate::types::{LeaderEpoch, Offset, TopicId};
+use crate::replication::cluster::Cluster;
+use crate::replication::history::History;
+use dohle_base::types::{LeaderEpoch, Offset, TopicId};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::BatchBuilder;
+use dohle_runtime::replicas::partition::CommitOutcome;
 
 const MAX_IN_FLIGHT: usize = 3;
 

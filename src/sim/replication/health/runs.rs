@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use super::{FLOOR_BYTES, HANGS, HealthMutation, HealthWorld, TIMEOUT_MS};
-use crate::controller::command::{
+use crate::chance::Chance;
+use crate::replication::cluster::{Cluster, NODES, SESSION_MS};
+use crate::replication::mutation::Mutation;
+use crate::replication::versions::TOPIC;
+use crate::soak;
+use dohle_base::types::{NodeId, PartitionId};
+use dohle_controller::command::{
     AlterPartition, AlterReassignments, Command, InSyncReplica, PartitionIsr, Reassignment,
 };
-use crate::controller::disk_health;
-use crate::sim::chance::Chance;
-use crate::sim::replication::cluster::{Cluster, NODES, SESSION_MS};
-use crate::sim::replication::mutation::Mutation;
-use crate::sim::replication::versions::TOPIC;
-use crate::sim::soak;
-use crate::types::{NodeId, PartitionId};
+use dohle_controller::disk_health;
 
 /// Less than `replica.lag.time.max.ms`.
 const MAX_WAIT_MS: u64 = 2 * TIMEOUT_MS;

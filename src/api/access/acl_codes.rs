@@ -1,0 +1,69 @@
+//! The wire form of ACLs in CreateAcls, DeleteAcls and DescribeAcls, and the authorization check for these requests.
+
+use crate::RequestContext;
+use dohle_base::error::ErrorCode;
+use dohle_controller::command::ApiError;
+use dohle_protocol::messages::StrBytes;
+use dohle_security::acl::{AclFilter, PatternFilter, Permission};
+use dohle_security::{Operation, ResourceType};
+
+/// In filters: whatever it is.
+const ANY: i8 = 1;
+
+/// The fields of a filter on the wire.
+pub(crate) struct FilterCodes<'a> {
+    pub(crate) resource: i8,
+    pub(crate) pattern: i8,
+    pub(crate) name: &'a Option<StrBytes>,
+    pub(crate) principal: &'a Option<StrBytes>,
+    pub(crate) host: &'a Option<StrBytes>,
+    pub(crate) operation: i8,
+    pub(crate) permission: i8,
+}
+
+/// Why there is no filter, in Kafka's words.
+pub(crate) const UNKNOWN_PATTERN: &str = "Unknown patternFilter.";
+const UNKNOWN_ENTRY: &str = "Unknown entryFilter.";
+
+/// `None`: a code that nobody knows.
+fn choice<T>(code: i8, known: impl Fn(i8) -> Option<T>) -> Option<Option<T>> {
+    if code == ANY {
+        return Some(None);
+    }
+    known(code).map(Some)
+}
+
+impl FilterCodes<'_> {
+    pub(crate) fn filter(&self) -> Result<AclFilter, &'static str> {
+        let text = |text: &Option<StrBytes>| text.as_ref().map(ToString::to_string);
+        let resource = choice(self.resource, ResourceType::from_code);
+        let pattern = PatternFilter::from_code(self.pattern);
+        let operation = choice(self.operation, Operation::from_code);
+        let permission = choice(self.permission, Permission::from_code);
+        Ok(AclFilter {
+            resource: resource.ok_or(UNKNOWN_PATTERN)?,
+            pattern: pattern.ok_or(UNKNOWN_PATTERN)?,
+            name: text(self.name),
+            principal: text(self.principal),
+            host: text(self.host),
+            operation: operation.ok_or(UNKNOWN_ENTRY)?,
+            permission: permission.ok_or(UNKNOWN_ENTRY)?,
+        })
+    }
+}
+
+/// Who may not do this with the cluster hears that, and who asks where nobody is asked hears that.
+pub(crate) fn check(
+    ctx: &RequestContext,
+    operation: Operation,
+    without_authorizer: &str,
+) -> Result<(), ApiError> {
+    ctx.authorize_cluster(operation)?;
+    if !ctx.node.authorizer.is_on() {
+        return Err(ApiError::new(
+            ErrorCode::SecurityDisabled,
+            without_authorizer,
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,159 @@
+//! Chooses the host to advertise for each broker, which can depend on where the client connects from.
+//!
+//! By default, clients get the registered hosts. If `advertised.published.host` is set, as it is in the container image, a client that
+//! connects through a published port gets that host with each broker's own port. A client inside the container network gets the
+//! configured host or, failing that, the address through which it reached this broker.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use dohle_base::config::{BrokerConfig, Listener};
+use dohle_base::types::NodeId;
+use dohle_controller::records::BrokerEndpoint;
+use dohle_runtime::clients::networks::Networks;
+
+/// Where a client and this broker meet.
+#[derive(Debug, Clone, Copy)]
+pub struct Meeting<'a> {
+    /// The listener's name.
+    pub listener: &'a str,
+    pub client: IpAddr,
+    /// This broker's address, as the client has reached it.
+    pub here: IpAddr,
+}
+
+/// Holds for a connection's life.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum BrokerHosts {
+    #[default]
+    Registered,
+    /// The same for every broker.
+    Published(Arc<str>),
+    /// One broker's is known better than by its registration.
+    Reached(NodeId, IpAddr),
+}
+
+impl BrokerHosts {
+    /// `networks` is asked only where it matters.
+    pub fn told(
+        config: &BrokerConfig,
+        meeting: Meeting<'_>,
+        networks: impl FnOnce() -> Networks,
+    ) -> Self {
+        let Some(published) = config.advertised_published_host.as_deref() else {
+            return Self::Registered;
+        };
+        if !networks().has_neighbour(meeting.client, meeting.here) {
+            return Self::Published(published.into());
+        }
+        let told = told(config, meeting.listener);
+        if told.is_some_and(Listener::names_a_host) || config.host_among_voters().is_some() {
+            return Self::Registered;
+        }
+        Self::Reached(NodeId(config.node_id), meeting.here)
+    }
+
+    pub fn host(&self, broker: NodeId, endpoint: &BrokerEndpoint) -> String {
+        match self {
+            Self::Published(host) => host.to_string(),
+            Self::Reached(known, at) if *known == broker => at.to_string(),
+            _ => endpoint.host.clone(),
+        }
+    }
+}
+
+/// Where clients of a listener are told to connect to: as advertised, else as listened on.
+pub fn told<'a>(config: &'a BrokerConfig, listener: &str) -> Option<&'a Listener> {
+    let mut told = config.advertised_listeners.iter().chain(&config.listeners);
+    told.find(|told| told.name == listener)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::config::Origin;
+    use dohle_controller::records::SecurityProtocol;
+
+    const VOTERS: &str = "1@kafka-1:9192,2@kafka-2:9192,3@kafka-3:9192";
+
+    type Options<'a> = &'a [(&'a str, &'a str)];
+
+    /// What a client that stands there is told of brokers 1 and 2.
+    fn told(options: Options<'_>, client: &str) -> String {
+        let mut config = BrokerConfig::default();
+        config
+            .set_static("listeners", "PLAINTEXT://:9092", Origin::File)
+            .unwrap();
+        for (name, value) in options {
+            config.set_static(name, value, Origin::Environment).unwrap();
+        }
+        let meeting = Meeting {
+            listener: "PLAINTEXT",
+            client: client.parse().unwrap(),
+            here: "172.18.0.2".parse().unwrap(),
+        };
+        let networks = || Networks::of([("172.18.0.0", 16)], ["172.18.0.1"]);
+        let hosts = BrokerHosts::told(&config, meeting, networks);
+        let registered = |host: &str| BrokerEndpoint {
+            name: "PLAINTEXT".to_owned(),
+            host: host.to_owned(),
+            port: 9092,
+            security_protocol: SecurityProtocol::Plaintext,
+        };
+        let of = |id, host| hosts.host(NodeId(id), &registered(host));
+        format!("{} {}", of(1, "first"), of(2, "second"))
+    }
+
+    #[test]
+    fn each_client_is_told_what_it_can_reach() {
+        const CONTAINER: &str = "172.18.0.3";
+        const HOST: &str = "172.18.0.1";
+        let published = ("advertised.published.host", "localhost");
+        let table: [(Options<'_>, &str, &str, &str); 7] = [
+            (&[], "first second", "first second", "nothing is set"),
+            (
+                &[published],
+                "172.18.0.2 second",
+                "localhost localhost",
+                "the image alone",
+            ),
+            (
+                &[published, ("ensemble.voters", VOTERS)],
+                "first second",
+                "localhost localhost",
+                "the voters' hosts are known to every container",
+            ),
+            (
+                &[published, ("ensemble.voters", "1@localhost:9192")],
+                "172.18.0.2 second",
+                "localhost localhost",
+                "one that only itself knows by that",
+            ),
+            (
+                &[
+                    published,
+                    ("advertised.listeners", "PLAINTEXT://kafka:9092"),
+                ],
+                "first second",
+                "localhost localhost",
+                "a name for containers",
+            ),
+            (
+                &[published, ("advertised.listeners", "PLAINTEXT://:9092")],
+                "172.18.0.2 second",
+                "localhost localhost",
+                "a port without a host",
+            ),
+            (
+                &[published, ("listeners", "PLAINTEXT://kafka:9092")],
+                "first second",
+                "localhost localhost",
+                "one address alone is listened on",
+            ),
+        ];
+        for (options, beside, by_port, case) in table {
+            assert_eq!(told(options, CONTAINER), beside, "{case}: a container");
+            assert_eq!(told(options, HOST), by_port, "{case}: the host");
+        }
+    }
+}

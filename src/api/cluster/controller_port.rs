@@ -1,0 +1,115 @@
+//! The APIs available on the ensemble port, for tools that use `--bootstrap-controller` (KIP-919). These are the admin requests that
+//! Kafka's controllers accept; record and group APIs are excluded.
+
+use crate::RequestContext;
+use dohle_base::config::{AuthorizerClass, BrokerConfig};
+use dohle_base::error::ErrorCode;
+use dohle_controller::MetadataImage;
+use dohle_controller::command::ApiError;
+use dohle_controller::records::SecurityProtocol;
+use dohle_security::Operation;
+
+/// The name of its listener. Those of the options are in upper case.
+pub const NAME: &str = "controller";
+
+const SERVED: [&str; 22] = [
+    "AddRaftVoter",
+    "AlterClientQuotas",
+    "AlterConfigs",
+    "AlterPartitionReassignments",
+    "AlterUserScramCredentials",
+    "ApiVersions",
+    "CreateAcls",
+    "CreatePartitions",
+    "CreateTopics",
+    "DeleteAcls",
+    "DeleteTopics",
+    "DescribeAcls",
+    "DescribeCluster",
+    "DescribeConfigs",
+    "DescribeQuorum",
+    "ElectLeaders",
+    "IncrementalAlterConfigs",
+    "ListPartitionReassignments",
+    "RemoveRaftVoter",
+    "UnregisterBroker",
+    "UnregisterController",
+    "UpdateFeatures",
+];
+
+pub(crate) fn is_reached_by(ctx: &RequestContext) -> bool {
+    &*ctx.listener == NAME
+}
+
+/// Whether an API is served where the client has come in.
+pub(crate) fn serves(ctx: &RequestContext, api: &crate::Api) -> bool {
+    if !is_reached_by(ctx) {
+        return true;
+    }
+    // Who is kept out gets as far as the reason.
+    let tells_why = ["ApiVersions", "DescribeCluster"].contains(&api.name);
+    tells_why || (SERVED.contains(&api.name) && !keeps_out(ctx))
+}
+
+/// Whether a tool may find the controllers here. Kafka's controllers ask for the same permission.
+pub(crate) fn admit(ctx: &RequestContext) -> Result<(), ApiError> {
+    if !keeps_out(ctx) {
+        return ctx.authorize_cluster(Operation::Alter);
+    }
+    let why = "This cluster requires authentication, which the controller port does not support. Connect to a broker with --bootstrap-server.";
+    Err(ApiError::new(ErrorCode::ClusterAuthorizationFailed, why))
+}
+
+fn keeps_out(ctx: &RequestContext) -> bool {
+    is_closed(&ctx.node.config(), &ctx.node.metadata())
+}
+
+/// Everybody is anonymous at this port. Where logins alone protect the cluster, that would be a way around them.
+fn is_closed(config: &BrokerConfig, image: &MetadataImage) -> bool {
+    use SecurityProtocol::Plaintext;
+    // A controller on a server of its own has only the brokers' word, which does not say whether they ask for certificates.
+    let mut endpoints = image.brokers().flat_map(|broker| &broker.endpoints);
+    let has_logins = match config.listeners.is_empty() {
+        true => endpoints.any(|endpoint| endpoint.security_protocol != Plaintext),
+        false => config.knows_its_clients(),
+    };
+    let has_acls = config.authorizer_class_name != AuthorizerClass::None;
+    has_logins && (!has_acls || config.allow_everyone_if_no_acl_found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::APIS;
+
+    #[test]
+    fn it_is_no_way_around_logins() {
+        const LOGIN: (&str, &str) = ("listeners", "SASL_PLAINTEXT://localhost:1");
+        const ACLS: (&str, &str) = (
+            "authorizer.class.name",
+            "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        );
+        const LAX: (&str, &str) = ("allow.everyone.if.no.acl.found", "true");
+        for (options, expected) in [
+            (&[LOGIN, ACLS, LAX][..], true),
+            (&[], false),
+            (&[LOGIN], true),
+            (&[LOGIN, ACLS], false),
+        ] {
+            let mut config = BrokerConfig::default();
+            for (name, value) in options {
+                let set = config.set_static(name, value, dohle_base::config::Origin::File);
+                set.unwrap();
+            }
+            let image = MetadataImage::default();
+            assert_eq!(is_closed(&config, &image), expected, "{options:?}");
+        }
+    }
+
+    #[test]
+    fn each_name_is_an_api() {
+        for name in SERVED {
+            assert!(APIS.iter().any(|api| api.name == name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! dohle's diagnostics on clients and groups, returned on request in a tagged field of DescribeCluster (`explain/inside.rs`).
+//!
+//! Clients and their addresses require Describe on the cluster. A group or topic requires Describe on that group or topic.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use crate::RequestContext;
+use dohle_explain::damage;
+use dohle_explain::diagnostics::{Question, TAG};
+use dohle_explain::stalled_disk;
+use dohle_runtime::storage::disk_monitor;
+use dohle_runtime::storage::repairs::status::damaged_replicas;
+use dohle_security::authorizer::CLUSTER;
+use dohle_security::{Operation, ResourceType};
+
+/// The tagged fields of the reply.
+pub fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTreeMap<i32, Bytes> {
+    let question = asked
+        .get(&TAG)
+        .and_then(|text| serde_json::from_slice(text).ok());
+    let told = question.and_then(|question| tell(ctx, question));
+    let mut fields: BTreeMap<_, _> = told.map(|told| (TAG, told.into())).into_iter().collect();
+    if asked.contains_key(&stalled_disk::TAG)
+        && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
+    {
+        let disks = json(disk_monitor::stalled_disks(&ctx.node));
+        fields.extend(disks.map(|disks| (stalled_disk::TAG, disks.into())));
+    }
+    if asked.contains_key(&damage::TAG) {
+        fields.extend(damaged(ctx).map(|replicas| (damage::TAG, replicas.into())));
+    }
+    fields
+}
+
+fn damaged(ctx: &RequestContext) -> Option<Vec<u8>> {
+    const MAX_REPLICAS: usize = 1000;
+    const MAX_FILES: usize = 100;
+    let may = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
+    let mut replicas = may(ResourceType::Cluster, CLUSTER).then(|| damaged_replicas(&ctx.node))?;
+    replicas.retain(|replica| may(ResourceType::Topic, &replica.topic));
+    replicas.truncate(MAX_REPLICAS);
+    for replica in &mut replicas {
+        replica.files.truncate(MAX_FILES);
+    }
+    json(replicas)
+}
+
+fn json(told: impl Serialize) -> Option<Vec<u8>> {
+    serde_json::to_vec(&told).ok()
+}
+
+fn tell(ctx: &RequestContext, question: Question) -> Option<Vec<u8>> {
+    let may = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
+    match question {
+        Question::Clients => may(ResourceType::Cluster, CLUSTER).then(|| {
+            let mut clients = ctx.node.clients.shown();
+            for client in &mut clients {
+                let topics = &mut client.topics;
+                topics.retain(|one| may(ResourceType::Topic, &one.topic));
+            }
+            json(clients)
+        })?,
+        Question::Health => may(ResourceType::Cluster, CLUSTER).then(|| json(ctx.node.health()))?,
+        Question::Rebalance(group) => {
+            let may = may(ResourceType::Group, &group);
+            may.then(|| json(ctx.node.groups.rebalance(&group, ctx.node.now())))
+                .flatten()
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! UnregisterController (94), version 0: removes the registration of a decommissioned controller.
+//!
+//! In dohle, a controller is a voter of the ensemble and has no registration, so the request succeeds without effect for any current or
+//! former voter. As in Apache Kafka 4.4.0, it does not remove the voter; RemoveRaftVoter does that.
+
+use crate::RequestContext;
+use crate::submit::message;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::NodeId;
+use dohle_controller::command::ApiError;
+use dohle_protocol::messages::{UnregisterControllerRequest, UnregisterControllerResponse};
+use dohle_security::Operation;
+
+pub(crate) async fn handle(
+    ctx: RequestContext,
+    request: UnregisterControllerRequest,
+) -> UnregisterControllerResponse {
+    let id = NodeId(request.controller_id);
+    let allowed = ctx.authorize_cluster(Operation::Alter);
+    match allowed.and_then(|()| unregister(&ctx, id)) {
+        Ok(()) => UnregisterControllerResponse::default(),
+        Err(refusal) => UnregisterControllerResponse {
+            error_code: refusal.error.code(),
+            error_message: message(refusal),
+            ..Default::default()
+        },
+    }
+}
+
+fn unregister(ctx: &RequestContext, id: NodeId) -> Result<(), ApiError> {
+    if id != NodeId::NONE && id == ctx.node.controller_id() {
+        let why = "Controller cannot unregister itself while it is active.";
+        return Err(ApiError::new(ErrorCode::InvalidRequest, why));
+    }
+    if !ctx.node.knows_as_voter(id) {
+        let why = format!("Controller ID {id} is not currently registered.");
+        return Err(ApiError::new(ErrorCode::ControllerIdNotRegistered, why));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{context, node};
+    use dohle_base::config::{BrokerConfig, Origin};
+
+    #[tokio::test]
+    async fn who_has_lost_its_vote_can_be_unregistered() {
+        // The ensemble of this node has node 1 alone.
+        let mut config = BrokerConfig::default();
+        let named = "1@localhost:1,2@localhost:2";
+        let set = config.set_static("ensemble.voters", named, Origin::CommandLine);
+        set.unwrap();
+        let node = node(config).await;
+        for (controller_id, expected) in [
+            (1, ErrorCode::InvalidRequest),
+            (2, ErrorCode::None),
+            (3, ErrorCode::ControllerIdNotRegistered),
+        ] {
+            let request = UnregisterControllerRequest {
+                controller_id,
+                ..Default::default()
+            };
+            let answer = handle(context(&node, 0), request).await;
+            assert_eq!(answer.error_code, expected.code(), "{controller_id}");
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! FindCoordinator (10), versions 0–6: finds the broker that coordinates a group or a transactional id.
+//!
+//! v1 adds coordinator types; v3 is flexible; v4 batches keys (KIP-699); v6 adds share groups (KIP-932). The first lookup creates
+//! `__consumer_offsets` or `__transaction_state` and already returns the coordinator, whereas Kafka returns COORDINATOR_NOT_AVAILABLE
+//! and the client retries. A share coordinator's key identifies a group in one partition: `group:topic id:partition`. Only brokers look
+//! up share coordinators.
+
+use kafka_protocol::messages::find_coordinator_response::Coordinator;
+use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
+
+use super::group_text::wire;
+use crate::RequestContext;
+use crate::topics::partition_view::leader;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{PartitionId, TopicId};
+use dohle_controller::command::ApiError;
+use dohle_controller::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
+use dohle_runtime::coordinators::internal_topics::unavailable;
+use dohle_security::{Operation, ResourceType};
+
+const GROUP: i8 = 0;
+const TRANSACTION: i8 = 1;
+const SHARE: i8 = 2;
+
+/// Where a coordinator is: as the client's listener reaches it.
+#[derive(Debug, Clone)]
+struct Found {
+    node_id: i32,
+    host: String,
+    port: i32,
+}
+
+/// Kafka's words for a request that makes no sense to it.
+const MALFORMED: &str = "This most likely occurs because of a request being malformed by the client library or the message was sent to an incompatible broker. See the broker logs for more details.";
+
+pub(crate) async fn handle(
+    ctx: RequestContext,
+    request: FindCoordinatorRequest,
+) -> FindCoordinatorResponse {
+    if ctx.version >= 4 {
+        let mut coordinators = Vec::with_capacity(request.coordinator_keys.len());
+        for key in &request.coordinator_keys {
+            let found = find(&ctx, request.key_type, key).await;
+            coordinators.push(answer_key(key, found));
+        }
+        return FindCoordinatorResponse::default().with_coordinators(coordinators);
+    }
+    let key_type = match ctx.version {
+        0 => GROUP,
+        _ => request.key_type,
+    };
+    let found = find(&ctx, key_type, &request.key).await;
+    answer_one(found, ctx.version)
+}
+
+async fn find(ctx: &RequestContext, key_type: i8, key: &str) -> Result<Found, ApiError> {
+    match key_type {
+        GROUP if !ctx.authorize(Operation::Describe, ResourceType::Group, key) => {
+            let code = ErrorCode::GroupAuthorizationFailed;
+            Err(ApiError::new(code, "Group authorization failed."))
+        }
+        TRANSACTION if !ctx.authorize(Operation::Describe, ResourceType::TransactionalId, key) => {
+            let code = ErrorCode::TransactionalIdAuthorizationFailed;
+            Err(ApiError::new(
+                code,
+                "Transactional Id authorization failed.",
+            ))
+        }
+        GROUP => {
+            // A full disk is not told to transactional producers so: they would give up at once.
+            ctx.node.make_internal_topic(CONSUMER_OFFSETS).await?;
+            let index = ctx.node.groups.partition_of(key);
+            Ok(find_leader(ctx, CONSUMER_OFFSETS, index)?)
+        }
+        TRANSACTION => {
+            let made = ctx.node.make_internal_topic(TRANSACTION_STATE).await;
+            made.map_err(|error| unavailable(error.message))?;
+            let index = ctx.node.transactions.partition_of(key);
+            Ok(find_leader(ctx, TRANSACTION_STATE, index)?)
+        }
+        // Older versions do not know the kind.
+        SHARE if ctx.version < 6 || !is_share_key(key) => {
+            Err(ApiError::new(ErrorCode::InvalidRequest, MALFORMED))
+        }
+        SHARE => {
+            ctx.authorize_cluster(Operation::ClusterAction)?;
+            ctx.node.make_internal_topic(SHARE_GROUP_STATE).await?;
+            let index = ctx.node.share_coordinators.partition_of(key);
+            Ok(find_leader(ctx, SHARE_GROUP_STATE, index)?)
+        }
+        _ => Err(absent(&format!("of kind {key_type}"))),
+    }
+}
+
+/// `group:topic id:partition`, where the group may have colons, too.
+fn is_share_key(key: &str) -> bool {
+    let mut parts = key.rsplitn(3, ':');
+    let partition = parts.next().and_then(|text| text.parse::<i32>().ok());
+    let topic = parts.next().and_then(|text| text.parse::<TopicId>().ok());
+    let group = parts.next().filter(|group| !group.trim().is_empty());
+    partition.is_some() && topic.is_some() && group.is_some()
+}
+
+fn absent(which: &str) -> ApiError {
+    let why = format!("There are no coordinators {which}.");
+    ApiError::new(ErrorCode::InvalidRequest, why)
+}
+
+fn find_leader(ctx: &RequestContext, topic: &str, index: PartitionId) -> Result<Found, ErrorCode> {
+    let image = ctx.node.metadata();
+    let away = ErrorCode::CoordinatorNotAvailable;
+    let partition = image.partition(topic, index).ok_or(away)?;
+    let leader = leader(ctx, &image, partition).map_err(|_| away)?;
+    let endpoint = image
+        .broker(leader)
+        .and_then(|broker| broker.endpoint(&ctx.listener))
+        .ok_or(away)?;
+    Ok(Found {
+        node_id: leader.0,
+        host: ctx.broker_hosts.host(leader, endpoint),
+        port: i32::from(endpoint.port),
+    })
+}
+
+fn answer_key(key: &str, found: Result<Found, ApiError>) -> Coordinator {
+    let coordinator = Coordinator::default().with_key(wire(key));
+    match found {
+        Ok(found) => coordinator
+            .with_node_id(BrokerId(found.node_id))
+            .with_host(wire(&found.host))
+            .with_port(found.port),
+        Err(error) => {
+            let coordinator = coordinator
+                .with_node_id(BrokerId(-1))
+                .with_port(-1)
+                .with_error_code(error.error.code());
+            match error.error {
+                // As Kafka, which says no more than the code here.
+                ErrorCode::GroupAuthorizationFailed
+                | ErrorCode::TransactionalIdAuthorizationFailed => coordinator,
+                _ if error.message.as_deref() == Some(MALFORMED) => coordinator,
+                _ => coordinator.with_error_message(error.message.as_deref().map(wire)),
+            }
+        }
+    }
+}
+
+fn answer_one(found: Result<Found, ApiError>, version: i16) -> FindCoordinatorResponse {
+    let (response, message) = match found {
+        Ok(found) => (
+            FindCoordinatorResponse::default()
+                .with_node_id(BrokerId(found.node_id))
+                .with_host(wire(&found.host))
+                .with_port(found.port),
+            ErrorCode::None.name().to_owned(),
+        ),
+        Err(error) => (
+            FindCoordinatorResponse::default()
+                .with_node_id(BrokerId(-1))
+                .with_port(-1)
+                .with_error_code(error.error.code()),
+            error
+                .message
+                .unwrap_or_else(|| error.error.name().to_owned()),
+        ),
+    };
+    match version {
+        0 => response,
+        _ => response.with_error_message(Some(wire(&message))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use kafka_protocol::protocol::{Decodable, Encodable};
+
+    use super::*;
+
+    #[test]
+    fn a_share_partition_is_named_from_its_end() {
+        let topic = "MkU3OEVBNTcwNTJENDM2Qg";
+        let table = [
+            (format!("g:{topic}:0"), true),
+            (format!("a:b:{topic}:12"), true),
+            (format!(" :{topic}:0"), false),
+            (format!("{topic}:0"), false),
+            (format!("g:{topic}:x"), false),
+            ("g:t:0".to_owned(), false),
+            (String::new(), false),
+        ];
+        for (key, is_one) in table {
+            assert_eq!(is_share_key(&key), is_one, "{key}");
+        }
+    }
+
+    #[test]
+    fn every_version_can_carry_every_answer() {
+        let found = Found {
+            node_id: 1,
+            host: "localhost".into(),
+            port: 9092,
+        };
+        for version in 0..=6 {
+            for answer in [
+                Ok(found.clone()),
+                Err(ErrorCode::CoordinatorNotAvailable.into()),
+            ] {
+                let response = match version {
+                    ..=3 => answer_one(answer, version),
+                    _ => FindCoordinatorResponse::default()
+                        .with_coordinators(vec![answer_key("g", answer)]),
+                };
+                let mut bytes = BytesMut::new();
+                response.encode(&mut bytes, version).unwrap();
+                FindCoordinatorResponse::decode(&mut bytes.freeze(), version).unwrap();
+            }
+        }
+    }
+}

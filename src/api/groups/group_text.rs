@@ -1,0 +1,58 @@
+//! Code shared by the group APIs: string conversions, and the checks that precede a call to the coordinator.
+//!
+//! Strings that the coordinator keeps are copied, because a string borrowed from the request would keep its whole frame in memory.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kafka_protocol::messages::GroupId;
+use kafka_protocol::protocol::StrBytes;
+
+use crate::RequestContext;
+use dohle_base::error::ErrorCode;
+use dohle_security::{Operation, ResourceType};
+
+pub(crate) fn shared(text: &StrBytes) -> Arc<str> {
+    text.as_str().into()
+}
+
+pub(crate) fn shared_option(text: Option<&StrBytes>) -> Option<Arc<str>> {
+    text.map(shared)
+}
+
+pub(crate) fn copied(bytes: &Bytes) -> Bytes {
+    Bytes::copy_from_slice(bytes)
+}
+
+pub(crate) fn wire(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+pub(crate) fn wire_option(text: Option<&Arc<str>>) -> Option<StrBytes> {
+    text.map(|text| wire(text))
+}
+
+pub(crate) fn group_id(text: &str) -> GroupId {
+    GroupId(wire(text))
+}
+
+/// As Java prints the address of a connection, which is what is kept of a member's host.
+pub(crate) fn client_host(address: IpAddr) -> Arc<str> {
+    format!("/{address}").into()
+}
+
+/// Whether the group may be asked for at all, and is one.
+pub(crate) fn check_group(
+    ctx: &RequestContext,
+    operation: Operation,
+    group_id: &str,
+) -> Result<(), ErrorCode> {
+    if !ctx.authorize(operation, ResourceType::Group, group_id) {
+        return Err(ErrorCode::GroupAuthorizationFailed);
+    }
+    if group_id.is_empty() {
+        return Err(ErrorCode::InvalidGroupId);
+    }
+    Ok(())
+}

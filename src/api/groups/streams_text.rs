@@ -1,0 +1,60 @@
+//! Code shared by the streams group APIs: the check that streams groups are enabled, and string conversions.
+
+use std::sync::Arc;
+
+use super::group_text::wire;
+use crate::RequestContext;
+use dohle_base::error::ErrorCode;
+use dohle_controller::features::STREAMS_VERSION;
+use dohle_group::consumer::Refusal;
+use dohle_group::streams::command::plain;
+use dohle_protocol::messages::{StrBytes, TopicName};
+use dohle_security::{Operation, ResourceType};
+
+/// Whether streams groups are served, and the client may do this with that one.
+pub(crate) fn check_group(
+    ctx: &RequestContext,
+    operation: Operation,
+    group_id: &str,
+) -> Result<(), Refusal> {
+    let (config, image) = (ctx.node.config(), ctx.node.metadata());
+    let mut protocols = config.group_coordinator_rebalance_protocols.iter();
+    if image.feature(STREAMS_VERSION) == 0 || !protocols.any(|name| name == "streams") {
+        return Err(plain(ErrorCode::UnsupportedVersion));
+    }
+    if !image.serves_streams_groups() {
+        let why =
+            "Streams groups are not available until every node in the cluster has been upgraded.";
+        return Err(Refusal::new(ErrorCode::UnsupportedVersion, why));
+    }
+    match ctx.authorize(operation, ResourceType::Group, group_id) {
+        true => Ok(()),
+        false => Err(plain(ErrorCode::GroupAuthorizationFailed)),
+    }
+}
+
+pub(crate) fn invalid(why: impl Into<String>) -> Refusal {
+    Refusal::new(ErrorCode::InvalidRequest, why)
+}
+
+/// Refuses the first field, by its name, that is there and blank.
+pub(crate) fn check_filled(fields: &[(&str, Option<&str>)]) -> Result<(), Refusal> {
+    let mut fields = fields.iter();
+    match fields.find(|(_, text)| text.is_some_and(|text| text.trim().is_empty())) {
+        Some((name, _)) => Err(invalid(format!("{name} can't be empty."))),
+        None => Ok(()),
+    }
+}
+
+/// An error without words of its own has none in Kafka's answer either.
+pub(crate) fn message(refusal: &Refusal) -> Option<StrBytes> {
+    (!refusal.message.is_empty()).then(|| wire(&refusal.message))
+}
+
+pub(crate) fn shared_names(names: &[TopicName]) -> Vec<Arc<str>> {
+    names.iter().map(|name| name.as_str().into()).collect()
+}
+
+pub(crate) fn wire_names(names: &[Arc<str>]) -> Vec<TopicName> {
+    names.iter().map(|name| wire(name).into()).collect()
+}

@@ -1,0 +1,150 @@
+//! DeleteRecords (21), versions 0–2 (KIP-107): advances the log start offset.
+//!
+//! v2 is flexible. Offset -1 means the high watermark. The response waits until every replica has advanced its log start offset, which
+//! is immediate with a single replica. Retention later removes segments that lie entirely below that offset. Kafka checkpoints the log
+//! start offset once a minute, so deleted records can reappear after a crash; dohle flushes it on the leader before responding.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_protocol::messages::delete_records_response::{
+    DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
+};
+use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
+
+use tokio::time::Instant;
+
+use crate::RequestContext;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, PartitionId};
+use dohle_controller::topics::is_internal;
+use dohle_log::CheckpointKind;
+use dohle_runtime::replicas::partition::Partition;
+use dohle_security::{Operation, ResourceType};
+
+/// In a request: up to the high watermark.
+const HIGH_WATERMARK: i64 = -1;
+/// In a reply: unknown.
+const INVALID_LOW_WATERMARK: i64 = -1;
+
+pub(crate) async fn handle(
+    ctx: RequestContext,
+    request: DeleteRecordsRequest,
+) -> DeleteRecordsResponse {
+    let within = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
+    let deadline = Instant::now() + within;
+    // All are deleted before one is waited for.
+    let mut deleted = Vec::new();
+    for topic in request.topics {
+        let allowed = may_delete(&ctx, &topic.name);
+        let partitions = topic.partitions.iter().map(|asked| {
+            let index = PartitionId(asked.partition_index);
+            let deleted = allowed.and_then(|()| delete(&ctx, &topic.name, index, asked.offset));
+            (index, deleted)
+        });
+        let partitions: Vec<(PartitionId, Result<Deleted, ErrorCode>)> = partitions.collect();
+        deleted.push((topic.name, partitions));
+    }
+    let moved = deleted.iter().flat_map(|(_, partitions)| partitions);
+    let moved = moved.filter_map(|(_, deleted)| deleted.as_ref().ok());
+    write_down(&ctx, moved.map(|(partition, _)| partition)).await;
+    let mut topics = Vec::new();
+    for (name, partitions) in deleted {
+        let mut answers = Vec::new();
+        for (index, deleted) in partitions {
+            let low_watermark = match deleted {
+                Ok(deleted) => everywhere(&ctx, deleted, deadline).await,
+                Err(code) => Err(code),
+            };
+            let answer = DeleteRecordsPartitionResult::default().with_partition_index(index.0);
+            answers.push(match low_watermark {
+                Ok(low_watermark) => answer.with_low_watermark(low_watermark.0),
+                Err(code) => answer
+                    .with_low_watermark(INVALID_LOW_WATERMARK)
+                    .with_error_code(code.code()),
+            });
+        }
+        topics.push(
+            DeleteRecordsTopicResult::default()
+                .with_name(name)
+                .with_partitions(answers),
+        );
+    }
+    DeleteRecordsResponse::default().with_topics(topics)
+}
+
+/// Where the log begins here now.
+type Deleted = (Arc<Partition>, Offset);
+
+/// Blocks on the disk, on a thread for that. Requests that come meanwhile are written down together.
+async fn write_down(ctx: &RequestContext, moved: impl Iterator<Item = &Arc<Partition>>) {
+    let dirs: BTreeSet<PathBuf> = moved.map(|log| log.dir().path().to_owned()).collect();
+    if dirs.is_empty() {
+        return;
+    }
+    let partitions = Arc::clone(&ctx.node.partitions);
+    let written = tokio::task::spawn_blocking(move || {
+        for dir in &dirs {
+            partitions.checkpoint_dir(CheckpointKind::LogStartOffset, dir);
+        }
+    });
+    // What cannot be written is in the log, and tried again with the next checkpoint.
+    let _ = written.await;
+}
+
+/// The low watermark, once every replica that is there has deleted as much.
+async fn everywhere(
+    ctx: &RequestContext,
+    (partition, start): Deleted,
+    deadline: Instant,
+) -> Result<Offset, ErrorCode> {
+    if !partition.leads_replicas() {
+        return Ok(start);
+    }
+    let low = partition.deleted_below(start, |node| ctx.node.metadata().is_active(node));
+    let low = tokio::time::timeout_at(deadline, low).await;
+    low.map_err(|_| ErrorCode::RequestTimedOut)
+}
+
+fn may_delete(ctx: &RequestContext, topic: &str) -> Result<(), ErrorCode> {
+    if !ctx.authorize(Operation::Delete, ResourceType::Topic, topic) {
+        return Err(ErrorCode::TopicAuthorizationFailed);
+    }
+    if ctx.node.metadata().topic(topic).is_none() {
+        return Err(ErrorCode::UnknownTopicOrPartition);
+    }
+    Ok(())
+}
+
+fn delete(
+    ctx: &RequestContext,
+    topic: &str,
+    partition: PartitionId,
+    before: i64,
+) -> Result<Deleted, ErrorCode> {
+    let partition = ctx.node.partition_by_name(topic, partition)?;
+    if is_internal(topic) {
+        return Err(ErrorCode::InvalidTopicException);
+    }
+    // Compacted only: nothing may be cut off, or the latest value of a key would be.
+    let policy = partition.config().cleanup_policy;
+    if policy.compact && !policy.delete {
+        return Err(ErrorCode::PolicyViolation);
+    }
+    let start = partition.with_leader_log(LeaderEpoch::UNKNOWN, |view| {
+        let before = match before {
+            HIGH_WATERMARK => view.high_watermark,
+            offset => Offset(offset),
+        };
+        if before.0 < 0 || before > view.high_watermark {
+            return Err(ErrorCode::OffsetOutOfRange);
+        }
+        view.log
+            .delete_records_before(before)
+            .map_err(|_| ErrorCode::KafkaStorageError)?;
+        Ok(view.log.log_start_offset())
+    })??;
+    Ok((partition, start))
+}

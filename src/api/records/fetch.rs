@@ -1,0 +1,563 @@
+//! Fetch (1), versions 4–18: reads record batches from partitions.
+//!
+//! v4 adds isolation levels; v5 log start offsets; v7 sessions (KIP-227); v9 leader epochs (KIP-320); v11 racks (KIP-392); v12 flexible
+//! encoding and diverging epochs; v13 topic ids (KIP-516); v15 the replica state; v16 leader endpoints (KIP-951); v17 replica
+//! directories; v18 the follower's high watermark.
+//!
+//! Records are passed to the socket as file ranges. If `replica.selector.class` enables it, a consumer that reports its rack is
+//! redirected to a replica in that rack. From v11, a follower serves any consumer, up to the high watermark known to that follower.
+//! A broker that is repairing its log can read any replica up to the log end; see `runtime/repairs/peers.rs`.
+//! Unlike Kafka, dohle paces its responses to a librdkafka consumer that pauses after a burst; see `replication/pace.rs`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::{FileRange, RequestContext, RequestError, Response, ResponsePart};
+use dohle_base::config::ReplicaSelector;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
+use dohle_controller::image::BrokerRegistration;
+use dohle_log::FetchedSlice;
+use dohle_protocol::current_leader::NodeEndpoint;
+use dohle_protocol::fetch::{
+    AbortedTransaction, DivergingEpoch, FetchPartitionResponse, FetchRequest, FetchResponse,
+    FetchTopicResponse, HasLength, KEY, Part,
+};
+use dohle_protocol::messages::StrBytes;
+use dohle_replication::fetch_session::{
+    Begun, FetchKey, FetchPartition, FetchSession, FetchTopic, FetchedState, SessionKind,
+    SessionRequest,
+};
+use dohle_replication::pace::Sent;
+use dohle_runtime::clients::client_activity::Activity;
+use dohle_runtime::monotonic_clock;
+use dohle_runtime::replicas::fetch::{
+    FetchParams, FetchResult, FetchTarget, FetchingReplica, fetch,
+};
+use dohle_runtime::replicas::partition::{Isolation, Partition};
+use dohle_runtime::storage::repairs::REPAIR_REPLICA_ID;
+use dohle_security::authorizer::CLUSTER;
+use dohle_security::quota::QuotaKey;
+use dohle_security::{Operation, ResourceType};
+
+const NAME: &str = "Fetch";
+const READ_COMMITTED: i8 = 1;
+/// Since this version topics are named by id.
+const BY_ID_SINCE: i16 = 13;
+/// Since this version consumers may read from any replica (KIP-392).
+const FROM_FOLLOWERS_SINCE: i16 = 11;
+
+impl HasLength for FileRange {
+    fn length(&self) -> usize {
+        self.len
+    }
+}
+
+/// What the reply will do about a session.
+enum Session {
+    None,
+    /// Make one of what was answered.
+    Open,
+    Continue(Box<FetchSession>),
+}
+
+pub(crate) async fn handle(
+    ctx: RequestContext,
+    body: Bytes,
+) -> Result<Option<Response>, RequestError> {
+    let request = FetchRequest::parse(body, ctx.version)?;
+    let request_replica = request.replica_id;
+    let from_follower = request_replica.0 >= 0;
+    let mut params = params(&ctx, &request);
+    let is_paced =
+        !from_follower && ctx.node.config().fetch_pacing_enable && ctx.activity.is_librdkafka();
+    if is_paced {
+        keep_pace(&ctx, &mut params).await;
+    }
+    let rack = rack_of(&request);
+    let begun = ctx
+        .node
+        .fetch_sessions
+        .lock()
+        .begin(session_request(&ctx, &request), ctx.node.now());
+    let (wanted, session) = match begun {
+        Begun::Refused(code) => return encode(&ctx, failed(code)),
+        Begun::Sessionless(wanted) => (wanted, Session::None),
+        Begun::Full(wanted) => (wanted, Session::Open),
+        Begun::Incremental(session) => (
+            session
+                .partitions()
+                .map(|(key, asked)| (key.clone(), asked.clone()))
+                .collect(),
+            Session::Continue(session),
+        ),
+    };
+    let targets: Vec<FetchTarget> = wanted
+        .into_iter()
+        .map(|(key, request)| {
+            let partition = locate(&ctx, &key, request_replica)
+                .and_then(|found| follower_of(&ctx, found, request_replica, &request));
+            FetchTarget {
+                preferred: nearest(&ctx, &rack, &partition, request.fetch_offset),
+                partition,
+                key,
+                request,
+            }
+        })
+        .collect();
+    let session = InSession::new(&ctx, session);
+    let cold_reads = &ctx.node.cold_reads;
+    let results = tokio::select! {
+        biased;
+        results = fetch(cold_reads, &targets, params) => results,
+        // What is there now is the answer.
+        () = ctx.node.waits_given_up() => {
+            let max_wait = Duration::ZERO;
+            fetch(cold_reads, &targets, FetchParams { max_wait, ..params }).await
+        }
+    };
+    if is_paced {
+        let sent = sent(&targets, &results);
+        ctx.pace.lock().on_reply(monotonic_clock(), sent);
+    }
+    let kind = SessionKind {
+        by_id: ctx.version >= BY_ID_SINCE,
+        from_follower,
+    };
+    let response = session.answer(&targets, results, kind);
+    let mut response = encode(&ctx, response)?;
+    if let Some(response) = &mut response {
+        response.to_follower = from_follower;
+    }
+    Ok(response)
+}
+
+fn params<'a>(ctx: &'a RequestContext, request: &FetchRequest) -> FetchParams<'a> {
+    let replica = FetchingReplica {
+        node: request.replica_id,
+        broker_epoch: request.replica_epoch,
+        quotas: &ctx.node.replication_quotas,
+    };
+    let is_repair = request.replica_id == REPAIR_REPLICA_ID
+        && ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
+    let max_bytes = request.max_bytes.min(ctx.node.config().fetch_max_bytes);
+    FetchParams {
+        max_wait: Duration::from_millis(request.max_wait_ms.max(0) as u64),
+        min_bytes: request.min_bytes.clamp(0, max_bytes.max(0)) as usize,
+        max_bytes: max_bytes.max(0) as usize,
+        isolation: if request.replica_id.0 >= 0 || is_repair {
+            Isolation::LogEnd
+        } else if request.isolation_level == READ_COMMITTED {
+            Isolation::ReadCommitted
+        } else {
+            Isolation::ReadUncommitted
+        },
+        any_replica: request.replica_id.0 < 0 && ctx.version >= FROM_FOLLOWERS_SINCE,
+        follower: (request.replica_id.0 >= 0).then_some(replica),
+    }
+}
+
+/// Within what the fetch allows: never longer than its `max_wait`, never less than its `min_bytes`.
+async fn keep_pace(ctx: &RequestContext, params: &mut FetchParams<'_>) {
+    let Some(paced) = ctx.pace.lock().on_fetch(monotonic_clock()) else {
+        return;
+    };
+    ctx.node.metrics.fetch_paced();
+    params.max_bytes = params.max_bytes.min(paced.max_bytes.max(params.min_bytes));
+    let delay = paced.delay.min(params.max_wait);
+    if !delay.is_zero() {
+        params.max_wait -= delay;
+        tokio::time::sleep(delay).await;
+    }
+}
+
+fn sent(targets: &[FetchTarget], results: &[FetchResult]) -> Sent {
+    let mut sent = Sent::default();
+    for (target, outcome) in targets.iter().zip(results) {
+        let Ok(outcome) = outcome else { continue };
+        sent.left_behind |= outcome.more_readable;
+        if let Some(slice) = &outcome.slice {
+            sent.bytes += u64::from(slice.len);
+            sent.records += records_in(slice, target);
+        }
+    }
+    sent
+}
+
+/// By their offsets; none where the slice ends within a batch.
+fn records_in(slice: &FetchedSlice, target: &FetchTarget) -> u64 {
+    let first = target.request.fetch_offset.max(slice.first_offset);
+    let records = slice.next_offset.map_or(0, |next| next.0 - first.0);
+    u64::try_from(records).unwrap_or(0)
+}
+
+fn topic_key(ctx: &RequestContext, name: &str, id: TopicId) -> FetchTopic {
+    if ctx.version >= BY_ID_SINCE {
+        FetchTopic::Id(id)
+    } else {
+        FetchTopic::Name(name.into())
+    }
+}
+
+/// Any epoch below 0 is none, as in Kafka.
+fn known(epoch: LeaderEpoch) -> LeaderEpoch {
+    epoch.max(LeaderEpoch::UNKNOWN)
+}
+
+fn session_request(ctx: &RequestContext, request: &FetchRequest) -> SessionRequest {
+    let mut partitions = Vec::new();
+    for topic in &request.topics {
+        let key = topic_key(ctx, &topic.name, topic.topic_id);
+        for partition in &topic.partitions {
+            let asked = FetchPartition {
+                fetch_offset: partition.fetch_offset,
+                max_bytes: partition.max_bytes,
+                current_leader_epoch: known(partition.current_leader_epoch),
+                last_fetched_epoch: known(partition.last_fetched_epoch),
+                log_start_offset: partition.log_start_offset,
+            };
+            partitions.push(((key.clone(), partition.index.0), asked));
+        }
+    }
+    let mut forgotten = Vec::new();
+    for topic in &request.forgotten_topics {
+        let key = topic_key(ctx, &topic.name, topic.topic_id);
+        for partition in &topic.partitions {
+            forgotten.push((key.clone(), partition.0));
+        }
+    }
+    SessionRequest {
+        session_id: request.session_id,
+        epoch: request.session_epoch,
+        partitions,
+        forgotten,
+        by_id: ctx.version >= BY_ID_SINCE,
+        from_follower: request.replica_id.0 >= 0,
+    }
+}
+
+/// Replicas are servers of the cluster, and read everything.
+fn may_read(ctx: &RequestContext, topic: &str, replica: NodeId) -> bool {
+    if replica.0 >= 0 {
+        return ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
+    }
+    ctx.authorize(Operation::Read, ResourceType::Topic, topic)
+}
+
+/// The rack that a consumer says it is in.
+fn rack_of(request: &FetchRequest) -> Option<String> {
+    let consumer = request.replica_id.0 < 0 && !request.rack_id.is_empty();
+    consumer.then(|| request.rack_id.to_string())
+}
+
+fn nearest(
+    ctx: &RequestContext,
+    rack: &Option<String>,
+    partition: &Result<Arc<Partition>, ErrorCode>,
+    offset: Offset,
+) -> Option<NodeId> {
+    let (rack, partition) = (rack.as_ref()?, partition.as_ref().ok()?);
+    let image = ctx.node.metadata();
+    let aware = ctx.node.config().replica_selector_class == ReplicaSelector::RackAware;
+    partition.nearest_replica(offset, |node| {
+        let serves = |broker: &BrokerRegistration| {
+            broker.is_active() && (aware || broker.observes || node == ctx.node.id)
+        };
+        let near = |broker: &BrokerRegistration| broker.rack.as_ref() == Some(rack);
+        let broker = image.broker(node);
+        broker.is_some_and(|broker| serves(broker) && near(broker))
+    })
+}
+
+/// The partition to read, when this client may.
+fn locate(
+    ctx: &RequestContext,
+    key: &FetchKey,
+    replica: NodeId,
+) -> Result<Arc<Partition>, ErrorCode> {
+    let (topic, index) = key;
+    let index = PartitionId(*index);
+    match topic {
+        FetchTopic::Name(name) => {
+            if !may_read(ctx, name, replica) {
+                return Err(ErrorCode::TopicAuthorizationFailed);
+            }
+            ctx.node.partition_by_name(name, index)
+        }
+        FetchTopic::Id(id) => {
+            let partition = ctx.node.partition_by_id(*id, index)?;
+            if !may_read(ctx, &partition.topic, replica) {
+                return Err(ErrorCode::TopicAuthorizationFailed);
+            }
+            Ok(partition)
+        }
+    }
+}
+
+/// Who says that it is a replica is one of the partition's, and not this one. That its epoch is another one is said first,
+/// by the partition.
+fn follower_of(
+    ctx: &RequestContext,
+    partition: Arc<Partition>,
+    replica: NodeId,
+    asked: &FetchPartition,
+) -> Result<Arc<Partition>, ErrorCode> {
+    if replica.0 < 0 {
+        return Ok(partition);
+    }
+    let image = ctx.node.metadata();
+    let state = image.partition(&partition.topic, partition.index);
+    let epoch = asked.current_leader_epoch;
+    let may = state.is_some_and(|state| {
+        let other_epoch = epoch != LeaderEpoch::UNKNOWN && epoch != state.leader_epoch;
+        let broker = image.broker(replica);
+        let observes = broker.is_some_and(|broker| broker.observes);
+        let copies = observes || state.replicas.contains(&replica);
+        other_epoch || (replica != ctx.node.id && copies)
+    });
+    if may {
+        Ok(partition)
+    } else {
+        Err(ErrorCode::NotLeaderOrFollower)
+    }
+}
+
+/// A session on its way through one fetch: however that ends, the cache gets it back.
+struct InSession<'a> {
+    ctx: &'a RequestContext,
+    session: Session,
+}
+
+impl<'a> InSession<'a> {
+    fn new(ctx: &'a RequestContext, session: Session) -> Self {
+        Self { ctx, session }
+    }
+
+    fn answer(
+        mut self,
+        targets: &[FetchTarget],
+        results: Vec<FetchResult>,
+        kind: SessionKind,
+    ) -> FetchResponse<FileRange> {
+        let mut answered = Vec::new();
+        let mut response = empty_response();
+        // Followers are no clients.
+        let reader = (!kind.from_follower).then(|| Arc::clone(&self.ctx.activity));
+        for (target, result) in targets.iter().zip(results) {
+            if let Some(reader) = &reader {
+                count_out(target, &result, reader);
+            }
+            let mut partition = partition_response(target, result);
+            if self.ctx.version <= 5 && partition.error == ErrorCode::KafkaStorageError {
+                // What such a client knows of it (KIP-112).
+                partition.error = ErrorCode::NotLeaderOrFollower;
+            }
+            let state = FetchedState {
+                high_watermark: partition.high_watermark,
+                log_start_offset: partition.log_start_offset,
+                has_records: partition.records.is_some(),
+                has_error: partition.error.is_error(),
+                must_tell: partition.diverging_epoch.is_some()
+                    || partition.preferred_read_replica != NodeId::NONE,
+            };
+            let told = match &mut self.session {
+                Session::None => true,
+                Session::Open => {
+                    answered.push((target.key.clone(), target.request.clone(), state));
+                    true
+                }
+                Session::Continue(session) => session.tell(&target.key, state),
+            };
+            if told {
+                let partition =
+                    self.tell_leader(&mut response.node_endpoints, target, partition, kind);
+                add_partition(&mut response.topics, &target.key.0, partition);
+            }
+        }
+        response.session_id = match &self.session {
+            Session::None => 0,
+            Session::Continue(session) => session.id(),
+            Session::Open => self.ctx.node.fetch_sessions.lock().open(
+                answered,
+                kind,
+                rand::random(),
+                self.ctx.node.now(),
+            ),
+        };
+        response
+    }
+
+    fn tell_leader(
+        &self,
+        endpoints: &mut Vec<NodeEndpoint>,
+        target: &FetchTarget,
+        mut partition: FetchPartitionResponse<FileRange>,
+        kind: SessionKind,
+    ) -> FetchPartitionResponse<FileRange> {
+        let misdirected = matches!(
+            partition.error,
+            ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch
+        );
+        if self.ctx.version >= 16 && misdirected {
+            let (name, id) = match &target.key.0 {
+                FetchTopic::Name(name) => (&**name, TopicId::ZERO),
+                FetchTopic::Id(id) => ("", *id),
+            };
+            if let Some((leader, endpoint)) = self.ctx.current_leader(name, id, partition.index) {
+                partition.current_leader = Some(leader);
+                // A follower knows where its leader is.
+                if !kind.from_follower
+                    && endpoints
+                        .iter()
+                        .all(|known| known.node_id != endpoint.node_id)
+                {
+                    endpoints.push(endpoint);
+                }
+            }
+        }
+        partition
+    }
+}
+
+impl Drop for InSession<'_> {
+    fn drop(&mut self) {
+        if let Session::Continue(session) = std::mem::replace(&mut self.session, Session::None) {
+            self.ctx.node.fetch_sessions.lock().finish(session);
+        }
+    }
+}
+
+/// Consecutive partitions of one topic share its entry.
+fn add_partition(
+    topics: &mut Vec<FetchTopicResponse<FileRange>>,
+    topic: &FetchTopic,
+    partition: FetchPartitionResponse<FileRange>,
+) {
+    let (name, topic_id) = match topic {
+        FetchTopic::Name(name) => (&**name, TopicId::ZERO),
+        FetchTopic::Id(id) => ("", *id),
+    };
+    match topics.last_mut() {
+        Some(last) if last.topic_id == topic_id && last.name.as_str() == name => {
+            last.partitions.push(partition);
+        }
+        _ => topics.push(FetchTopicResponse {
+            name: StrBytes::from_string(name.to_owned()),
+            topic_id,
+            partitions: vec![partition],
+        }),
+    }
+}
+
+fn partition_response(
+    target: &FetchTarget,
+    result: FetchResult,
+) -> FetchPartitionResponse<FileRange> {
+    let index = PartitionId(target.key.1);
+    let outcome = match result {
+        Ok(outcome) => outcome,
+        Err(code) => {
+            let mut failed = FetchPartitionResponse::failed(index, code);
+            if target.partition.is_ok() {
+                // The partition refused, or went while the fetch waited.
+                failed.aborted_transactions = None;
+            }
+            return failed;
+        }
+    };
+    FetchPartitionResponse {
+        index,
+        error: ErrorCode::None,
+        high_watermark: outcome.high_watermark,
+        last_stable_offset: outcome.last_stable_offset,
+        log_start_offset: outcome.log_start_offset,
+        diverging_epoch: outcome
+            .diverging
+            .map(|(epoch, end_offset)| DivergingEpoch { epoch, end_offset }),
+        current_leader: None,
+        snapshot_id: None,
+        aborted_transactions: outcome.aborted.map(|aborted| {
+            let each = aborted.iter().map(|txn| AbortedTransaction {
+                producer_id: txn.producer_id,
+                first_offset: txn.first_offset,
+            });
+            each.collect()
+        }),
+        preferred_read_replica: outcome.preferred.unwrap_or(NodeId::NONE),
+        records: outcome.slice.map(|slice| FileRange {
+            file: slice.file,
+            position: slice.position,
+            len: slice.len as usize,
+            maybe_cold: !slice.is_recent,
+        }),
+    }
+}
+
+/// What a slice for a consumer adds to its topic's counters, and to what he has read.
+fn count_out(target: &FetchTarget, result: &FetchResult, reader: &Activity) {
+    let (Ok(partition), Ok(outcome)) = (&target.partition, result) else {
+        return;
+    };
+    let Some(slice) = &outcome.slice else {
+        return;
+    };
+    reader.read(&partition.topic, u64::from(slice.len));
+    let counters = &partition.counters;
+    counters
+        .bytes_out
+        .fetch_add(u64::from(slice.len), Ordering::Relaxed);
+    let messages = records_in(slice, target);
+    counters.messages_out.fetch_add(messages, Ordering::Relaxed);
+}
+
+fn empty_response() -> FetchResponse<FileRange> {
+    FetchResponse {
+        throttle_time_ms: 0,
+        error: ErrorCode::None,
+        session_id: 0,
+        topics: Vec::new(),
+        node_endpoints: Vec::new(),
+    }
+}
+
+/// The fetch as a whole is refused.
+fn failed(code: ErrorCode) -> FetchResponse<FileRange> {
+    FetchResponse {
+        error: code,
+        ..empty_response()
+    }
+}
+
+fn encode(
+    ctx: &RequestContext,
+    mut response: FetchResponse<FileRange>,
+) -> Result<Option<Response>, RequestError> {
+    ctx.node.metrics.replied_error(KEY, response.error);
+    let mut records = 0;
+    for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
+        ctx.node.metrics.replied_error(KEY, partition.error);
+        records += partition.records.as_ref().map_or(0, |range| range.len);
+    }
+    let rest_ms = ctx.used(QuotaKey::ConsumerByteRate, records as f64);
+    response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
+    let parts = response
+        .into_parts(ctx.correlation_id, ctx.version)
+        .map_err(|error| RequestError::Encode {
+            api: NAME,
+            version: ctx.version,
+            reason: error.to_string(),
+        })?;
+    let parts = parts
+        .into_iter()
+        .map(|part| match part {
+            Part::Bytes(bytes) => ResponsePart::Bytes(bytes),
+            Part::Records(range) => ResponsePart::File(range),
+        })
+        .collect();
+    let mut response = Response::new(parts);
+    response.rest_ms = rest_ms;
+    Ok(Some(response))
+}

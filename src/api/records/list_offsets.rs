@@ -1,0 +1,305 @@
+//! ListOffsets (2), versions 1–11: a partition's earliest offset, its latest offset, or the first offset at or after a timestamp.
+//!
+//! v2 adds isolation levels; v4 leader epochs (KIP-320); v5 a retriable error from a new leader (KIP-207); v6 flexible encoding; v7 the
+//! offset of the largest timestamp (KIP-734); v8 the earliest local offset (KIP-405); v9 the last tiered offset (KIP-1005); v10 a timeout
+//! for remote reads; v11 the earliest offset pending upload (KIP-1023). dohle has no tiered storage, so it answers the v9 and v11
+//! queries like a Kafka broker without remote storage.
+
+use std::collections::BTreeSet;
+
+use crate::RequestContext;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TimestampMs};
+use dohle_log::TimeSearch;
+use dohle_protocol::messages::list_offsets_request::ListOffsetsPartition;
+use dohle_protocol::messages::list_offsets_response::{
+    ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
+};
+use dohle_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use dohle_runtime::replicas::leadership_check::Certain;
+use dohle_runtime::replicas::partition::{LogView, Partition};
+use dohle_security::{Operation, ResourceType};
+
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
+
+/// Who asks, where a consumer does.
+const CONSUMER: i32 = -1;
+const READ_COMMITTED: i8 = 1;
+
+/// A timestamp of the request's own, the offset found and its leader epoch; all -1 when there is none.
+type Found = (TimestampMs, Offset, LeaderEpoch);
+
+const NOT_FOUND: Found = (TimestampMs::NONE, Offset(-1), LeaderEpoch::UNKNOWN);
+
+pub(crate) async fn handle(
+    ctx: RequestContext,
+    request: ListOffsetsRequest,
+) -> ListOffsetsResponse {
+    let partitions = || request.topics.iter().flat_map(|topic| &topic.partitions);
+    let certain = match request.replica_id.0 == CONSUMER {
+        true => {
+            let named = request.topics.iter().flat_map(|topic| {
+                let name = topic.name.as_str();
+                let partitions = topic.partitions.iter();
+                let asked = partitions.filter(|asked| !is_beginning(asked.timestamp));
+                asked.map(move |asked| (name, PartitionId(asked.partition_index)))
+            });
+            let named: Vec<_> = named.collect();
+            ctx.node.led_for_certain(&named).await
+        }
+        false => Certain::default(),
+    };
+    if !partitions().any(|asked| is_searched_for(asked.timestamp)) {
+        return answer_all(&ctx, request, &certain);
+    }
+    // A search reads from the disk, and may read much.
+    let searched = tokio::task::spawn_blocking(move || answer_all(&ctx, request, &certain));
+    // It is given up only when the process ends.
+    searched.await.unwrap_or_default()
+}
+
+fn answer_all(
+    ctx: &RequestContext,
+    request: ListOffsetsRequest,
+    certain: &Certain,
+) -> ListOffsetsResponse {
+    let bound = Bound {
+        for_consumer: request.replica_id.0 == CONSUMER,
+        read_committed: request.isolation_level == READ_COMMITTED,
+    };
+    let repeated = repeated_partitions(&request);
+    let topics = request
+        .topics
+        .into_iter()
+        .map(|topic| {
+            let allowed = ctx.authorize(Operation::Describe, ResourceType::Topic, &topic.name);
+            let partitions = topic
+                .partitions
+                .iter()
+                .map(|asked| {
+                    let found = if !allowed {
+                        Err(ErrorCode::TopicAuthorizationFailed)
+                    } else if repeated.contains(&(topic.name.to_string(), asked.partition_index)) {
+                        Err(ErrorCode::InvalidRequest)
+                    } else {
+                        find(ctx, &topic.name, asked, (bound, certain))
+                    };
+                    answer(asked, found, ctx.version)
+                })
+                .collect();
+            ListOffsetsTopicResponse {
+                name: topic.name,
+                partitions,
+                ..Default::default()
+            }
+        })
+        .collect();
+    ListOffsetsResponse {
+        topics,
+        ..Default::default()
+    }
+}
+
+/// How far the asker may see.
+#[derive(Debug, Clone, Copy)]
+struct Bound {
+    for_consumer: bool,
+    read_committed: bool,
+}
+
+fn repeated_partitions(request: &ListOffsetsRequest) -> BTreeSet<(String, i32)> {
+    let mut seen = BTreeSet::new();
+    let mut repeated = BTreeSet::new();
+    for topic in &request.topics {
+        for partition in &topic.partitions {
+            let key = (topic.name.to_string(), partition.partition_index);
+            if !seen.insert(key.clone()) {
+                repeated.insert(key);
+            }
+        }
+    }
+    repeated
+}
+
+fn answer(
+    asked: &ListOffsetsPartition,
+    found: Result<Found, ErrorCode>,
+    version: i16,
+) -> ListOffsetsPartitionResponse {
+    let (code, (timestamp, offset, epoch)) = match found {
+        Ok(found) => (ErrorCode::None, found),
+        // The code came with version 5.
+        Err(ErrorCode::OffsetNotAvailable) if version < 5 => {
+            (ErrorCode::LeaderNotAvailable, NOT_FOUND)
+        }
+        Err(code) => (code, NOT_FOUND),
+    };
+    ListOffsetsPartitionResponse {
+        partition_index: asked.partition_index,
+        error_code: code.code(),
+        timestamp: timestamp.0,
+        offset: offset.0,
+        // The field came with version 4; the codec refuses to leave out one that is set.
+        leader_epoch: if version >= 4 { epoch.0 } else { -1 },
+        ..Default::default()
+    }
+}
+
+/// The version from which each special timestamp may be asked for.
+fn is_understood(timestamp: i64, version: i16) -> bool {
+    let since = match timestamp {
+        0.. | LATEST | EARLIEST => 1,
+        MAX_TIMESTAMP => 7,
+        EARLIEST_LOCAL => 8,
+        LATEST_TIERED => 9,
+        EARLIEST_PENDING_UPLOAD => 11,
+        _ => return false,
+    };
+    version >= since
+}
+
+fn find(
+    ctx: &RequestContext,
+    topic: &str,
+    asked: &ListOffsetsPartition,
+    (bound, certain): (Bound, &Certain),
+) -> Result<Found, ErrorCode> {
+    if !is_understood(asked.timestamp, ctx.version) {
+        return Err(ErrorCode::UnsupportedVersion);
+    }
+    let partition = ctx
+        .node
+        .partition_by_name(topic, PartitionId(asked.partition_index))?;
+    let certain = certain.epoch_of(topic, partition.index);
+    if is_searched_for(asked.timestamp) {
+        return search(&partition, asked, (bound, certain));
+    }
+    let epoch = LeaderEpoch(asked.current_leader_epoch);
+    let certain = match bound.for_consumer && is_beginning(asked.timestamp) {
+        // If another leader has deleted more, it says so to whoever reads there.
+        true => partition.leader_epoch().ok(),
+        false => certain,
+    };
+    partition.with_certain_log(epoch, certain, |view| {
+        let readable = Readable::of(&view, bound);
+        match asked.timestamp {
+            LATEST if readable.may_go_back => Err(ErrorCode::OffsetNotAvailable),
+            LATEST => Ok((TimestampMs::NONE, readable.end, view.leader_epoch)),
+            EARLIEST | EARLIEST_LOCAL => {
+                let start = view.log.log_start_offset();
+                let epoch = view.log.epoch_of(start).unwrap_or(LeaderEpoch::UNKNOWN);
+                Ok((TimestampMs::NONE, start, epoch))
+            }
+            _ => Ok(NOT_FOUND),
+        }
+    })?
+}
+
+fn is_beginning(timestamp: i64) -> bool {
+    matches!(timestamp, EARLIEST | EARLIEST_LOCAL)
+}
+
+/// Whether records have to be looked at.
+fn is_searched_for(timestamp: i64) -> bool {
+    timestamp >= 0 || timestamp == MAX_TIMESTAMP
+}
+
+/// How far a log may be read.
+#[derive(Debug, Clone, Copy)]
+struct Readable {
+    end: Offset,
+    /// KIP-207: the new leader does not know yet how far the last one had told consumers to read.
+    may_go_back: bool,
+}
+
+impl Readable {
+    fn of(view: &LogView<'_>, bound: Bound) -> Self {
+        let end = match bound {
+            Bound {
+                for_consumer: false,
+                ..
+            } => view.log.log_end_offset(),
+            Bound {
+                read_committed: true,
+                ..
+            } => view.last_stable_offset,
+            Bound { .. } => view.high_watermark,
+        };
+        Self {
+            end,
+            may_go_back: bound.for_consumer && view.leading_from > view.high_watermark,
+        }
+    }
+}
+
+/// Blocks on the disk, and holds the partition only to learn where to look.
+fn search(
+    partition: &Partition,
+    asked: &ListOffsetsPartition,
+    (bound, certain): (Bound, Option<LeaderEpoch>),
+) -> Result<Found, ErrorCode> {
+    let epoch = LeaderEpoch(asked.current_leader_epoch);
+    let mut from = Offset::ZERO;
+    loop {
+        let (search, readable) = partition.with_certain_log(epoch, certain, |view| {
+            let search = match asked.timestamp {
+                MAX_TIMESTAMP => view.log.search_latest(),
+                timestamp => view.log.search_by_time(TimestampMs(timestamp), from),
+            };
+            (search, Readable::of(&view, bound))
+        })?;
+        let found = search.and_then(|search| {
+            let found = search.as_ref().map_or(Ok(None), TimeSearch::run)?;
+            Ok((found, search.map(|search| search.next)))
+        });
+        match found {
+            Ok((Some(found), _)) if found.offset < readable.end => {
+                return Ok((found.timestamp, found.offset, found.leader_epoch));
+            }
+            Ok((None, Some(next))) if next < readable.end && asked.timestamp != MAX_TIMESTAMP => {
+                from = next;
+            }
+            Ok(_) if readable.may_go_back => return Err(ErrorCode::OffsetNotAvailable),
+            Ok(_) => return Ok(NOT_FOUND),
+            Err(error) => {
+                // Another leader may have had the log cut meanwhile.
+                partition.with_certain_log(epoch, certain, |_| ())?;
+                if !partition.look_for_damage() {
+                    dohle_base::error!(%partition, %error, "offset lookup by timestamp failed");
+                }
+                return Err(ErrorCode::KafkaStorageError);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_special_timestamp_has_its_first_version() {
+        let since = |timestamp| (1..=11).find(|version| is_understood(timestamp, *version));
+        assert_eq!(since(1_700_000_000_000), Some(1));
+        assert_eq!(since(LATEST), Some(1));
+        assert_eq!(since(EARLIEST), Some(1));
+        assert_eq!(since(MAX_TIMESTAMP), Some(7));
+        assert_eq!(since(EARLIEST_LOCAL), Some(8));
+        assert_eq!(since(LATEST_TIERED), Some(9));
+        assert_eq!(since(EARLIEST_PENDING_UPLOAD), Some(11));
+        assert_eq!(since(-7), None);
+    }
+
+    #[test]
+    fn the_leader_epoch_is_left_to_the_versions_that_have_it() {
+        let found = || Ok((TimestampMs(5), Offset(7), LeaderEpoch(3)));
+        let epoch =
+            |version| answer(&ListOffsetsPartition::default(), found(), version).leader_epoch;
+        assert_eq!((epoch(3), epoch(4)), (-1, 3));
+    }
+}

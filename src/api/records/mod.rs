@@ -1,0 +1,10 @@
+//! Produce, fetch, and look up offsets.
+
+pub(crate) mod delete_records;
+pub(crate) mod describe_producers;
+pub(crate) mod fetch;
+pub(crate) mod list_offsets;
+pub(crate) mod offset_for_leader_epoch;
+pub(crate) mod produce;
+pub(crate) mod refused_batches;
+pub(crate) mod transactional_produce;

@@ -1,0 +1,572 @@
+//! Produce (0), versions 3–13: appends record batches to partitions.
+//!
+//! v7 adds zstd; v8 record errors (KIP-467); v9 flexible encoding; v10 the new leader (KIP-951); v12 implicit addition of partitions to a
+//! transaction (KIP-890); v13 topic ids (KIP-516). Versions 0–2 are advertised because old librdkafka releases look for them, but are
+//! never served.
+//!
+//! The appends happen before the handler first waits. The client's timeout for `acks=all` covers only the wait for other replicas, not
+//! this node's own disk: as in Kafka, a timeout means that the other replicas do not have the records yet. `acks=0` gets no response, so
+//! a failed append closes the connection instead, which makes the client look up the leader again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::refused_batches::{Sequenced, Target};
+use super::transactional_produce::{self, Postponed, is_of_several, new_transaction};
+use crate::topics::partition_view::serving_leader;
+use crate::{RequestContext, RequestError, Response};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{Offset, TimestampMs};
+use dohle_log::AppendOrigin;
+use dohle_protocol::current_leader::{CurrentLeader, NodeEndpoint};
+use dohle_protocol::frame::encode_response;
+use dohle_protocol::messages::StrBytes;
+use dohle_protocol::produce::{
+    KEY, ProducePartition, ProducePartitionResponse, ProduceRequest, ProduceResponse, ProduceTopic,
+    ProduceTopicResponse, RecordError,
+};
+use dohle_protocol::record_batch::{BatchError, is_transactional, next_batch, single_batch};
+use dohle_runtime::coordinators::txn_partitions::Unverified;
+use dohle_runtime::long_work;
+use dohle_runtime::replicas::partition::{CommitOutcome, Partition, ProduceError};
+use dohle_security::quota::QuotaKey;
+use dohle_security::{Operation, ResourceType};
+
+const NAME: &str = "Produce";
+const ACKS_ALL: i16 = -1;
+/// The client id by which Kafka, too, knows who may write to internal topics.
+const ADMIN_CLIENT: &str = "__admin_client";
+/// How soon a client's shorter timeout is looked at again while this node's disk writes.
+const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// How often a refused request checks whether the handover is complete.
+const HANDOVER_POLL: Duration = Duration::from_millis(2);
+
+/// What a request has to wait for.
+#[derive(Default)]
+struct Pending {
+    committing: Vec<Waiting>,
+    postponed: Vec<Postponed>,
+}
+
+/// A partition whose reply waits for its records to be committed.
+struct Waiting {
+    topic: usize,
+    partition: usize,
+    commit: Uncommitted,
+}
+
+/// Records that are appended, and on their way to where `acks=all` has them.
+struct Uncommitted {
+    partition: Arc<Partition>,
+    end: Offset,
+    outcome: oneshot::Receiver<CommitOutcome>,
+}
+
+impl Uncommitted {
+    /// `timeout` is what the replicas have.
+    async fn outcome(mut self, mut deadline: Instant, timeout: Duration) -> CommitOutcome {
+        loop {
+            match tokio::time::timeout_at(deadline, &mut self.outcome).await {
+                Ok(Ok(outcome)) => return outcome,
+                // The partition is gone without a word: it was closed.
+                Ok(Err(_)) => return Err(ErrorCode::NotLeaderOrFollower),
+                Err(_) if self.partition.waits_for_replicas(self.end) => {
+                    return Err(ErrorCode::RequestTimedOut);
+                }
+                Err(_) => deadline = Instant::now() + timeout.max(LOOK_AGAIN),
+            }
+        }
+    }
+}
+
+pub(crate) async fn handle(
+    ctx: RequestContext,
+    body: Bytes,
+) -> Result<Option<Response>, RequestError> {
+    let len = body.len();
+    let request = ProduceRequest::parse(body, ctx.version)?;
+    let acks = request.acks;
+    let timeout = Duration::from_millis(request.timeout_ms.max(0) as u64);
+    let deadline = Instant::now() + timeout;
+    let transactional_id = request.transactional_id.clone();
+    let mut pending = Pending::default();
+    // Each may have to make or open its files.
+    let partitions = request
+        .topics
+        .iter()
+        .map(|topic| topic.partitions.len())
+        .sum();
+    let mut response =
+        long_work::for_partitions(partitions, || append_all(&ctx, request, &mut pending));
+    if let Some(id) = transactional_id.filter(|_| !pending.postponed.is_empty()) {
+        let postponed = std::mem::take(&mut pending.postponed);
+        let waiting = &mut pending.committing;
+        append_postponed(&ctx, (&id, acks), postponed, &mut response, waiting).await;
+    }
+    let rest_ms = ctx.used(QuotaKey::ProducerByteRate, len as f64);
+    response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
+    if acks == 0 {
+        return match first_error(&response) {
+            // An answer without bytes: all that there is to it is the rest.
+            None if rest_ms > 0 => Ok(Some(Response {
+                parts: Vec::new(),
+                rest_ms,
+                ..Response::default()
+            })),
+            None => Ok(None),
+            Some(code) => Err(RequestError::UnansweredProduce(code)),
+        };
+    }
+    for wait in pending.committing {
+        if let Err(code) = wait.commit.outcome(deadline, timeout).await
+            && let Some(topic) = response.topics.get_mut(wait.topic)
+            && let Some(answer) = topic.partitions.get_mut(wait.partition)
+        {
+            *answer = ProducePartitionResponse::failed(answer.index, code);
+        }
+    }
+    if first_error(&response).is_some() {
+        redirect(&ctx, &mut response, deadline).await;
+    }
+    for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
+        ctx.node.metrics.replied_error(KEY, partition.error);
+    }
+    let header_version = i16::from(ctx.version >= 9);
+    encode_response(ctx.correlation_id, header_version, &response, ctx.version)
+        .map(|frame| {
+            let mut response = Response::from(frame.freeze());
+            response.rest_ms = rest_ms;
+            Some(response)
+        })
+        .map_err(|error| RequestError::Encode {
+            api: NAME,
+            version: ctx.version,
+            reason: error.to_string(),
+        })
+}
+
+fn append_all(
+    ctx: &RequestContext,
+    request: ProduceRequest,
+    pending: &mut Pending,
+) -> ProduceResponse {
+    let refusal = refuse_whole(ctx, &request);
+    let acks = request.acks;
+    let now = ctx.node.now();
+    let topics = request
+        .topics
+        .into_iter()
+        .enumerate()
+        .map(|(at, topic)| {
+            let name = match &refusal {
+                Some(refusal) => Err(refusal.code),
+                None => topic_name(ctx, &topic),
+            };
+            let message = refusal.as_ref().and_then(|refusal| refusal.message.clone());
+            let (topic_name, topic_id) = (topic.name, topic.topic_id);
+            let partitions = topic
+                .partitions
+                .into_iter()
+                .enumerate()
+                .map(|(partition, produced)| {
+                    let index = produced.index;
+                    let place = (at, partition);
+                    let batch = produced.records.as_deref().and_then(Sequenced::of);
+                    let target = || Target {
+                        topic: topic_name.to_string(),
+                        topic_id,
+                        index,
+                    };
+                    let before = batch.and_then(|batch| ctx.refused.error_before(target, batch));
+                    let appended = match (&name, before) {
+                        (Ok(_), Some(code)) => Err(ProducePartitionResponse::failed(index, code)),
+                        (Ok(name), None) => match append(ctx, name, produced, acks, now) {
+                            Ok(Appending::Appended(appended)) => Ok(appended),
+                            Ok(Appending::Postponed(unverified, records)) => {
+                                pending.postponed.push(Postponed {
+                                    place,
+                                    index,
+                                    unverified,
+                                    records,
+                                });
+                                // Another takes its place.
+                                Err(ProducePartitionResponse::failed(index, ErrorCode::None))
+                            }
+                            Err(refused) => Err(refused),
+                        },
+                        (Err(code), _) => Err(ProducePartitionResponse {
+                            error_message: message.clone().map(StrBytes::from_string),
+                            ..ProducePartitionResponse::failed(index, *code)
+                        }),
+                    };
+                    if let (Some(batch), Err(refused)) = (batch, &appended) {
+                        ctx.refused.refused(target, batch, refused.error);
+                    }
+                    answer_of(appended, place, &mut pending.committing)
+                })
+                .collect();
+            ProduceTopicResponse {
+                // A copy: a slice would keep the whole frame while the reply waits for the disk.
+                name: StrBytes::from_string(topic_name.to_string()),
+                topic_id,
+                partitions,
+            }
+        })
+        .collect();
+    ProduceResponse {
+        topics,
+        ..Default::default()
+    }
+}
+
+/// Why nothing of a request is looked at any further.
+struct Refusal {
+    code: ErrorCode,
+    message: Option<String>,
+}
+
+impl From<ErrorCode> for Refusal {
+    fn from(code: ErrorCode) -> Self {
+        Self {
+            code,
+            message: None,
+        }
+    }
+}
+
+/// Kafka's words for transactional batches of two producers in one request.
+const SEVERAL_PRODUCERS: &str = "Transactional records contained more than one producer ID";
+
+/// What is wrong with the request as a whole: one batch whose frame cannot be believed spoils all of them, as in Kafka.
+fn refuse_whole(ctx: &RequestContext, request: &ProduceRequest) -> Option<Refusal> {
+    let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
+    let all_records = || {
+        partitions
+            .clone()
+            .filter_map(|partition| partition.records.as_deref())
+    };
+    for records in all_records() {
+        match next_batch(records) {
+            Ok(Some(batch)) if is_transactional(batch) => {
+                let id = request.transactional_id.as_ref();
+                let may = id.is_some_and(|id| {
+                    ctx.authorize(Operation::Write, ResourceType::TransactionalId, id)
+                });
+                if !may {
+                    return Some(ErrorCode::TransactionalIdAuthorizationFailed.into());
+                }
+                if is_of_several(all_records()) {
+                    return Some(Refusal {
+                        code: ErrorCode::InvalidProducerIdMapping,
+                        message: Some(SEVERAL_PRODUCERS.to_owned()),
+                    });
+                }
+                break;
+            }
+            Ok(_) => {}
+            Err(error) => {
+                return Some(Refusal {
+                    code: error.code(),
+                    message: frame_message(&error),
+                });
+            }
+        }
+    }
+    // The codec is asked for where zstd may not be used.
+    let unknown = |records| {
+        let found = single_batch(records, ctx.version);
+        matches!(found, Err(BatchError::UnknownCompression(_)))
+    };
+    (ctx.version < 7 && all_records().any(unknown)).then_some(ErrorCode::UnknownServerError.into())
+}
+
+/// Kafka's words for a batch whose end is not known.
+fn frame_message(error: &BatchError) -> Option<String> {
+    match error {
+        BatchError::TooSmall(size) => Some(format!(
+            "Record size {size} is less than the minimum record overhead (14)"
+        )),
+        BatchError::Magic(magic) => Some(format!("Invalid magic found in record: {magic}")),
+        _ => None,
+    }
+}
+
+/// The name of a topic that may be written, whichever way the request names it.
+fn topic_name(ctx: &RequestContext, topic: &ProduceTopic) -> Result<Arc<str>, ErrorCode> {
+    let name = if ctx.version >= 13 {
+        let image = ctx.node.metadata();
+        let found = image.topic_by_id(topic.topic_id);
+        Arc::clone(&found.ok_or(ErrorCode::UnknownTopicId)?.name)
+    } else {
+        topic.name.as_str().into()
+    };
+    if ctx.authorize(Operation::Write, ResourceType::Topic, &name) {
+        Ok(name)
+    } else {
+        Err(ErrorCode::TopicAuthorizationFailed)
+    }
+}
+
+/// What is answered for now, and for which commit that waits.
+fn answer_of(
+    appended: Result<AppendedPartition, ProducePartitionResponse>,
+    (topic, partition): (usize, usize),
+    committing: &mut Vec<Waiting>,
+) -> ProducePartitionResponse {
+    match appended {
+        Ok((answer, None)) => answer,
+        Ok((answer, Some(commit))) => {
+            committing.push(Waiting {
+                topic,
+                partition,
+                commit,
+            });
+            answer
+        }
+        Err(answer) => answer,
+    }
+}
+
+/// What became of a partition's records in the first moment.
+enum Appending {
+    Appended(AppendedPartition),
+    /// They may begin a transaction: its coordinator is asked first.
+    Postponed(Unverified, Bytes),
+}
+
+type AppendedPartition = (ProducePartitionResponse, Option<Uncommitted>);
+
+fn append(
+    ctx: &RequestContext,
+    topic: &str,
+    produced: ProducePartition,
+    acks: i16,
+    now: TimestampMs,
+) -> Result<Appending, ProducePartitionResponse> {
+    let index = produced.index;
+    let failed = |code| ProducePartitionResponse::failed(index, code);
+    let partition = ctx.node.partition_by_name(topic, index).map_err(failed)?;
+    if !matches!(acks, -1..=1) {
+        return Err(failed(ErrorCode::InvalidRequiredAcks));
+    }
+    let records = produced.records.unwrap_or_default();
+    single_batch(&records, ctx.version).map_err(|error| failed(error.code()))?;
+    ctx.activity.wrote(&partition.topic, records.len());
+    if dohle_controller::topics::is_internal(topic) && ctx.client_id() != ADMIN_CLIENT {
+        // Only coordinators write there, and who repairs what they have written.
+        return Err(failed(ErrorCode::InvalidTopicException));
+    }
+    if let Some(new) = new_transaction(&records, ctx.version)
+        && let Some(guard) = partition.begin_transaction(new, now).map_err(failed)?
+    {
+        let unverified = Unverified { partition, guard };
+        return Ok(Appending::Postponed(unverified, records));
+    }
+    append_now(&partition, &records, acks, now).map(Appending::Appended)
+}
+
+/// Asks the coordinator of a transaction for the partitions that it may begin in, and appends what may be.
+async fn append_postponed(
+    ctx: &RequestContext,
+    (transactional_id, acks): (&str, i16),
+    postponed: Vec<Postponed>,
+    response: &mut ProduceResponse,
+    committing: &mut Vec<Waiting>,
+) {
+    let _unsettled = ctx.unsettled.hold();
+    let verified = transactional_produce::verify(ctx, transactional_id, &postponed).await;
+    long_work::for_partitions(postponed.len(), || {
+        append_verified(
+            ctx,
+            acks,
+            postponed.into_iter().zip(verified),
+            response,
+            committing,
+        );
+    });
+}
+
+fn append_verified(
+    ctx: &RequestContext,
+    acks: i16,
+    batches: impl Iterator<Item = (Postponed, Result<(), ProducePartitionResponse>)>,
+    response: &mut ProduceResponse,
+    committing: &mut Vec<Waiting>,
+) {
+    for (postponed, verified) in batches {
+        let (topic, index) = postponed.place;
+        let partition = postponed.unverified.partition;
+        let append = || append_now(&partition, &postponed.records, acks, ctx.node.now());
+        let answer = answer_of(verified.and_then(|()| append()), (topic, index), committing);
+        let Some(topic) = response.topics.get_mut(topic) else {
+            continue;
+        };
+        if let Some(batch) = Sequenced::of(&postponed.records) {
+            let target = || Target {
+                topic: topic.name.to_string(),
+                topic_id: topic.topic_id,
+                index: answer.index,
+            };
+            ctx.refused.refused(target, batch, answer.error);
+        }
+        if let Some(place) = topic.partitions.get_mut(index) {
+            *place = answer;
+        }
+    }
+}
+
+fn append_now(
+    partition: &Arc<Partition>,
+    records: &[u8],
+    acks: i16,
+    now: TimestampMs,
+) -> Result<AppendedPartition, ProducePartitionResponse> {
+    let index = partition.index;
+    match partition.append(records, AppendOrigin::Client, acks == ACKS_ALL, now) {
+        Ok(appended) => Ok((
+            ProducePartitionResponse {
+                base_offset: appended.info.first_offset,
+                log_append_time_ms: appended.info.log_append_time.unwrap_or(TimestampMs::NONE),
+                log_start_offset: appended.info.log_start_offset,
+                ..ProducePartitionResponse::failed(index, ErrorCode::None)
+            },
+            appended.commit.map(|outcome| Uncommitted {
+                end: appended.info.last_offset.plus(1),
+                partition: Arc::clone(partition),
+                outcome,
+            }),
+        )),
+        Err(error) => {
+            partition.count_failed_produce();
+            Err(refused(index, partition, &error))
+        }
+    }
+}
+
+fn refused(
+    index: dohle_base::types::PartitionId,
+    partition: &Partition,
+    error: &ProduceError,
+) -> ProducePartitionResponse {
+    match error {
+        ProduceError::Unavailable(code) => ProducePartitionResponse::failed(index, *code),
+        ProduceError::DiskFull { .. } | ProduceError::Mirrored => ProducePartitionResponse {
+            error_message: Some(StrBytes::from_string(error.to_string())),
+            ..ProducePartitionResponse::failed(index, error.code())
+        },
+        ProduceError::Append(error) => ProducePartitionResponse {
+            error_message: error.client_message().map(StrBytes::from_string),
+            record_errors: error
+                .record_errors()
+                .iter()
+                .map(|record| RecordError {
+                    batch_index: record.batch_index,
+                    message: Some(StrBytes::from_string(record.message.clone())),
+                })
+                .collect(),
+            log_start_offset: if error.tells_log_start() {
+                partition.with_log(|log| log.log_start_offset())
+            } else {
+                Offset(-1)
+            },
+            ..ProducePartitionResponse::failed(index, error.code())
+        },
+    }
+}
+
+fn first_error(response: &ProduceResponse) -> Option<ErrorCode> {
+    response
+        .topics
+        .iter()
+        .flat_map(|topic| &topic.partitions)
+        .map(|partition| partition.error)
+        .find(|code| code.is_error())
+}
+
+/// Prepares the NOT_LEADER_OR_FOLLOWER errors of a response. During a handover it waits for the new leader, so that the client needs only one retry.
+async fn redirect(ctx: &RequestContext, response: &mut ProduceResponse, deadline: Instant) {
+    let node = &ctx.node;
+    let mut refused = Vec::new();
+    for topic in &response.topics {
+        let all = topic.partitions.iter();
+        let here = all.filter(|it| it.error == ErrorCode::NotLeaderOrFollower);
+        refused.extend(here.filter_map(|it| match topic.topic_id.is_zero() {
+            true => node.partitions.by_name(&topic.name, it.index).ok(),
+            false => node.partitions.by_id(topic.topic_id, it.index).ok(),
+        }));
+    }
+    if !refused.is_empty() && node.isolated.any() {
+        ctx.activity.set_refused();
+    }
+    for partition in refused {
+        while partition.is_paused() && Instant::now() < deadline {
+            tokio::time::sleep(HANDOVER_POLL).await;
+        }
+    }
+    tell_leaders(ctx, response);
+}
+
+/// A client that asked the wrong broker is told the right one (KIP-951).
+fn tell_leaders(ctx: &RequestContext, response: &mut ProduceResponse) {
+    if ctx.version < 10 {
+        return;
+    }
+    for topic in &mut response.topics {
+        for partition in &mut topic.partitions {
+            if partition.error != ErrorCode::NotLeaderOrFollower {
+                continue;
+            }
+            let found = ctx.current_leader(&topic.name, topic.topic_id, partition.index);
+            if let Some((leader, endpoint)) = found {
+                partition.current_leader = Some(leader);
+                add_endpoint(&mut response.node_endpoints, endpoint);
+            }
+        }
+    }
+}
+
+fn add_endpoint(endpoints: &mut Vec<NodeEndpoint>, endpoint: NodeEndpoint) {
+    if endpoints
+        .iter()
+        .all(|known| known.node_id != endpoint.node_id)
+    {
+        endpoints.push(endpoint);
+    }
+}
+
+impl RequestContext {
+    /// Who leads a partition, and where that broker is reached from this listener.
+    pub(crate) fn current_leader(
+        &self,
+        name: &str,
+        id: dohle_base::types::TopicId,
+        index: dohle_base::types::PartitionId,
+    ) -> Option<(CurrentLeader, NodeEndpoint)> {
+        let image = self.node.newest_metadata();
+        let topic = if id.is_zero() {
+            image.topic(name)
+        } else {
+            image.topic_by_id(id)
+        };
+        let (id, state) = (topic?.id, topic?.partition(index)?);
+        let leader = serving_leader(self, &image, ((id, index), state), true);
+        let broker = image.broker(leader.ok()?)?;
+        let endpoint = broker.endpoint(&self.listener)?;
+        Some((
+            CurrentLeader {
+                leader_id: broker.id,
+                leader_epoch: state.leader_epoch,
+            },
+            NodeEndpoint {
+                node_id: broker.id,
+                host: StrBytes::from_string(self.broker_hosts.host(broker.id, endpoint)),
+                port: i32::from(endpoint.port),
+                rack: broker.rack.clone().map(StrBytes::from_string),
+            },
+        ))
+    }
+}

@@ -1,0 +1,172 @@
+//! Tracks a connection's batches that failed with a retriable error (NOT_ENOUGH_REPLICAS, or a leader that is not ready yet).
+//!
+//! Batches that were already in flight behind a failed one are rejected with the same error. Kafka evaluates each batch on its own,
+//! with two bad outcomes. Either it returns OUT_OF_ORDER_SEQUENCE_NUMBER, after which librdkafka bumps its epoch and may duplicate
+//! records stored in the previous epoch; or, if the log does not know the producer yet, it appends the later batches before the first.
+//!
+//! The error is repeated only once per batch, and only for batches that arrive soon after the failure. A batch that is resent without
+//! its predecessor goes through the log's normal checks.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{PartitionId, ProducerEpoch, ProducerId, TopicId};
+use dohle_protocol::record_batch::{BatchHeader, increment_sequence};
+use dohle_runtime::monotonic_clock;
+
+/// What was on its way has come after so long.
+const ON_ITS_WAY_MS: i64 = 1_000;
+/// Of so many partitions: with more at once, the rest is judged as Kafka judges.
+const MOST: usize = 1000;
+
+/// A partition in the words of a request, that need not be one.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Target {
+    pub(crate) topic: String,
+    pub(crate) topic_id: TopicId,
+    pub(crate) index: PartitionId,
+}
+
+/// An idempotent producer's batch, by its numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Sequenced {
+    producer: (ProducerId, ProducerEpoch),
+    first: i32,
+    next: i32,
+}
+
+impl Sequenced {
+    pub(crate) fn of(batch: &[u8]) -> Option<Self> {
+        let header = BatchHeader::parse(batch).ok()?;
+        header.has_producer_id().then(|| Self {
+            producer: (header.producer_id, header.producer_epoch),
+            first: header.base_sequence,
+            next: increment_sequence(header.last_sequence(), 1),
+        })
+    }
+}
+
+#[derive(Debug)]
+struct Refused {
+    batch: Sequenced,
+    error: ErrorCode,
+    /// Until then it counts.
+    until: Tick,
+}
+
+/// The last of each partition.
+#[derive(Debug, Clone, Default)]
+pub struct RefusedBatches(Arc<Mutex<HashMap<Target, Refused>>>);
+
+impl RefusedBatches {
+    /// The error of the batch right before this one, if that was the last word on the partition.
+    pub(crate) fn error_before(
+        &self,
+        target: impl FnOnce() -> Target,
+        batch: Sequenced,
+    ) -> Option<ErrorCode> {
+        let mut refused = self.0.lock();
+        if refused.is_empty() {
+            return None;
+        }
+        let before = refused.remove(&target())?;
+        let is_next = before.batch.producer == batch.producer && before.batch.next == batch.first;
+        (is_next && monotonic_clock() < before.until).then_some(before.error)
+    }
+
+    pub fn refused(&self, target: impl FnOnce() -> Target, batch: Sequenced, error: ErrorCode) {
+        if !error.is_retriable() {
+            return;
+        }
+        let mut refused = self.0.lock();
+        if refused.len() < MOST {
+            let until = monotonic_clock().plus_ms(ON_ITS_WAY_MS);
+            refused.insert(
+                target(),
+                Refused {
+                    batch,
+                    error,
+                    until,
+                },
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_runtime::clock::testing::SIMULATED;
+
+    fn target(index: i32) -> Target {
+        Target {
+            topic: "t".to_owned(),
+            topic_id: TopicId::ZERO,
+            index: PartitionId(index),
+        }
+    }
+
+    fn batch(epoch: i16, first: i32, next: i32) -> Sequenced {
+        Sequenced {
+            producer: (ProducerId(7), ProducerEpoch(epoch)),
+            first,
+            next,
+        }
+    }
+
+    #[test]
+    fn only_what_was_on_its_way_shares_the_error() {
+        const ERROR: ErrorCode = ErrorCode::NotEnoughReplicas;
+        let refused = RefusedBatches::default();
+        let ask = |index, batch| refused.error_before(|| target(index), batch);
+        let refuse = |batch| refused.refused(|| target(0), batch, ERROR);
+        refuse(batch(0, 0, 10));
+        assert_eq!(ask(1, batch(0, 10, 20)), None, "another partition");
+        assert_eq!(ask(0, batch(0, 10, 20)), Some(ERROR));
+        refuse(batch(0, 10, 20));
+        assert_eq!(ask(0, batch(0, 20, 25)), Some(ERROR));
+        refuse(batch(0, 20, 25));
+        assert_eq!(ask(0, batch(0, 0, 10)), None, "it is sent again");
+        assert_eq!(ask(0, batch(0, 10, 20)), None, "and was taken");
+        for other in [batch(0, 10, 20), batch(1, 25, 30), batch(0, 30, 31)] {
+            refuse(batch(0, 20, 25));
+            assert_eq!(ask(0, other), None, "{other:?}");
+        }
+        refused.refused(|| target(0), batch(0, 0, 1), ErrorCode::MessageTooLarge);
+        assert_eq!(ask(0, batch(0, 1, 2)), None, "it is not sent again");
+    }
+
+    #[test]
+    fn what_comes_later_was_not_on_its_way() {
+        let refused = RefusedBatches::default();
+        for (later, expected) in [
+            (ON_ITS_WAY_MS - 1, Some(ErrorCode::NotLeaderOrFollower)),
+            (ON_ITS_WAY_MS, None),
+        ] {
+            SIMULATED.set(Some(Tick(7)));
+            let error = ErrorCode::NotLeaderOrFollower;
+            refused.refused(|| target(0), batch(0, 0, 1), error);
+            SIMULATED.set(Some(Tick(7).plus_ms(later)));
+            let asked = refused.error_before(|| target(0), batch(0, 1, 2));
+            assert_eq!(asked, expected, "{later} ms");
+        }
+        SIMULATED.set(None);
+    }
+
+    #[test]
+    fn it_remembers_no_more_than_it_may() {
+        let refused = RefusedBatches::default();
+        for index in 0..2 * MOST as i32 {
+            refused.refused(
+                || target(index),
+                batch(0, 0, 1),
+                ErrorCode::NotLeaderOrFollower,
+            );
+        }
+        assert_eq!(refused.0.lock().len(), MOST);
+    }
+}

@@ -1,0 +1,178 @@
+//! Handles produced batches that may start a transaction in their partition. They are appended once the transaction coordinator has
+//! confirmed the partition (KIP-890).
+//!
+//! All such batches of a request are verified together. No later request on the connection may start until they are in the log, or
+//! the producer's next batch would overtake them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::RequestContext;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{PartitionId, ProducerEpoch, ProducerId};
+use dohle_log::NewTransaction;
+use dohle_protocol::messages::StrBytes;
+use dohle_protocol::produce::ProducePartitionResponse;
+use dohle_protocol::record_batch::{BatchHeader, is_transactional};
+use dohle_runtime::coordinators::txn_partitions::{TransactionWriter, Unverified};
+
+/// From this version on partitions join a transaction by being written to.
+const JOINS_SINCE: i16 = 12;
+/// From this version on clients know TRANSACTION_ABORTABLE.
+const KNOWS_ABORTABLE_SINCE: i16 = 11;
+
+/// A batch that waits for the coordinator's word, and its place in the reply.
+#[derive(Debug)]
+pub(crate) struct Postponed {
+    pub(crate) place: (usize, usize),
+    pub(crate) index: PartitionId,
+    pub(crate) unverified: Unverified,
+    pub(crate) records: Bytes,
+}
+
+/// What a log has to know of a batch that may begin a transaction; `None` for every other batch.
+pub(crate) fn new_transaction(batch: &[u8], version: i16) -> Option<NewTransaction> {
+    if !is_transactional(batch) {
+        return None;
+    }
+    let header = BatchHeader::parse(batch).ok()?;
+    header.has_producer_id().then_some(NewTransaction {
+        producer_id: header.producer_id,
+        epoch: header.producer_epoch,
+        base_sequence: header.base_sequence,
+        joins: version >= JOINS_SINCE,
+    })
+}
+
+/// Whether transactional batches are of more than one producer: no transaction has them all.
+pub(crate) fn is_of_several<'a>(batches: impl Iterator<Item = &'a [u8]>) -> bool {
+    let mut producers = batches.filter_map(producer_of);
+    let first = producers.next();
+    producers.any(|producer| Some(producer) != first)
+}
+
+fn producer_of(batch: &[u8]) -> Option<(ProducerId, ProducerEpoch)> {
+    let new = new_transaction(batch, 0)?;
+    Some((new.producer_id, new.epoch))
+}
+
+/// Asks for all of them; what each partition is answered where it may not be written.
+pub(crate) async fn verify(
+    ctx: &RequestContext,
+    transactional_id: &str,
+    postponed: &[Postponed],
+) -> Vec<Result<(), ProducePartitionResponse>> {
+    let mut producers = postponed.iter().filter_map(|one| producer_of(&one.records));
+    let (producer_id, epoch) = producers
+        .next()
+        .unwrap_or((ProducerId::NONE, ProducerEpoch::NONE));
+    let writer = TransactionWriter {
+        transactional_id: Arc::from(transactional_id),
+        producer_id,
+        epoch,
+        joins: ctx.version >= JOINS_SINCE,
+    };
+    let unverified: Vec<Unverified> = postponed.iter().map(|one| one.unverified.clone()).collect();
+    let errors = ctx.node.verify_transaction(&writer, &unverified).await;
+    let answers = postponed
+        .iter()
+        .zip(errors)
+        .map(|(one, error)| match error {
+            ErrorCode::None => Ok(()),
+            error => Err(refused(one.index, error, ctx.version)),
+        });
+    answers.collect()
+}
+
+/// A coordinator's error in words that producers know.
+fn refused(index: PartitionId, error: ErrorCode, version: i16) -> ProducePartitionResponse {
+    const NOT_ADDED: &str = "Partition was not added to the transaction";
+    let (error, message) = match error {
+        ErrorCode::ProducerFenced => (ErrorCode::InvalidProducerEpoch, None),
+        ErrorCode::InvalidTxnState => (error, Some(NOT_ADDED.to_owned())),
+        ErrorCode::TransactionAbortable if version < KNOWS_ABORTABLE_SINCE => {
+            (ErrorCode::InvalidTxnState, Some(NOT_ADDED.to_owned()))
+        }
+        ErrorCode::ConcurrentTransactions if version >= JOINS_SINCE => (error, None),
+        ErrorCode::NetworkException
+        | ErrorCode::CoordinatorLoadInProgress
+        | ErrorCode::CoordinatorNotAvailable
+        | ErrorCode::NotCoordinator
+        | ErrorCode::ConcurrentTransactions => {
+            let why = format!(
+                "Unable to verify the partition has been added to the transaction. Underlying error: {}",
+                error.name()
+            );
+            (ErrorCode::NotEnoughReplicas, Some(why))
+        }
+        error => (error, None),
+    };
+    ProducePartitionResponse {
+        error_message: message.map(StrBytes::from_string),
+        ..ProducePartitionResponse::failed(index, error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn coordinators_errors_are_told_in_words_that_producers_know() {
+        let table = [
+            (
+                ErrorCode::ProducerFenced,
+                9,
+                ErrorCode::InvalidProducerEpoch,
+            ),
+            (
+                ErrorCode::ProducerFenced,
+                12,
+                ErrorCode::InvalidProducerEpoch,
+            ),
+            (
+                ErrorCode::TransactionAbortable,
+                10,
+                ErrorCode::InvalidTxnState,
+            ),
+            (
+                ErrorCode::TransactionAbortable,
+                11,
+                ErrorCode::TransactionAbortable,
+            ),
+            (ErrorCode::NotCoordinator, 12, ErrorCode::NotEnoughReplicas),
+            (
+                ErrorCode::ConcurrentTransactions,
+                11,
+                ErrorCode::NotEnoughReplicas,
+            ),
+            (
+                ErrorCode::ConcurrentTransactions,
+                12,
+                ErrorCode::ConcurrentTransactions,
+            ),
+            (
+                ErrorCode::InvalidProducerIdMapping,
+                12,
+                ErrorCode::InvalidProducerIdMapping,
+            ),
+        ];
+        for (error, version, wanted) in table {
+            let answer = refused(PartitionId(0), error, version);
+            assert_eq!(answer.error, wanted, "{error} v{version}");
+        }
+    }
+
+    #[test]
+    fn a_request_has_one_producer() {
+        use dohle_log::test_log::batch;
+        use dohle_log::test_txn::txn_batch;
+        let (a, b) = (txn_batch(1, 0, 0), txn_batch(2, 0, 0));
+        let plain = batch(0, 1, 1);
+        let several = |batches: &[&Vec<u8>]| is_of_several(batches.iter().map(|b| b.as_slice()));
+        assert!(!several(&[&plain, &a, &a]));
+        assert!(several(&[&a, &plain, &b]));
+        assert!(!several(&[&plain, &plain]));
+    }
+}

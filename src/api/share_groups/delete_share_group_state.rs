@@ -1,0 +1,38 @@
+//! DeleteShareGroupState (86), version 0 (KIP-932): the group coordinator asks the share coordinator to delete a group's state.
+//! Matches Apache Kafka 4.4.0.
+
+use kafka_protocol::messages::delete_share_group_state_response::{
+    DeleteStateResult, PartitionResult,
+};
+use kafka_protocol::messages::{DeleteShareGroupStateRequest, DeleteShareGroupStateResponse};
+
+use super::share_states::{ask, error_of};
+use crate::RequestContext;
+use crate::groups::group_text::wire;
+use dohle_base::types::TopicId;
+use dohle_group::share::coordinator::Asked;
+
+pub(crate) async fn handle(
+    ctx: RequestContext,
+    request: DeleteShareGroupStateRequest,
+) -> DeleteShareGroupStateResponse {
+    let topics = request.topics.iter().map(|topic| {
+        let partitions = topic.partitions.iter();
+        let partitions = partitions.map(|one| (one.partition, Asked::Delete));
+        (TopicId(topic.topic_id), partitions.collect())
+    });
+    let answers = ask(&ctx, &request.group_id, topics.collect()).await;
+    let results = answers.into_iter().map(|(topic, partitions)| {
+        let partitions = partitions.into_iter().map(|(partition, reply)| {
+            let (code, message) = error_of(&reply);
+            PartitionResult::default()
+                .with_partition(partition)
+                .with_error_code(code)
+                .with_error_message(message.map(wire))
+        });
+        DeleteStateResult::default()
+            .with_topic_id(topic.0)
+            .with_partitions(partitions.collect())
+    });
+    DeleteShareGroupStateResponse::default().with_results(results.collect())
+}

@@ -1,0 +1,111 @@
+//! ShareAcknowledge (79), versions 1–2 (KIP-932): a share group member acknowledges its records.
+//!
+//! v2 can renew acquisition locks (KIP-1222). The response is sent once all changes are stored. The final request of a session releases
+//! the records that the member still holds. Matches Apache Kafka 4.4.0.
+
+use kafka_protocol::messages::BrokerId;
+
+use super::share_acks::{Batch, Speaker, acknowledge, check, lock_ms};
+use crate::RequestContext;
+use crate::groups::group_text::wire;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{PartitionId, TopicId};
+use dohle_group::share::session::{FINAL_EPOCH, Place, SessionKey};
+use dohle_protocol::messages::share_acknowledge_response::{
+    LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeTopicResponse,
+};
+use dohle_protocol::messages::{ShareAcknowledgeRequest, ShareAcknowledgeResponse};
+
+pub(crate) async fn handle(
+    ctx: RequestContext,
+    request: ShareAcknowledgeRequest,
+) -> ShareAcknowledgeResponse {
+    match serve(&ctx, request).await {
+        Ok(response) => response,
+        Err(error) => ShareAcknowledgeResponse {
+            error_code: error.code(),
+            ..ShareAcknowledgeResponse::default()
+        },
+    }
+}
+
+async fn serve(
+    ctx: &RequestContext,
+    request: ShareAcknowledgeRequest,
+) -> Result<ShareAcknowledgeResponse, ErrorCode> {
+    let (group, member) = check(ctx, request.group_id.as_deref(), request.member_id.as_ref())?;
+    let key = SessionKey {
+        group: group.clone(),
+        member: member.clone(),
+    };
+    let epoch = request.share_session_epoch;
+    ctx.node.shares.sessions.lock().step_on(&key, epoch)?;
+    let speaker = Speaker {
+        group: &group,
+        member: &member,
+        renews: request.is_renew_ack,
+    };
+    let answers = acknowledge(ctx, &speaker, said(request)).await;
+    if epoch == FINAL_EPOCH {
+        ctx.node.shares.close(&ctx.node, &key);
+    }
+    let lock_ms = lock_ms(ctx, &group);
+    let mut response = ShareAcknowledgeResponse::default();
+    if ctx.version >= 2 {
+        response.acquisition_lock_timeout_ms = lock_ms;
+    }
+    for ((topic, index), answer) in answers {
+        let mut partition = PartitionData {
+            partition_index: index,
+            error_code: answer.error.code(),
+            error_message: answer.message.map(wire),
+            ..PartitionData::default()
+        };
+        if answer.error == ErrorCode::NotLeaderOrFollower
+            && let Some((leader, endpoint)) = ctx.current_leader("", topic, PartitionId(index))
+        {
+            partition.current_leader = LeaderIdAndEpoch {
+                leader_id: leader.leader_id.0,
+                leader_epoch: leader.leader_epoch.0,
+                ..LeaderIdAndEpoch::default()
+            };
+            let node_id = BrokerId(endpoint.node_id.0);
+            if response
+                .node_endpoints
+                .iter()
+                .all(|known| known.node_id != node_id)
+            {
+                response.node_endpoints.push(NodeEndpoint {
+                    node_id,
+                    host: endpoint.host,
+                    port: endpoint.port,
+                    rack: endpoint.rack,
+                    ..NodeEndpoint::default()
+                });
+            }
+        }
+        match response.responses.last_mut() {
+            Some(last) if last.topic_id == topic.0 => last.partitions.push(partition),
+            _ => response.responses.push(ShareAcknowledgeTopicResponse {
+                topic_id: topic.0,
+                partitions: vec![partition],
+                ..ShareAcknowledgeTopicResponse::default()
+            }),
+        }
+    }
+    Ok(response)
+}
+
+fn said(request: ShareAcknowledgeRequest) -> Vec<(Place, Vec<Batch>)> {
+    let topics = request.topics.into_iter();
+    let said = topics.flat_map(|topic| {
+        let id = TopicId(topic.topic_id);
+        topic.partitions.into_iter().map(move |partition| {
+            let batches = partition.acknowledgement_batches.into_iter();
+            let batches =
+                batches.map(|one| (one.first_offset, one.last_offset, one.acknowledge_types));
+            ((id, partition.partition_index), batches.collect())
+        })
+    });
+    said.collect()
+}

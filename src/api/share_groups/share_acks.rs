@@ -1,0 +1,194 @@
+//! Acknowledgment handling and initial checks shared by ShareAcknowledge and ShareFetch.
+//!
+//! Messages, error codes and the order of the checks match Apache Kafka 4.4.0.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use kafka_protocol::protocol::StrBytes;
+
+use crate::RequestContext;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{PartitionId, TopicId};
+use dohle_controller::features::SHARE_VERSION;
+use dohle_group::share::coordinator::ShareKey;
+use dohle_group::share::partition::{AcknowledgeType, Acknowledgement};
+use dohle_group::share::session::Place;
+use dohle_security::{Operation, ResourceType};
+
+/// The length of an id as Kafka writes them.
+const LONGEST_MEMBER_ID: usize = 36;
+const RENEW: i8 = 4;
+
+/// As it came: offsets, and a type for all of them or for each.
+pub(crate) type Batch = (i64, i64, Vec<i8>);
+
+/// What became of the words on a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Acknowledged {
+    pub(crate) error: ErrorCode,
+    pub(crate) message: Option<&'static str>,
+}
+
+impl From<ErrorCode> for Acknowledged {
+    fn from(error: ErrorCode) -> Self {
+        let message = None;
+        Self { error, message }
+    }
+}
+
+/// Who says it.
+pub(crate) struct Speaker<'a> {
+    pub(crate) group: &'a Arc<str>,
+    pub(crate) member: &'a Arc<str>,
+    /// The request says that it has words that ask for more time.
+    pub(crate) renews: bool,
+}
+
+/// Whether share groups are served: by all servers of the cluster, since any of them may be the next to coordinate one.
+pub(crate) fn is_enabled(ctx: &RequestContext) -> bool {
+    let image = ctx.node.metadata();
+    image.feature(SHARE_VERSION) > 0 && image.serves_share_groups()
+}
+
+/// Who may speak for a group at all.
+pub(crate) fn check(
+    ctx: &RequestContext,
+    group: Option<&StrBytes>,
+    member: Option<&StrBytes>,
+) -> Result<(Arc<str>, Arc<str>), ErrorCode> {
+    if !is_enabled(ctx) {
+        return Err(ErrorCode::UnsupportedVersion);
+    }
+    let group = group.ok_or(ErrorCode::InvalidRequest)?.as_str();
+    if !ctx.authorize(Operation::Read, ResourceType::Group, group) {
+        return Err(ErrorCode::GroupAuthorizationFailed);
+    }
+    let member = member.filter(|member| is_member_id(member));
+    let member = member.ok_or(ErrorCode::InvalidRequest)?.as_str();
+    Ok((group.into(), member.into()))
+}
+
+pub(crate) fn is_member_id(id: &str) -> bool {
+    !id.is_empty() && id.encode_utf16().count() <= LONGEST_MEMBER_ID
+}
+
+/// How long a member has its records.
+pub(crate) fn lock_ms(ctx: &RequestContext, group: &str) -> i32 {
+    let lock_ms = ctx.node.share_options(group).limits.lock_ms;
+    i32::try_from(lock_ms).unwrap_or(i32::MAX)
+}
+
+/// Whether a client may read a partition that there is.
+pub(crate) fn may_read(ctx: &RequestContext, (id, index): Place) -> Result<(), ErrorCode> {
+    let image = ctx.node.metadata();
+    let topic = image.topic_by_id(id).ok_or(ErrorCode::UnknownTopicId)?;
+    if !ctx.authorize(Operation::Read, ResourceType::Topic, &topic.name) {
+        return Err(ErrorCode::TopicAuthorizationFailed);
+    }
+    let partition = topic.partition(PartitionId(index));
+    partition
+        .map(|_| ())
+        .ok_or(ErrorCode::UnknownTopicOrPartition)
+}
+
+/// Each partition is taken or refused by itself; the answer comes when all is stored.
+pub(crate) async fn acknowledge(
+    ctx: &RequestContext,
+    speaker: &Speaker<'_>,
+    said: Vec<(Place, Vec<Batch>)>,
+) -> BTreeMap<Place, Acknowledged> {
+    let answers = said.into_iter().map(async |(place, batches)| {
+        let answer = match may_read(ctx, place).and_then(|()| words(speaker, &batches)) {
+            Ok(words) if words.is_empty() => ErrorCode::None.into(),
+            Ok(words) => acknowledge_one(ctx, speaker, place, &words).await,
+            Err(error) => error.into(),
+        };
+        (place, answer)
+    });
+    join_all(answers).await.into_iter().collect()
+}
+
+async fn acknowledge_one(
+    ctx: &RequestContext,
+    speaker: &Speaker<'_>,
+    place: Place,
+    words: &[Acknowledgement],
+) -> Acknowledged {
+    let (topic, index): (TopicId, i32) = place;
+    let key = ShareKey::new(speaker.group, topic, index);
+    let Some(share) = ctx.node.shares.known(&key) else {
+        // Whoever leads it now does not know the member either, but the client finds it.
+        let led = ctx.node.partition_by_id(topic, PartitionId(index));
+        let led = led.and_then(|partition| partition.reign());
+        return led
+            .err()
+            .unwrap_or(ErrorCode::UnknownTopicOrPartition)
+            .into();
+    };
+    let limits = ctx.node.share_options(speaker.group).limits;
+    let now = ctx.node.shares.now();
+    match share.acknowledge(speaker.member, words, &limits, now).await {
+        Ok(()) => ErrorCode::None.into(),
+        Err(refused) => Acknowledged {
+            error: refused.error,
+            message: refused.message,
+        },
+    }
+}
+
+/// What a request must say.
+fn words(speaker: &Speaker<'_>, batches: &[Batch]) -> Result<Vec<Acknowledgement>, ErrorCode> {
+    let mut behind = -1;
+    let words = batches.iter().map(|(first, last, types)| {
+        let count = i64::try_from(types.len()).unwrap_or(i64::MAX);
+        let fits = count == 1 || last.checked_sub(*first).is_some_and(|gap| gap == count - 1);
+        let is_renewal = types.contains(&RENEW);
+        if first > last || *first < behind || !fits || is_renewal && !speaker.renews {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        behind = *last;
+        let types = types.iter().map(|one| AcknowledgeType::from_code(*one));
+        let types = types.collect::<Option<Vec<AcknowledgeType>>>();
+        Ok(Acknowledgement {
+            first: *first,
+            last: *last,
+            types: types.ok_or(ErrorCode::InvalidRequest)?,
+        })
+    });
+    words.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_are_in_order_and_as_many_as_they_are_for() {
+        let (group, member) = ("g".into(), "m".into());
+        let speaker = |renews| Speaker {
+            group: &group,
+            member: &member,
+            renews,
+        };
+        let table: [(&[Batch], bool, bool); 10] = [
+            (&[(0, 9, vec![1]), (10, 12, vec![1, 2, 3])], false, true),
+            (&[], false, true),
+            (&[(3, 2, vec![1])], false, false),
+            (&[(5, 9, vec![1]), (0, 2, vec![1])], false, false),
+            (&[(0, 9, vec![])], false, false),
+            (&[(0, 9, vec![1, 1])], false, false),
+            (&[(0, 0, vec![5])], false, false),
+            (&[(0, 0, vec![-1])], false, false),
+            (&[(0, 0, vec![4])], false, false),
+            (&[(0, 0, vec![4])], true, true),
+        ];
+        for (batches, renews, is_fine) in table {
+            let taken = words(&speaker(renews), batches);
+            assert_eq!(taken.is_ok(), is_fine, "{batches:?}");
+        }
+        let overflows = [(i64::MIN, i64::MAX, vec![1, 1])];
+        assert!(words(&speaker(true), &overflows).is_err());
+    }
+}

@@ -1,0 +1,58 @@
+//! Code shared by the five share coordinator APIs: authorization and per-partition dispatch.
+//!
+//! Only nodes of the cluster send these requests. Partitions are handled independently and concurrently.
+
+use futures_util::future::join_all;
+
+use crate::RequestContext;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicId;
+use dohle_group::share::coordinator::{Asked, Refused, Reply, Request, ShareKey};
+use dohle_security::Operation;
+
+/// Topics with what is asked of each of their partitions.
+pub(crate) type Topics = Vec<(TopicId, Vec<(i32, Asked)>)>;
+
+/// The same with the answers, in their order.
+pub(crate) async fn ask(
+    ctx: &RequestContext,
+    group: &str,
+    topics: Topics,
+) -> Vec<(TopicId, Vec<(i32, Reply)>)> {
+    let refused = ctx.authorize_cluster(Operation::ClusterAction).err();
+    let refused = refused.map(|error| Refused {
+        error: error.error,
+        message: None,
+    });
+    let refused = &refused;
+    // As in Kafka nobody hears of a request that is for nothing.
+    let is_empty = group.is_empty() || topics.iter().any(|(_, partitions)| partitions.is_empty());
+    if refused.is_none() && is_empty {
+        return Vec::new();
+    }
+    let topics = topics.into_iter().map(async |(topic, partitions)| {
+        let partitions = partitions.into_iter().map(async |(partition, asked)| {
+            let reply = match refused {
+                Some(refused) => Err(refused.clone()),
+                None => {
+                    let key = ShareKey::new(group, topic, partition);
+                    ctx.node
+                        .share_coordinators
+                        .request(Request { key, asked })
+                        .await
+                }
+            };
+            (partition, reply)
+        });
+        (topic, join_all(partitions).await)
+    });
+    join_all(topics).await
+}
+
+/// Code and words of a refusal, or those of none.
+pub(crate) fn error_of<T>(reply: &Result<T, Refused>) -> (i16, Option<&'static str>) {
+    match reply {
+        Ok(_) => (ErrorCode::None.code(), None),
+        Err(refused) => (refused.error.code(), refused.message),
+    }
+}

@@ -1,0 +1,106 @@
+//! A partition as reported by Metadata and DescribeTopicPartitions: which replicas are reachable through the client's listener and
+//! are in an online log directory.
+
+use kafka_protocol::messages::BrokerId;
+
+use crate::RequestContext;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{NodeId, PartitionId, TopicId};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::node_list::NodeList;
+use dohle_controller::topic_image::PartitionState;
+use dohle_replication::admission::Isolated;
+
+/// Whether clients of this listener can reach the broker.
+pub(crate) fn is_reachable(image: &MetadataImage, id: NodeId, listener: &str) -> bool {
+    image
+        .broker(id)
+        .is_some_and(|broker| !broker.fenced && broker.endpoint(listener).is_some())
+}
+
+pub(crate) fn broker_ids(nodes: &NodeList) -> Vec<BrokerId> {
+    nodes.iter().map(|node| BrokerId(node.0)).collect()
+}
+
+pub(crate) fn offline_replicas(
+    image: &MetadataImage,
+    partition: &PartitionState,
+    listener: &str,
+) -> Vec<BrokerId> {
+    partition
+        .replicas
+        .iter()
+        .filter(|node| {
+            !is_reachable(image, **node, listener) || !image.is_in_online_dir(partition, **node)
+        })
+        .map(|node| BrokerId(node.0))
+        .collect()
+}
+
+/// The leader, or why no client can find it.
+pub(crate) fn leader(
+    ctx: &RequestContext,
+    image: &MetadataImage,
+    partition: &PartitionState,
+) -> Result<NodeId, ErrorCode> {
+    match image.broker(partition.leader) {
+        Some(broker) if broker.fenced || ctx.node.has_lost(broker.id) => {
+            Err(ErrorCode::LeaderNotAvailable)
+        }
+        Some(broker) if broker.endpoint(&ctx.listener).is_none() => {
+            Err(ErrorCode::ListenerNotFound)
+        }
+        Some(broker) => Ok(broker.id),
+        None => Err(ErrorCode::LeaderNotAvailable),
+    }
+}
+
+/// The same for producers and consumers: an isolated leader does not name itself. While its peers are down it still does, so that consumers can read,
+/// unless `is_producer`.
+pub(crate) fn serving_leader(
+    ctx: &RequestContext,
+    image: &MetadataImage,
+    (id, state): ((TopicId, PartitionId), &PartitionState),
+    is_producer: bool,
+) -> Result<NodeId, ErrorCode> {
+    let leader = leader(ctx, image, state)?;
+    let isolated = (leader == ctx.node.id).then(|| ctx.node.isolated.get(id, state));
+    match isolated.flatten() {
+        Some(Isolated::CutOff) => Err(ErrorCode::LeaderNotAvailable),
+        Some(Isolated::PeersDown) if is_producer => Err(ErrorCode::LeaderNotAvailable),
+        _ => Ok(leader),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_controller::records::DirectoryId;
+    use dohle_controller::testing::{cluster_of, fence, lies_in, partition_of};
+
+    #[test]
+    fn a_replica_is_offline_with_its_broker_its_listener_or_its_directory() {
+        let mut image = cluster_of(&[(1, None), (2, None)]);
+        partition_of(&mut image, &[1, 2, 9], &[1, 2], 1);
+        let shown = |image: &MetadataImage, listener: &str| -> Vec<i32> {
+            let state = image.partition("t", PartitionId(0)).unwrap();
+            let offline = offline_replicas(image, state, listener);
+            offline.into_iter().map(|id| id.0).collect()
+        };
+        assert_eq!(shown(&image, "PLAINTEXT"), [9]);
+        assert_eq!(shown(&image, "OTHER"), [1, 2, 9]);
+        let dir = |n| DirectoryId(uuid::Uuid::from_u128(n));
+        for (dir, offline) in [
+            (dir(1001), &[9][..]),
+            (dir(1), &[9]),
+            (dir(0), &[9]),
+            (dir(7777), &[1, 9]),
+            (DirectoryId::LOST, &[1, 9]),
+        ] {
+            lies_in(&mut image, 0, dir);
+            assert_eq!(shown(&image, "PLAINTEXT"), offline, "{dir:?}");
+        }
+        fence(&mut image, 2);
+        assert_eq!(shown(&image, "PLAINTEXT"), [1, 2, 9]);
+    }
+}

@@ -1,0 +1,70 @@
+//! DescribeTransactions (65), version 0 (KIP-664): the transaction state and partitions of the given transactional ids.
+
+use futures_util::future::join_all;
+use kafka_protocol::messages::describe_transactions_response::{TopicData, TransactionState};
+use kafka_protocol::messages::{
+    DescribeTransactionsRequest, DescribeTransactionsResponse, ProducerId, TopicName,
+    TransactionalId,
+};
+
+use super::txn_text::transactional_id;
+use crate::RequestContext;
+use crate::groups::group_text::wire;
+use dohle_base::error::ErrorCode;
+use dohle_security::{Operation, ResourceType};
+use dohle_txn::TransactionMetadata;
+use dohle_txn::command::{Answer, Request};
+
+pub(crate) async fn handle(
+    ctx: RequestContext,
+    request: DescribeTransactionsRequest,
+) -> DescribeTransactionsResponse {
+    let states = request.transactional_ids.iter().map(async |id| {
+        let state = match describe(&ctx, id).await {
+            Ok(known) => state(&ctx, &known),
+            Err(error) => TransactionState::default().with_error_code(error.code()),
+        };
+        state.with_transactional_id(id.clone())
+    });
+    DescribeTransactionsResponse::default().with_transaction_states(join_all(states).await)
+}
+
+async fn describe(
+    ctx: &RequestContext,
+    id: &TransactionalId,
+) -> Result<TransactionMetadata, ErrorCode> {
+    if !ctx.authorize(Operation::Describe, ResourceType::TransactionalId, id) {
+        return Err(ErrorCode::TransactionalIdAuthorizationFailed);
+    }
+    let id = transactional_id(id)?;
+    let describe = Request::Describe(id.clone());
+    match ctx.node.transactions.request(&id, describe).await? {
+        Answer::Described(known) => Ok(known),
+        _ => Err(ErrorCode::UnknownServerError),
+    }
+}
+
+fn state(ctx: &RequestContext, known: &TransactionMetadata) -> TransactionState {
+    let mut topics: Vec<TopicData> = Vec::new();
+    for partition in &known.partitions {
+        let topic = &partition.topic;
+        if !ctx.authorize(Operation::Describe, ResourceType::Topic, topic) {
+            continue;
+        }
+        match topics.last_mut() {
+            Some(last) if **last.topic == **topic => last.partitions.push(partition.partition.0),
+            _ => topics.push(
+                TopicData::default()
+                    .with_topic(TopicName(wire(topic)))
+                    .with_partitions(vec![partition.partition.0]),
+            ),
+        }
+    }
+    TransactionState::default()
+        .with_transaction_state(wire(known.state.name()))
+        .with_transaction_timeout_ms(known.timeout_ms)
+        .with_transaction_start_time_ms(known.started.0)
+        .with_producer_id(ProducerId(known.producer_id.0))
+        .with_producer_epoch(known.epoch.0)
+        .with_topics(topics)
+}

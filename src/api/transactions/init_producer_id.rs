@@ -1,0 +1,68 @@
+//! InitProducerId (22), versions 0–5: assigns an id to an idempotent producer (KIP-98), or a new epoch to a transactional one.
+//!
+//! v2 is flexible; v3 lets a producer send its previous id and epoch (KIP-360); v4 adds PRODUCER_FENCED. The previous id matters only
+//! for transactional producers: as in Kafka, a producer without a transactional id always gets a new id.
+
+use kafka_protocol::messages::{
+    InitProducerIdRequest, InitProducerIdResponse, ProducerId as WireProducerId,
+};
+
+use super::txn_text::{fenced_before, transactional_id};
+use crate::RequestContext;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{ProducerEpoch, ProducerId};
+use dohle_security::authorizer::CLUSTER;
+use dohle_security::{Operation, ResourceType};
+use dohle_txn::command::{Answer, InitProducerId};
+
+pub(crate) async fn handle(
+    ctx: RequestContext,
+    request: InitProducerIdRequest,
+) -> InitProducerIdResponse {
+    match init(&ctx, &request).await {
+        Ok((id, epoch)) => InitProducerIdResponse::default()
+            .with_producer_id(WireProducerId(id.0))
+            .with_producer_epoch(epoch.0),
+        Err(code) => InitProducerIdResponse::default()
+            .with_error_code(fenced_before(4, ctx.version, code).code())
+            .with_producer_id(WireProducerId(-1))
+            .with_producer_epoch(-1),
+    }
+}
+
+async fn init(
+    ctx: &RequestContext,
+    request: &InitProducerIdRequest,
+) -> Result<(ProducerId, ProducerEpoch), ErrorCode> {
+    if let Some(id) = &request.transactional_id {
+        if !ctx.authorize(Operation::Write, ResourceType::TransactionalId, id) {
+            return Err(ErrorCode::TransactionalIdAuthorizationFailed);
+        }
+    } else if !may_write_idempotently(ctx) {
+        return Err(ErrorCode::ClusterAuthorizationFailed);
+    }
+    let (id, epoch) = (request.producer_id.0, request.producer_epoch);
+    if (id == -1) != (epoch == -1) {
+        return Err(ErrorCode::InvalidRequest);
+    }
+    let Some(name) = &request.transactional_id else {
+        let id = ctx.node.generate_producer_id().await?;
+        return Ok((id, ProducerEpoch(0)));
+    };
+    let init = InitProducerId {
+        transactional_id: transactional_id(name)?,
+        timeout_ms: request.transaction_timeout_ms,
+        expected: (id != -1).then_some((ProducerId(id), ProducerEpoch(epoch))),
+        fresh_id: None,
+    };
+    match ctx.node.init_transactional_producer(init).await? {
+        Answer::Producer(id, epoch) => Ok((id, epoch)),
+        _ => Err(ErrorCode::UnknownServerError),
+    }
+}
+
+/// Who may write to any topic may do so idempotently (KIP-679).
+fn may_write_idempotently(ctx: &RequestContext) -> bool {
+    ctx.may_with_any(Operation::Write, ResourceType::Topic)
+        || ctx.authorize(Operation::IdempotentWrite, ResourceType::Cluster, CLUSTER)
+}

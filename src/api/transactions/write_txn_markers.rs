@@ -1,0 +1,91 @@
+//! WriteTxnMarkers (27), versions 1–2: a transaction coordinator writes commit or abort markers to partitions that this broker leads
+//! (KIP-98).
+//!
+//! v1 is flexible; v2 adds the `transaction.version` used to validate the marker (KIP-1228). `kafka-transactions abort` also sends this
+//! request.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+
+use crate::RequestContext;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{PartitionId, ProducerEpoch, ProducerId, TopicPartition};
+use dohle_group::coordinator::TransactionEnd;
+use dohle_protocol::end_txn_marker::EndTxnMarker;
+use dohle_protocol::messages::write_txn_markers_request::WritableTxnMarker;
+use dohle_protocol::messages::write_txn_markers_response::{
+    WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
+};
+use dohle_protocol::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
+use dohle_runtime::coordinators::txn_markers;
+use dohle_runtime::coordinators::txn_partitions::by_partition;
+use dohle_security::authorizer::CLUSTER;
+use dohle_security::{Operation, ResourceType};
+
+pub(crate) async fn handle(
+    ctx: RequestContext,
+    request: WriteTxnMarkersRequest,
+) -> WriteTxnMarkersResponse {
+    let is_allowed = ctx.may(Operation::Alter, ResourceType::Cluster, CLUSTER)
+        || ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
+    let markers = request
+        .markers
+        .iter()
+        .map(|marker| write(&ctx, marker, is_allowed));
+    WriteTxnMarkersResponse {
+        markers: join_all(markers).await,
+        ..WriteTxnMarkersResponse::default()
+    }
+}
+
+async fn write(
+    ctx: &RequestContext,
+    marker: &WritableTxnMarker,
+    is_allowed: bool,
+) -> WritableTxnMarkerResult {
+    let mut partitions = BTreeSet::new();
+    for topic in &marker.topics {
+        let name: Arc<str> = topic.name.as_str().into();
+        partitions.extend(topic.partition_indexes.iter().map(|index| TopicPartition {
+            topic: Arc::clone(&name),
+            partition: PartitionId(*index),
+        }));
+    }
+    let end = TransactionEnd {
+        producer_id: ProducerId(marker.producer_id.0),
+        epoch: ProducerEpoch(marker.producer_epoch),
+        marker: EndTxnMarker {
+            committed: marker.transaction_result,
+            coordinator_epoch: marker.coordinator_epoch,
+        },
+        transaction_version: i16::from(marker.transaction_version),
+    };
+    let written = match is_allowed {
+        true => txn_markers::write(&ctx.node, end, &partitions).await,
+        false => Vec::new(),
+    };
+    let written = by_partition(&written);
+    let topics = marker.topics.iter().map(|topic| {
+        let partitions = topic.partition_indexes.iter().map(|index| {
+            let error = written.get(&(topic.name.as_str(), *index)).copied();
+            let error = error.unwrap_or(ErrorCode::ClusterAuthorizationFailed);
+            WritableTxnMarkerPartitionResult {
+                partition_index: *index,
+                error_code: error.code(),
+                ..WritableTxnMarkerPartitionResult::default()
+            }
+        });
+        WritableTxnMarkerTopicResult {
+            name: topic.name.clone(),
+            partitions: partitions.collect(),
+            ..WritableTxnMarkerTopicResult::default()
+        }
+    });
+    WritableTxnMarkerResult {
+        producer_id: marker.producer_id,
+        topics: topics.collect(),
+        ..WritableTxnMarkerResult::default()
+    }
+}

@@ -1,0 +1,434 @@
+//! Translates Kafka's options for roles, the controller quorum and controller listeners into dohle's options.
+//!
+//! Kafka keeps its metadata in a quorum of controllers that communicate over ordinary listeners; dohle's equivalent is the ensemble.
+//! So the controller listener moves from `listeners` to `ensemble.listener`, and the quorum's voters become `ensemble.voters`. A broker
+//! that knows only the controllers' addresses asks them for the voters (`ensemble.bootstrap.servers`). dohle's own options take
+//! precedence if they are set. The only I/O is reading a key store or trust store to detect its format.
+
+use std::path::Path;
+
+use super::ensemble::{EnsembleVoter, HostPort};
+use super::listener::{Listener, ProtocolMap, SecurityProtocol};
+use super::login_module::LoginModule;
+use super::settings::{Setting, Settings};
+use super::value::{OptionValue, items};
+
+const ROLES: &str = "process.roles";
+const NAMES: &str = "controller.listener.names";
+const VOTERS: &str = "controller.quorum.voters";
+const BOOTSTRAP: &str = "controller.quorum.bootstrap.servers";
+const JAAS: &str = "sasl.jaas.config";
+const PROTOCOLS: &str = "listener.security.protocol.map";
+
+/// What cannot be: the option to blame, and why.
+pub(super) type Refused = (&'static str, String);
+
+/// Other names of options, and what happens when both are set: the second counts, unless the first was said nearer.
+const SYNONYMS: [(&str, &str); 3] = [
+    ("broker.id", "node.id"),
+    ("log.dir", "log.dirs"),
+    ("log.flush.scheduler.interval.ms", "log.flush.interval.ms"),
+];
+
+pub(super) fn translate(settings: &mut Settings) -> Result<(), Refused> {
+    for (other, name) in SYNONYMS {
+        let Some(Setting { value, origin, .. }) = settings.take(other) else {
+            continue;
+        };
+        match settings.get(name) {
+            Some(set) if other == "broker.id" && set.value.trim() != value.trim() => {
+                let told = format!(
+                    "must equal node.id, but broker.id is {} and node.id is {}",
+                    value.trim(),
+                    set.value.trim()
+                );
+                return Err(("broker.id", told));
+            }
+            Some(set) if set.origin >= origin => {}
+            _ => settings.set(name, &value, origin),
+        }
+    }
+    let roles = Roles::of(settings)?;
+    if !roles.broker {
+        // Compose files set it on every node. A server that only votes copies no records.
+        settings.take("inter.broker.listener.name");
+    }
+    let names = settings.get(NAMES).cloned();
+    let controllers = controller_listeners(settings, roles)?;
+    voters(settings, roles, &controllers)?;
+    match names {
+        Some(names) if controllers.is_empty() => reach_controllers(settings, &names),
+        _ => ensemble_listener(settings, &controllers)?,
+    }
+    Ok(())
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Roles {
+    broker: bool,
+    /// `None`: nothing is said, so that `ensemble.voters` tells.
+    controller: Option<bool>,
+}
+
+impl Roles {
+    fn of(settings: &Settings) -> Result<Self, Refused> {
+        let Some(text) = settings.text(ROLES) else {
+            let (broker, controller) = (true, None);
+            return Ok(Self { broker, controller });
+        };
+        let roles = items(text);
+        match roles
+            .iter()
+            .find(|role| !["broker", "controller"].contains(role))
+        {
+            Some(role) => Err((ROLES, format!("{role:?} is neither broker nor controller"))),
+            None => Ok(Self {
+                broker: roles.contains(&"broker"),
+                controller: Some(roles.contains(&"controller")),
+            }),
+        }
+    }
+}
+
+/// Takes them out of the listeners for clients.
+fn controller_listeners(settings: &mut Settings, roles: Roles) -> Result<Vec<Listener>, Refused> {
+    let names = settings
+        .take(NAMES)
+        .map_or(String::new(), |names| names.value);
+    let names = names.to_ascii_uppercase();
+    let names = items(&names);
+    let mut controllers = Vec::new();
+    for option in ["advertised.listeners", "listeners"] {
+        let Some(Setting { value, origin, .. }) = settings.get(option).cloned() else {
+            continue;
+        };
+        // What is no list of listeners is refused when it is read.
+        let Ok(listeners) = Vec::<Listener>::parse(&value) else {
+            continue;
+        };
+        let is_controllers = |listener: &Listener| names.contains(&listener.name.as_str());
+        let (theirs, clients): (Vec<_>, Vec<_>) = listeners.into_iter().partition(is_controllers);
+        if !theirs.is_empty() {
+            settings.set(option, &clients.show().unwrap_or_default(), origin);
+        }
+        if option == "listeners" && !roles.broker && !clients.is_empty() {
+            let told = "a node with process.roles=controller serves no clients: remove the client listeners, or add them to controller.listener.names";
+            return Err((option, told.to_owned()));
+        }
+        controllers = theirs;
+    }
+    if !roles.broker && settings.get("listeners").is_none() {
+        let origin = settings
+            .get(ROLES)
+            .map_or(super::Origin::File, |set| set.origin);
+        settings.set("listeners", "", origin);
+    }
+    Ok(controllers)
+}
+
+fn voters(settings: &mut Settings, roles: Roles, own: &[Listener]) -> Result<(), Refused> {
+    let (voters, bootstrap) = (settings.take(VOTERS), settings.take(BOOTSTRAP));
+    if settings.text("ensemble.voters").is_some() {
+        return Ok(());
+    }
+    let is_set = |setting: &Setting| !setting.value.trim().is_empty();
+    if let Some(voters) = voters.filter(is_set) {
+        let parsed = Vec::<EnsembleVoter>::parse(&voters.value).map_err(|_| {
+            (
+                VOTERS,
+                format!("{} is not of the form id@host:port,…", voters.value),
+            )
+        })?;
+        let node = node_id(settings);
+        let votes = parsed.iter().any(|voter| voter.node == node);
+        match roles.controller {
+            Some(true) if !votes => {
+                let told = format!(
+                    "node {node} is a controller (process.roles) but is not listed as a voter"
+                );
+                return Err((VOTERS, told));
+            }
+            Some(false) if votes => {
+                let told = format!(
+                    "node {node} is listed as a voter but is not a controller (process.roles)"
+                );
+                return Err((VOTERS, told));
+            }
+            _ => settings.set("ensemble.voters", &voters.value, voters.origin),
+        }
+        return Ok(());
+    }
+    let Some(bootstrap) = bootstrap.filter(is_set) else {
+        return Ok(());
+    };
+    if settings.text("ensemble.bootstrap.servers").is_some() {
+        return Ok(());
+    }
+    let servers = items(&bootstrap.value);
+    match servers[..] {
+        _ if roles.controller == Some(false) => {
+            let told = |_| {
+                (
+                    BOOTSTRAP,
+                    format!("{} is not of the form host:port,…", bootstrap.value),
+                )
+            };
+            Vec::<HostPort>::parse(&bootstrap.value).map_err(told)?;
+            settings.set(
+                "ensemble.bootstrap.servers",
+                &bootstrap.value,
+                bootstrap.origin,
+            );
+            Ok(())
+        }
+        [server] if is_own(server, own) => {
+            let voter = format!("{}@{server}", node_id(settings));
+            settings.set("ensemble.voters", &voter, bootstrap.origin);
+            Ok(())
+        }
+        _ => {
+            let voters: Vec<String> = servers
+                .iter()
+                .map(|server| format!("ID@{server}"))
+                .collect();
+            let told = format!(
+                "bootstrapping a cluster requires the ids of its voters: set {VOTERS}={} and replace each ID with that voter's node.id",
+                voters.join(",")
+            );
+            Err((BOOTSTRAP, told))
+        }
+    }
+}
+
+fn node_id(settings: &Settings) -> i32 {
+    let set = settings.text("node.id").and_then(|id| id.parse().ok());
+    set.unwrap_or_else(|| super::BrokerConfig::default().node_id)
+}
+
+/// Whether a server that others ask first is this one, as far as names can tell.
+fn is_own(server: &str, own: &[Listener]) -> bool {
+    let Ok(server) = HostPort::parse(server) else {
+        return false;
+    };
+    let host = rustix::system::uname();
+    let host = host.nodename().to_string_lossy();
+    let short = |name: &str| name.split('.').next().unwrap_or("").to_ascii_lowercase();
+    own.iter().any(|listener| {
+        listener.port == server.port
+            && (is_loopback(&server.host)
+                || listener.host == server.host
+                || (is_anywhere(&listener.host) && short(&host) == short(&server.host)))
+    })
+}
+
+fn is_anywhere(host: &str) -> bool {
+    ["", "0.0.0.0", "::"].contains(&host)
+}
+
+fn is_loopback(host: &str) -> bool {
+    let address = host.parse::<std::net::IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+}
+
+fn is_secured(settings: &Settings) -> bool {
+    let secured = [
+        "ensemble.secret",
+        "ensemble.secret.file",
+        "ensemble.tls.ca.file",
+    ];
+    secured.iter().any(|name| settings.text(name).is_some())
+}
+
+/// A broker that has no listener of controllers secures what it says to them as its options for their listener say.
+fn reach_controllers(settings: &mut Settings, names: &Setting) {
+    let controllers = names.value.to_ascii_uppercase();
+    let Some(name) = items(&controllers).first().copied() else {
+        return;
+    };
+    // What is missing there is what they refuse it for.
+    if let Ok(spoken) = protocol(settings, name)
+        && spoken != SecurityProtocol::Plaintext
+        && !is_secured(settings)
+    {
+        takes_over(settings, name, spoken, names.origin);
+    }
+}
+
+/// Where the others are, and how it is secured.
+fn ensemble_listener(settings: &mut Settings, own: &[Listener]) -> Result<(), Refused> {
+    let Some(listener) = own.first() else {
+        return Ok(());
+    };
+    let origin = settings
+        .get("listeners")
+        .map_or(super::Origin::File, |set| set.origin);
+    let spoken = protocol(settings, &listener.name)?;
+    match spoken {
+        _ if is_secured(settings) || takes_over(settings, &listener.name, spoken, origin) => {}
+        SecurityProtocol::Plaintext => {
+            if settings.get("ensemble.plaintext").is_none() {
+                settings.set("ensemble.plaintext", "true", origin);
+            }
+        }
+        other => {
+            let told = format!(
+                "controller listener {} uses {}, but its credentials cannot be reused for peer connections: set ensemble.tls.* or \
+                 ensemble.secret (only unencrypted PEM stores and the password in sasl.jaas.config are reused automatically)",
+                listener.name,
+                other.name()
+            );
+            return Err((NAMES, told));
+        }
+    }
+    if settings.get("ensemble.listener").is_some() {
+        return Ok(());
+    }
+    let node = node_id(settings);
+    let voters = settings.text("ensemble.voters").unwrap_or_default();
+    let voters = Vec::<EnsembleVoter>::parse(voters).unwrap_or_default();
+    let known = voters.iter().find(|voter| voter.node == node);
+    // Nobody looks for it elsewhere: what is not needed is not open.
+    let is_local = known.is_some_and(|own| own.port == listener.port && is_loopback(&own.host));
+    if !(is_local && is_anywhere(&listener.host)) {
+        let (host, port) = (listener.host.clone(), listener.port);
+        settings.set(
+            "ensemble.listener",
+            &HostPort { host, port }.to_string(),
+            origin,
+        );
+    }
+    Ok(())
+}
+
+/// Whether a store is in PEM, by what is in it. `None`: it cannot be read here, so that its type has to say it.
+fn is_pem(path: &Path) -> Option<bool> {
+    let bytes = std::fs::read(path).ok()?;
+    Some(bytes.windows(11).any(|window| window == b"-----BEGIN "))
+}
+
+/// What secures the controllers' listener in Kafka secures the ensemble: stores in PEM its TLS, the password that controllers share its
+/// secret. Whether all that is spoken there can be had.
+fn takes_over(
+    settings: &mut Settings,
+    listener: &str,
+    spoken: SecurityProtocol,
+    origin: super::Origin,
+) -> bool {
+    let prefix = format!("listener.name.{}.", listener.to_lowercase());
+    let option = |name: &str| {
+        let own = settings.text(&format!("{prefix}{name}"));
+        own.or_else(|| settings.text(name)).map(str::to_owned)
+    };
+    let store = |kind: &str| {
+        let says_pem = option(&format!("ssl.{kind}.type")).as_deref() == Some("PEM");
+        let path = option(&format!("ssl.{kind}.location"));
+        path.filter(|path| is_pem(Path::new(path)).unwrap_or(says_pem))
+    };
+    let mut taken = Vec::new();
+    if spoken.has_tls() {
+        // A locked key cannot be read there.
+        let (Some(key), Some(ca), None) = (
+            store("keystore"),
+            store("truststore"),
+            option("ssl.key.password"),
+        ) else {
+            return false;
+        };
+        taken.push(("ensemble.tls.ca.file", ca));
+        taken.push(("ensemble.tls.certificate.file", key.clone()));
+        taken.push(("ensemble.tls.key.file", key));
+        // Without rules of its own those of all listeners hold, here and there.
+        let rules = settings.text(&format!("{prefix}ssl.principal.mapping.rules"));
+        let rules = rules.map(|rules| ("ensemble.tls.principal.mapping.rules", rules.to_owned()));
+        taken.extend(rules);
+    }
+    if spoken.has_sasl() {
+        // The section `KafkaServer` of a JAAS file holds for every listener that has none of its own.
+        let jaas = own_login(settings, &prefix).or(settings.text(JAAS));
+        let Some(secret) = jaas.and_then(shared_password) else {
+            return false;
+        };
+        taken.push(("ensemble.secret", secret));
+    }
+    for (name, value) in &taken {
+        settings.set(name, value, origin);
+    }
+    if !taken.is_empty() {
+        settings.retain(|setting| !setting.name.starts_with(&prefix));
+    }
+    !taken.is_empty()
+}
+
+/// The login module of the listener whose options begin with `prefix`.
+fn own_login<'a>(settings: &'a Settings, prefix: &str) -> Option<&'a str> {
+    let own = settings.iter().find(|setting| {
+        let of_listener = setting.name.strip_prefix(prefix);
+        of_listener.is_some_and(|name| name.ends_with(JAAS))
+    });
+    own.map(|setting| setting.value.as_str())
+}
+
+/// Gives the controllers' listener a login with this password, if it speaks SASL and has none. Bitnami's image does the same.
+pub(super) fn log_in_controllers(settings: &mut Settings, password: &str) {
+    let names = settings
+        .text(NAMES)
+        .unwrap_or_default()
+        .to_ascii_uppercase();
+    let Some(name) = items(&names).first().copied() else {
+        return;
+    };
+    let prefix = format!("listener.name.{}.", name.to_lowercase());
+    let has_sasl = protocol(settings, name).is_ok_and(SecurityProtocol::has_sasl);
+    if has_sasl && !is_secured(settings) && own_login(settings, &prefix).is_none() {
+        let module = LoginModule {
+            class: super::image_users::PLAIN.to_owned(),
+            options: [("password".to_owned(), password.to_owned())].into(),
+        };
+        let option = format!("{prefix}plain.{JAAS}");
+        settings.set(&option, &module.written(), super::Origin::Environment);
+    }
+}
+
+/// What a server logs in with: the `password` of its login module.
+fn shared_password(jaas: &str) -> Option<String> {
+    let mut module = LoginModule::parse(jaas).ok()?;
+    let password = module.options.remove("password");
+    password.filter(|password| !password.is_empty())
+}
+
+/// As in Kafka: a name that no map knows speaks PLAINTEXT where nothing else is secured.
+fn protocol(settings: &Settings, name: &str) -> Result<SecurityProtocol, Refused> {
+    if let Some(map) = settings.text(PROTOCOLS) {
+        let Ok(map) = ProtocolMap::parse(map) else {
+            // Refused when it is read.
+            return Ok(SecurityProtocol::Plaintext);
+        };
+        let missing = || {
+            (
+                PROTOCOLS,
+                format!("no entry for listener {name}, which is listed in {NAMES}"),
+            )
+        };
+        return map.get(name).ok_or_else(missing);
+    }
+    let map = super::BrokerConfig::default();
+    let known = |name: &str| map.listener_security_protocol_map.get(name);
+    let clients = settings.text("listeners").unwrap_or_default();
+    let clients = Vec::<Listener>::parse(clients).unwrap_or_default();
+    let mut clients = clients.iter().filter_map(|listener| known(&listener.name));
+    match known(name) {
+        Some(protocol) => Ok(protocol),
+        None if clients.all(|protocol| protocol == SecurityProtocol::Plaintext) => {
+            Ok(SecurityProtocol::Plaintext)
+        }
+        None => Err((
+            PROTOCOLS,
+            format!(
+                "must be set to give the protocol of listener {name}, which is listed in {NAMES}"
+            ),
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,53 @@
+//! Configuration: three option tables (broker, topic and group), and everything derived from them.
+//!
+//! To add an option, add one row to `broker_options`, `topic_options` or `group_options`. Loading, validation, `dohle config`, the
+//! reference file and DescribeConfigs all use those tables.
+
+pub mod broker;
+mod broker_options;
+pub mod describe;
+mod ensemble;
+mod environment;
+pub mod group;
+mod group_options;
+mod image_users;
+mod jaas_file;
+pub mod kafka_only;
+mod kafka_roles;
+mod listener;
+mod listener_rules;
+pub mod load;
+mod login_module;
+mod options;
+mod overrides;
+mod properties;
+mod providers;
+pub mod reference;
+mod security;
+mod settings;
+mod stream_tokenizer;
+mod text;
+mod toml_file;
+pub mod topic;
+mod topic_options;
+mod value;
+mod value_warnings;
+
+pub use broker::{BrokerConfig, Origin};
+pub use broker_options::{BROKER_OPTIONS, BrokerOptions};
+pub use ensemble::{EnsembleVoter, HostPort, Password};
+pub use group_options::{GROUP_OPTIONS, GroupConfig};
+pub use listener::{Listener, ProtocolMap, SecurityProtocol};
+pub use load::{ConfigError, client_options, examine, follows, load};
+pub use login_module::LoginModule;
+pub use options::{InvalidConfig, OptionSpec, UpdateMode, Valid};
+pub use overrides::{ConfigOverrides, ConfigText};
+pub use security::{
+    AuthorizerClass, ClientAuth, LISTENER_PREFIX, PAGES, TokenJudge, option_of_listener,
+};
+pub use topic_options::{TOPIC_OPTIONS, TopicConfig};
+pub use value::{
+    CleanupPolicy, CompressionType, ConfigType, LogFormat, MigrationPolicy, ReplicaSelector,
+    ThrottledReplicas, TimestampType, TopicPattern, Unit,
+};
+pub use value_warnings::doubts;

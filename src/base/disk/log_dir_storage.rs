@@ -1,0 +1,382 @@
+//! Monitors file access under the log directories. The first error that indicates a broken disk takes its directory offline, and no further
+//! I/O is attempted there.
+//!
+//! This is the only place that classifies disk errors. A failed sync always counts as a disk failure, whatever the error: the dirty pages
+//! may have been dropped from the page cache, and a second sync would succeed without them. That includes `ENOSPC`, from delayed allocation
+//! or NFS. For other operations, a full disk, a missing path or a process limit is not a disk failure and is left to the caller. If the
+//! process runs out of file descriptors, segment files are closed to free some; directories can be synced even without a free descriptor.
+
+use std::io::{self, ErrorKind, IoSlice};
+use std::os::fd::BorrowedFd;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+use super::log_dir::{LogDir, LogDirOffline, META_PROPERTIES};
+use super::open_files::OpenFiles;
+use super::storage::{DirEntry, File, FileSystem, Lock, OpenMode, Space, Storage};
+use crate::types::TimestampMs;
+
+/// There is no room, and there may be some later: `ENOSPC`, `EDQUOT`, `EFBIG`.
+pub fn is_disk_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge
+    )
+}
+
+/// An error as people read it: with what helps where the disk is full, or a path is the fault and no disk.
+pub fn in_words(error: &io::Error) -> String {
+    let helps = match error.kind() {
+        _ if is_disk_full(error) => {
+            "The disk is too full for the node to start: free a few MiB, or enlarge the disk"
+        }
+        kind => match wrong_path(kind) {
+            Some(helps) => helps,
+            None => return error.to_string(),
+        },
+    };
+    format!("{error}. {helps}")
+}
+
+/// What to do about a directory that cannot be had, though its disk may be well.
+pub(super) fn wrong_path(error: ErrorKind) -> Option<&'static str> {
+    Some(match error {
+        ErrorKind::PermissionDenied => {
+            "Give the user that runs dohle write access to the directory (chown), or set log.dirs to another directory"
+        }
+        ErrorKind::NotADirectory | ErrorKind::AlreadyExists => {
+            "The path or one of its parents is a file: set log.dirs to a directory"
+        }
+        ErrorKind::ReadOnlyFilesystem => {
+            "The file system is mounted read-only: remount it read-write, or set log.dirs to another directory"
+        }
+        _ => return None,
+    })
+}
+
+/// Too many open files, no memory: it passes, and says nothing of a disk.
+pub fn is_process_limit(error: &io::Error) -> bool {
+    const EMFILE: i32 = rustix::io::Errno::MFILE.raw_os_error();
+    const ENFILE: i32 = rustix::io::Errno::NFILE.raw_os_error();
+    error.kind() == ErrorKind::OutOfMemory || matches!(error.raw_os_error(), Some(EMFILE | ENFILE))
+}
+
+/// Whether a read has failed because of the bytes that it asked for: a bad sector, or a file system's checksum.
+pub fn is_unreadable(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    let codes = [
+        Errno::IO,
+        Errno::BADMSG,
+        Errno::UCLEAN,
+        Errno::NODATA,
+        Errno::ILSEQ,
+    ];
+    Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
+}
+
+/// Whether an error says that a file is short, malformed or unreadable.
+pub fn is_damage(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::InvalidData | ErrorKind::UnexpectedEof
+    ) || is_unreadable(error)
+}
+
+/// An unreadable range is repaired from other replicas. If the whole disk has failed, the repair's first write takes it offline.
+fn is_failed_read(error: &io::Error) -> bool {
+    is_broken_disk(error) && !is_unreadable(error)
+}
+
+/// Whether an operation that is no sync has met a broken disk.
+fn is_broken_disk(error: &io::Error) -> bool {
+    let expected = matches!(
+        error.kind(),
+        ErrorKind::NotFound
+            | ErrorKind::AlreadyExists
+            | ErrorKind::DirectoryNotEmpty
+            | ErrorKind::InvalidFilename
+            | ErrorKind::InvalidInput
+            | ErrorKind::Interrupted
+            | ErrorKind::Unsupported
+            // Not in memory, said the one read that asks for no more than that.
+            | ErrorKind::WouldBlock
+    );
+    !expected && !is_disk_full(error) && !is_process_limit(error)
+}
+
+#[derive(Debug)]
+pub struct LogDirStorage {
+    inner: Arc<dyn Storage>,
+    dirs: Vec<Arc<LogDir>>,
+    open_files: OpenFiles,
+    /// Of each directory, once it was asked for.
+    file_systems: Vec<OnceLock<Arc<dyn FileSystem>>>,
+}
+
+impl LogDirStorage {
+    pub fn new(inner: Arc<dyn Storage>, dirs: Vec<Arc<LogDir>>) -> Self {
+        Self {
+            file_systems: dirs.iter().map(|_| OnceLock::new()).collect(),
+            inner,
+            dirs,
+            open_files: OpenFiles::new(usize::MAX),
+        }
+    }
+
+    fn dir_of(&self, path: &Path) -> Option<&Arc<LogDir>> {
+        self.dirs.iter().find(|dir| path.starts_with(dir.path()))
+    }
+
+    fn file_system_of(&self, path: &Path) -> Option<&OnceLock<Arc<dyn FileSystem>>> {
+        let at = self
+            .dirs
+            .iter()
+            .position(|dir| path.starts_with(dir.path()))?;
+        self.file_systems.get(at)
+    }
+
+    /// For what takes a descriptor.
+    fn with_room<T>(&self, act: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        loop {
+            match act() {
+                Err(error) if is_process_limit(&error) && self.open_files.make_room() => {}
+                done => return done,
+            }
+        }
+    }
+
+    fn watched(&self, path: &Path, inner: Arc<dyn File>) -> Arc<dyn File> {
+        match self.dir_of(path) {
+            Some(dir) => Arc::new(LogDirFile {
+                inner,
+                dir: Arc::clone(dir),
+            }),
+            None => inner,
+        }
+    }
+
+    /// Its disk is no longer mounted, or somebody has removed it.
+    fn is_gone(&self, dir: &LogDir) -> bool {
+        dir.id().is_some() && !self.inner.exists(&dir.path().join(META_PROPERTIES))
+    }
+
+    fn watch<T>(
+        &self,
+        path: &Path,
+        what: &str,
+        broken: fn(&io::Error) -> bool,
+        act: impl FnOnce(&dyn Storage) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let Some(dir) = self.dir_of(path) else {
+            return act(&*self.inner);
+        };
+        if !dir.is_online() {
+            return Err(LogDirOffline::error());
+        }
+        act(&*self.inner).inspect_err(|error| {
+            if broken(error) || (error.kind() == ErrorKind::NotFound && self.is_gone(dir)) {
+                dir.fail(what, error);
+            }
+        })
+    }
+}
+
+fn is_failed_sync(error: &io::Error) -> bool {
+    error.kind() != ErrorKind::Unsupported
+}
+
+impl Storage for LogDirStorage {
+    fn open_files(&self) -> Option<&OpenFiles> {
+        Some(&self.open_files)
+    }
+
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        let inner = self.watch(path, "cannot open a file", is_broken_disk, |s| {
+            self.with_room(|| s.open(path, mode))
+        })?;
+        Ok(self.watched(path, inner))
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
+        self.watch(dir, "cannot list a directory", is_broken_disk, |s| {
+            self.with_room(|| s.list(dir))
+        })
+    }
+
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.watch(dir, "cannot create a directory", is_broken_disk, |s| {
+            s.create_dir_all(dir)
+        })
+    }
+
+    fn create_private_dir(&self, dir: &Path) -> io::Result<()> {
+        self.watch(dir, "cannot create a directory", is_broken_disk, |s| {
+            s.create_private_dir(dir)
+        })
+    }
+
+    fn create_private(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let made = self.watch(path, "cannot open a file", is_broken_disk, |s| {
+            self.with_room(|| s.create_private(path))
+        });
+        Ok(self.watched(path, made?))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.watch(from, "cannot rename a file", is_broken_disk, |s| {
+            s.rename(from, to)
+        })
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.watch(path, "cannot delete a file", is_broken_disk, |s| {
+            s.remove_file(path)
+        })
+    }
+
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.watch(dir, "cannot delete a directory", is_broken_disk, |s| {
+            s.remove_dir_all(dir)
+        })
+    }
+
+    fn exists(&self, path: &Path) -> bool {
+        self.inner.exists(path)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        // A name that is not there was deleted: nothing of it is left to sync.
+        let failed = |error: &io::Error| error.kind() != ErrorKind::NotFound;
+        self.watch(dir, "directory fsync failed", failed, |s| {
+            let whole = self.file_system_of(dir).and_then(OnceLock::get);
+            match (self.with_room(|| s.sync_dir(dir)), whole) {
+                // The directory could not be opened: no sync has failed.
+                (Err(error), Some(whole))
+                    if is_process_limit(&error) && error.kind() != ErrorKind::OutOfMemory =>
+                {
+                    whole.sync()
+                }
+                (synced, _) => synced,
+            }
+        })
+    }
+
+    /// Whoever holds it asks the logs' own files what an error of it means for them.
+    fn file_system(&self, dir: &Path) -> io::Result<Arc<dyn FileSystem>> {
+        let found = self.watch(dir, "cannot open the directory", is_broken_disk, |s| {
+            s.file_system(dir)
+        })?;
+        // One of its own: an error is told once to each.
+        if let Some(own) = self.file_system_of(dir).filter(|own| own.get().is_none())
+            && let Ok(whole) = self.inner.file_system(dir)
+        {
+            own.get_or_init(|| whole);
+        }
+        Ok(found)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Option<Lock>> {
+        self.watch(path, "cannot lock the directory", is_broken_disk, |s| {
+            s.lock(path)
+        })
+    }
+
+    fn space(&self, dir: &Path) -> io::Result<Space> {
+        self.watch(dir, "cannot query free space", is_broken_disk, |s| {
+            s.space(dir)
+        })
+    }
+}
+
+#[derive(Debug)]
+struct LogDirFile {
+    inner: Arc<dyn File>,
+    dir: Arc<LogDir>,
+}
+
+impl LogDirFile {
+    fn watch<T>(
+        &self,
+        what: &str,
+        broken: fn(&io::Error) -> bool,
+        act: impl FnOnce(&dyn File) -> io::Result<T>,
+    ) -> io::Result<T> {
+        if !self.dir.is_online() {
+            return Err(LogDirOffline::error());
+        }
+        act(&*self.inner).inspect_err(|error| {
+            if broken(error) {
+                self.dir.fail(what, error);
+            }
+        })
+    }
+}
+
+impl File for LogDirFile {
+    fn len(&self) -> io::Result<u64> {
+        self.watch("cannot read a file", is_broken_disk, |f| f.len())
+    }
+
+    fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
+        self.watch("cannot read a file", is_failed_read, |f| {
+            f.read_at(buf, position)
+        })
+    }
+
+    fn read_cached_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
+        self.watch("cannot read a file", is_failed_read, |f| {
+            f.read_cached_at(buf, position)
+        })
+    }
+
+    fn read_in(&self, position: u64, len: u64) -> io::Result<()> {
+        self.watch("cannot read a file", is_failed_read, |f| {
+            f.read_in(position, len)
+        })
+    }
+
+    fn write_at(&self, slices: &mut [IoSlice<'_>], position: u64) -> io::Result<()> {
+        self.watch("cannot write a file", is_broken_disk, |f| {
+            f.write_at(slices, position)
+        })
+    }
+
+    fn truncate(&self, len: u64) -> io::Result<()> {
+        self.watch("cannot truncate a file", is_broken_disk, |f| {
+            f.truncate(len)
+        })
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.watch("fsync failed", is_failed_sync, |f| f.sync_data())
+    }
+
+    fn reserve(&self, len: u64) -> io::Result<()> {
+        self.watch("cannot preallocate a file", is_broken_disk, |f| {
+            f.reserve(len)
+        })
+    }
+
+    fn modified(&self) -> io::Result<Option<TimestampMs>> {
+        self.watch("cannot read a file", is_broken_disk, |f| f.modified())
+    }
+
+    fn set_modified(&self, at: TimestampMs) -> io::Result<()> {
+        self.watch("cannot write a file", is_broken_disk, |f| {
+            f.set_modified(at)
+        })
+    }
+
+    fn read_failed(&self, error: &io::Error) {
+        if is_failed_read(error) {
+            self.dir.fail("cannot send from a file", error);
+        }
+    }
+
+    fn fd(&self) -> Option<BorrowedFd<'_>> {
+        self.inner.fd()
+    }
+}
+
+#[cfg(test)]
+mod tests;

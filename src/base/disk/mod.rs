@@ -1,0 +1,22 @@
+//! The storage layer under every log: small traits for files and directories, their operating system implementation, and test doubles.
+//!
+//! This layer knows nothing about file contents.
+
+pub mod block_writer;
+#[cfg(any(test, feature = "test-hooks"))]
+pub mod cold;
+#[cfg(any(test, feature = "test-hooks"))]
+pub mod crash;
+#[cfg(any(test, feature = "test-hooks"))]
+pub mod fault;
+pub mod free_space;
+pub mod log_dir;
+pub mod log_dir_storage;
+pub mod memory;
+pub mod open_files;
+pub mod private;
+pub mod storage;
+
+pub use free_space::{FreeSpace, MinFree, Refused};
+pub use log_dir::{LogDir, LogDirFailureChannel, LogDirOffline, META_PROPERTIES};
+pub use log_dir_storage::{is_disk_full, is_process_limit};

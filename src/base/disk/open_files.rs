@@ -1,0 +1,235 @@
+//! Limits the number of open segment files, because a node may have far more logs than file descriptors.
+//!
+//! `LogDirStorage` has one instance for all log directories. Files are opened on demand. Above the limit, the approximately least recently
+//! used file is closed (the clock algorithm). An active reader keeps its own handle, and the segment reopens the file when needed.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
+
+use parking_lot::Mutex;
+use rustix::process::{Resource, getrlimit};
+
+use super::storage::File;
+
+#[cfg(any(test, feature = "test-hooks"))]
+thread_local! {
+/// In the place of the process's limit.
+pub static PRETENDED_LIMIT: std::cell::Cell<Option<usize>> = const { std::cell::Cell::new(None) };
+}
+
+/// What the process may open (`ulimit -n`).
+pub fn process_limit() -> usize {
+    static LIMIT: LazyLock<usize> = LazyLock::new(|| {
+        let limit = getrlimit(Resource::Nofile).current;
+        limit
+            .and_then(|limit| usize::try_from(limit).ok())
+            .unwrap_or(usize::MAX)
+    });
+    #[cfg(any(test, feature = "test-hooks"))]
+    if let Some(limit) = PRETENDED_LIMIT.get() {
+        return limit;
+    }
+    *LIMIT
+}
+
+/// How many files one reply or one round of flushes may hold: they stay open for so long, whatever is closed here.
+pub fn held_at_most() -> usize {
+    (process_limit() / 8).max(32)
+}
+
+/// The place of one segment's file, open or not.
+#[derive(Debug, Default)]
+pub struct OpenFile {
+    file: Mutex<Option<Arc<dyn File>>>,
+    /// Since the hand was last here.
+    used: AtomicBool,
+}
+
+impl OpenFile {
+    /// The file, opened by `open` if it is not, and whether it was.
+    pub fn get(
+        &self,
+        open: impl FnOnce() -> io::Result<Arc<dyn File>>,
+    ) -> io::Result<(Arc<dyn File>, bool)> {
+        self.used.store(true, Ordering::Relaxed);
+        let mut place = self.file.lock();
+        if let Some(file) = &*place {
+            return Ok((Arc::clone(file), false));
+        }
+        let file = open()?;
+        *place = Some(Arc::clone(&file));
+        Ok((file, true))
+    }
+
+    pub fn close(&self) {
+        // Dropped outside the lock: closing the last handle of a removed file frees its blocks.
+        let file = self.file.lock().take();
+        drop(file);
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.file.lock().is_some()
+    }
+
+    fn is_used(&self) -> bool {
+        self.used.swap(false, Ordering::Relaxed)
+    }
+}
+
+#[derive(Debug)]
+pub struct OpenFiles {
+    limit: AtomicUsize,
+    /// The hand is at the front.
+    ring: Mutex<VecDeque<Arc<OpenFile>>>,
+}
+
+impl OpenFiles {
+    /// Of at least one file.
+    pub fn new(limit: usize) -> Self {
+        Self {
+            limit: AtomicUsize::new(limit.max(1)),
+            ring: Mutex::default(),
+        }
+    }
+
+    pub fn set_limit(&self, limit: usize) {
+        let limit = limit.max(1);
+        if self.limit.swap(limit, Ordering::Relaxed) > limit {
+            self.close_down_to(limit);
+        }
+    }
+
+    /// Closes half of them, for who could not open another file. Whether there was any.
+    pub fn make_room(&self) -> bool {
+        self.close_down_to(self.len() / 2)
+    }
+
+    fn close_down_to(&self, most: usize) -> bool {
+        let mut ring = self.ring.lock();
+        let (before, mut closed) = (ring.len(), Vec::new());
+        for _ in 0..before {
+            if ring.len() <= most {
+                break;
+            }
+            let Some(oldest) = ring.pop_front() else {
+                break;
+            };
+            // It may be the very one that the caller is opening.
+            let taken = oldest.file.try_lock().map(|mut file| file.take());
+            match taken {
+                Some(file) => closed.push(file),
+                None => ring.push_back(oldest),
+            }
+        }
+        drop(ring);
+        !closed.is_empty()
+    }
+
+    /// One more is open: another may be closed for it.
+    pub fn add(&self, file: &Arc<OpenFile>) {
+        let limit = self.limit.load(Ordering::Relaxed);
+        let mut evicted = Vec::new();
+        {
+            let mut ring = self.ring.lock();
+            let mut spared = 0;
+            while ring.len() >= limit {
+                let Some(oldest) = ring.pop_front() else {
+                    break;
+                };
+                // When all are in use, the first is as good as any.
+                if oldest.is_used() && spared < limit {
+                    spared += 1;
+                    ring.push_back(oldest);
+                } else {
+                    evicted.push(oldest);
+                }
+            }
+            ring.push_back(Arc::clone(file));
+        }
+        evicted.iter().for_each(|file| file.close());
+    }
+
+    /// Closes what was not asked for since the last call.
+    pub fn close_idle(&self) {
+        let idle: Vec<Arc<OpenFile>> = {
+            let mut ring = self.ring.lock();
+            let (used, idle) = ring.drain(..).partition(|file| file.is_used());
+            *ring = used;
+            idle.into()
+        };
+        idle.iter().for_each(|file| file.close());
+    }
+
+    pub fn len(&self) -> usize {
+        self.ring.lock().len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::disk::memory::MemStorage;
+    use crate::disk::storage::{OpenMode, Storage};
+
+    fn touch(files: &OpenFiles, storage: &MemStorage, file: &Arc<OpenFile>) {
+        let open = || storage.open(Path::new("/f"), OpenMode::Create);
+        if file.get(open).unwrap().1 {
+            files.add(file);
+        }
+    }
+
+    #[test]
+    fn no_more_than_the_limit_are_open_and_those_in_use_stay() {
+        let (files, storage) = (OpenFiles::new(3), MemStorage::default());
+        storage.create_dir_all(Path::new("/")).unwrap();
+        let all: Vec<Arc<OpenFile>> = (0..6).map(|_| Arc::default()).collect();
+        for file in &all[..3] {
+            touch(&files, &storage, file);
+        }
+        // The hand goes round once and leaves everybody one more chance; the first did not take it.
+        touch(&files, &storage, &all[3]);
+        let open = |all: &[Arc<OpenFile>]| all.iter().map(|f| f.is_open()).collect::<Vec<_>>();
+        assert_eq!(open(&all), [false, true, true, true, false, false]);
+        touch(&files, &storage, &all[1]);
+        touch(&files, &storage, &all[4]);
+        assert_eq!(open(&all), [false, true, false, true, true, false]);
+        touch(&files, &storage, &all[5]);
+        assert_eq!(files.len(), 3);
+        assert_eq!(open(&all).iter().filter(|open| **open).count(), 3);
+    }
+
+    #[test]
+    fn idle_files_are_closed_at_the_second_look() {
+        let (files, storage) = (OpenFiles::new(10), MemStorage::default());
+        storage.create_dir_all(Path::new("/")).unwrap();
+        let all: Vec<Arc<OpenFile>> = (0..2).map(|_| Arc::default()).collect();
+        all.iter().for_each(|file| touch(&files, &storage, file));
+        files.close_idle();
+        assert_eq!(files.len(), 2);
+        touch(&files, &storage, &all[1]);
+        files.close_idle();
+        assert!(!all[0].is_open() && all[1].is_open());
+        files.close_idle();
+        assert!(files.is_empty() && !all[1].is_open());
+        touch(&files, &storage, &all[0]);
+        assert_eq!(files.len(), 1);
+    }
+
+    #[test]
+    fn a_lower_limit_closes_files_at_once() {
+        let (files, storage) = (OpenFiles::new(10), MemStorage::default());
+        storage.create_dir_all(Path::new("/")).unwrap();
+        let all: Vec<Arc<OpenFile>> = (0..8).map(|_| Arc::default()).collect();
+        all.iter().for_each(|file| touch(&files, &storage, file));
+        files.set_limit(3);
+        assert_eq!(all.iter().filter(|file| file.is_open()).count(), 3);
+    }
+}

@@ -1,0 +1,15 @@
+//! The foundation of all other crates: identifiers, error codes, options, logging, metrics and file access.
+
+pub mod config;
+pub mod disk;
+pub mod error;
+pub mod logging;
+pub mod metrics;
+pub mod parallel;
+pub mod rate_windows;
+pub mod shortfall;
+pub mod state_machine;
+pub mod types;
+
+/// The Apache Kafka release whose behavior dohle follows.
+pub const KAFKA_VERSION: &str = "4.4.0";

@@ -1,0 +1,514 @@
+//! Warnings about access settings that are valid individually but almost certainly unintended in combination: they either give
+//! everyone full access, or lock out all clients or other machines. Logged at startup and reported by `dohle check`.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+
+use super::security;
+use crate::listeners::registered_host;
+use dohle_base::config::{
+    self, AuthorizerClass, BrokerConfig, ClientAuth, EnsembleVoter, Listener, PAGES,
+    SecurityProtocol,
+};
+use dohle_net::http_access::Access;
+use dohle_net::listener_security::signers_of_clients;
+use dohle_runtime::ensemble::zab_link::LinkOptions;
+use dohle_security::acl::AclSet;
+use dohle_security::scram::ScramMechanism;
+use dohle_security::{first_users, principal_mapping, subject};
+
+/// A line for each, which begins with the option. What single options look like comes first.
+pub fn doubts(config: &BrokerConfig) -> Vec<String> {
+    let mut doubts = config::doubts(config);
+    doubts.extend(for_this_machine_alone(config));
+    doubts.extend(advertised_in_vain(config));
+    doubts.extend(without_zookeeper(config));
+    doubts.extend(without_authorizer(config));
+    doubts.extend(super_users_of_no_certificate(config));
+    doubts.extend(open_pages(config));
+    doubts.extend(nobody_yet(config));
+    doubts.extend(without_certificates(config));
+    doubts.extend(one_authority_for_all(config));
+    doubts.extend(refused_by_servers(config));
+    for (name, protocol) in listeners(config) {
+        let options = config.for_listener(name, None);
+        if protocol != SecurityProtocol::Ssl || options.ssl_client_auth == ClientAuth::None {
+            continue;
+        }
+        for told in principal_mapping::doubts(&options.ssl_principal_mapping_rules) {
+            let told = format!("ssl.principal.mapping.rules: {told}");
+            if !doubts.contains(&told) {
+                doubts.push(told);
+            }
+        }
+    }
+    doubts
+}
+
+fn listeners(config: &BrokerConfig) -> impl Iterator<Item = (&str, SecurityProtocol)> {
+    config.listeners.iter().filter_map(|listener| {
+        let protocol = config.listener_security_protocol_map.get(&listener.name)?;
+        Some((listener.name.as_str(), protocol))
+    })
+}
+
+/// Whether a name means the machine on which it is used.
+fn is_here(host: &str) -> bool {
+    let host = host.trim_matches(['[', ']']);
+    let address = host.parse::<IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+}
+
+/// Whether servers on other machines would look for this one on their own.
+fn for_this_machine_alone(config: &BrokerConfig) -> Option<String> {
+    let voters = &config.ensemble_voters;
+    let elsewhere = |voter: &&EnsembleVoter| voter.node != config.node_id && !is_here(&voter.host);
+    let other = voters.iter().find(elsewhere)?;
+    let listener = config.listeners.first()?;
+    let dialled = |listener: &Listener| registered_host(config, &listener.name);
+    if !config
+        .listeners
+        .iter()
+        .map(dialled)
+        .all(|host| is_here(&host))
+    {
+        return None;
+    }
+    if config
+        .advertised_listeners
+        .iter()
+        .any(|told| is_here(&told.host))
+    {
+        return Some(format!(
+            "advertised.listeners: node {} and its clients cannot reach this node, which advertises the loopback address {}: \
+             advertise this machine's host name instead",
+            other.node,
+            dialled(listener)
+        ));
+    }
+    Some(format!(
+        "listeners: node {} and its clients cannot reach this node, which advertises the loopback address {}: set \
+         listeners={}://:{} to advertise this machine's host name",
+        other.node,
+        dialled(listener),
+        listener.name,
+        listener.port
+    ))
+}
+
+/// Whether clients are sent to a host at which the default listener cannot be reached.
+fn advertised_in_vain(config: &BrokerConfig) -> Option<String> {
+    let mut advertised = config.advertised_listeners.iter();
+    let told = advertised.find(|told| !told.host.is_empty() && !is_here(&told.host))?;
+    config.origin("listeners").is_none().then(|| {
+        format!(
+            "listeners: clients are told to connect to {}, but this node only listens on localhost: set listeners={}://:{}",
+            told.host, told.name, told.port
+        )
+    })
+}
+
+/// Brokers that used to find each other through ZooKeeper would each found their own cluster.
+fn without_zookeeper(config: &BrokerConfig) -> Option<String> {
+    let mut ignored = config.without_effect().iter();
+    let expects_it = ignored.any(|option| option.name == "zookeeper.connect");
+    let is_alone =
+        config.ensemble_voters.is_empty() && config.ensemble_bootstrap_servers.is_empty();
+    let told = "zookeeper.connect: dohle does not use ZooKeeper, so this node will run as a single-node cluster. To form a \
+        multi-node cluster, set ensemble.voters on every node";
+    (expects_it && is_alone).then(|| told.to_owned())
+}
+
+/// What was to limit clients, and limits nobody.
+fn without_authorizer(config: &BrokerConfig) -> Option<String> {
+    const RULE: &str = "allow.everyone.if.no.acl.found";
+    let has_rule = config.origin(RULE).is_some() && !config.allow_everyone_if_no_acl_found;
+    let option = match config.super_users.trim() {
+        _ if config.authorizer_class_name != AuthorizerClass::None => return None,
+        "" if has_rule => RULE,
+        "" => return None,
+        _ => "super.users",
+    };
+    Some(format!(
+        "{option}: has no effect because authorizer.class.name is not set; every client has full access"
+    ))
+}
+
+/// Those that look like the name of a certificate, and that no certificate gets here.
+fn super_users_of_no_certificate(config: &BrokerConfig) -> Vec<String> {
+    if config.authorizer_class_name == AuthorizerClass::None || config.listeners.is_empty() {
+        return Vec::new();
+    }
+    let encrypted = listeners(config).filter(|(_, protocol)| *protocol == SecurityProtocol::Ssl);
+    let mut rules: Vec<String> = encrypted
+        .map(|(name, _)| config.for_listener(name, None))
+        .filter(|options| options.ssl_client_auth != ClientAuth::None)
+        .map(|options| options.ssl_principal_mapping_rules)
+        .collect();
+    if config.ensemble_tls_ca_file.is_some() {
+        rules.push(match config.ensemble_tls_principal_mapping_rules.as_str() {
+            "" => config.ssl_principal_mapping_rules.clone(),
+            own => own.to_owned(),
+        });
+    }
+    let doubt = |user: &str| {
+        let name = user.trim().strip_prefix("User:")?;
+        let is_well_spelt = subject::is_well_spelt(name)?;
+        let changes = |rules: &String| {
+            let mapped = principal_mapping::PrincipalMapping::parse(rules).ok();
+            let mapped = mapped.and_then(|rules| rules.apply(name));
+            mapped.is_some_and(|mapped| mapped != name)
+        };
+        let why = if rules.is_empty() {
+            "no SSL listener requests client certificates (ssl.client.auth)"
+        } else if !is_well_spelt && rules.iter().all(|rules| rules.trim() == "DEFAULT") {
+            "certificate names have no space after a comma and use numeric OIDs for uncommon attributes. The log shows the exact \
+             name when a request is denied"
+        } else if is_well_spelt && rules.iter().all(changes) {
+            "ssl.principal.mapping.rules maps this name to a different user"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "super.users: no client certificate can match User:{name}: {why}"
+        ))
+    };
+    config.super_users.split(';').filter_map(doubt).collect()
+}
+
+/// The same of what the cluster keeps: ACLs come by an import or a link, too, and outlast the option.
+pub(crate) fn acls_without_authorizer(config: &BrokerConfig, acls: &AclSet) -> Option<String> {
+    let is_unasked = config.authorizer_class_name == AuthorizerClass::None;
+    (is_unasked && !config.listeners.is_empty() && acls.iter().next().is_some()).then(|| {
+        "authorizer.class.name: not set, so the cluster's ACLs are not enforced; every client has full access".to_owned()
+    })
+}
+
+/// Whether other machines may change something over HTTP without a word, where Kafka's port asks who they are.
+fn open_pages(config: &BrokerConfig) -> Option<String> {
+    let host = config.http_listen.rsplit_once(':')?.0;
+    let needs_certificate =
+        |name: &str| config.for_listener(name, None).ssl_client_auth == ClientAuth::Required;
+    let asks = |(name, protocol): (&str, SecurityProtocol)| {
+        protocol.has_sasl() || (protocol.has_tls() && needs_certificate(name))
+    };
+    let is_closed = (config.http_tls && needs_certificate(PAGES)) || !Access::new(config).is_open();
+    if is_here(host) || is_closed || !listeners(config).any(asks) {
+        return None;
+    }
+    Some(format!(
+        "http.listen: anyone who can reach {} can drain this broker and change log levels without logging in, although Kafka \
+         clients must authenticate: set http.token or authorizer.class.name",
+        config.http_listen
+    ))
+}
+
+/// Whether the users that a new cluster begins with cannot log in, or there is none to make others. Of a cluster that is there the
+/// options say nothing.
+fn nobody_yet(config: &BrokerConfig) -> Option<String> {
+    if !security::is_new(config) || config.listeners.is_empty() {
+        return None;
+    }
+    let enabled: BTreeSet<String> = listeners(config)
+        .filter(|(_, protocol)| protocol.has_sasl())
+        .flat_map(|(name, _)| config.for_listener(name, None).sasl_enabled_mechanisms)
+        .collect();
+    let users = config.scram_first_users.as_ref();
+    let users = users.map_or("", config::Password::text);
+    // What cannot be read is a fault.
+    let users = first_users::parse(users, Vec::new).ok()?;
+    let mut kept_out = users
+        .iter()
+        .filter(|user| !enabled.contains(user.mechanism.name()));
+    if let Some(user) = kept_out.next() {
+        let (name, mechanism) = (&user.name, user.mechanism.name());
+        return Some(format!(
+            "scram.first.users: {name} cannot log in, because no listener has {mechanism} in sasl.enabled.mechanisms; the initial \
+             users are created only once per cluster"
+        ));
+    }
+    let is_scram = |name: &String| ScramMechanism::named(name).is_some();
+    let is_scram_alone = !enabled.is_empty() && enabled.iter().all(is_scram);
+    if !users.is_empty() || !is_scram_alone || lets_strangers_begin(config) {
+        return None;
+    }
+    Some(
+        "scram.first.users: a new cluster has no users, and with only SCRAM enabled no client can log in to create one: define \
+         the first user in this option"
+            .to_owned(),
+    )
+}
+
+/// Whether somebody may make users who comes by a listener without a login.
+fn lets_strangers_begin(config: &BrokerConfig) -> bool {
+    let mut super_users = config.super_users.split(';').map(str::trim);
+    let may_all = config.authorizer_class_name == AuthorizerClass::None
+        || config.allow_everyone_if_no_acl_found
+        || super_users.any(|user| user == "User:ANONYMOUS");
+    listeners(config).any(|(name, protocol)| {
+        let shows_name = protocol.has_tls()
+            && config.for_listener(name, None).ssl_client_auth != ClientAuth::None;
+        !protocol.has_sasl() && (may_all || shows_name)
+    })
+}
+
+/// Where `ssl.client.auth` is not heard, since clients log in.
+fn without_certificates(config: &BrokerConfig) -> Option<String> {
+    const OPTION: &str = "ssl.client.auth";
+    let own = |name: &str| format!("listener.name.{}.{OPTION}", name.to_ascii_lowercase());
+    let is_set = |option: &str| config.of_listeners().any(|(set, ..)| set == option);
+    let mut unasked = listeners(config)
+        .filter(|(_, protocol)| *protocol == SecurityProtocol::SaslSsl)
+        .map(|(name, _)| (name, own(name)))
+        .filter(|(_, own)| config.ssl_client_auth != ClientAuth::None && !is_set(own));
+    let (name, own) = unasked.next()?;
+    Some(format!(
+        "{OPTION}: does not apply to listener {name}, which uses SASL: set {own} to request a client certificate as well"
+    ))
+}
+
+/// Whether other servers would not let this one into the ensemble, whatever they know of it.
+fn refused_by_servers(config: &BrokerConfig) -> Option<String> {
+    let why = LinkOptions::doubt(config)?;
+    Some(format!(
+        "ensemble.tls.certificate.file: the other nodes will reject this node's certificate: {why}"
+    ))
+}
+
+/// Whether a client may have a certificate that lets a server join, since nobody asks whose it is.
+fn one_authority_for_all(config: &BrokerConfig) -> Option<String> {
+    let has_secret = config.ensemble_secret.is_some() || config.ensemble_secret_file.is_some();
+    let asks = config.authorizer_class_name != AuthorizerClass::None
+        && !config.allow_everyone_if_no_acl_found;
+    if has_secret || asks || !config.ensemble_tls_hosts.is_empty() {
+        return None;
+    }
+    let signers = CertificateDer::pem_file_iter(config.ensemble_tls_ca_file.as_ref()?).ok()?;
+    let signers: Vec<_> = signers.filter_map(Result::ok).collect();
+    let mut listeners = listeners(config).filter(|(_, protocol)| protocol.has_tls());
+    let (name, _) = listeners.find(|(name, _)| {
+        let of_clients = signers_of_clients(config, name);
+        of_clients.iter().any(|signer| signers.contains(signer))
+    })?;
+    Some(format!(
+        "ensemble.tls.ca.file: this CA also signs client certificates for listener {name}, so a client whose certificate contains \
+         a host name could join the cluster as a node, with full access. Set authorizer.class.name, ensemble.tls.hosts or ensemble.secret"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STANDARD: &str =
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    const LOGIN: &str = "listeners=SASL_SSL://h:1";
+    const BOTH: &str = "listeners=SASL_SSL://h:1,PLAINTEXT://h:2";
+    const BROKERS: &str = "inter.broker.listener.name=SASL_SSL";
+    const CERTIFICATE: &str = "listeners=SSL://h:1";
+    const REQUIRED: &str = "ssl.client.auth=required";
+    const SCRAM: &str = "sasl.enabled.mechanisms=SCRAM-SHA-256";
+    const PLAIN: &str = "sasl.enabled.mechanisms=SCRAM-SHA-256,PLAIN";
+    const ANYWHERE: &str = "http.listen=:9404";
+    const ANN: &str = "scram.first.users=SCRAM-SHA-256=[name=ann,password=p]";
+    const VOTERS: &str = "ensemble.voters=1@m:1,2@n:1,3@o:1";
+    const A: &str = "listener.security.protocol.map=A:PLAINTEXT";
+    const BOB: &str = "scram.first.users=SCRAM-SHA-512=[name=bob,password=p]";
+
+    #[test]
+    fn a_super_user_whom_no_certificate_makes_is_named() {
+        let cuts = "ssl.principal.mapping.rules=RULE:^CN=([^,]*).*$/$1/";
+        for (user, more, told) in [
+            ("CN=a,OU=b", &[REQUIRED][..], None),
+            ("a", &[REQUIRED, cuts], None),
+            ("a=b", &[], None),
+            ("CN=a, OU=b", &[REQUIRED], Some("no space")),
+            ("EMAILADDRESS=a@b,CN=a", &[REQUIRED], Some("numeric OIDs")),
+            ("CN=a,OU=b", &[REQUIRED, cuts], Some("a different user")),
+            ("CN=a", &[], Some("no SSL listener requests")),
+        ] {
+            let user = format!("super.users=User:{user}");
+            let set = [STANDARD, CERTIFICATE, &user]
+                .into_iter()
+                .chain(more.iter().copied());
+            let set: Vec<String> = set.map(str::to_owned).collect();
+            let found = super_users_of_no_certificate(&config::load(None, &set).unwrap());
+            assert_eq!(
+                found.len(),
+                usize::from(told.is_some()),
+                "{user}: {found:?}"
+            );
+            assert!(found.concat().contains(told.unwrap_or("")), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn acls_that_nobody_asks_are_named() {
+        use dohle_security::acl::{Acl, PatternType, Permission};
+        let mut acls = AclSet::default();
+        let is_named = |set: &[&str], acls: &AclSet| {
+            let set: Vec<String> = set.iter().map(|one| (*one).to_owned()).collect();
+            acls_without_authorizer(&config::load(None, &set).unwrap(), acls).is_some()
+        };
+        assert!(!is_named(&[], &acls));
+        acls.insert(Acl {
+            resource: dohle_security::ResourceType::Topic,
+            pattern: PatternType::Literal,
+            name: "t".to_owned(),
+            principal: "User:a".to_owned(),
+            host: "*".to_owned(),
+            operation: dohle_security::Operation::Read,
+            permission: Permission::Deny,
+        });
+        assert!(is_named(&[], &acls) && !is_named(&[STANDARD], &acls));
+    }
+
+    #[test]
+    fn options_that_let_everybody_in_or_nobody_are_named() {
+        let table: &[(&[&str], &[&str])] = &[
+            (&[], &[]),
+            (&["super.users=User:a"], &["super.users: has no effect"]),
+            (&["super.users=User:a", STANDARD], &[]),
+            (
+                &["allow.everyone.if.no.acl.found=false"],
+                &["allow.everyone.if.no.acl.found: has no effect"],
+            ),
+            (&[VOTERS, "node.id=1"], &["listeners: node 2"]),
+            (
+                &[VOTERS, "node.id=1", "listeners=A://127.0.0.1:1", A],
+                &["listeners: node 2"],
+            ),
+            (&[VOTERS, "node.id=1", "listeners=PLAINTEXT://m:1"], &[]),
+            (
+                &[VOTERS, "node.id=1", "advertised.listeners=PLAINTEXT://m:1"],
+                &["listeners: clients are told to connect to m"],
+            ),
+            (
+                &[
+                    "listeners=PLAINTEXT://:1",
+                    "advertised.listeners=PLAINTEXT://m:1",
+                ],
+                &[],
+            ),
+            (
+                &[
+                    VOTERS,
+                    "listeners=PLAINTEXT://:1",
+                    "advertised.listeners=PLAINTEXT://localhost:1",
+                ],
+                &["advertised.listeners: node 2"],
+            ),
+            (
+                &["zookeeper.connect=z:1"],
+                &["zookeeper.connect: dohle does not"],
+            ),
+            (
+                &["zookeeper.connect=z:1", "ensemble.voters=1@localhost:1"],
+                &[],
+            ),
+            (
+                &[
+                    "ensemble.voters=1@localhost:1,2@[::1]:2,3@localhost:3",
+                    "node.id=1",
+                ],
+                &[],
+            ),
+            // Everybody may do everything on either port.
+            (&[ANYWHERE], &[]),
+            // Some log in on one of them.
+            (&[ANYWHERE, BOTH, BROKERS], &["http.listen: anyone"]),
+            (
+                &["http.listen=[::]:1", BOTH, BROKERS],
+                &["http.listen: anyone"],
+            ),
+            (&["http.listen=[::1]:1", BOTH, BROKERS], &[]),
+            (&[ANYWHERE, BOTH, BROKERS, "http.token=t"], &[]),
+            (&[ANYWHERE, BOTH, BROKERS, STANDARD, ANN, SCRAM], &[]),
+            (&[ANYWHERE, LOGIN, PLAIN], &[]),
+            (&[ANYWHERE, CERTIFICATE, REQUIRED], &[]),
+            (&[LOGIN, SCRAM], &["scram.first.users: a new cluster"]),
+            (&[LOGIN, SCRAM, ANN], &[]),
+            (&[LOGIN, SCRAM, BOB], &["scram.first.users: bob cannot"]),
+            (&[LOGIN, PLAIN, BOB], &["scram.first.users: bob cannot"]),
+            (&[BOTH, SCRAM], &[]),
+            (
+                &[BOTH, SCRAM, STANDARD],
+                &["scram.first.users: a new cluster"],
+            ),
+            (
+                &[LOGIN, PLAIN, REQUIRED],
+                &["ssl.client.auth: does not apply to listener SASL_SSL"],
+            ),
+            (
+                &[
+                    LOGIN,
+                    PLAIN,
+                    REQUIRED,
+                    "listener.name.sasl_ssl.ssl.client.auth=none",
+                ],
+                &[],
+            ),
+            (
+                &[
+                    CERTIFICATE,
+                    REQUIRED,
+                    "ssl.principal.mapping.rules=RULE:.*CN=(.*)$//",
+                ],
+                &["ssl.principal.mapping.rules: RULE:"],
+            ),
+            (
+                &[CERTIFICATE, "ssl.principal.mapping.rules=RULE:.*CN=(.*)$//"],
+                &[],
+            ),
+        ];
+        let dir = tempfile::tempdir().unwrap();
+        let dirs = format!("log.dirs={}", dir.path().display());
+        for (options, expected) in table {
+            let mut set: Vec<String> = options.iter().map(|one| (*one).to_owned()).collect();
+            set.push(dirs.clone());
+            let told = doubts(&config::load(None, &set).unwrap());
+            assert_eq!(told.len(), expected.len(), "{options:?}: {told:?}");
+            let mut pairs = told.iter().zip(*expected);
+            assert!(
+                pairs.all(|(line, begins)| line.starts_with(begins)),
+                "{told:?}"
+            );
+        }
+        // A cluster that is there has its users.
+        std::fs::create_dir(dir.path().join(dohle_log::ZAB_DIR)).unwrap();
+        let set = [dirs, LOGIN.to_owned(), SCRAM.to_owned()];
+        assert!(doubts(&config::load(None, &set).unwrap()).is_empty());
+    }
+
+    #[test]
+    fn an_authority_for_clients_and_servers_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str| {
+            let path = dir.path().join(name);
+            let key = rcgen::KeyPair::generate().unwrap();
+            let own = rcgen::CertificateParams::new(Vec::new()).unwrap();
+            std::fs::write(&path, own.self_signed(&key).unwrap().pem()).unwrap();
+            path.display().to_string()
+        };
+        let (all, clients) = (file("all"), file("clients"));
+        let ensemble = format!("ensemble.tls.ca.file={all}");
+        let told = |store: &str, more: &[&str]| {
+            let store = format!("ssl.truststore.location={store}");
+            let set = [CERTIFICATE, &ensemble, &store].into_iter();
+            let set = set.chain(more.iter().copied()).map(str::to_owned);
+            let config = config::load(None, &set.collect::<Vec<_>>()).unwrap();
+            one_authority_for_all(&config).is_some()
+        };
+        assert!(told(&all, &[REQUIRED]));
+        assert!(!told(&all, &[]), "nobody shows a certificate");
+        assert!(!told(&clients, &[REQUIRED]));
+        let open = "allow.everyone.if.no.acl.found=true";
+        assert!(told(&all, &[REQUIRED, STANDARD, open]));
+        for closed in ["ensemble.secret=s", "ensemble.tls.hosts=*.kafka", STANDARD] {
+            assert!(!told(&all, &[REQUIRED, closed]), "{closed}");
+        }
+    }
+}

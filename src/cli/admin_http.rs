@@ -1,0 +1,290 @@
+//! A minimal HTTP client for a node's admin endpoints.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{IpAddr, TcpStream};
+use std::time::Duration;
+
+use dohle_base::config::{BrokerConfig, ClientAuth, PAGES};
+use dohle_net::http_access::path_of_owners_token;
+use dohle_net::https;
+use dohle_security::http_login;
+use serde::de::DeserializeOwned;
+
+use super::complain;
+
+const WITHIN: Duration = Duration::from_secs(5);
+
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    pub(crate) body: String,
+}
+
+/// Of a node that serves them in the clear. Errors name the option that says where the pages are.
+pub(crate) fn get(address: &str, path: &str) -> Result<Answer, String> {
+    ask(address, &format!("GET {path}"), "", Ok)
+}
+
+/// Of the node that these options are for.
+pub(crate) fn page(config: &BrokerConfig, path: &str) -> Result<Answer, String> {
+    let request = format!("GET {path}");
+    let asks_for = config.for_listener(PAGES, None).ssl_client_auth;
+    if !config.http_tls || asks_for == ClientAuth::None {
+        return ask_node(config, &request, "", https::dial_to_read);
+    }
+    // Its owner's commands need none. The key store may have one that the node does not take.
+    let shown = owners_token(config)?.map(|token| authorization(&format!("Bearer {token}")));
+    let shown = shown.unwrap_or_default();
+    let asked = ask_node(config, &request, &shown, https::dial_to_read);
+    asked.or_else(|error| {
+        let again = ask_node(config, &request, &shown, https::dial_without_key);
+        again.map_err(|_| error)
+    })
+}
+
+type Dial = fn(&BrokerConfig, TcpStream) -> std::io::Result<https::Dialled>;
+
+fn ask_node(
+    config: &BrokerConfig,
+    request: &str,
+    headers: &str,
+    dial: Dial,
+) -> Result<Answer, String> {
+    let address = &config.http_listen;
+    match config.http_tls {
+        false => ask(address, request, headers, Ok),
+        true => ask(address, request, headers, |stream| dial(config, stream)),
+    }
+}
+
+fn authorization(shown: &str) -> String {
+    format!("Authorization: {shown}\r\n")
+}
+
+/// What the node has left where only the owner of its data reads, if it is on this machine. It is of no use to anybody once the node has
+/// gone, and while it is there nobody else has its port.
+fn owners_token(config: &BrokerConfig) -> Result<Option<String>, String> {
+    let is_here = is_here(&config.http_listen)?;
+    let dir = config.log_dirs.first().filter(|_| is_here);
+    Ok(dir.and_then(|dir| std::fs::read_to_string(path_of_owners_token(dir)).ok()))
+}
+
+/// A request that changes something, from `user`, who types a password, or with the token that these options name, or with the one that
+/// the node has left where only the owner of its data reads.
+pub(crate) fn change(
+    config: &BrokerConfig,
+    request: &str,
+    user: Option<&str>,
+) -> Result<Answer, String> {
+    Session::open(config, user)?.send(request)
+}
+
+/// Several requests with the credentials of `change`. The password is read only once.
+pub(crate) struct Session<'a> {
+    config: &'a BrokerConfig,
+    header: String,
+    dial: Dial,
+}
+
+impl<'a> Session<'a> {
+    pub(crate) fn open(config: &'a BrokerConfig, user: Option<&str>) -> Result<Self, String> {
+        let shown = match (user, &config.http_token) {
+            (Some(user), _) => Some(http_login::basic(user, &password(config, user)?)),
+            (None, Some(token)) => Some(format!("Bearer {}", token.text())),
+            (None, None) => owners_token(config)?.map(|token| format!("Bearer {token}")),
+        };
+        let header = shown.map(|shown| authorization(&shown)).unwrap_or_default();
+        let dial: Dial = match user.is_some() || config.http_token.is_some() {
+            true => https::dial,
+            false => https::dial_to_read,
+        };
+        Ok(Self {
+            config,
+            header,
+            dial,
+        })
+    }
+
+    fn send(&self, request: &str) -> Result<Answer, String> {
+        ask_node(self.config, request, &self.header, self.dial)
+    }
+
+    pub(crate) fn json<T: DeserializeOwned>(&self, request: &str) -> Result<T, String> {
+        let body = successful(self.config, self.send(request)?)?;
+        let address = &self.config.http_listen;
+        serde_json::from_str(&body)
+            .map_err(|error| format!("{address}: unexpected response: {error}"))
+    }
+}
+
+/// The same, where anything but a change made is an error.
+pub(crate) fn changed(
+    config: &BrokerConfig,
+    request: &str,
+    user: Option<&str>,
+) -> Result<(), String> {
+    successful(config, change(config, request, user)?).map(drop)
+}
+
+fn successful(config: &BrokerConfig, answer: Answer) -> Result<String, String> {
+    match answer {
+        answer if answer.status == 200 => Ok(answer.body),
+        answer if answer.status == 401 => Err(format!(
+            "{}: {}\nRun the command as the owner of the node's log directory with the node's configuration (--config FILE), or log in with --user NAME",
+            config.http_listen,
+            answer.body.trim()
+        )),
+        answer if answer.body.trim().is_empty() => Err(format!(
+            "{}: HTTP status {}: the node may still be starting, or may be running an earlier release",
+            config.http_listen, answer.status
+        )),
+        answer => Err(answer.body.trim().to_owned()),
+    }
+}
+
+/// Whether the pages are on this machine: what is sent there is read by nobody on the way.
+fn is_here(address: &str) -> Result<bool, String> {
+    let stream = connect(address)?;
+    let ends = stream
+        .local_addr()
+        .and_then(|ours| Ok((ours, stream.peer_addr()?)));
+    let (ours, theirs) = ends.map_err(|error| failed(address, &error))?;
+    Ok(is_own(theirs.ip(), ours.ip()))
+}
+
+/// Whoever dials an address of its own machine does so from the same one.
+fn is_own(theirs: IpAddr, ours: IpAddr) -> bool {
+    theirs.is_loopback() || theirs == ours
+}
+
+/// Of `user`, to be sent to the node.
+fn password(config: &BrokerConfig, user: &str) -> Result<String, String> {
+    if !config.http_tls && !is_here(&config.http_listen)? {
+        return Err(format!(
+            "http.listen: {}: refusing to send a password to another machine without TLS; set http.tls=true",
+            config.http_listen
+        ));
+    }
+    read_password(user)
+}
+
+/// Of the environment, else a line of the input.
+pub(crate) fn read_password(user: &str) -> Result<String, String> {
+    if let Ok(password) = std::env::var("DOHLE_PASSWORD") {
+        return Ok(password);
+    }
+    if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+        complain(&format!("password for {user}:"));
+    }
+    let mut line = String::new();
+    let read = std::io::stdin().read_line(&mut line);
+    read.map_err(|error| error.to_string())?;
+    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+fn failed(address: &str, error: &std::io::Error) -> String {
+    match error.kind() {
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => {
+            format!(
+                "http.listen: {address}: no response within {} s",
+                WITHIN.as_secs()
+            )
+        }
+        ErrorKind::ConnectionRefused => format!(
+            "http.listen: {address}: connection refused. Start the broker, or specify its address with --set http.listen=HOST:PORT \
+             or its configuration file with --config FILE. For nodes started by `dohle cluster`, use `dohle cluster status`"
+        ),
+        _ => format!("http.listen: {address}: {error}"),
+    }
+}
+
+fn connect(address: &str) -> Result<TcpStream, String> {
+    // Where every address is listened on, this machine's is.
+    let connected = match address.strip_prefix(':') {
+        Some(port) => TcpStream::connect(format!("localhost:{port}")),
+        None => TcpStream::connect(address),
+    };
+    connected.map_err(|error| failed(address, &error))
+}
+
+fn ask<S: Read + Write>(
+    address: &str,
+    request: &str,
+    headers: &str,
+    open: impl FnOnce(TcpStream) -> std::io::Result<S>,
+) -> Result<Answer, String> {
+    let failed = |error: std::io::Error| failed(address, &error);
+    let stream = connect(address)?;
+    stream.set_read_timeout(Some(WITHIN)).map_err(failed)?;
+    let mut stream = open(stream).map_err(failed)?;
+    let request =
+        format!("{request} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).map_err(failed)?;
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).map_err(failed)?;
+    read(&answer).ok_or_else(|| {
+        let why = match answer.starts_with(TLS_ALERT) {
+            true => "the port requires TLS: set http.tls=true",
+            false => "not an HTTP server",
+        };
+        format!("http.listen: {address}: {why}")
+    })
+}
+
+/// How a server begins to refuse what is none, by the type and the version of a record.
+const TLS_ALERT: &[u8] = &[21, 3];
+
+fn read(answer: &[u8]) -> Option<Answer> {
+    let answer = std::str::from_utf8(answer).ok()?;
+    let status = answer.strip_prefix("HTTP/")?.split(' ').nth(1)?;
+    let (_, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
+    Some(Answer {
+        status: status.parse().ok()?,
+        body: body.to_owned(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_no_page_is_called_by_what_it_is() {
+        let told = |answer: &'static [u8]| {
+            let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = socket.local_addr().unwrap().to_string();
+            let server = std::thread::spawn(move || {
+                let (mut stream, _) = socket.accept().unwrap();
+                let _ = stream.read(&mut [0; 1000]);
+                stream.write_all(answer).unwrap();
+            });
+            let asked = get(&address, "/").map(|answer| answer.body);
+            server.join().unwrap();
+            asked.map_err(|error| error.rsplit_once(": ").unwrap().1.to_owned())
+        };
+        let table: [(&[u8], _); 4] = [
+            (b"HTTP/1.1 200 OK\r\n\r\nready", Ok("ready")),
+            (b"", Err("not an HTTP server")),
+            (b"\0\0\0\x01 200 ", Err("not an HTTP server")),
+            (b"\x15\x03\x03\0\x02\x022", Err("set http.tls=true")),
+        ];
+        for (answer, expected) in table {
+            let told = told(answer);
+            let told = told.as_deref().map_err(String::as_str);
+            assert_eq!(told, expected, "{answer:?}");
+        }
+    }
+
+    #[test]
+    fn a_machine_is_known_by_all_of_its_addresses() {
+        let table = [
+            ("127.0.0.1", "127.0.0.1", true),
+            ("::1", "::1", true),
+            ("192.0.2.9", "192.0.2.9", true),
+            ("192.0.2.1", "192.0.2.9", false),
+        ];
+        for (theirs, ours, expected) in table {
+            let found = is_own(theirs.parse().unwrap(), ours.parse().unwrap());
+            assert_eq!(found, expected, "{theirs}");
+        }
+    }
+}

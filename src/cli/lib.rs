@@ -1,0 +1,613 @@
+//! Parses the command line and runs the selected command, or the broker if there is none.
+
+mod admin_http;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use clap::{Args, Parser, Subcommand};
+mod acl_bindings;
+mod acls;
+mod as_owner;
+mod balance;
+mod client_command;
+mod cluster;
+mod configs;
+mod connect;
+mod consume;
+mod explain;
+mod groups;
+mod import;
+mod kafka;
+mod link;
+mod log;
+mod log_damage;
+mod output;
+mod produce;
+mod progress;
+mod quotas;
+mod reassign;
+mod shell;
+mod signals;
+mod standalone;
+mod status;
+mod topics;
+mod transactions;
+mod users;
+
+use dohle_base::config::{self, BrokerConfig, LogFormat, Origin, kafka_only};
+use dohle_base::logging::STARTED;
+use dohle_broker::{self as broker, Broker, BrokerError};
+use dohle_runtime::monitoring::readiness::Phase;
+use signals::StopSignals;
+
+/// A drop-in Apache Kafka broker.
+#[derive(Debug, Parser)]
+#[command(version, about, max_term_width = 100)]
+pub struct Cli {
+    /// Same as --config FILE, for compatibility with kafka-server-start.sh
+    #[arg(value_name = "FILE", conflicts_with = "config")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    options: OptionArgs,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+/// Configuration flags, accepted both before and after the command.
+#[derive(Debug, Default, Args)]
+struct OptionArgs {
+    /// The configuration file: TOML, or an Apache Kafka server.properties file
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Set an option, overriding the configuration file. May be repeated
+    #[arg(long, value_name = "KEY=VALUE", visible_alias = "override")]
+    set: Vec<String>,
+}
+
+/// Configuration arguments of a command that works on one node.
+#[derive(Debug, Default, Args)]
+struct NodeArgs {
+    /// Same as --config FILE
+    #[arg(value_name = "FILE", conflicts_with = "config")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    options: OptionArgs,
+}
+
+impl NodeArgs {
+    fn take(&mut self) -> OptionArgs {
+        let mut options = std::mem::take(&mut self.options);
+        options.config = options.config.or(self.file.take());
+        options
+    }
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run the broker (the default command)
+    Run(NodeArgs),
+    /// Print every option with its value, default, unit and origin
+    Config(NodeArgs),
+    /// Validate a configuration file
+    Check {
+        /// The configuration file to validate
+        #[arg(required_unless_present = "config")]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        options: OptionArgs,
+    },
+    /// Check whether the configured node is ready
+    Health(NodeArgs),
+    /// Show the state of the ensemble, as reported by the configured node and the ensemble leader
+    Status(NodeArgs),
+    /// Show the distribution of replicas and leaders across brokers, and the progress of rebalancing
+    Balance {
+        /// Pause automatic rebalancing until --resume
+        #[arg(long, conflicts_with = "resume")]
+        pause: bool,
+        /// Resume automatic rebalancing
+        #[arg(long)]
+        resume: bool,
+        /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
+    /// Move all replicas off a broker, and wait until it is empty
+    Drain {
+        /// The id of the broker to drain
+        node: i32,
+        /// Cancel the drain, so that the broker accepts replicas again
+        #[arg(long)]
+        cancel: bool,
+        /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
+    /// Make a stopped node the only voter, after the other voters are permanently lost
+    ///
+    /// First reports what may be lost. If the node has no data, it bootstraps a new cluster without contacting the other voters.
+    Standalone {
+        /// Apply the change. Without this flag, only the report is printed
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
+    /// Migrate topics and consumer groups from a running Kafka cluster, preserving offsets
+    Link(link::LinkArgs),
+    /// Create a cluster from the log directories of a stopped Kafka cluster, without modifying them
+    Import(import::ImportArgs),
+    /// Run a multi-node cluster on this machine, to try out replication and failover
+    Cluster(cluster::ClusterArgs),
+    /// Re-execute dohle as the owner of a directory
+    #[command(hide = true)]
+    AsOwnerOf {
+        dir: PathBuf,
+        #[arg(last = true)]
+        args: Vec<OsString>,
+    },
+    #[command(flatten)]
+    Client(client_command::ClientCommand),
+    /// Create symbolic links to dohle in a directory, named after Kafka's tools: kafka-topics, kafka-console-consumer, …
+    InstallTools { dir: PathBuf },
+    /// Print a shell completion script, for example: dohle completions bash > /etc/bash_completion.d/dohle
+    Completions { shell: clap_complete::Shell },
+    /// Write man pages for all commands to a directory
+    ManPages { dir: PathBuf },
+}
+
+impl Cli {
+    /// What was said before the command, then what was said behind it.
+    fn options(&mut self) -> OptionArgs {
+        let mut options = std::mem::take(&mut self.options);
+        options.config = options.config.or(self.file.take());
+        if let Some(Command::Client(client_command::ClientCommand::Log(log))) = &mut self.command
+            && let Some(node) = log.node()
+        {
+            let behind = node.take();
+            options.set.extend(behind.set);
+            options.config = behind.config.or(options.config);
+            node.options = std::mem::take(&mut options);
+        }
+        let behind = match &mut self.command {
+            // The options of a client are its own.
+            None
+            | Some(
+                Command::Client(_)
+                | Command::AsOwnerOf { .. }
+                | Command::InstallTools { .. }
+                | Command::Completions { .. }
+                | Command::ManPages { .. },
+            ) => return options,
+            Some(Command::Cluster(args)) => {
+                options.set.append(&mut args.set);
+                return options;
+            }
+            Some(Command::Check { options, .. }) => std::mem::take(options),
+            Some(Command::Link(link)) => link.action.node().take(),
+            Some(Command::Import(import)) => import.options.take(),
+            Some(
+                Command::Run(behind)
+                | Command::Config(behind)
+                | Command::Health(behind)
+                | Command::Status(behind)
+                | Command::Balance {
+                    options: behind, ..
+                }
+                | Command::Drain {
+                    options: behind, ..
+                }
+                | Command::Standalone {
+                    options: behind, ..
+                },
+            ) => behind.take(),
+        };
+        options.set.extend(behind.set);
+        options.config = behind.config.or(options.config);
+        options
+    }
+}
+
+/// Runs what was asked for. Errors are one line each.
+pub fn run() -> ExitCode {
+    if let Some(ended) = kafka::run(std::env::args_os()) {
+        return ended;
+    }
+    let mut cli = Cli::parse();
+    if let Some(word) = cli.file.as_deref().filter(|file| !file.exists()) {
+        let word = word.display();
+        complain(&format!(
+            "{word}: no such file or command; see `dohle --help`"
+        ));
+        return ExitCode::FAILURE;
+    }
+    let options = cli.options();
+    let outcome = match cli.command {
+        Some(Command::Client(command)) => client_command::run(command)
+            .and_then(|()| LOST_OUTPUT.get().cloned().map_or(Ok(()), Err)),
+        Some(Command::InstallTools { dir }) => kafka::install(&dir),
+        Some(Command::Completions { shell }) => shell::completions(shell),
+        Some(Command::ManPages { dir }) => shell::man_pages(&dir),
+        Some(Command::Check { file, .. }) => {
+            check(&file.or(options.config).unwrap_or_default(), &options.set)
+        }
+        Some(Command::AsOwnerOf { dir, args }) => as_owner::run(&dir, &args),
+        Some(Command::Cluster(args)) => {
+            if options.config.is_some() {
+                complain(
+                    "--config has no effect: `dohle cluster` generates a configuration file for each node; use --set to set an option on all nodes",
+                );
+            }
+            cluster::run(args, &options.set)
+        }
+        command => match config::examine(options.config.as_deref(), &options.set, &variables()) {
+            (_, faults) if !faults.is_empty() => Err(lines(&faults)),
+            (config, _) => match command {
+                Some(Command::Config(_)) => {
+                    print_text(&config::reference::listing(&config));
+                    Ok(())
+                }
+                Some(Command::Health(_)) => health(&config),
+                Some(Command::Status(_)) => status::show(&config),
+                Some(Command::Balance {
+                    pause,
+                    resume,
+                    user,
+                    ..
+                }) => {
+                    let paused = (pause || resume).then_some(pause);
+                    balance::balance(&config, paused, user.as_deref())
+                }
+                Some(Command::Drain {
+                    node, cancel, user, ..
+                }) => balance::drain(&config, (node, cancel), user.as_deref()),
+                Some(Command::Standalone { yes, .. }) => standalone::run(&config, yes),
+                Some(Command::Link(link)) => link::run(&config, link),
+                Some(Command::Import(args)) => import::run(config, &args),
+                _ => serve(config),
+            },
+        },
+    };
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            complain(&error);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn lines(faults: &[impl std::fmt::Display]) -> String {
+    let lines: Vec<String> = faults.iter().map(ToString::to_string).collect();
+    lines.join("\n")
+}
+
+/// Says all that is wrong with a file, and what its reader should know if nothing is.
+fn check(file: &Path, set: &[String]) -> Result<(), String> {
+    let (config, refused) = config::examine(Some(file), set, &variables());
+    let mut found = broker::examine(&config);
+    for lines in [&mut found.faults, &mut found.warnings] {
+        lines.retain(|line| !config::follows(line, &refused));
+    }
+    let mut faults: Vec<String> = refused.iter().map(ToString::to_string).collect();
+    faults.extend(found.faults);
+    if faults.is_empty() {
+        println_line(&format!("{}: ok", file.display()));
+    }
+    for warning in &found.warnings {
+        println_line(&format!("warning: {warning}"));
+    }
+    for line in kafka_only::explain(config.without_effect()) {
+        println_line(&format!("option has no effect: {line}"));
+    }
+    match faults.is_empty() {
+        true => Ok(()),
+        false => Err(lines(&faults)),
+    }
+}
+
+/// The environment; what is no text is no option.
+fn variables() -> Vec<(String, String)> {
+    let text = |(name, value): (OsString, OsString)| {
+        Some((name.into_string().ok()?, value.into_string().ok()?))
+    };
+    std::env::vars_os().filter_map(text).collect()
+}
+
+fn serve(config: BrokerConfig) -> Result<(), String> {
+    let log_levels = dohle_base::logging::init(&config.log_level, config.log_format)
+        .map_err(|error| format!("log.level: {error}"))?;
+    let is_json = config.log_format == LogFormat::Json;
+    let surroundings = config.set_by(Origin::Environment).join(", ");
+    if !surroundings.is_empty() {
+        dohle_base::info!("options set by KAFKA_* environment variables: {surroundings}");
+    }
+    for doubt in broker::doubts(&config) {
+        dohle_base::warn!("{doubt}");
+    }
+    for line in kafka_only::explain(config.without_effect()) {
+        dohle_base::info!("option has no effect: {line}");
+    }
+    let threads = usize::try_from(config.worker_threads).unwrap_or(0);
+    let runtime = dohle_runtime::build(threads).map_err(|error| error.to_string())?;
+    let outcome = runtime.block_on(async {
+        tokio::spawn(outlive_hangups());
+        let (broker, mut signals) = signals::ending(broker::start(config, log_levels)).await?;
+        let broker = broker.map_err(|error: BrokerError| error.to_string())?;
+        let banner = banner(&broker);
+        match is_json {
+            true => dohle_base::info!("{}", banner.trim_end()),
+            false => print_text(&banner),
+        }
+        // Testcontainers and similar programs wait for these exact words.
+        let id = broker.node.id;
+        tracing::info!(target: STARTED, "[BrokerServer id={id}] Transitioning from RECOVERY to RUNNING");
+        tracing::info!(target: STARTED, "[KafkaServer id={id}] started: Kafka Server started");
+        broker::supervisor::started("serving");
+        let failed = wait_for_the_end(&broker, &mut signals).await;
+        broker.readiness.enter(Phase::ShuttingDown);
+        broker::supervisor::stopping();
+        dohle_base::info!("stopping; press Ctrl-C again to exit immediately");
+        on_next_ctrl_c(|| end_unfinished("shutdown interrupted"));
+        let limit_ms = u64::try_from(broker.node.config().shutdown_timeout_ms).unwrap_or(0);
+        let stopped = unless_stopped_within(Duration::from_millis(limit_ms), || {
+            end_unfinished("shutdown exceeded shutdown.timeout.ms");
+        });
+        let began = Instant::now();
+        broker.stop().await;
+        drop(stopped);
+        let ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        dohle_base::info!(ms, "stopped");
+        failed.map_or(Ok(()), Err)
+    });
+    // What is still parked on a blocking thread is nobody's any more.
+    runtime.shutdown_background();
+    match outcome {
+        // Who reads the log by a program has it there.
+        Err(error) if is_json => {
+            dohle_base::error!("{error}");
+            Err(String::new())
+        }
+        outcome => outcome,
+    }
+}
+
+/// A terminal that is closed, or somebody who expects options to be read again, ends no broker.
+async fn outlive_hangups() {
+    use tokio::signal::unix::{SignalKind, signal};
+    let Ok(mut hangups) = signal(SignalKind::hangup()) else {
+        return;
+    };
+    while hangups.recv().await.is_some() {
+        dohle_base::info!(
+            "ignoring SIGHUP: certificate, key and user files are reloaded automatically; use `dohle configs` to change options"
+        );
+    }
+}
+
+/// Says so and ends the process; the next start does what the stop has not.
+fn end_unfinished(why: &str) {
+    dohle_base::error!(
+        "{why}: logs that were not closed cleanly will be recovered at the next start"
+    );
+    std::process::exit(1);
+}
+
+/// For whoever does not want to wait until all is stopped in good order. On a thread of its own: others may be busy with that.
+fn on_next_ctrl_c(act: impl FnOnce() + Send + 'static) {
+    std::thread::spawn(move || {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let Ok(runtime) = runtime.enable_all().build() else {
+            return;
+        };
+        let pressed = runtime.block_on(async {
+            use tokio::signal::unix::{SignalKind, signal};
+            signal(SignalKind::interrupt()).ok()?.recv().await
+        });
+        if pressed.is_some() {
+            act();
+        }
+    });
+}
+
+/// Until what it returns is dropped. On a thread of its own: a stop blocks on a disk that may not answer.
+fn unless_stopped_within(limit: Duration, end: impl FnOnce() + Send + 'static) -> mpsc::Sender<()> {
+    let (stopped, stopping) = mpsc::channel();
+    std::thread::spawn(move || {
+        if stopping.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+            end();
+        }
+    });
+    stopped
+}
+
+fn banner(broker: &Broker) -> String {
+    use std::fmt::Write as _;
+    let mut text = String::new();
+    let image = broker.node.metadata();
+    // Writing to a string cannot fail.
+    let _ = writeln!(
+        text,
+        "dohle {} (Apache Kafka {}) node {} of cluster {}",
+        env!("CARGO_PKG_VERSION"),
+        dohle_base::KAFKA_VERSION,
+        broker.node.id,
+        image.cluster_id()
+    );
+    let config = broker.node.config();
+    for listener in &broker.listeners {
+        let mut told = listener.advertised.clone();
+        // Who reads this is hardly in a container.
+        let published = config.advertised_published_host.clone();
+        told.host = published.unwrap_or(told.host);
+        let _ = writeln!(text, "  kafka  {told}  (listening on {})", listener.address);
+    }
+    if let Some(http) = broker.http {
+        let scheme = if broker.node.config().http_tls {
+            "https"
+        } else {
+            "http"
+        };
+        let _ = writeln!(
+            text,
+            "  http   {scheme}://{http}/metrics  /health/ready  /console"
+        );
+    }
+    for dir in broker.node.partitions.logs().dirs() {
+        let state = if dir.is_online() { "" } else { "  (offline)" };
+        let _ = writeln!(text, "  data   {}{state}", dir.path().display());
+    }
+    text
+}
+
+/// A signal, or why the node cannot go on.
+async fn wait_for_the_end(broker: &Broker, signals: &mut StopSignals) -> Option<String> {
+    tokio::select! {
+        () = signals.next() => None,
+        why = broker.failed() => Some(why),
+    }
+}
+
+/// Asks `/health/ready` where these options say it is served.
+fn health(config: &BrokerConfig) -> Result<(), String> {
+    let answer = admin_http::page(config, "/health/ready")?;
+    println_line(answer.body.trim());
+    if answer.status == 200 {
+        Ok(())
+    } else {
+        Err("not ready".to_owned())
+    }
+}
+
+/// Why standard output has lost something: the first cause.
+static LOST_OUTPUT: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+
+/// That nobody reads it any more is no error: `| head` has what it wanted. A full disk is one.
+fn note_lost_output(error: &std::io::Error) {
+    if error.kind() != std::io::ErrorKind::BrokenPipe {
+        LOST_OUTPUT.get_or_init(|| format!("cannot write to standard output: {error}"));
+    }
+}
+
+/// What was asked for goes to standard output.
+fn print_text(text: &str) {
+    use std::io::Write as _;
+    let mut out = std::io::stdout().lock();
+    if let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        note_lost_output(&error);
+    }
+}
+
+fn println_line(line: &str) {
+    print_text(&format!("{line}\n"));
+}
+
+fn complain(error: &str) {
+    use std::io::Write as _;
+    let mut out = std::io::stderr().lock();
+    for line in error.lines() {
+        // In one write, so that no line of the log lands in the middle of it.
+        let _ = out.write_all(format!("dohle: {line}\n").as_bytes());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn the_command_line_is_sound() {
+        Cli::command().debug_assert();
+        let mut cli = Cli::parse_from(["dohle", "--set", "a=1", "config", "--set", "b=2"]);
+        assert!(matches!(cli.command, Some(Command::Config(_))));
+        assert_eq!(cli.options().set, ["a=1", "b=2"]);
+        let mut cli = Cli::parse_from(["dohle", "--set", "a=1", "cluster", "--set", "b=2"]);
+        assert_eq!(cli.options().set, ["a=1", "b=2"]);
+        let mut cli = Cli::parse_from(["dohle", "--config", "x.toml"]);
+        assert!(cli.command.is_none());
+        assert_eq!(cli.options().config, Some("x.toml".into()));
+        let mut cli = Cli::parse_from(["dohle", "--config", "x", "health", "--config", "y"]);
+        assert_eq!(cli.options().config, Some("y".into()));
+        for words in [
+            &["status", "x"][..],
+            &["balance", "--pause", "x"],
+            &["drain", "2", "x"],
+            &["standalone", "x", "--yes"],
+            &["run", "x"],
+        ] {
+            let mut cli = Cli::parse_from([&["dohle"], words].concat());
+            assert_eq!(cli.options().config, Some("x".into()), "{words:?}");
+        }
+        assert!(Cli::try_parse_from(["dohle", "status", "x", "--config", "y"]).is_err());
+        assert!(Cli::try_parse_from(["dohle", "check"]).is_err());
+        let started = [
+            "dohle",
+            "server.properties",
+            "--override",
+            "a=1",
+            "--override",
+            "b=2",
+        ];
+        let options = Cli::parse_from(started).options();
+        assert_eq!(options.config, Some("server.properties".into()));
+        assert_eq!(options.set, ["a=1", "b=2"]);
+        assert!(Cli::try_parse_from(["dohle", "a", "--config", "b"]).is_err());
+    }
+
+    #[test]
+    fn a_stop_that_takes_too_long_is_ended() {
+        let (ended, is_ended) = mpsc::channel();
+        let end = |ended: mpsc::Sender<()>| move || ended.send(()).unwrap();
+        let stopping = unless_stopped_within(Duration::from_millis(1), end(ended.clone()));
+        assert_eq!(is_ended.recv(), Ok(()), "nobody has stopped");
+        drop(stopping);
+        drop(unless_stopped_within(Duration::from_secs(60), end(ended)));
+        assert!(is_ended.recv().is_err(), "who has stopped is left alone");
+    }
+
+    #[test]
+    fn health_is_what_the_node_answers() {
+        for (status, expected) in [("200 OK", Ok(())), ("503 Service Unavailable", Err(()))] {
+            let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = socket.local_addr().unwrap();
+            let node = std::thread::spawn(move || {
+                let (mut stream, _) = socket.accept().unwrap();
+                let mut asked = Vec::new();
+                while !asked.ends_with(b"\r\n\r\n") {
+                    let mut byte = [0];
+                    stream.read_exact(&mut byte).unwrap();
+                    asked.push(byte[0]);
+                }
+                let answer = format!("HTTP/1.1 {status}\r\n\r\n{{}}");
+                stream.write_all(answer.as_bytes()).unwrap();
+                String::from_utf8(asked).unwrap()
+            });
+            let set = [format!("http.listen={address}")];
+            let config = config::load(None, &set).unwrap();
+            assert_eq!(health(&config).map_err(drop), expected);
+            assert!(
+                node.join()
+                    .unwrap()
+                    .starts_with("GET /health/ready HTTP/1.1\r\n")
+            );
+        }
+        let config = config::load(None, &["http.listen=127.0.0.1:1".to_owned()]).unwrap();
+        assert!(
+            health(&config)
+                .unwrap_err()
+                .starts_with("http.listen: 127.0.0.1:1: ")
+        );
+    }
+}

@@ -1,0 +1,53 @@
+//! Retries while a coordinator is being elected or is loading. In Apache Kafka, this happens on the first use of a cluster and
+//! whenever a coordinator moves.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::ClientError;
+use dohle_base::error::ErrorCode;
+
+const COORDINATOR_WITHIN: Duration = Duration::from_secs(30);
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// For one question to a coordinator.
+#[derive(Debug)]
+pub struct Patience(Instant);
+
+impl Default for Patience {
+    fn default() -> Self {
+        Self(Instant::now() + COORDINATOR_WITHIN)
+    }
+}
+
+impl Patience {
+    /// Whether the question is worth asking again.
+    pub fn outlasts(&self, error: &ClientError) -> bool {
+        use ErrorCode::{CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator};
+        let is_passing = matches!(
+            error.code(),
+            Some(CoordinatorLoadInProgress | CoordinatorNotAvailable | NotCoordinator)
+        );
+        is_passing && Instant::now() < self.0
+    }
+
+    pub async fn wait(&self) {
+        sleep(RETRY_AFTER).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Refusal;
+
+    #[test]
+    fn only_a_coordinator_that_is_on_its_way_is_waited_for() {
+        let refused = |code| Refusal { code, told: None }.about("g");
+        let loading = refused(ErrorCode::NotCoordinator);
+        assert!(Patience::default().outlasts(&loading));
+        assert!(!Patience::default().outlasts(&refused(ErrorCode::GroupIdNotFound)));
+        assert!(!Patience(Instant::now()).outlasts(&loading));
+    }
+}

@@ -1,0 +1,79 @@
+//! Collects the state, replica counts and health of brokers.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+
+use super::ask_inside;
+use crate::{Client, ClientError, To};
+use dohle_explain::broker::{BrokerFacts, State};
+use dohle_explain::diagnostics::Question;
+use dohle_protocol::messages::DescribeClusterRequest;
+
+/// All that are there, are fenced, or hold replicas.
+pub async fn brokers(client: &Client) -> Result<Vec<BrokerFacts>, ClientError> {
+    let mut found: BTreeMap<i32, BrokerFacts> = BTreeMap::new();
+    let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
+    let described = match client.ask(To::Any, &request).await {
+        // Brokers before 4.0 know no such word.
+        Err(_) => {
+            client
+                .ask(To::Any, &DescribeClusterRequest::default())
+                .await?
+        }
+        Ok(described) => described,
+    };
+    for broker in described.brokers {
+        let state = if broker.is_fenced {
+            State::Fenced
+        } else {
+            State::Alive
+        };
+        let id = broker.broker_id.0;
+        let facts = BrokerFacts {
+            id,
+            state,
+            ..BrokerFacts::default()
+        };
+        found.insert(id, facts);
+    }
+    for topic in client.metadata(None, false).await?.topics {
+        for state in topic.partitions {
+            for replica in &state.replica_nodes {
+                let facts = found.entry(replica.0).or_insert(BrokerFacts {
+                    id: replica.0,
+                    state: State::Gone,
+                    ..BrokerFacts::default()
+                });
+                facts.holds += 1;
+                facts.leads += usize::from(state.leader_id == *replica);
+                facts.lacking += usize::from(!state.isr_nodes.contains(replica));
+                facts.leaderless += usize::from(state.leader_id.0 < 0);
+            }
+        }
+    }
+    Ok(ask_brokers(client, found.into_values().collect()).await)
+}
+
+/// Adds what those that should be there say of themselves, and who of them says nothing.
+pub async fn ask_brokers(client: &Client, brokers: Vec<BrokerFacts>) -> Vec<BrokerFacts> {
+    let asked = brokers.into_iter().map(|mut facts| async move {
+        if facts.state == State::Alive {
+            match ask_inside(client, To::Broker(facts.id), &Question::Health).await {
+                Ok(health) => facts.health = health,
+                Err(_) => facts.state = State::Silent,
+            }
+        }
+        facts
+    });
+    join_all(asked).await
+}
+
+/// One of them.
+pub async fn broker(client: &Client, id: i32) -> Result<BrokerFacts, ClientError> {
+    let found = brokers(client)
+        .await?
+        .into_iter()
+        .find(|facts| facts.id == id);
+    found.ok_or(ClientError::NoBroker(id))
+}

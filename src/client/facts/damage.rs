@@ -1,0 +1,55 @@
+//! Asks brokers for their damaged replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::soon;
+use crate::{Client, To};
+use dohle_explain::broker::{BrokerFacts, State};
+use dohle_explain::damage::{DamagedReplica, TAG};
+use dohle_explain::partition::PartitionFacts;
+use dohle_protocol::messages::DescribeClusterRequest;
+
+pub async fn damage_on_brokers(client: &Client, brokers: &[BrokerFacts]) -> Vec<DamagedReplica> {
+    let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
+    let ids = alive.map(|facts| facts.id).collect();
+    ask_all(client, ids).await
+}
+
+pub async fn damage_in_partitions(
+    client: &Client,
+    partitions: &[PartitionFacts],
+) -> Vec<DamagedReplica> {
+    let (mut ids, mut names) = (BTreeSet::new(), BTreeSet::new());
+    for facts in partitions {
+        ids.extend(
+            facts
+                .replicas
+                .iter()
+                .filter(|id| facts.alive.contains(id))
+                .copied(),
+        );
+        names.insert((
+            facts.partition.topic.to_string(),
+            facts.partition.partition.0,
+        ));
+    }
+    let mut replicas = ask_all(client, ids).await;
+    replicas.retain(|replica| names.contains(&(replica.topic.clone(), replica.partition)));
+    replicas
+}
+
+async fn ask_all(client: &Client, brokers: BTreeSet<i32>) -> Vec<DamagedReplica> {
+    let responses = join_all(brokers.into_iter().map(|id| ask(client, id))).await;
+    responses.into_iter().flatten().flatten().collect()
+}
+
+/// `None` from Apache Kafka and from earlier releases.
+async fn ask(client: &Client, broker: i32) -> Option<Vec<DamagedReplica>> {
+    let request = DescribeClusterRequest::default()
+        .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
+    let response = soon(client.ask(To::Broker(broker), &request)).await.ok()?;
+    serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
+}

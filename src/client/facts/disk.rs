@@ -1,0 +1,129 @@
+//! Collects the disk usage of all log directories, and the retention of the largest topics in those that are full.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+
+use super::{number, soon, topic_configs};
+use crate::log_position::before_now;
+use crate::{Client, ClientError, When};
+use dohle_base::types::TopicPartition;
+use dohle_explain::disk::{DirFacts, TopicFacts};
+
+const WEEK_MS: i64 = 604_800_000;
+
+/// The directories, and what is known of the largest topics on those that are full.
+type Disks = (Vec<DirFacts>, BTreeMap<String, TopicFacts>);
+
+/// Of all brokers that answer; it fails where none does. Without `sizes` the partitions are left out, which may be very many.
+async fn dirs(client: &Client, sizes: bool) -> Result<Vec<DirFacts>, ClientError> {
+    let brokers = client.live_brokers().await?;
+    let asked = brokers.into_iter().map(|broker| async move {
+        let (id, host) = (broker.node_id.0, broker.host.to_string());
+        soon(dirs_of(client, (id, host), sizes)).await
+    });
+    let (mut dirs, mut failed) = (Vec::new(), None);
+    for answer in join_all(asked).await {
+        match answer {
+            Ok(found) => dirs.extend(found),
+            Err(error) => failed = Some(error),
+        }
+    }
+    failed.filter(|_| dirs.is_empty()).map_or(Ok(dirs), Err)
+}
+
+async fn dirs_of(
+    client: &Client,
+    (broker, host): (i32, String),
+    sizes: bool,
+) -> Result<Vec<DirFacts>, ClientError> {
+    let found = match sizes {
+        true => client.log_dirs(broker).await?,
+        false => client.bare_log_dirs(broker).await?,
+    };
+    let size = |bytes: i64| u64::try_from(bytes).ok();
+    let dirs = found.into_iter().map(|dir| {
+        let topics = dir.topics.iter().map(|topic| {
+            let sizes = topic.partitions.iter();
+            let bytes: i64 = sizes.map(|partition| partition.partition_size).sum();
+            (topic.name.to_string(), size(bytes).unwrap_or(0))
+        });
+        DirFacts {
+            broker,
+            host: host.clone(),
+            path: dir.log_dir.to_string(),
+            is_online: dir.error_code == 0,
+            total: size(dir.total_bytes),
+            free: size(dir.usable_bytes),
+            topics: topics.collect(),
+        }
+    });
+    Ok(dirs.collect())
+}
+
+/// For a look at the whole cluster: what the disks hold is asked only where one is full, and who may not ask hears nothing of them.
+pub async fn troubled_disks(client: &Client) -> Disks {
+    let dirs = dirs(client, false).await.unwrap_or_default();
+    match dirs.iter().any(DirFacts::is_full) {
+        true => disks(client).await.unwrap_or((dirs, BTreeMap::new())),
+        false => (dirs, BTreeMap::new()),
+    }
+}
+
+pub async fn disks(client: &Client) -> Result<Disks, ClientError> {
+    let dirs = dirs(client, true).await?;
+    let full = dirs.iter().filter(|dir| dir.is_full());
+    let largest: BTreeSet<String> = full
+        .flat_map(DirFacts::largest)
+        .map(|(topic, _)| topic.to_owned())
+        .collect();
+    let mut topics = BTreeMap::new();
+    for name in largest {
+        // A topic that goes meanwhile explains nothing.
+        if let Ok(facts) = topic(client, &name).await {
+            topics.insert(name, facts);
+        }
+    }
+    Ok((dirs, topics))
+}
+
+async fn topic(client: &Client, name: &str) -> Result<TopicFacts, ClientError> {
+    let configs = topic_configs(client, name).await?;
+    let retention_ms = number(&configs, "retention.ms", WEEK_MS);
+    let half_ms = if retention_ms > 0 {
+        retention_ms
+    } else {
+        WEEK_MS * 2
+    } / 2;
+    let partitions = client.topic(name, false).await?.partitions;
+    let leaders = partitions.iter().map(|state| {
+        let partition = TopicPartition::new(name, state.partition_index);
+        (partition, state.leader_id.0)
+    });
+    let leaders = leaders.collect();
+    let [mut old, mut all] = [0_i64; 2];
+    let starts = client.offsets(&leaders, When::Start, false).await?;
+    let ends = client.offsets(&leaders, When::End, false).await?;
+    let halves = client
+        .offsets(&leaders, When::Time(before_now(half_ms)), false)
+        .await?;
+    for (partition, start) in starts {
+        let (Ok(start), Some(Ok(end))) = (start, ends.get(&partition)) else {
+            continue;
+        };
+        // Where no record is so young all of them are older.
+        let half = halves.get(&partition).and_then(|found| found.as_ref().ok());
+        let half = half.map_or(-1, |found| found.offset);
+        let half = if half < 0 { end.offset } else { half };
+        old += half - start.offset;
+        all += end.offset - start.offset;
+    }
+    Ok(TopicFacts {
+        retention_ms,
+        older_percent: u64::try_from(old * 100 / all.max(1)).unwrap_or(0),
+        half_ms,
+        is_compacted: configs
+            .get("cleanup.policy")
+            .is_some_and(|policy| !policy.contains("delete")),
+    })
+}

@@ -1,0 +1,214 @@
+//! Collects the state of a consumer group. If one sample does not explain its lag, a second one shows whether it is making progress.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::{ask_inside, clients};
+use crate::log_position::before_now;
+use crate::{Client, ClientError, Group, GroupMember, Reads, To, When};
+use dohle_base::types::TopicPartition;
+use dohle_explain::diagnostics::{ClientActivity, Question, Rebalance};
+use dohle_explain::group::{GroupFacts, MemberFacts, NOT_READY, PartitionFacts, RECENT_MS};
+use dohle_protocol::messages::{ListTransactionsRequest, ProducerId};
+
+/// Between two looks: longer than Kafka's `auto.commit.interval.ms`, so that whoever gets on has committed.
+pub const LOOK_FOR: Duration = Duration::from_secs(6);
+/// A record that is dated so far ahead says nothing of when it came.
+const CLOCKS_MS: i64 = 60_000;
+
+type Ends = BTreeMap<TopicPartition, i64>;
+
+/// As far as the partitions are led, and have such a record.
+async fn offsets(
+    client: &Client,
+    leaders: &BTreeMap<TopicPartition, i32>,
+    when: When,
+    committed: bool,
+) -> Result<Ends, ClientError> {
+    let latest = before_now(0) + CLOCKS_MS;
+    let found = client.offsets(leaders, when, committed).await?.into_iter();
+    let found = found.filter_map(|(partition, found)| {
+        let found = found.ok()?;
+        (found.offset >= 0 && found.timestamp <= latest).then_some((partition, found.offset))
+    });
+    Ok(found.collect())
+}
+
+/// At once, unless somebody is behind for no reason that one look shows: then `waits` is called, and there is a second one.
+pub async fn group(
+    client: &Client,
+    name: &str,
+    waits: impl FnOnce(),
+) -> Result<GroupFacts, ClientError> {
+    Ok(any_group(client, name, waits).await?.0)
+}
+
+/// The same, with how its members read.
+pub async fn any_group(
+    client: &Client,
+    name: &str,
+    waits: impl FnOnce(),
+) -> Result<(GroupFacts, Reads), ClientError> {
+    let began = Instant::now();
+    let (before, reads) = look(client, name).await?;
+    if !before.needs_second_look() {
+        return Ok((before, reads));
+    }
+    waits();
+    sleep(LOOK_FOR).await;
+    let elapsed_ms = i64::try_from(began.elapsed().as_millis()).unwrap_or(i64::MAX);
+    let (mut now, reads) = look(client, name).await?;
+    now.elapsed_ms = elapsed_ms;
+    let earlier = before
+        .partitions
+        .iter()
+        .map(|state| (&state.partition, state));
+    let earlier: BTreeMap<&TopicPartition, &PartitionFacts> = earlier.collect();
+    for state in &mut now.partitions {
+        if let Some(earlier) = earlier.get(&state.partition) {
+            state.committed[0] = earlier.committed[1];
+            state.end[0] = earlier.end[1];
+        }
+    }
+    Ok((now, reads))
+}
+
+async fn look(client: &Client, name: &str) -> Result<(GroupFacts, Reads), ClientError> {
+    let (now, reads) = client.any_group(name).await?;
+    let owned = now.members.iter().flat_map(|member| &member.owns);
+    let read: Vec<TopicPartition> = now.committed.keys().chain(owned).cloned().collect();
+    let leaders = client.leaders_of(read.iter()).await?;
+    let ends_now = offsets(client, &leaders, When::End, false).await?;
+    let stable = offsets(client, &leaders, When::End, true).await?;
+    let recent = offsets(client, &leaders, When::Time(before_now(RECENT_MS)), false).await?;
+    let known = clients(client).await?;
+    let mut owners = BTreeMap::new();
+    for (at, member) in now.members.iter().enumerate() {
+        owners.extend(member.owns.iter().map(|partition| (partition, at)));
+    }
+    // Offsets may outlast their topic.
+    let all: Vec<&TopicPartition> = leaders.keys().collect();
+    let held = all
+        .iter()
+        .filter(|partition| stable.get(**partition) < ends_now.get(**partition));
+    let holders = holders(client, held.map(|partition| (*partition).clone()).collect()).await;
+    let partitions = all.iter().map(|partition| PartitionFacts {
+        partition: (*partition).clone(),
+        committed: [now.committed.get(*partition).copied(); 2],
+        end: [ends_now.get(*partition).copied(); 2],
+        recent: recent.get(*partition).copied(),
+        last_stable: stable.get(*partition).copied(),
+        held_by: holders.get(*partition).cloned(),
+        member: owners.get(*partition).copied(),
+    });
+    let facts = GroupFacts {
+        partitions: partitions.collect(),
+        members: now
+            .members
+            .iter()
+            .map(|member| facts_of(member, known.as_deref()))
+            .collect(),
+        rebalance: match now.state.as_str() {
+            "Stable" | "Empty" => None,
+            NOT_READY => Some(Rebalance {
+                waits_for: client.missing_sources(&now).await?,
+                ..Rebalance::default()
+            }),
+            _ => rebalance(client, &now).await,
+        },
+        group: now.group,
+        state: now.state,
+        elapsed_ms: 0,
+    };
+    Ok((facts, reads))
+}
+
+/// With what its connections have read of the topics that it owns.
+fn facts_of(member: &GroupMember, known: Option<&[ClientActivity]>) -> MemberFacts {
+    let host = member.host.trim_start_matches('/');
+    let own = known.into_iter().flatten();
+    let own = own.filter(|one| one.client_id == member.client_id && one.address == host);
+    let own: Vec<&ClientActivity> = own.collect();
+    let owns = |topic: &str| {
+        member
+            .owns
+            .iter()
+            .any(|partition| &*partition.topic == topic)
+    };
+    let topics = own.iter().flat_map(|one| &one.topics);
+    let read = topics
+        .filter(|topic| owns(&topic.topic))
+        .map(|topic| topic.read_bytes_per_second);
+    MemberFacts {
+        id: member.id.clone(),
+        client_id: member.client_id.clone(),
+        host: member.host.clone(),
+        reads_bytes: (!own.is_empty()).then(|| read.sum()),
+        throttled_percent: own
+            .iter()
+            .map(|one| one.throttled_percent)
+            .max()
+            .unwrap_or(0),
+    }
+}
+
+/// A coordinator of ours tells. Otherwise the group shows who still has what somebody else is to get.
+async fn rebalance(client: &Client, group: &Group) -> Option<Rebalance> {
+    let question = Question::Rebalance(group.group.clone());
+    let told = ask_inside(client, To::Broker(group.coordinator), &question).await;
+    if let Ok(Some(Some(told))) = told {
+        return Some(told);
+    }
+    let holds = |member: &&GroupMember| {
+        let target = member.target.as_ref();
+        target.is_some_and(|target| !member.owns.is_subset(target))
+    };
+    let waits_for = group.members.iter().filter(holds).map(|member| {
+        format!(
+            "{} on {}",
+            member.client_id,
+            member.host.trim_start_matches('/')
+        )
+    });
+    let waits_for: Vec<String> = waits_for.collect();
+    (!waits_for.is_empty()).then(|| Rebalance {
+        waits_for,
+        ..Rebalance::default()
+    })
+}
+
+/// Whose open transaction is the first one of each partition. Whoever may not see them learns less.
+async fn holders(
+    client: &Client,
+    held: BTreeSet<TopicPartition>,
+) -> BTreeMap<TopicPartition, String> {
+    let mut holders = BTreeMap::new();
+    if held.is_empty() {
+        return holders;
+    }
+    let producers = client.producers(&held, None).await.unwrap_or_default();
+    let first = producers.into_iter().filter_map(|(partition, states)| {
+        let open = states
+            .into_iter()
+            .filter(|state| state.current_txn_start_offset >= 0);
+        let first = open.min_by_key(|state| state.current_txn_start_offset)?;
+        Some((partition, first.producer_id.0))
+    });
+    let first: BTreeMap<TopicPartition, i64> = first.collect();
+    let ids = first.values().map(|id| ProducerId(*id));
+    let request = ListTransactionsRequest::default()
+        .with_duration_filter(-1)
+        .with_producer_id_filters(ids.collect());
+    let named = client.transactions(&request).await.unwrap_or_default();
+    let named = named.into_iter();
+    let names: BTreeMap<i64, String> = named
+        .map(|(_, state)| (state.producer_id.0, state.transactional_id.to_string()))
+        .collect();
+    for (partition, id) in first {
+        let name = names.get(&id).cloned();
+        holders.insert(partition, name.unwrap_or_else(|| format!("producer {id}")));
+    }
+    holders
+}

@@ -1,0 +1,93 @@
+//! Collects the leader, replicas and ISR of partitions, and which of those brokers are alive.
+
+use std::collections::BTreeSet;
+
+use super::{number, soon, topic_configs};
+use crate::{Client, ClientError, Refusal, When};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_explain::partition::PartitionFacts;
+use dohle_protocol::messages::BrokerId;
+
+fn ids(brokers: &[BrokerId]) -> Vec<i32> {
+    brokers.iter().map(|id| id.0).collect()
+}
+
+/// `orders` for all partitions of a topic, `orders-0` for one, unless a topic has that name.
+pub async fn partitions(client: &Client, asked: &str) -> Result<Vec<PartitionFacts>, ClientError> {
+    let one = asked.rsplit_once('-');
+    let one = one.and_then(|(topic, index)| Some((topic, index.parse::<i32>().ok()?)));
+    let (topic, index) = match (client.topic(asked, false).await, one) {
+        (Ok(_), _) => (asked, None),
+        (Err(_), Some((topic, index))) => (topic, Some(index)),
+        (Err(error), None) => return Err(error),
+    };
+    let mut found = of_topics(client, &[topic]).await?;
+    found.retain(|state| index.is_none_or(|index| index == state.partition.partition.0));
+    match found.is_empty() {
+        true => {
+            let refusal = Refusal {
+                code: ErrorCode::UnknownTopicOrPartition,
+                told: None,
+            };
+            Err(refusal.about(format!("partition {asked}")))
+        }
+        false => Ok(ask_leaders(client, found).await),
+    }
+}
+
+/// The metadata does not know everything that keeps a leader from serving.
+async fn ask_leaders(client: &Client, mut found: Vec<PartitionFacts>) -> Vec<PartitionFacts> {
+    let leaders = found
+        .iter()
+        .filter_map(|facts| Some((facts.partition.clone(), facts.leader?)));
+    let leaders = leaders.collect();
+    let ends = soon(client.offsets(&leaders, When::End, false)).await;
+    let mut ends = ends.unwrap_or_default();
+    for facts in &mut found {
+        let refusal = ends.remove(&facts.partition).and_then(Result::err);
+        facts.refusal = refusal.map(|refusal| refusal.to_string());
+    }
+    found
+}
+
+async fn of_topics(client: &Client, topics: &[&str]) -> Result<Vec<PartitionFacts>, ClientError> {
+    let brokers = client.live_brokers().await?;
+    let alive: Vec<i32> = brokers.iter().map(|broker| broker.node_id.0).collect();
+    let mut facts = Vec::new();
+    for topic in client.describe_topics(topics).await? {
+        let configs = topic_configs(client, &topic.name).await.unwrap_or_default();
+        let min_in_sync = usize::try_from(number(&configs, "min.insync.replicas", 1));
+        facts.extend(topic.partitions.iter().map(|state| {
+            PartitionFacts {
+                partition: TopicPartition::new(topic.name.as_str(), state.partition_index),
+                leader: (state.leader_id.0 >= 0).then_some(state.leader_id.0),
+                replicas: ids(&state.replica_nodes),
+                in_sync: ids(&state.isr_nodes),
+                eligible: ids(state
+                    .eligible_leader_replicas
+                    .as_deref()
+                    .unwrap_or_default()),
+                offline: ids(&state.offline_replicas),
+                alive: alive.clone(),
+                min_in_sync: min_in_sync.unwrap_or(1),
+                refusal: None,
+            }
+        }));
+    }
+    Ok(facts)
+}
+
+/// Those of the whole cluster that nobody leads, or that lack replicas in sync: of so many topics at most.
+pub async fn troubled(client: &Client, topics: usize) -> Result<Vec<PartitionFacts>, ClientError> {
+    let found = client.metadata(None, false).await?.topics;
+    let troubled = found.iter().filter(|topic| {
+        let mut states = topic.partitions.iter();
+        states
+            .any(|state| state.leader_id.0 < 0 || state.isr_nodes.len() < state.replica_nodes.len())
+    });
+    let names = troubled.filter_map(|topic| Some(topic.name.as_ref()?.as_str()));
+    let names: BTreeSet<&str> = names.collect();
+    let names: Vec<&str> = names.into_iter().take(topics).collect();
+    of_topics(client, &names).await
+}

@@ -1,0 +1,39 @@
+//! Asks the brokers for log directories that hang or are very slow.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::soon;
+use crate::{Client, To};
+use dohle_explain::Finding;
+use dohle_explain::broker::{BrokerFacts, State};
+use dohle_explain::stalled_disk::{StalledDisk, TAG, explain};
+use dohle_protocol::messages::DescribeClusterRequest;
+
+/// Puts the stalled disks of these brokers before the other findings, which are often their effects.
+#[doc(hidden)]
+pub async fn with_stalled_disks(
+    client: &Client,
+    brokers: &[BrokerFacts],
+    findings: Vec<Finding>,
+) -> Vec<Finding> {
+    let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
+    let ids: Vec<i32> = alive.map(|facts| facts.id).collect();
+    let asked = ids.into_iter().map(|id| async move {
+        let disks = ask(client, id).await.unwrap_or_default();
+        let found = disks.iter().map(|disk| explain(id, disk));
+        found.collect::<Vec<_>>()
+    });
+    let stalled = join_all(asked).await.into_iter().flatten();
+    stalled.chain(findings).collect()
+}
+
+/// `None` from Apache Kafka and from earlier releases.
+async fn ask(client: &Client, broker: i32) -> Option<Vec<StalledDisk>> {
+    let request = DescribeClusterRequest::default()
+        .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
+    let response = soon(client.ask(To::Broker(broker), &request)).await.ok()?;
+    serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
+}

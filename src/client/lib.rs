@@ -1,0 +1,533 @@
+//! The Kafka client behind the command line, the console's record views and requests between brokers.
+//!
+//! It supports brokers from Kafka 2.8 on and uses the newest API version that both sides know (`versions`). Idle connections are
+//! pooled. Each carries one request at a time, so no caller waits for another caller's response. This module never prints, and every
+//! wait is bounded by the options.
+
+pub mod configs;
+pub mod connection;
+mod coordinator_retry;
+mod error;
+pub mod facts;
+mod groups;
+pub mod json_text;
+mod log_dirs;
+pub mod log_position;
+mod login;
+mod member;
+mod offsets;
+mod options;
+mod own_transaction;
+mod partitioner;
+mod producer;
+mod range;
+mod reader;
+pub mod record_json;
+mod records;
+mod share_groups;
+mod topics;
+mod transactions;
+mod versions;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_protocol::protocol::Request;
+use parking_lot::Mutex;
+use rustls::ClientConfig;
+use tokio::time::Instant;
+
+#[cfg(any(test, feature = "test-hooks"))]
+pub use connection::is_refusal_of_ensemble;
+pub use coordinator_retry::Patience;
+pub use error::{ClientError, Refusal};
+pub use groups::{Committed, Group, GroupMember, ListedGroup};
+pub use login::{Enter, Entering, Login, LoginError};
+pub use member::Member;
+pub use offsets::{FoundOffset, FoundOffsets, When};
+pub use options::{ClientOptions, InvalidOption, servers};
+pub use partitioner::partition_of_key;
+pub use producer::{Acks, NewRecord, Placed, Producer, ProducerOptions};
+pub use range::Range;
+pub use reader::{Position, Read, Reader};
+pub use records::{Fetched, each_record};
+pub use share_groups::{Reads, SharePosition};
+pub use topics::DescribedTopic;
+pub use transactions::Producers;
+
+use connection::{Connection, ConnectionError, Target};
+use dohle_protocol::messages::metadata_request::MetadataRequestTopic;
+use dohle_protocol::messages::metadata_response::{MetadataResponseBroker, MetadataResponseTopic};
+use dohle_protocol::messages::{
+    ApiVersionsRequest, DescribeClusterRequest, MetadataRequest, MetadataResponse, StrBytes,
+    TopicName,
+};
+use versions::{BrokerVersions, Unsupported};
+
+/// An answer that is larger is taken for a mistake of the other side.
+const LARGEST_ANSWER: usize = 512 << 20;
+
+/// How long a new topic may be without a leader, and how often it is looked.
+const MADE_WITHIN: Duration = Duration::from_secs(60);
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+
+/// Where any broker will do and one is silent for so long, the next one is tried.
+const NEXT_AFTER: Duration = Duration::from_secs(5);
+
+/// Connections that wait for the next request, at most.
+const IDLE: usize = 64;
+
+/// Who is asked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum To {
+    /// Any broker.
+    Any,
+    /// The one that changes metadata. With KRaft any broker passes requests on, before that only this one did them.
+    Controller,
+    Broker(i32),
+}
+
+type Address = (String, u16);
+
+#[derive(Debug)]
+struct Link {
+    address: Address,
+    connection: Connection,
+    versions: BrokerVersions,
+}
+
+/// What the last Metadata answer said.
+#[derive(Debug, Default)]
+struct Brokers {
+    addresses: BTreeMap<i32, Address>,
+    controller: Option<i32>,
+    /// They were named at a controller's port.
+    are_controllers: bool,
+}
+
+#[derive(Debug)]
+pub struct Client {
+    options: ClientOptions,
+    tls: Option<Arc<ClientConfig>>,
+    brokers: Mutex<Brokers>,
+    idle: Mutex<Vec<Link>>,
+    /// The id of a cluster that must not be taken for the one that is meant, and the addresses of each of its brokers.
+    apart_from: Option<(String, Vec<Vec<Address>>)>,
+}
+
+fn shown((host, port): &Address) -> String {
+    match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}
+
+impl Client {
+    /// Connects to nobody yet. `tls` where the options' protocol has it.
+    pub fn new(options: ClientOptions, tls: Option<Arc<ClientConfig>>) -> Self {
+        Self {
+            options,
+            tls,
+            brokers: Mutex::default(),
+            idle: Mutex::default(),
+            apart_from: None,
+        }
+    }
+
+    /// For a server that means another cluster than its own: a name may come to lead there. The id alone does not tell, since an import keeps it.
+    pub fn apart_from(self, cluster_id: &str, addresses: Vec<Vec<(String, u16)>>) -> Self {
+        Self {
+            apart_from: Some((cluster_id.to_owned(), addresses)),
+            ..self
+        }
+    }
+
+    /// One request and its answer, by a broker whose connection is kept for the next one.
+    pub async fn ask<R: Request>(&self, to: To, request: &R) -> Result<R::Response, ClientError> {
+        let link = self.link(to).await?;
+        let version = link.version::<R>()?;
+        self.ask_over(link, request, version).await
+    }
+
+    /// The same in the newest version there is: topics are named by their names and by their ids, and the answer has what is of its version, which is
+    /// told, too.
+    pub async fn ask_by_ids<R: Request>(
+        &self,
+        to: To,
+        request: &R,
+    ) -> Result<(i16, R::Response), ClientError> {
+        let link = self.link(to).await?;
+        let version = link.supported(link.versions.newest_of_all(R::KEY))?;
+        let answer = self.ask_over(link, request, version).await?;
+        Ok((version, answer))
+    }
+
+    /// In no newer version than `most`, where a newer one means something else.
+    async fn ask_up_to<R: Request>(
+        &self,
+        to: To,
+        request: &R,
+        most: i16,
+    ) -> Result<R::Response, ClientError> {
+        let link = self.link(to).await?;
+        let version = link.supported(link.versions.newest_up_to(R::KEY, most))?;
+        self.ask_over(link, request, version).await
+    }
+
+    /// Of an answer that waits for others, and may take `longer` than any other.
+    async fn ask_patiently<R: Request>(
+        &self,
+        to: To,
+        request: &R,
+        longer: Duration,
+    ) -> Result<R::Response, ClientError> {
+        let link = self.link(to).await?;
+        let version = link.version::<R>()?;
+        let within = self.options.answer_within + longer;
+        self.ask_within(link, (request, version), within).await
+    }
+
+    async fn ask_over<R: Request>(
+        &self,
+        link: Link,
+        request: &R,
+        version: i16,
+    ) -> Result<R::Response, ClientError> {
+        let within = self.options.answer_within;
+        self.ask_within(link, (request, version), within).await
+    }
+
+    async fn ask_within<R: Request>(
+        &self,
+        mut link: Link,
+        (request, version): (&R, i16),
+        within: Duration,
+    ) -> Result<R::Response, ClientError> {
+        let answer = tokio::time::timeout(within, link.connection.ask(request, version)).await;
+        let address = || shown(&link.address);
+        match answer {
+            Ok(Ok(answer)) => {
+                self.keep(link);
+                Ok(answer)
+            }
+            Ok(Err(error)) => Err(ClientError::Connection {
+                address: address(),
+                error,
+            }),
+            Err(_) => Err(ClientError::Silent {
+                address: address(),
+                within,
+            }),
+        }
+    }
+
+    /// A request without an answer: a produce with `acks=0`.
+    async fn tell<R: Request>(&self, to: To, request: &R) -> Result<(), ClientError> {
+        let mut link = self.link(to).await?;
+        let version = link.version::<R>()?;
+        let told = link.connection.tell(request, version).await;
+        told.map_err(|error| ClientError::Connection {
+            address: shown(&link.address),
+            error,
+        })?;
+        self.keep(link);
+        Ok(())
+    }
+
+    fn keep(&self, link: Link) {
+        let mut idle = self.idle.lock();
+        if idle.len() < IDLE {
+            idle.push(link);
+        }
+    }
+
+    fn take_idle(&self, address: Option<&Address>) -> Option<Link> {
+        let mut idle = self.idle.lock();
+        loop {
+            let at = match address {
+                Some(address) => idle.iter().position(|link| link.address == *address)?,
+                None => idle.len().checked_sub(1)?,
+            };
+            let link = idle.swap_remove(at);
+            if link.connection.is_usable() {
+                return Some(link);
+            }
+        }
+    }
+
+    async fn link(&self, to: To) -> Result<Link, ClientError> {
+        let id = match to {
+            To::Any => None,
+            To::Broker(id) => Some(id),
+            To::Controller => self.controller().await?,
+        };
+        let Some(id) = id else {
+            return self.any_link().await;
+        };
+        let address = self.address_of(id).await?;
+        match self.take_idle(Some(&address)) {
+            Some(link) => Ok(link),
+            None => self
+                .connect(&address)
+                .await
+                .map_err(|error| error.of_broker(id)),
+        }
+    }
+
+    async fn any_link(&self) -> Result<Link, ClientError> {
+        if let Some(link) = self.take_idle(None) {
+            return Ok(link);
+        }
+        let known: Vec<Address> = self.brokers.lock().addresses.values().cloned().collect();
+        let mut last = ClientError::Other("bootstrap.servers is empty".to_owned());
+        let all = [self.options.bootstrap.as_slice(), &known].concat();
+        for (at, address) in all.iter().enumerate() {
+            let patience = if at + 1 < all.len() {
+                NEXT_AFTER
+            } else {
+                Duration::MAX
+            };
+            match self.connect_within(address, patience).await {
+                Ok(link) => return Ok(link),
+                // A login that is refused here is refused everywhere.
+                Err(error @ ClientError::Login { .. }) => return Err(error),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
+
+    async fn controller(&self) -> Result<Option<i32>, ClientError> {
+        let known = self.brokers.lock().controller;
+        if known.is_none() {
+            self.metadata(Some(&[]), false).await?;
+        }
+        Ok(self.brokers.lock().controller)
+    }
+
+    /// Whether the address that was given is a controller's: no broker can be asked then.
+    pub async fn asks_controllers(&self) -> Result<bool, ClientError> {
+        self.controller().await?;
+        Ok(self.brokers.lock().are_controllers)
+    }
+
+    async fn address_of(&self, broker: i32) -> Result<Address, ClientError> {
+        let known = || self.brokers.lock().addresses.get(&broker).cloned();
+        if let Some(address) = known() {
+            return Ok(address);
+        }
+        self.metadata(Some(&[]), false).await?;
+        known().ok_or_else(|| match self.brokers.lock().are_controllers {
+            true => ClientError::Other(format!(
+                "node {broker} is not a controller: connect to a broker with --bootstrap-server"
+            )),
+            false => ClientError::NoBroker(broker),
+        })
+    }
+
+    async fn connect(&self, address: &Address) -> Result<Link, ClientError> {
+        self.connect_within(address, Duration::MAX).await
+    }
+
+    async fn connect_within(
+        &self,
+        address: &Address,
+        patience: Duration,
+    ) -> Result<Link, ClientError> {
+        let within = self.options.answer_within.min(patience);
+        let connected = tokio::time::timeout(within, self.connect_now(address)).await;
+        connected.map_err(|_| ClientError::Silent {
+            address: shown(address),
+            within,
+        })?
+    }
+
+    async fn connect_now(&self, address: &Address) -> Result<Link, ClientError> {
+        const API_VERSIONS_VERSION: i16 = 3;
+        let failed = |error: ConnectionError| ClientError::Connection {
+            address: shown(address),
+            error,
+        };
+        let target = Target {
+            host: &address.0,
+            port: address.1,
+            tls: self.tls.clone(),
+            connect_within: self.options.connect_within,
+        };
+        let client_id = self.options.client_id.clone();
+        let connection = Connection::open(target, client_id, LARGEST_ANSWER).await;
+        let mut connection = connection.map_err(failed)?;
+        let request = ApiVersionsRequest {
+            client_software_name: StrBytes::from_static_str("dohle"),
+            client_software_version: StrBytes::from_static_str(env!("CARGO_PKG_VERSION")),
+            ..ApiVersionsRequest::default()
+        };
+        let answer = connection.ask(&request, API_VERSIONS_VERSION).await;
+        let answer = answer.map_err(failed)?;
+        if let Some(login) = &self.options.login {
+            let logged_in = login.log_in(&mut connection, address).await;
+            logged_in.map_err(|error| ClientError::of_login(&shown(address), login, error))?;
+        }
+        Ok(Link {
+            address: address.clone(),
+            connection,
+            versions: BrokerVersions::of(&answer),
+        })
+    }
+
+    /// What the cluster says of these topics, or of all; `creates`: one that is not there may be made, if the brokers' options allow it.
+    pub async fn metadata(
+        &self,
+        topics: Option<&[&str]>,
+        creates: bool,
+    ) -> Result<MetadataResponse, ClientError> {
+        let named = |name: &&str| {
+            let name = TopicName(StrBytes::from_string((*name).to_owned()));
+            MetadataRequestTopic::default().with_name(Some(name))
+        };
+        let request = MetadataRequest::default()
+            .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
+            .with_allow_auto_topic_creation(creates);
+        let link = self.any_link().await?;
+        let are_controllers = link.is_to_controller();
+        let answer = if are_controllers && topics.is_some_and(<[_]>::is_empty) {
+            self.controllers(link).await?
+        } else {
+            let version = link.version::<MetadataRequest>()?;
+            self.ask_over(link, &request, version).await?
+        };
+        let brokers = answer.brokers.iter().filter_map(|broker| {
+            let port = u16::try_from(broker.port).ok()?;
+            Some((broker.node_id.0, (broker.host.to_string(), port)))
+        });
+        let addresses: BTreeMap<i32, Address> = brokers.collect();
+        self.check_apart(answer.cluster_id.as_deref(), &addresses)?;
+        let controller = answer.controller_id.0;
+        *self.brokers.lock() = Brokers {
+            addresses,
+            controller: (controller >= 0).then_some(controller),
+            are_controllers,
+        };
+        Ok(answer)
+    }
+
+    /// A controller's port has no Metadata. It names the controllers, which take the place of brokers (KIP-919).
+    async fn controllers(&self, link: Link) -> Result<MetadataResponse, ClientError> {
+        const CONTROLLERS: i8 = 2;
+        let version = link.version::<DescribeClusterRequest>()?;
+        let request = DescribeClusterRequest::default().with_endpoint_type(CONTROLLERS);
+        let answer = self.ask_over(link, &request, version).await?;
+        if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+            return Err(refusal.about("listing the controllers"));
+        }
+        let brokers = answer.brokers.into_iter().map(|one| {
+            MetadataResponseBroker::default()
+                .with_node_id(one.broker_id)
+                .with_host(one.host)
+                .with_port(one.port)
+        });
+        Ok(MetadataResponse::default()
+            .with_cluster_id(Some(answer.cluster_id))
+            .with_controller_id(answer.controller_id)
+            .with_brokers(brokers.collect()))
+    }
+
+    fn check_apart(
+        &self,
+        cluster_id: Option<&str>,
+        addresses: &BTreeMap<i32, Address>,
+    ) -> Result<(), ClientError> {
+        let Some((id, brokers)) = &self.apart_from else {
+            return Ok(());
+        };
+        let is_told = |address: &Address| addresses.values().any(|told| told == address);
+        if cluster_id == Some(id.as_str()) && brokers.iter().flatten().any(is_told) {
+            let named: Vec<String> = self.options.bootstrap.iter().map(shown).collect();
+            return Err(ClientError::Other(format!(
+                "{} points to this cluster itself, or this cluster advertises that address (advertised.listeners)",
+                named.join(",")
+            )));
+        }
+        // One more listener may be kept ready for the day when it takes over the name.
+        let mut hidden = brokers.iter().filter(|own| own.iter().all(is_told));
+        match hidden.find_map(|own| own.first()) {
+            Some(address) => Err(ClientError::Other(format!(
+                "this cluster advertises {}, which is the address of a broker in the other cluster, so clients would connect to \
+                 the wrong cluster: change advertised.listeners",
+                shown(address)
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// For who asks them all. Metadata names a broker for some seconds after it has crashed, which DescribeCluster does not.
+    pub async fn live_brokers(&self) -> Result<Vec<MetadataResponseBroker>, ClientError> {
+        let mut brokers = self.metadata(Some(&[]), false).await?.brokers;
+        let described = self.ask(To::Any, &DescribeClusterRequest::default()).await;
+        if let Some(live) = described.ok().filter(|described| described.error_code == 0) {
+            brokers.retain(|broker| {
+                live.brokers
+                    .iter()
+                    .any(|one| one.broker_id == broker.node_id)
+            });
+        }
+        Ok(brokers)
+    }
+
+    /// A topic that is made by being asked for, if the brokers' options allow it: for a moment nobody leads it.
+    pub async fn topic_soon(&self, name: &str) -> Result<MetadataResponseTopic, ClientError> {
+        let deadline = Instant::now() + MADE_WITHIN;
+        loop {
+            match self.topic(name, true).await {
+                Err(error) if error.is_retriable() && Instant::now() < deadline => {
+                    tokio::time::sleep(LOOK_AGAIN_AFTER).await;
+                }
+                found => return found,
+            }
+        }
+    }
+
+    /// One topic that has to be there.
+    pub async fn topic(
+        &self,
+        name: &str,
+        creates: bool,
+    ) -> Result<MetadataResponseTopic, ClientError> {
+        let answer = self.metadata(Some(&[name]), creates).await?;
+        let topic = answer.topics.into_iter().next();
+        let topic = topic.ok_or_else(|| {
+            ClientError::Other(format!("topic {name}: missing from the broker's response"))
+        })?;
+        match Refusal::of(topic.error_code, None) {
+            Some(refusal) => Err(refusal.about(format!("topic {name}"))),
+            None => Ok(topic),
+        }
+    }
+}
+
+impl Link {
+    fn version<R: Request>(&self) -> Result<i16, ClientError> {
+        self.supported(self.versions.newest(R::KEY))
+    }
+
+    fn supported(&self, version: Result<i16, Unsupported>) -> Result<i16, ClientError> {
+        let address = || shown(&self.address);
+        version.map_err(|error| match self.is_to_controller() {
+            true => ClientError::Other(format!(
+                "{}: this is a controller port, which does not support {}: connect to a broker with --bootstrap-server",
+                address(),
+                error.api
+            )),
+            false => ClientError::Unsupported {
+                address: address(),
+                error,
+            },
+        })
+    }
+
+    fn is_to_controller(&self) -> bool {
+        let serves = |key| self.versions.newest(key).is_ok();
+        serves(DescribeClusterRequest::KEY) && !serves(MetadataRequest::KEY)
+    }
+}

@@ -1,0 +1,66 @@
+//! Decides whether the broker that a request was sent to can still respond. Pure: `runtime/broker_pool.rs` polls this while it waits.
+//!
+//! A request goes to one broker process, identified by its broker epoch. A broker that is shutting down keeps responding until it is
+//! fenced, and still leads the partitions that no other broker has taken over.
+
+use crate::image::MetadataImage;
+use dohle_base::types::{NodeId, Zxid};
+
+/// So often it is looked whether the broker that is asked is still there.
+pub const LOOK_EVERY_MS: u64 = 100;
+
+/// The process that a request goes to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Addressee {
+    id: NodeId,
+    /// `None`: it was gone when it was asked.
+    epoch: Option<Zxid>,
+}
+
+impl Addressee {
+    pub fn of(image: &MetadataImage, id: NodeId) -> Self {
+        let broker = image.broker(id).filter(|broker| !broker.fenced);
+        let epoch = broker.map(|broker| broker.epoch);
+        Self { id, epoch }
+    }
+
+    /// Not when it is fenced or replaced by another process: it is for somebody else to answer then.
+    pub fn is_there(self, image: &MetadataImage) -> bool {
+        self.epoch.is_some() && Self::of(image, self.id) == self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{ChangeBroker, Command};
+    use crate::testing::{cluster_of, fence, restarted, run};
+
+    #[test]
+    fn a_broker_answers_until_it_is_fenced_or_another_process() {
+        let mut image = cluster_of(&[(1, None), (2, None)]);
+        let [first, second, unknown] = [1, 2, 3].map(|id| Addressee::of(&image, NodeId(id)));
+        let stops = ChangeBroker {
+            id: NodeId(2),
+            epoch: image.broker(NodeId(2)).unwrap().epoch,
+            fenced: None,
+            in_controlled_shutdown: Some(true),
+            offline_directories: None,
+            cordoned_directories: None,
+            gone_with: None,
+        };
+        run(&mut image, Command::ChangeBroker(stops));
+        assert!(!image.is_active(NodeId(2)));
+        assert!(second.is_there(&image));
+        fence(&mut image, 2);
+        assert!(!second.is_there(&image));
+        assert!(!Addressee::of(&image, NodeId(2)).is_there(&image));
+        assert!(!unknown.is_there(&image));
+
+        assert!(first.is_there(&image));
+        let directories = image.broker(NodeId(1)).unwrap().directories.clone();
+        restarted(&mut image, 1, directories);
+        assert!(!first.is_there(&image));
+        assert!(Addressee::of(&image, NodeId(1)).is_there(&image));
+    }
+}

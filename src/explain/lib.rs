@@ -1,0 +1,111 @@
+//! The diagnoses behind `dohle explain`: each module turns facts into findings. The caller collects the facts, either through a client
+//! connected to any cluster or from the broker's own state.
+//!
+//! The code is pure: findings depend only on the facts, and a healthy object has none.
+
+pub mod broker;
+pub mod client;
+pub mod cluster;
+#[doc(hidden)]
+pub mod damage;
+pub mod diagnostics;
+pub mod disk;
+pub mod group;
+pub mod partition;
+pub mod retention;
+pub mod stalled_disk;
+
+use std::fmt;
+
+use serde::Serialize;
+
+/// One cause.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// What is wrong and why, in a sentence.
+    pub cause: String,
+    /// What it is seen by.
+    pub evidence: Vec<String>,
+    /// What to do about it.
+    pub next: String,
+}
+
+/// All causes, the first one first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Answer {
+    pub findings: Vec<Finding>,
+    /// What there is to say instead, where there are none.
+    pub well: Option<String>,
+}
+
+impl Answer {
+    pub fn of(findings: Vec<Finding>, well: String) -> Self {
+        let well = findings.is_empty().then_some(well);
+        Self { findings, well }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.cause)?;
+        for line in &self.evidence {
+            writeln!(f, "  {line}")?;
+        }
+        writeln!(f, "  next: {}", self.next)
+    }
+}
+
+/// `a`, `a and b`, `a, b and c`.
+fn listed(items: &[String]) -> String {
+    match items {
+        [] => String::new(),
+        [one] => one.clone(),
+        [all @ .., last] => format!("{} and {last}", all.join(", ")),
+    }
+}
+
+/// `40 s`, `12 h`, `3 days`.
+fn span(ms: i64) -> String {
+    const UNITS: [(i64, &str); 3] = [(86_400_000, "days"), (3_600_000, "h"), (60_000, "min")];
+    // Two of a unit at least: 36 h say more than a day.
+    let unit = UNITS.iter().find(|(unit, _)| ms >= 2 * unit);
+    let (unit, name) = unit.copied().unwrap_or((1000, "s"));
+    format!("{} {name}", ms / unit)
+}
+
+/// `70 GiB`, `1.5 MiB`.
+fn bytes(count: u64) -> String {
+    const UNITS: [(u64, &str); 4] = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let unit = UNITS.iter().find(|(bits, _)| count >= 1 << bits);
+    let Some((bits, name)) = unit else {
+        return format!("{count} bytes");
+    };
+    let value = count as f64 / (1_u64 << bits) as f64;
+    match value < 10.0 {
+        true => format!("{value:.1} {name}"),
+        false => format!("{value:.0} {name}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_and_sizes_are_short() {
+        let table = [
+            (0, "0 s"),
+            (90_000, "90 s"),
+            (5_400_000, "90 min"),
+            (86_400_000, "24 h"),
+            (259_200_000, "3 days"),
+        ];
+        for (ms, expected) in table {
+            assert_eq!(span(ms), expected);
+        }
+        let table = [(0, "0 bytes"), (1536, "1.5 KiB"), (70 << 30, "70 GiB")];
+        for (count, expected) in table {
+            assert_eq!(bytes(count), expected);
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The structure shared by all coordinators: `decide` examines a request and produces the response, and `replay` applies records.
+//!
+//! A state machine owns no clock, file or task. Its *hard* state is exactly what its records rebuild, and only
+//! [`Coordinator::replay`] changes it. Its *soft* state (deadlines, parked requests) is discarded when leadership is lost. The driver
+//! appends a decision's records, replays them once they are in the log, and releases the responses when that is safe. If the decision
+//! depends on the outcome of the append, the driver reports it through [`Coordinator::settle`].
+
+use std::fmt;
+
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::{Now, Tick};
+use dohle_base::types::{Offset, ProducerEpoch, ProducerId};
+use dohle_protocol::end_txn_marker::EndTxnMarker;
+
+/// Names one waiting request. The driver hands it in with a command and gets it back exactly once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ReplyToken(pub u64);
+
+impl fmt::Display for ReplyToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "#{}", self.0)
+    }
+}
+
+/// When a reply may leave.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Release {
+    /// At once: it promises nothing that is in the log.
+    AtOnce,
+    /// When every record appended so far, this decision's included, is below the high watermark.
+    WhenCommitted,
+}
+
+/// A reply on its way out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outgoing<R> {
+    pub token: ReplyToken,
+    pub reply: R,
+    pub release: Release,
+}
+
+/// What a decision has to do with a client's transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum InTransaction {
+    #[default]
+    Not,
+    /// Its records count once this producer's transaction is committed.
+    Of(ProducerId, ProducerEpoch),
+    /// It has no records: a producer's transaction ends in this partition.
+    End(TransactionEnd),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TransactionEnd {
+    pub producer_id: ProducerId,
+    pub epoch: ProducerEpoch,
+    pub marker: EndTxnMarker,
+    pub transaction_version: i16,
+}
+
+/// What a machine wants done, in this order: append, replay, reply.
+#[derive(Debug)]
+pub struct Decision<Record, Reply, Pending> {
+    pub records: Vec<Record>,
+    pub transaction: InTransaction,
+    /// The records may go into several batches: they do not depend on each other.
+    pub splittable: bool,
+    pub replies: Vec<Outgoing<Reply>>,
+    /// To be handed to [`Coordinator::settle`] once the append has failed or its records are committed.
+    pub pending: Option<Pending>,
+}
+
+impl<Record, Reply, Pending> Default for Decision<Record, Reply, Pending> {
+    fn default() -> Self {
+        Self {
+            records: Vec::new(),
+            transaction: InTransaction::Not,
+            splittable: false,
+            replies: Vec::new(),
+            pending: None,
+        }
+    }
+}
+
+impl<Record, Reply, Pending> Decision<Record, Reply, Pending> {
+    pub fn reply(&mut self, token: ReplyToken, reply: Reply, release: Release) {
+        self.replies.push(Outgoing {
+            token,
+            reply,
+            release,
+        });
+    }
+}
+
+/// How an append ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// The records are below the high watermark.
+    Committed,
+    /// Nothing was appended, and nothing was replayed.
+    NotAppended(ErrorCode),
+    /// The records are in the log and replayed, but did not commit in time.
+    NotCommitted(ErrorCode),
+}
+
+/// One partition's worth of a coordinator.
+pub trait Coordinator {
+    type Hard;
+    type Soft;
+    type Command;
+    type Record;
+    type Reply;
+    type Pending;
+
+    fn decide(
+        hard: &Self::Hard,
+        soft: &mut Self::Soft,
+        command: Self::Command,
+        now: Now,
+    ) -> Decision<Self::Record, Self::Reply, Self::Pending>;
+
+    /// Takes up a record that is in the log at `offset`, written inside `producer`'s transaction if any.
+    fn replay(hard: &mut Self::Hard, record: &Self::Record, offset: Offset, producer: ProducerId);
+
+    /// Takes up the end of `producer`'s transaction.
+    fn replay_transaction_end(_hard: &mut Self::Hard, _producer: ProducerId, _committed: bool) {}
+
+    /// The append that `pending` hung on has ended.
+    fn settle(
+        hard: &Self::Hard,
+        soft: &mut Self::Soft,
+        pending: Self::Pending,
+        outcome: Outcome,
+        now: Now,
+    ) -> Decision<Self::Record, Self::Reply, Self::Pending>;
+
+    /// When [`Coordinator::on_deadline`] is due next, if ever.
+    fn next_deadline(soft: &Self::Soft) -> Option<Tick>;
+
+    /// Acts on one deadline that has passed; the driver calls again while there are more. `heard_since`: since when whoever has a
+    /// deadline could be heard without a break.
+    fn on_deadline(
+        hard: &Self::Hard,
+        soft: &mut Self::Soft,
+        now: Now,
+        heard_since: Tick,
+    ) -> Decision<Self::Record, Self::Reply, Self::Pending>;
+}

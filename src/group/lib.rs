@@ -1,0 +1,114 @@
+//! The group coordinator for one partition of `__consumer_offsets`. Pure.
+//!
+//! There are four kinds of groups: `classic` (the members compute the assignment), `consumer` (KIP-848, the coordinator does), `share`
+//! (KIP-932, members share the records of partitions) and `streams` (KIP-1071, the coordinator assigns the tasks of a topology).
+//!
+//! Hard state ([`GroupCoordinatorState`]) is rebuilt from the records: the stored groups and the offsets. Soft state
+//! ([`GroupCoordinatorShard`]) is the live classic groups, with their parked requests and session deadlines. A live group can be ahead of
+//! its record: a generation is stored only once its assignment is known, and a coordinator that loads the partition earlier starts from
+//! the previous generation.
+//!
+//! Invariants: every stored classic group has a live group; a group has at most one leader; a generation never decreases during the life of
+//! the shard; every request token is returned exactly once; a reply that depends on a record is sent only after the record is committed.
+
+pub mod assignor;
+pub mod classic;
+pub mod command;
+pub mod consumer;
+pub mod coordinator;
+mod deletion;
+mod heartbeats;
+mod offsets;
+mod partition;
+pub mod records;
+mod shard;
+pub mod share;
+mod state;
+pub mod streams;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+pub use partition::partition_for;
+pub use shard::{GroupCoordinator, GroupCoordinatorShard};
+pub use state::{GroupCoordinatorState, OffsetAndMetadata, Offsets};
+
+use crate::coordinator::Decision;
+use classic::{AwaitedAssignment, ClassicGroup, StaticRejoin};
+use consumer::{ConsumerGroupConfig, MemberTimer};
+use dohle_base::state_machine::{Now, Timers};
+use share::ShareGroupConfig;
+use streams::StreamsGroupConfig;
+
+/// The options a shard decides by.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GroupConfig {
+    /// `group.initial.rebalance.delay.ms`
+    pub initial_rebalance_delay_ms: i32,
+    /// `group.max.size`
+    pub max_size: usize,
+    /// `offset.metadata.max.bytes`
+    pub offset_metadata_max_bytes: usize,
+    /// `offsets.retention.minutes`, in milliseconds
+    pub offsets_retention_ms: i64,
+    /// `offsets.retention.check.interval.ms`
+    pub offsets_retention_check_interval_ms: i64,
+    pub consumer: ConsumerGroupConfig,
+    pub share: ShareGroupConfig,
+    pub streams: StreamsGroupConfig,
+}
+
+pub type GroupDecision = Decision<records::Record, command::Reply, Pending>;
+
+/// What a decision left open until its append has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Pending {
+    /// This group is new: without its record it is forgotten again.
+    NewGroup(Arc<str>),
+    /// This consumer group is a classic one now: without its records it is not.
+    Downgraded(Arc<str>),
+    /// These groups are deleted: without their tombstones they are back.
+    Removed(Vec<ClassicGroup>),
+    Assignment(AwaitedAssignment),
+    StaticRejoin(Box<StaticRejoin>),
+}
+
+/// What a deadline is for.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TimerKey {
+    /// The session of a member (group, member), or its first join.
+    Session(Arc<str>, Arc<str>),
+    /// The wait for a group's members to join.
+    Join(Arc<str>),
+    /// The wait for a group's members to ask for their assignment.
+    Sync(Arc<str>),
+    /// What a member (group, member) of a consumer group has to do by then.
+    Consumer(MemberTimer, Arc<str>, Arc<str>),
+    /// A member (group, member) of a share group has to be heard of.
+    Share(Arc<str>, Arc<str>),
+    /// What a member (group, member) of a streams group has to do by then.
+    Streams(streams::MemberTimer, Arc<str>, Arc<str>),
+    /// The next look for expired offsets.
+    Expiration,
+}
+
+impl TimerKey {
+    fn session(group: &ClassicGroup, member_id: &Arc<str>) -> Self {
+        TimerKey::Session(group.group_id.clone(), member_id.clone())
+    }
+}
+
+/// What a decision in the making needs besides the group it is about.
+pub struct Turn<'a> {
+    now: Now,
+    config: &'a GroupConfig,
+    timers: &'a mut Timers<TimerKey>,
+    out: &'a mut GroupDecision,
+}
+
+impl Turn<'_> {
+    fn schedule(&mut self, name: TimerKey, delay_ms: i64) {
+        self.timers.schedule_to_hear(name, self.now.tick, delay_ms);
+    }
+}

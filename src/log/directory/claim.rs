@@ -1,0 +1,213 @@
+//! Checks who owns a log directory. `meta.properties` names the cluster and node; other files show that the directory belongs to
+//! Apache Kafka or was never meant to be a log directory.
+//!
+//! Startup inspects every directory (`look`) and evaluates them together (`judge`) before it writes to any (`mark`), so that one unmounted
+//! or wiped disk cannot make the healthy ones look wrong.
+
+use std::path::{Path, PathBuf};
+
+use uuid::Uuid;
+
+use super::checkpoint;
+use super::log_manager::{OpenError, ZAB_DIR};
+use super::replica_store::is_file_systems_own;
+use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
+use dohle_base::disk::storage::{Storage, write_atomically};
+use dohle_base::types::{NodeId, TopicId};
+
+/// What only Kafka writes: its metadata log, and what `kafka-storage.sh format` leaves for the first start.
+const KAFKAS_OWN: [&str; 2] = ["__cluster_metadata-0", "bootstrap.checkpoint"];
+
+/// What a start takes a directory for where it would be refused otherwise.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Admitted {
+    /// `log.dirs.allow.other.files`: a new one may hold what is somebody else's.
+    pub other_files: bool,
+    /// Other servers have the metadata that was in the first one.
+    pub lost_metadata: bool,
+}
+
+/// Who starts.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Claimant<'a> {
+    pub(crate) node: NodeId,
+    /// `None` before it has joined one.
+    pub(crate) cluster: Option<&'a str>,
+    pub(crate) admitted: Admitted,
+}
+
+/// A directory as it is before anything is written to it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Seen {
+    pub(crate) path: PathBuf,
+    /// `meta.properties`; a new one has none.
+    meta: Option<String>,
+    kafkas: Option<&'static str>,
+    /// The cluster's metadata lies here.
+    has_metadata: bool,
+    /// The first thing in a new one that is not the file system's own.
+    holds: Option<String>,
+    /// It is new, and has what an import leaves that was ended.
+    is_half_imported: bool,
+}
+
+impl Seen {
+    fn value(&self, key: &str) -> Option<String> {
+        let lines = self.meta.as_deref()?.lines();
+        lines
+            .filter_map(|line| line.split_once('='))
+            .find(|(name, _)| name.trim() == key)
+            .map(|(_, value)| value.trim().replace('\\', ""))
+    }
+
+    /// It was never this server's.
+    pub(crate) fn is_somebodys(&self) -> bool {
+        self.kafkas.is_some() || self.holds.is_some()
+    }
+
+    fn id(&self) -> Option<TopicId> {
+        let id = self.value("directory.id")?.parse().ok();
+        id.filter(|id: &TopicId| !id.is_zero())
+    }
+}
+
+pub(crate) fn look(storage: &dyn Storage, dir: &Path) -> Result<Seen, OpenError> {
+    let path = dir.join(META_PROPERTIES);
+    let meta = checkpoint::read_text(storage, &path).map_err(OpenError::at(&path))?;
+    let mut kafkas = KAFKAS_OWN.into_iter();
+    let mut seen = Seen {
+        path: dir.to_owned(),
+        kafkas: kafkas.find(|name| storage.exists(&dir.join(name))),
+        has_metadata: storage.exists(&dir.join(ZAB_DIR)),
+        meta,
+        holds: None,
+        is_half_imported: false,
+    };
+    if seen.value("broker.id").is_some() {
+        // Of a broker that had ZooKeeper beside it.
+        seen.kafkas = Some(META_PROPERTIES);
+    }
+    if seen.meta.is_none() {
+        let entries = storage.list(dir).map_err(OpenError::at(dir))?;
+        seen.is_half_imported = entries.iter().any(|entry| entry.name == IMPORTING);
+        // A start that was interrupted leaves the beginning of `meta.properties`.
+        let is_own = |name: &str| is_file_systems_own(name) || name.starts_with(META_PROPERTIES);
+        let mut others = entries.into_iter().filter(|entry| !is_own(&entry.name));
+        seen.holds = others.next().map(|entry| entry.name);
+    }
+    Ok(seen)
+}
+
+/// Whether all of them together, the first of `log.dirs` first, can be this node's. Nothing was written yet, and nothing is if
+/// they cannot.
+pub(crate) fn judge(dirs: &[Seen], claimant: Claimant<'_>) -> Result<(), OpenError> {
+    for (at, dir) in dirs.iter().enumerate() {
+        if let Some(found) = dir.kafkas {
+            let dir = dir.path.clone();
+            return Err(OpenError::Kafkas { dir, found });
+        }
+        for (what, key, wanted) in [
+            ("cluster", "cluster.id", claimant.cluster.map(str::to_owned)),
+            ("node", "node.id", Some(claimant.node.to_string())),
+        ] {
+            match dir.value(key).zip(wanted) {
+                Some((found, wanted)) if found != wanted => {
+                    return Err(OpenError::Foreign {
+                        dir: dir.path.clone(),
+                        what,
+                        found,
+                        wanted,
+                    });
+                }
+                _ => {}
+            }
+        }
+        let mut before = dirs.iter().take(at);
+        if let Some(id) = dir.id()
+            && let Some(first) = before.find(|other| other.id() == Some(id))
+        {
+            return Err(OpenError::SameId {
+                first: first.path.clone(),
+                second: dir.path.clone(),
+                id,
+            });
+        }
+    }
+    if claimant.cluster.is_none() {
+        judge_metadata(dirs, claimant.admitted)?;
+    }
+    match dirs.iter().find(|dir| dir.holds.is_some()) {
+        Some(dir) if dir.is_half_imported && !claimant.admitted.other_files => {
+            let dir = dir.path.clone();
+            Err(OpenError::Importing { dir })
+        }
+        Some(dir) if !claimant.admitted.other_files => Err(OpenError::Filled {
+            dir: dir.path.clone(),
+            found: dir.holds.clone().unwrap_or_default(),
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// The metadata of the logs lies in the first directory: a start without it would begin another cluster beside them.
+fn judge_metadata(dirs: &[Seen], admitted: Admitted) -> Result<(), OpenError> {
+    let Some((first, others)) = dirs.split_first().filter(|(first, _)| !first.has_metadata) else {
+        return Ok(());
+    };
+    if let Some(other) = others.iter().find(|other| other.has_metadata) {
+        return Err(OpenError::NotFirst {
+            first: first.path.clone(),
+            metadata: other.path.clone(),
+        });
+    }
+    if let Some(cluster) = first.value("cluster.id") {
+        let dir = first.path.clone();
+        return Err(OpenError::NoMetadata { dir, cluster });
+    }
+    let with_logs = others.iter().find_map(|other| {
+        let cluster = other.value("cluster.id")?;
+        Some((other.path.clone(), cluster))
+    });
+    match with_logs {
+        Some((logs, cluster)) if !admitted.lost_metadata => Err(OpenError::Emptied {
+            first: first.path.clone(),
+            logs,
+            cluster,
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Marks a directory as this node's, and this cluster's if there is one. Returns its id.
+pub(crate) fn mark(
+    storage: &dyn Storage,
+    dir: &Seen,
+    claimant: Claimant<'_>,
+) -> Result<TopicId, OpenError> {
+    let (node, cluster) = (claimant.node, claimant.cluster);
+    let new_cluster = cluster.filter(|_| dir.value("cluster.id").is_none());
+    let text = match (&dir.meta, dir.id()) {
+        (Some(_), Some(id)) if new_cluster.is_none() => return Ok(id),
+        (None, _) => "#\n".to_owned(),
+        // From before directories had ids (KIP-858), or from before this node's first cluster.
+        (Some(text), _) => {
+            let kept = text
+                .lines()
+                .filter(|line| !line.starts_with("directory.id"));
+            kept.map(|line| format!("{line}\n")).collect()
+        }
+    };
+    let id = dir.id().unwrap_or_else(|| TopicId(Uuid::new_v4()));
+    let cluster = new_cluster.map_or(String::new(), |id| format!("cluster.id={id}\n"));
+    let node = match dir.meta {
+        Some(_) => String::new(),
+        None => format!("node.id={node}\nversion=1\n"),
+    };
+    let text = format!("{text}{cluster}directory.id={id}\n{node}");
+    let path = dir.path.join(META_PROPERTIES);
+    write_atomically(storage, &path, text.as_bytes()).map_err(OpenError::at(&path))?;
+    Ok(id)
+}
+
+#[cfg(test)]
+mod tests;

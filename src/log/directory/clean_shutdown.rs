@@ -1,0 +1,63 @@
+//! The clean shutdown marker (`.kafka_cleanshutdown`): the last file written to a log directory. It contains the broker epoch.
+//!
+//! The next process reads the marker before it loads the logs, which deletes it. The broker then reports to the controller that everything
+//! it had acknowledged is on disk, regardless of `durable.acks`.
+
+use std::io;
+
+use super::checkpoint::{CLEAN_SHUTDOWN, read_text};
+use crate::{LogDir, LogManager};
+use dohle_base::disk::storage::write_atomically;
+use dohle_base::types::Zxid;
+
+/// Kafka's own words around the epoch.
+const BEFORE: &str = r#"{"version":0,"brokerEpoch":"#;
+const AFTER: &str = "}";
+
+impl LogManager {
+    /// Every log in the directory is closed, every checkpoint written, and all of it is on disk. `None`: the broker was not registered.
+    pub fn mark_clean(&self, dir: &LogDir, epoch: Option<Zxid>) -> io::Result<()> {
+        let epoch = epoch.and_then(|epoch| i64::try_from(epoch.0).ok());
+        let text = format!("{BEFORE}{}{AFTER}", epoch.unwrap_or(-1));
+        let path = dir.path().join(CLEAN_SHUTDOWN);
+        write_atomically(&**self.storage(), &path, text.as_bytes())
+    }
+
+    /// The broker epoch that ended with all log directories clean. To be asked before they are loaded.
+    pub fn ended_cleanly(&self) -> Option<Zxid> {
+        let epoch = |dir: &LogDir| {
+            let path = dir.path().join(CLEAN_SHUTDOWN);
+            let text = read_text(&**self.storage(), &path).ok()??;
+            let epoch = text.trim().strip_prefix(BEFORE)?.strip_suffix(AFTER)?;
+            epoch.parse().ok().map(Zxid)
+        };
+        let mut epochs = self.dirs().iter().map(|dir| epoch(dir));
+        let first = epochs.next()??;
+        epochs.all(|epoch| epoch == Some(first)).then_some(first)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+    use std::sync::Arc;
+
+    use super::*;
+    use dohle_base::disk::memory::MemStorage;
+
+    #[test]
+    fn an_epoch_has_ended_cleanly_where_every_directory_says_so() {
+        let dirs: Vec<PathBuf> = vec!["/a".into(), "/b".into()];
+        let logs = LogManager::open(Arc::new(MemStorage::default()), dirs).unwrap();
+        let mark = |at: usize, epoch: Option<u64>| {
+            let dir = &logs.dirs()[at];
+            logs.mark_clean(dir, epoch.map(Zxid)).unwrap();
+            logs.ended_cleanly()
+        };
+        assert_eq!(logs.ended_cleanly(), None);
+        assert_eq!(mark(0, Some(5)), None);
+        assert_eq!(mark(1, Some(4)), None);
+        assert_eq!(mark(1, Some(5)), Some(Zxid(5)));
+        assert_eq!(mark(0, None), None);
+    }
+}

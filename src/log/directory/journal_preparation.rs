@@ -1,0 +1,119 @@
+//! Fills a journal file with zeros before use, without delaying producers.
+//!
+//! After a bulk load a disk may be slow for large writes, and small syncs queue behind them. While the file is not needed, it therefore
+//! grows in small steps, each followed by a pause many times as long as the step. This runs on its own thread; the flusher sets the urgency.
+
+use std::io::{self, IoSlice};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+use dohle_base::disk::storage::File;
+
+const HURRIED_STEP_BYTES: usize = 1 << 20;
+const STEP_BYTES: usize = 128 << 10;
+/// The rest behind a step is so many times as long as the step.
+const REST_FACTOR: u32 = if cfg!(test) { 0 } else { 20 };
+const LONGEST_REST: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Level {
+    #[default]
+    Leisure,
+    Hurry,
+    GivenUp,
+}
+
+/// How soon a file is needed. It only ever rises.
+#[derive(Debug, Default)]
+pub struct Urgency {
+    level: Mutex<Level>,
+    risen: Condvar,
+}
+
+impl Urgency {
+    /// Somebody would use the file now.
+    pub fn hurry(&self) {
+        self.raise(Level::Hurry);
+    }
+
+    /// Nobody will: it stays as long as it is, and the next preparation goes on from there.
+    pub fn give_up(&self) {
+        self.raise(Level::GivenUp);
+    }
+
+    fn raise(&self, to: Level) {
+        let mut level = self.level.lock();
+        if *level < to {
+            *level = to;
+            self.risen.notify_one();
+        }
+    }
+
+    fn after_rest(&self, rest: Duration) -> Level {
+        let mut level = self.level.lock();
+        if *level == Level::Leisure && !rest.is_zero() {
+            self.risen.wait_for(&mut level, rest);
+        }
+        *level
+    }
+}
+
+/// Makes the file so long, and syncs it. `Interrupted`: it was given up.
+pub(crate) fn fill(file: &dyn File, length: u64, urgency: &Urgency) -> io::Result<()> {
+    let zeros = vec![0; HURRIED_STEP_BYTES];
+    let mut position = file.len()?;
+    let mut rest = Duration::ZERO;
+    while position < length {
+        let level = urgency.after_rest(rest);
+        let step = match level {
+            Level::Leisure => STEP_BYTES,
+            Level::Hurry => HURRIED_STEP_BYTES,
+            Level::GivenUp => return Err(io::ErrorKind::Interrupted.into()),
+        };
+        let left = usize::try_from(length - position).unwrap_or(step);
+        let chunk = zeros.get(..left.min(step)).unwrap_or(&zeros);
+        let began = Instant::now();
+        file.write_at(&mut [IoSlice::new(chunk)], position)?;
+        position += chunk.len() as u64;
+        if level == Level::Leisure {
+            file.sync_data()?;
+            rest = (began.elapsed() * REST_FACTOR).min(LONGEST_REST);
+        }
+    }
+    file.sync_data()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::disk::storage::{OpenMode, RealStorage, Storage as _};
+
+    #[test]
+    fn a_file_that_was_given_up_is_finished_by_the_next_preparation() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("journal");
+        let file = RealStorage.open(&path, OpenMode::Create).unwrap();
+        fill(&*file, 200_000, &Urgency::default()).unwrap();
+        let urgency = Urgency::default();
+        urgency.give_up();
+        urgency.hurry();
+        let given_up = fill(&*file, 3_000_000, &urgency).unwrap_err();
+        assert_eq!(given_up.kind(), io::ErrorKind::Interrupted);
+        assert_eq!(file.len().unwrap(), 200_000);
+        let urgency = Urgency::default();
+        urgency.hurry();
+        fill(&*file, 3_000_000, &urgency).unwrap();
+        assert_eq!(std::fs::read(&path).unwrap(), vec![0; 3_000_000]);
+    }
+
+    #[test]
+    fn a_rest_ends_when_the_file_is_needed() {
+        let urgency = Urgency::default();
+        std::thread::scope(|scope| {
+            let resting = scope.spawn(|| urgency.after_rest(Duration::from_secs(3_600)));
+            urgency.hurry();
+            assert_eq!(resting.join().unwrap(), Level::Hurry);
+        });
+    }
+}

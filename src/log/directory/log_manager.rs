@@ -1,0 +1,356 @@
+//! A node's log directories: who owns them, which are online, and where to place the next log.
+//!
+//! Only one process can use a directory at a time (`.lock`). A failed directory goes offline while the others keep serving (KIP-112), except
+//! that the node cannot run without the first directory, which holds the metadata. A `ReplicaStore` manages the contents of each directory.
+//! All file access goes through `LogDirStorage`.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::claim::{self, Admitted, Claimant};
+use super::replica_store::{FoundLog, Opening, ReplicaStore};
+use crate::partition::log_config::LogConfig;
+use crate::partition::partition_log::PartitionLog;
+use crate::partition::retention::DoomedFiles;
+use crate::startup::recovery_progress::RecoveryProgress;
+use dohle_base::disk::log_dir::{LogDir, LogDirFailureChannel};
+use dohle_base::disk::log_dir_storage::{LogDirStorage, in_words};
+use dohle_base::disk::storage::{Lock, Space, Storage};
+use dohle_base::types::{NodeId, TimestampMs, TopicId, TopicPartition};
+
+/// Where the ZAB peer keeps its own files, in the first log directory.
+pub const ZAB_DIR: &str = "zab";
+
+const LOCK: &str = ".lock";
+/// How often a start says how far it is.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Why the directories cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    #[error("log.dirs: {} is in use by another process", .0.display())]
+    InUse(PathBuf),
+    #[error("log.dirs: {} belongs to {what} {found}, not to {what} {wanted}", .dir.display())]
+    Foreign {
+        dir: PathBuf,
+        what: &'static str,
+        found: String,
+        wanted: String,
+    },
+    #[error(
+        "log.dirs: {} contains Apache Kafka data ({found}), which dohle cannot use in place. Give dohle its own directory. \
+         To migrate the data, use dohle import for a stopped Kafka cluster or dohle link for a running one", .dir.display()
+    )]
+    Kafkas { dir: PathBuf, found: &'static str },
+    #[error(
+        "log.dirs: {} contains logs of cluster {cluster} but no cluster metadata (the zab directory). If another directory \
+         has the metadata, list that one first. If these are Apache Kafka logs, dohle cannot use them in place: give dohle its own \
+         directory, and migrate the data with dohle import for a stopped Kafka cluster or dohle link for a running one", .dir.display()
+    )]
+    NoMetadata { dir: PathBuf, cluster: String },
+    #[error(
+        "log.dirs: the cluster metadata is in {}, but {} is listed first. \
+         List the directory with the metadata first. Neither directory was modified", .metadata.display(), .first.display()
+    )]
+    NotFirst { first: PathBuf, metadata: PathBuf },
+    #[error(
+        "log.dirs: {} is empty, but {} contains this node's logs for cluster {cluster}. The first log directory \
+         should contain the cluster metadata. Do not modify {}. If the disk for {} is not mounted, mount it; if it was wiped or \
+         replaced, restore it from a backup. Then start the node again. Neither directory was modified", .first.display(), .logs.display(), .logs.display(), .first.display()
+    )]
+    Emptied {
+        first: PathBuf,
+        logs: PathBuf,
+        cluster: String,
+    },
+    #[error(
+        "log.dirs: {} is not empty (found {found}) and is not a dohle log directory (no meta.properties). \
+         Specify an empty or new directory, or set log.dirs.allow.other.files=true to use this one \
+         and leave the existing files untouched", .dir.display()
+    )]
+    Filled { dir: PathBuf, found: String },
+    #[error("log.dirs: {}: an import into this directory did not finish. Run dohle import again", .dir.display())]
+    Importing { dir: PathBuf },
+    #[error("log.dirs: {} and {} have the same directory.id {id}: one is a copy of the other", .first.display(), .second.display())]
+    SameId {
+        first: PathBuf,
+        second: PathBuf,
+        id: TopicId,
+    },
+    #[error("log.dirs: {}: {}", .path.display(), in_words(.error))]
+    Io { path: PathBuf, error: io::Error },
+}
+
+impl OpenError {
+    pub fn at(path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+        let path = path.to_owned();
+        move |error| OpenError::Io { path, error }
+    }
+}
+
+#[derive(Debug)]
+pub struct LogManager {
+    storage: Arc<dyn Storage>,
+    dirs: Vec<Arc<LogDir>>,
+    /// What each of them remembers, in the same order.
+    stores: Vec<ReplicaStore>,
+    failures: Arc<LogDirFailureChannel>,
+    admitted: Admitted,
+    /// Held for the process's life.
+    _locks: Vec<Box<dyn std::any::Any + Send + Sync>>,
+    /// The lock files that were not there before.
+    new_locks: Vec<PathBuf>,
+}
+
+fn take(storage: &dyn Storage, dir: &Path) -> Result<Lock, OpenError> {
+    storage.create_dir_all(dir).map_err(OpenError::at(dir))?;
+    let path = dir.join(LOCK);
+    let lock = storage.lock(&path).map_err(OpenError::at(&path))?;
+    lock.ok_or_else(|| OpenError::InUse(dir.to_owned()))
+}
+
+impl LogManager {
+    /// Takes the directories, making those that do not exist. The logs in them are opened by `load`.
+    pub fn open(plain: Arc<dyn Storage>, dirs: Vec<PathBuf>) -> Result<Self, OpenError> {
+        let failures = Arc::new(LogDirFailureChannel::default());
+        let dirs: Vec<Arc<LogDir>> = dirs
+            .into_iter()
+            .map(|dir| Arc::new(LogDir::new(dir, Arc::clone(&failures))))
+            .collect();
+        let storage: Arc<dyn Storage> =
+            Arc::new(LogDirStorage::new(Arc::clone(&plain), dirs.clone()));
+        let store = |dir: &Arc<LogDir>| ReplicaStore::new(Arc::clone(&storage), Arc::clone(dir));
+        let mut logs = Self {
+            stores: dirs.iter().map(store).collect(),
+            storage,
+            dirs,
+            failures,
+            admitted: Admitted::default(),
+            _locks: Vec::new(),
+            new_locks: Vec::new(),
+        };
+        let (mut locks, mut new_locks) = (Vec::new(), Vec::new());
+        logs.for_each_online(|dir| {
+            let path = dir.path().join(LOCK);
+            let is_new = !logs.storage.exists(&path);
+            // Not watched: a path that cannot be had is no disk that has failed.
+            locks.push(take(&*plain, dir.path())?);
+            new_locks.extend(is_new.then_some(path));
+            Ok(())
+        })?;
+        (logs._locks, logs.new_locks) = (locks, new_locks);
+        Ok(logs)
+    }
+
+    /// Does something with every directory that is online. One that fails in it is offline from then on, unless it
+    /// is the first. What is no disk's fault ends it.
+    fn for_each_online(
+        &self,
+        mut act: impl FnMut(&Arc<LogDir>) -> Result<(), OpenError>,
+    ) -> Result<(), OpenError> {
+        for (at, dir) in self.dirs.iter().enumerate() {
+            if at > 0 && !dir.is_online() {
+                continue;
+            }
+            match act(dir) {
+                Err(OpenError::Io { path, error }) if at > 0 => {
+                    dir.fail(&format!("cannot use {}", path.display()), &error);
+                }
+                other => other?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Every file below the directories goes through it.
+    pub fn storage(&self) -> &Arc<dyn Storage> {
+        &self.storage
+    }
+
+    /// As configured; the first holds the metadata.
+    pub fn dirs(&self) -> &[Arc<LogDir>] {
+        &self.dirs
+    }
+
+    /// The directory that a path lies in.
+    pub fn dir_of(&self, path: &Path) -> Option<&Arc<LogDir>> {
+        self.dirs.iter().find(|dir| path.starts_with(dir.path()))
+    }
+
+    /// What each directory remembers of its replicas.
+    pub fn stores(&self) -> &[ReplicaStore] {
+        &self.stores
+    }
+
+    /// The same of the directory that a path lies in.
+    pub fn store_of(&self, path: &Path) -> io::Result<&ReplicaStore> {
+        let mut stores = self.stores.iter();
+        let store = stores.find(|store| path.starts_with(store.dir().path()));
+        store.ok_or_else(|| {
+            io::Error::other(format!("{} is not in any log directory", path.display()))
+        })
+    }
+
+    pub fn failures(&self) -> &LogDirFailureChannel {
+        &self.failures
+    }
+
+    /// Where the next log may go, the best first: that is the directory that holds the fewest, of those that have
+    /// room. A cordoned one only where every one is: what the controller gives this broker must lie somewhere.
+    pub fn dirs_for_new_log(&self) -> Vec<Arc<LogDir>> {
+        let online = self.dirs.iter().filter(|dir| dir.is_online());
+        let mut dirs: Vec<Arc<LogDir>> = online.cloned().collect();
+        if dirs.iter().any(|dir| !dir.is_cordoned()) {
+            dirs.retain(|dir| !dir.is_cordoned());
+        }
+        dirs.sort_by_key(|dir| (dir.space().refused(), dir.log_count()));
+        dirs
+    }
+
+    /// Total and usable bytes of the file system under a directory.
+    pub fn space(&self, dir: &Path) -> io::Result<Space> {
+        self.storage.space(dir)
+    }
+
+    /// What a start takes directories for where it would be refused otherwise.
+    pub fn admitting(mut self, admitted: Admitted) -> Self {
+        self.admitted = admitted;
+        self
+    }
+
+    /// Checks that the directories are this node's and this cluster's, and marks new ones so (`meta.properties`). Without a
+    /// cluster, before the node has joined one: that they can be. Returns the ids of those that are online.
+    pub fn claim(&self, node: NodeId, cluster_id: Option<&str>) -> Result<Vec<TopicId>, OpenError> {
+        let claimant = Claimant {
+            node,
+            cluster: cluster_id,
+            admitted: self.admitted,
+        };
+        let mut seen = Vec::new();
+        self.for_each_online(|dir| {
+            seen.push(claim::look(&*self.storage, dir.path())?);
+            Ok(())
+        })?;
+        claim::judge(&seen, claimant).inspect_err(|_| self.leave_as_found(&seen))?;
+        let mut claimed = Vec::new();
+        self.for_each_online(|dir| {
+            if let Some(seen) = seen.iter().find(|seen| seen.path == dir.path()) {
+                let id = claim::mark(&*self.storage, seen, claimant)?;
+                dir.identify(id);
+                claimed.push(id);
+            }
+            Ok(())
+        })?;
+        Ok(claimed)
+    }
+
+    /// Takes the lock file out of what is somebody else's.
+    fn leave_as_found(&self, seen: &[claim::Seen]) {
+        let somebodys = seen.iter().filter(|dir| dir.is_somebodys());
+        for lock in somebodys.map(|dir| dir.path.join(LOCK)) {
+            if self.new_locks.contains(&lock) {
+                // The start fails for a better reason.
+                let _ = self.storage.remove_file(&lock);
+            }
+        }
+    }
+
+    /// So many segment files are open at most.
+    pub fn limit_open_files(&self, limit: usize) {
+        if let Some(files) = self.storage.open_files() {
+            files.set_limit(limit);
+        }
+    }
+
+    /// Closes the segment files that nobody has asked for since the last call.
+    pub fn close_idle_files(&self) {
+        if let Some(files) = self.storage.open_files() {
+            files.close_idle();
+        }
+    }
+
+    /// Opens every log there is, recovering them after a crash; how far depends on a topic's own options: a compacted
+    /// log has holes.
+    pub fn load(
+        &self,
+        config_of: &dyn Fn(&str) -> LogConfig,
+        recovery_threads: usize,
+        progress: &RecoveryProgress,
+    ) -> Result<Vec<FoundLog>, OpenError> {
+        let opening = Opening {
+            config_of,
+            threads: recovery_threads.max(1),
+            progress,
+        };
+        let mut found = Vec::new();
+        let load = || {
+            self.for_each_online(|dir| {
+                let store = self
+                    .store_of(dir.path())
+                    .map_err(OpenError::at(dir.path()))?;
+                found.extend(store.load(&opening)?);
+                Ok(())
+            })
+        };
+        progress.during(
+            PROGRESS_INTERVAL,
+            |state| dohle_base::info!("{state}"),
+            load,
+        )?;
+        Ok(found)
+    }
+
+    /// See `ReplicaStore::make`.
+    pub fn create(
+        &self,
+        topic_partition: &TopicPartition,
+        topic_id: TopicId,
+        config: LogConfig,
+        dir: &LogDir,
+    ) -> io::Result<PartitionLog> {
+        let store = self.store_of(dir.path())?;
+        store.make(topic_partition, topic_id, config)
+    }
+
+    /// See `ReplicaStore::delete`.
+    pub fn delete(&self, log: &mut PartitionLog, now: TimestampMs) -> io::Result<()> {
+        self.store_of(log.directory())?.delete(log, now)
+    }
+
+    /// See `ReplicaStore::put_aside`.
+    pub fn put_stray_aside(
+        &self,
+        log: PartitionLog,
+        why: &str,
+        now: TimestampMs,
+    ) -> io::Result<()> {
+        self.store_of(log.directory())?.put_aside(log, why, now)
+    }
+
+    /// Files that retention renamed.
+    pub fn doom(&self, files: DoomedFiles) {
+        let first = files.paths.first().map(|path| self.store_of(path));
+        if let Some(Ok(store)) = first {
+            store.doom(files);
+        }
+    }
+
+    /// Removes what has been renamed for long enough.
+    pub fn remove_doomed(&self, now: TimestampMs) {
+        for store in &self.stores {
+            store.remove_doomed(|remove_at| remove_at <= now);
+        }
+    }
+
+    /// Removes what has been renamed in a directory, however short ago: its disk is full.
+    pub fn remove_doomed_in(&self, dir: &LogDir) {
+        if let Ok(store) = self.store_of(dir.path()) {
+            store.remove_doomed(|_| true);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,311 @@
+//! The four offset checkpoints of a log directory, and how each entry is matched to the right log.
+//!
+//! Kafka's checkpoints identify partitions by name, but a name can be reused by another topic or by a replica that left and came back. So all
+//! checkpoints in a directory are numbered from one counter, and a log stores the counter's value at its creation or reset in
+//! `partition.metadata`. Entries in earlier checkpoints do not apply to it, so deleting a log needs no checkpoint write. The number is taken
+//! before the offsets are collected, so a log created during collection does not inherit its predecessor's entry.
+//!
+//! A checkpoint without a number was written by Kafka or an earlier release, which kept it accurate. It is trusted, and numbered at startup.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+use super::ReplicaStore;
+use crate::directory::checkpoint::{self, Offsets};
+use crate::partition::partition_log::PartitionLog;
+use dohle_base::disk::log_dir_storage::is_disk_full;
+use dohle_base::types::{Offset, TopicId, TopicPartition};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum CheckpointKind {
+    RecoveryPoint,
+    HighWatermark,
+    LogStartOffset,
+    /// Up to where logs were compacted.
+    Cleaner,
+}
+
+impl CheckpointKind {
+    pub const ALL: [CheckpointKind; 4] = [
+        CheckpointKind::RecoveryPoint,
+        CheckpointKind::HighWatermark,
+        CheckpointKind::LogStartOffset,
+        CheckpointKind::Cleaner,
+    ];
+
+    fn file_name(self) -> &'static str {
+        match self {
+            CheckpointKind::RecoveryPoint => checkpoint::RECOVERY_POINTS,
+            CheckpointKind::HighWatermark => checkpoint::HIGH_WATERMARKS,
+            CheckpointKind::LogStartOffset => checkpoint::LOG_START_OFFSETS,
+            CheckpointKind::Cleaner => checkpoint::CLEANER_OFFSETS,
+        }
+    }
+}
+
+/// Before a topic's name, in a line of the high watermark checkpoint that holds its `fingerprint`.
+const TOPIC_ID: &str = "#id:";
+
+/// As much of a topic's id as fits into the place of an offset.
+pub(super) fn fingerprint(topic: TopicId) -> Offset {
+    let (high, low) = topic.0.as_u64_pair();
+    Offset(((high ^ low) >> 1).cast_signed())
+}
+
+fn fingerprint_key(topic: &str) -> TopicPartition {
+    TopicPartition::new(format!("{TOPIC_ID}{topic}"), 0)
+}
+
+/// The number of a directory's last checkpoint.
+#[derive(Debug, Default)]
+pub(crate) struct CheckpointCount(AtomicU64);
+
+impl CheckpointCount {
+    fn next(&self) -> u64 {
+        self.0.fetch_add(1, Ordering::SeqCst) + 1
+    }
+
+    fn now(&self) -> u64 {
+        self.0.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn go_on_from(&self, number: u64) {
+        self.0.fetch_max(number, Ordering::SeqCst);
+    }
+}
+
+/// Since when a log is the one it is.
+#[derive(Debug, Default, Clone)]
+pub struct Life {
+    /// Checkpoints up to this one say nothing of it.
+    pub(crate) after_checkpoint: u64,
+    /// `None` for a log that no directory keeps.
+    count: Option<Arc<CheckpointCount>>,
+}
+
+impl Life {
+    pub(super) fn new(count: &Arc<CheckpointCount>) -> Self {
+        Self::since(count.now(), count)
+    }
+
+    pub(super) fn since(after_checkpoint: u64, count: &Arc<CheckpointCount>) -> Self {
+        Self {
+            after_checkpoint,
+            count: Some(Arc::clone(count)),
+        }
+    }
+
+    pub(crate) fn is_kept(&self) -> bool {
+        self.count.is_some()
+    }
+
+    /// One that begins now; `None` where no checkpoint can have spoken of this one.
+    pub fn next(&self) -> Option<Self> {
+        let count = self.count.as_ref()?;
+        (count.now() > self.after_checkpoint).then(|| Self::new(count))
+    }
+}
+
+/// What the checkpoints say of one log.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Remembered {
+    pub(super) recovery_point: Offset,
+    pub(super) high_watermark: Offset,
+    pub(super) log_start: Offset,
+    pub(super) cleaned: Option<Offset>,
+}
+
+/// The checkpoints of a directory as a start finds them.
+#[derive(Debug)]
+pub(super) struct Found(BTreeMap<CheckpointKind, Offsets>);
+
+impl Found {
+    pub(super) fn last_number(&self) -> u64 {
+        let numbers = self.0.values().filter_map(|offsets| offsets.number);
+        numbers.max().unwrap_or(0)
+    }
+
+    /// Of the log that has this name since then.
+    pub(super) fn of(&self, name: &TopicPartition, after_checkpoint: u64) -> Remembered {
+        let say = |kind| {
+            let offsets = self.0.get(&kind)?;
+            let is_of_it = offsets.number.is_none_or(|at| at > after_checkpoint);
+            offsets.by_name.get(name).copied().filter(|_| is_of_it)
+        };
+        let cleaned = say(CheckpointKind::Cleaner);
+        Remembered {
+            // Only what is flushed is cleaned.
+            recovery_point: say(CheckpointKind::RecoveryPoint)
+                .max(cleaned)
+                .unwrap_or_default(),
+            high_watermark: say(CheckpointKind::HighWatermark).unwrap_or_default(),
+            log_start: say(CheckpointKind::LogStartOffset).unwrap_or_default(),
+            cleaned,
+        }
+    }
+
+    /// The logs that had committed records, by their names.
+    pub(super) fn committed(&self) -> impl Iterator<Item = (&TopicPartition, &Offset)> {
+        let offsets = self.0.get(&CheckpointKind::HighWatermark).into_iter();
+        let all = offsets.flat_map(|offsets| offsets.by_name.iter());
+        all.filter(|(name, offset)| offset.0 > 0 && !name.topic.starts_with(TOPIC_ID))
+    }
+
+    pub(super) fn fingerprint(&self, topic: &str) -> Option<Offset> {
+        let offsets = self.0.get(&CheckpointKind::HighWatermark)?;
+        offsets.by_name.get(&fingerprint_key(topic)).copied()
+    }
+
+    /// Whether this one could be read. An earlier release and Kafka write no number.
+    pub(super) fn is_readable(&self, kind: CheckpointKind) -> bool {
+        let offsets = self.0.get(&kind);
+        offsets.is_some_and(|offsets| offsets.number.is_some() || !offsets.by_name.is_empty())
+    }
+
+    /// Whether there is one without a number.
+    pub(super) fn is_unnumbered(&self, kind: CheckpointKind) -> bool {
+        let offsets = self.0.get(&kind);
+        offsets.is_some_and(|offsets| offsets.number.is_none() && !offsets.by_name.is_empty())
+    }
+}
+
+/// One checkpoint that is being gathered.
+#[derive(Debug)]
+pub struct CheckpointDraft {
+    kind: CheckpointKind,
+    number: u64,
+    offsets: Vec<(TopicPartition, Offset)>,
+    /// Of a high watermark checkpoint: the topics that have committed records.
+    topics: HashMap<TopicId, Arc<str>>,
+    /// The same for the same logs and offsets in any order.
+    digest: u64,
+    /// Every log that is in it will believe it.
+    is_believed: bool,
+}
+
+impl CheckpointDraft {
+    /// What there is to say of a log. Of a copy that is on its way here that is only where it starts: until it is a log it is
+    /// read again after a crash.
+    pub fn add(&mut self, log: &PartitionLog, high_watermark: Offset) {
+        let offset = match self.kind {
+            // A log start of 0 goes without saying.
+            CheckpointKind::LogStartOffset => {
+                Some(log.log_start_offset()).filter(|start| start.0 > 0)
+            }
+            _ if log.is_future() => None,
+            CheckpointKind::RecoveryPoint => Some(log.recovery_point()),
+            CheckpointKind::HighWatermark => Some(high_watermark),
+            CheckpointKind::Cleaner => log.cleaner_checkpoint(),
+        };
+        let Some(offset) = offset else {
+            return;
+        };
+        let name = log.topic_partition();
+        let mut hasher = DefaultHasher::new();
+        let life = log.life.after_checkpoint;
+        (log.topic_id(), name.partition, life, offset).hash(&mut hasher);
+        self.digest = self.digest.wrapping_add(hasher.finish());
+        // One that came while others were gathered does not: the next checkpoint is for it.
+        self.is_believed &= life < self.number;
+        self.offsets.push((name.clone(), offset));
+        if self.kind == CheckpointKind::HighWatermark && offset.0 > 0 {
+            self.topics
+                .entry(log.topic_id())
+                .or_insert_with(|| Arc::clone(&name.topic));
+        }
+    }
+}
+
+/// What each file says, as a digest and a count. Held while one is gathered and written: what was gathered earlier must not be
+/// written behind what was gathered later.
+pub(super) type Written = Mutex<HashMap<CheckpointKind, (u64, usize)>>;
+
+impl ReplicaStore {
+    pub(super) fn read_checkpoints(&self) -> io::Result<Found> {
+        let read = |kind: CheckpointKind| {
+            let path = self.path().join(kind.file_name());
+            Ok((kind, checkpoint::read_offsets(&*self.storage, &path)?))
+        };
+        let found: io::Result<_> = CheckpointKind::ALL.into_iter().map(read).collect();
+        let mut found = Found(found?);
+        let copy = checkpoint::read_offsets(
+            &*self.storage,
+            &self.path().join(checkpoint::LOG_START_OFFSETS_COPY),
+        )?;
+        let starts = found.0.entry(CheckpointKind::LogStartOffset).or_default();
+        // A checkpoint without a number is Kafka's, which does not maintain the copy.
+        let is_kafkas = starts.number.is_none() && !starts.by_name.is_empty();
+        if copy.number > starts.number && !is_kafkas {
+            *starts = copy;
+        }
+        Ok(found)
+    }
+
+    /// Writes one of the checkpoints, unless it says the same already: with many partitions at rest the writing would be most
+    /// of a node's work. `gather` adds every log of the directory.
+    pub fn checkpoint(
+        &self,
+        kind: CheckpointKind,
+        gather: impl FnOnce(&mut CheckpointDraft),
+    ) -> io::Result<()> {
+        let mut written = self.written.lock();
+        let mut draft = CheckpointDraft {
+            kind,
+            number: self.count.next(),
+            offsets: Vec::new(),
+            topics: HashMap::new(),
+            digest: 0,
+            is_believed: true,
+        };
+        gather(&mut draft);
+        let digest = (draft.digest, draft.offsets.len());
+        if written.get(&kind) == Some(&digest) {
+            return Ok(());
+        }
+        let topics = draft
+            .topics
+            .iter()
+            .map(|(id, name)| (fingerprint_key(name), fingerprint(*id)));
+        let offsets = Offsets {
+            number: Some(draft.number),
+            by_name: draft.offsets.into_iter().chain(topics).collect(),
+        };
+        let path = self.path().join(kind.file_name());
+        written.remove(&kind);
+        checkpoint::write_offsets(&*self.storage, &path, &offsets)?;
+        if kind == CheckpointKind::LogStartOffset {
+            let copy = self.path().join(checkpoint::LOG_START_OFFSETS_COPY);
+            checkpoint::write_offsets(&*self.storage, &copy, &offsets)?;
+        }
+        if draft.is_believed {
+            written.insert(kind, digest);
+        }
+        Ok(())
+    }
+
+    /// The same where what the file says must not stay. On a full disk it goes instead, if a start finds out by itself what it
+    /// said.
+    pub(super) fn correct_checkpoint(
+        &self,
+        kind: CheckpointKind,
+        gather: impl FnOnce(&mut CheckpointDraft),
+    ) -> io::Result<()> {
+        match self.checkpoint(kind, gather) {
+            Err(error) if is_disk_full(&error) && kind != CheckpointKind::LogStartOffset => {
+                let mut written = self.written.lock();
+                written.remove(&kind);
+                let path = self.path().join(kind.file_name());
+                if self.storage.exists(&path) {
+                    self.storage.remove_file(&path)?;
+                }
+                self.storage.sync_dir(self.path())
+            }
+            done => done,
+        }
+    }
+}

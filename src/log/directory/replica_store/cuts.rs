@@ -1,0 +1,122 @@
+//! Truncates a replica to match its leader, or resets it to start empty at another offset.
+//!
+//! The steps, in order:
+//!
+//! 1. Under the log's lock, truncate its files (`PartitionLog::cut_to`), or reset the log so that earlier checkpoints no longer apply
+//!    (`begin_anew_at`). Appends are blocked from here on.
+//! 2. Sync the files of all logs that were truncated together, so that they contain all remaining records.
+//! 3. Void their journal entries, with one sync.
+//! 4. Rewrite the checkpoints that point beyond the new end.
+//! 5. Allow appends again.
+//!
+//! A crash before step 3 restores the original log, because the journal supplies the truncated end. A later crash leaves the log truncated.
+//! A recovery point beyond the log end is ignored, which is safe as long as nothing has been appended since.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::{CheckpointDraft, CheckpointKind, ReplicaStore};
+use crate::directory::journal::JournalKey;
+use crate::partition::partition_log::PartitionLog;
+use dohle_base::disk::storage::File;
+use dohle_base::parallel;
+use dohle_base::types::Offset;
+
+/// Files synced at the same time.
+const SYNC_THREADS: usize = 8;
+/// From so many on the whole file system is.
+const MANY_FILES: usize = 32;
+
+/// What is left to do for a log that was cut: see `ReplicaStore::settle_cuts`.
+#[derive(Debug)]
+pub struct CutLog {
+    id: JournalKey,
+    is_journaled: bool,
+    files: Vec<Arc<dyn File>>,
+    /// Its folder, where names in it have changed.
+    folder: Option<PathBuf>,
+}
+
+impl PartitionLog {
+    /// Cuts what lies at `end` and beyond. `None`: nothing is left to do, for no directory keeps the log, or nothing was cut.
+    pub fn cut_to(&mut self, end: Offset) -> io::Result<Option<CutLog>> {
+        if !self.life.is_kept() {
+            self.truncate_to(end)?;
+            return Ok(None);
+        }
+        match self.cut_files(end)? {
+            true => self.after_cut(),
+            false => Ok(None),
+        }
+    }
+
+    /// Nothing is left, and the next batch gets `offset`.
+    pub fn begin_anew_at(&mut self, offset: Offset) -> io::Result<Option<CutLog>> {
+        self.truncate_fully_and_start_at(offset)?;
+        self.after_cut()
+    }
+
+    pub(super) fn after_cut(&self) -> io::Result<Option<CutLog>> {
+        if !self.life.is_kept() {
+            return Ok(None);
+        }
+        Ok(Some(CutLog {
+            id: (self.topic_id(), self.topic_partition().partition),
+            is_journaled: self.is_journaled,
+            files: self.unflushed_segments()?,
+            folder: self.names_dirty.then(|| self.directory().to_owned()),
+        }))
+    }
+
+    /// The journal has nothing of it any more.
+    pub fn cut_settled(&mut self) {
+        self.is_journaled = false;
+    }
+}
+
+impl ReplicaStore {
+    /// Steps 2 to 4 for logs of this directory that were cut together. Blocks on the disk; what fails leaves a directory that
+    /// cannot be trusted. `gather` adds every log of the directory to a checkpoint.
+    pub fn settle_cuts(
+        &self,
+        cuts: &[&CutLog],
+        gather: &dyn Fn(&mut CheckpointDraft),
+    ) -> io::Result<()> {
+        self.sync_cuts(cuts)?;
+        if let Some(journal) = self.journal.get() {
+            let journaled = cuts.iter().filter(|cut| cut.is_journaled);
+            let journaled: Vec<JournalKey> = journaled.map(|cut| cut.id).collect();
+            journal.void(&journaled)?;
+        }
+        for kind in CheckpointKind::ALL {
+            self.correct_checkpoint(kind, gather)?;
+        }
+        Ok(())
+    }
+
+    /// Of many files the syncs would each wait for a commit of the file system that can be one.
+    fn sync_cuts(&self, cuts: &[&CutLog]) -> io::Result<()> {
+        let files = cuts.iter().map(|cut| cut.files.len()).sum::<usize>();
+        if files >= MANY_FILES
+            && let Some(Some(file_system)) = self.file_system.get()
+            && file_system.sync().is_ok()
+        {
+            return Ok(());
+        }
+        let failed = Mutex::new(None);
+        parallel::for_each(cuts.to_vec(), SYNC_THREADS, |cut| {
+            let files = cut.files.iter().try_for_each(|file| file.sync_data());
+            let synced = files.and_then(|()| match &cut.folder {
+                Some(folder) => self.storage.sync_dir(folder),
+                None => Ok(()),
+            });
+            if let Err(error) = synced {
+                *failed.lock() = Some(error);
+            }
+        });
+        failed.into_inner().map_or(Ok(()), Err)
+    }
+}

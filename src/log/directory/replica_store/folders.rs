@@ -1,0 +1,185 @@
+//! Classifies each subdirectory of a log directory by its name and contents, and decides whether it may be deleted.
+//!
+//! Users keep other files next to the data, sometimes with names that look like a partition's. A subdirectory is opened, renamed or deleted
+//! only if it is unmistakably a partition log.
+
+use uuid::Uuid;
+
+use crate::directory::checkpoint::{self, LEADER_EPOCHS, PARTITION_METADATA};
+use crate::directory::log_manager::ZAB_DIR;
+use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST};
+use dohle_base::disk::storage::DirEntry;
+use dohle_base::types::TopicPartition;
+
+pub(crate) const DELETE_SUFFIX: &str = "-delete";
+pub(crate) const STRAY_SUFFIX: &str = "-stray";
+pub(crate) const FUTURE_SUFFIX: &str = "-future";
+const LONGEST_NAME: usize = 255;
+
+/// What a segment has, what stands beside it, and what of either is being replaced.
+const SEGMENT_FILES: [&str; 6] = [
+    ".log",
+    ".index",
+    ".timeindex",
+    ".txnindex",
+    ".snapshot",
+    ".replaces",
+];
+const UNFINISHED: [&str; 4] = [".deleted", ".cleaned", ".swap", ".tmp"];
+
+/// What a folder's name says that it is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Named {
+    Log(TopicPartition),
+    /// On its way here from another directory.
+    Copy(TopicPartition),
+    /// Of a replica that is no more.
+    Deleted,
+    Stray,
+    /// No log, and known.
+    Beside,
+    Other,
+}
+
+pub(super) fn named(name: &str) -> Named {
+    if is_put_away(name, DELETE_SUFFIX) {
+        return Named::Deleted;
+    }
+    if is_put_away(name, STRAY_SUFFIX) {
+        return Named::Stray;
+    }
+    if is_put_away(name, FUTURE_SUFFIX)
+        && let Some((log, _)) = name.rsplit_once('.')
+        && let Some(log) = checkpoint::parse_directory_name(log)
+    {
+        return Named::Copy(log);
+    }
+    match checkpoint::parse_directory_name(name) {
+        Some(log) => Named::Log(log),
+        None if name == ZAB_DIR || is_file_systems_own(name) => Named::Beside,
+        None => Named::Other,
+    }
+}
+
+/// What a file system, or a system of containers on it, has in the root of a volume. Nobody loses anything by a log directory
+/// beside it.
+pub(crate) fn is_file_systems_own(name: &str) -> bool {
+    name == "lost+found" || name.starts_with('.')
+}
+
+/// `TOPIC-PARTITION.UUID-suffix`, the uuid without dashes; a long topic was cut.
+fn is_put_away(name: &str, suffix: &str) -> bool {
+    let log = name
+        .strip_suffix(suffix)
+        .and_then(|name| name.rsplit_once('.'));
+    log.is_some_and(|(log, uuid)| {
+        let is_uuid = uuid.len() == 32 && uuid.bytes().all(|byte| byte.is_ascii_hexdigit());
+        is_uuid && checkpoint::parse_directory_name(log).is_some()
+    })
+}
+
+/// Whether all that is in a folder is a log's.
+pub(super) fn holds_only_a_log(entries: &[DirEntry]) -> bool {
+    entries
+        .iter()
+        .all(|entry| !entry.is_dir && is_a_logs(&entry.name))
+}
+
+fn is_a_logs(name: &str) -> bool {
+    if name == MANIFEST || name == NEXT_MANIFEST {
+        return true;
+    }
+    let finished = UNFINISHED
+        .into_iter()
+        .find_map(|suffix| name.strip_suffix(suffix));
+    let name = finished.unwrap_or(name);
+    let of_segment = |suffix| {
+        let base: Option<&str> = name.strip_suffix(suffix);
+        base.is_some_and(|base| base.len() == 20 && base.bytes().all(|byte| byte.is_ascii_digit()))
+    };
+    name == LEADER_EPOCHS || name == PARTITION_METADATA || SEGMENT_FILES.into_iter().any(of_segment)
+}
+
+/// Kafka's name for the folder of a log that is out of use. Its topic is cut where the name would be too long for a file
+/// system.
+pub(crate) fn put_away_name(log: &TopicPartition, suffix: &str) -> String {
+    let suffix = format!("-{}.{}{suffix}", log.partition, Uuid::new_v4().simple());
+    let room = LONGEST_NAME.saturating_sub(suffix.len());
+    // Topic names are ASCII.
+    let topic: String = log.topic.chars().take(room).collect();
+    topic + &suffix
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_is_what_nothing_else_can_be() {
+        let uuid = "0123456789abcdef0123456789abcdef";
+        let log = TopicPartition::new("run", 1);
+        for (name, is) in [
+            ("run-1", Named::Log(log.clone())),
+            (&*format!("run-1.{uuid}-future"), Named::Copy(log.clone())),
+            (&format!("run-1.{uuid}-delete"), Named::Deleted),
+            (&format!("run-1.{uuid}-stray"), Named::Stray),
+            (&put_away_name(&log, DELETE_SUFFIX), Named::Deleted),
+            (&format!("run.{uuid}-delete"), Named::Other),
+            (&format!("run-1.{}-delete", &uuid[1..]), Named::Other),
+            (&format!("run-1.g{}-delete", &uuid[1..]), Named::Other),
+            ("run-1-delete", Named::Other),
+            ("run-1.old-future", Named::Other),
+            ("to-delete", Named::Other),
+            ("notes", Named::Other),
+            ("zab", Named::Beside),
+            ("lost+found", Named::Beside),
+            (".snapshot", Named::Beside),
+            ("..2026_12_23", Named::Beside),
+        ] {
+            assert_eq!(named(name), is, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_log_is_known_by_its_files() {
+        let file = |name: &str| DirEntry {
+            name: name.to_owned(),
+            is_dir: false,
+            len: 1,
+        };
+        for name in [
+            "00000000000000000000.log",
+            "00000000000000000017.timeindex.deleted",
+            "00000000000000000017.txnindex.cleaned",
+            "00000000000000000017.replaces.swap",
+            "00000000000000000017.snapshot",
+            "leader-epoch-checkpoint",
+            "leader-epoch-checkpoint.tmp",
+            "partition.metadata",
+        ] {
+            assert!(holds_only_a_log(&[file(name)]), "{name}");
+        }
+        for name in [
+            "result.csv",
+            "1.log",
+            "x0000000000000000000.log",
+            "app.log",
+            "log",
+            "",
+        ] {
+            assert!(
+                !holds_only_a_log(&[file("partition.metadata"), file(name)]),
+                "{name}"
+            );
+        }
+        let folder = DirEntry {
+            is_dir: true,
+            ..file("00000000000000000000.log")
+        };
+        assert!(!holds_only_a_log(&[folder]));
+        assert!(
+            holds_only_a_log(&[]),
+            "what a crash leaves of a new one, or of a deletion"
+        );
+    }
+}

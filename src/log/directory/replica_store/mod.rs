@@ -1,0 +1,271 @@
+//! All the replica state in one log directory. Only this module knows how the parts relate.
+//!
+//! | state | stored in | keyed by |
+//! | --- | --- | --- |
+//! | segments, epochs, producers, topic id | the partition directory | partition name |
+//! | the most recent batches | the journal | topic id and partition |
+//! | recovery point, high watermark, log start, cleaner offset | the checkpoints | partition name and checkpoint number |
+//!
+//! A replica can be truncated, reset to another offset, deleted, recreated and moved. Each operation is one function here or in a submodule,
+//! whose head comment gives the order in which its steps become durable. A crash at any point leaves the replica in its old or new state.
+//! Names are reused, and so are topic ids when a replica leaves and returns, but a replica never inherits state from an earlier one.
+//!
+//! `LogManager` owns one store per directory. The caller owns the logs, and passes them in either locked or not yet shared.
+
+mod checkpoints;
+mod cuts;
+mod folders;
+mod moves;
+mod start;
+mod strays;
+
+use std::collections::HashMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+
+pub(crate) use self::checkpoints::Life;
+pub use self::checkpoints::{CheckpointDraft, CheckpointKind};
+pub use self::cuts::CutLog;
+use self::folders::{DELETE_SUFFIX, STRAY_SUFFIX, holds_only_a_log, put_away_name};
+pub(crate) use self::folders::{FUTURE_SUFFIX, is_file_systems_own};
+pub use self::start::FoundLog;
+pub(crate) use self::start::Opening;
+use super::checkpoint::PARTITION_METADATA;
+use super::journal::{Journal, JournalError};
+use crate::partition::log_config::LogConfig;
+use crate::partition::partition_log::PartitionLog;
+use crate::partition::retention::DoomedFiles;
+use crate::startup::recovery;
+use dohle_base::disk::log_dir::{LogDir, LogDirOffline};
+use dohle_base::disk::storage::{FileSystem, Storage};
+use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
+
+/// Files and folders that have another name already, and go when nobody reads them any more.
+#[derive(Debug, Default)]
+struct Doomed {
+    files: Vec<DoomedFiles>,
+    folders: Vec<(PathBuf, TimestampMs)>,
+}
+
+#[derive(Debug)]
+pub struct ReplicaStore {
+    storage: Arc<dyn Storage>,
+    dir: Arc<LogDir>,
+    count: Arc<checkpoints::CheckpointCount>,
+    written: checkpoints::Written,
+    journal: OnceLock<Arc<Journal>>,
+    /// Known since before anything was written, so that it knows of every error since; `None` where it cannot be synced as a
+    /// whole.
+    file_system: OnceLock<Option<Arc<dyn FileSystem>>>,
+    doomed: Mutex<Doomed>,
+    /// Logs that had committed records and are missing, each with its topic's fingerprint if the checkpoint has one.
+    vanished: Mutex<HashMap<TopicPartition, (Offset, Option<Offset>)>>,
+}
+
+impl ReplicaStore {
+    pub fn new(storage: Arc<dyn Storage>, dir: Arc<LogDir>) -> Self {
+        Self {
+            storage,
+            dir,
+            count: Arc::default(),
+            written: checkpoints::Written::default(),
+            journal: OnceLock::new(),
+            file_system: OnceLock::new(),
+            doomed: Mutex::default(),
+            vanished: Mutex::default(),
+        }
+    }
+
+    pub fn dir(&self) -> &Arc<LogDir> {
+        &self.dir
+    }
+
+    pub fn file_system(&self) -> Option<&dyn FileSystem> {
+        self.file_system.get()?.as_deref()
+    }
+
+    fn path(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// The journal of the directory, with files of so many bytes. Made once.
+    pub fn begin_journal(&self, capacity: u64) -> Arc<Journal> {
+        let journal = || {
+            let storage = Arc::clone(&self.storage);
+            Arc::new(Journal::new(storage, self.path().to_owned(), capacity))
+        };
+        Arc::clone(self.journal.get_or_init(journal))
+    }
+
+    /// Makes a replica, which may have been here before, or another one under its name. In this order:
+    ///
+    /// 1. What the journal has of an earlier life of it no longer counts: synced.
+    /// 2. What lies under its name gets another name.
+    /// 3. Its folder, and in it whose it is and since when, with the first append or `ensure_made`. Not synced before the log's first
+    ///    flush: until then nothing in it was promised, and committed metadata would have it made again.
+    pub fn make(
+        &self,
+        name: &TopicPartition,
+        topic_id: TopicId,
+        config: LogConfig,
+    ) -> io::Result<PartitionLog> {
+        if !self.dir.is_online() {
+            return Err(LogDirOffline::error());
+        }
+        self.forget_journaled(name, topic_id)?;
+        let path = self.path().join(name.to_string());
+        self.clear(&path, name)?;
+        self.dir.log_added();
+        let storage = Arc::clone(&self.storage);
+        let mut log = recovery::unmade(storage, &path, name.clone(), topic_id, config);
+        log.life = Life::new(&self.count);
+        Ok(log)
+    }
+
+    fn forget_journaled(&self, name: &TopicPartition, topic_id: TopicId) -> io::Result<()> {
+        match self.journal.get() {
+            Some(journal) => Ok(journal.log_comes((topic_id, name.partition))?),
+            None => Ok(()),
+        }
+    }
+
+    /// Makes a log's name free. Somebody's folder that is no log stays where it is.
+    fn clear(&self, path: &Path, name: &TopicPartition) -> io::Result<()> {
+        if !self.storage.exists(path) {
+            return Ok(());
+        }
+        let entries = self.storage.list(path)?;
+        let is_known = entries.iter().any(|entry| entry.name == PARTITION_METADATA);
+        if !is_known && !holds_only_a_log(&entries) {
+            return Err(io::Error::other(format!(
+                "{} already exists and is not a partition directory of this broker; it was left untouched. \
+                 Move it elsewhere and restart the broker",
+                path.display()
+            )));
+        }
+        if entries.is_empty() {
+            return Ok(());
+        }
+        self.rename_aside(path, name, "a new log needs the same directory name")
+    }
+
+    /// Deletes a replica. Its folder gets another name; its files go after the delay, when nobody reads them any more. Nothing
+    /// is synced, and nothing else is written: the checkpoints do not count for whoever has the name next, and
+    /// what the journal has is voided should this replica come back (`make`). A crash may bring the folder back, and metadata
+    /// that does not know it.
+    pub fn delete(&self, log: &mut PartitionLog, now: TimestampMs) -> io::Result<()> {
+        self.dir.log_removed();
+        log.is_out_of_use();
+        if let Some(journal) = self.journal.get().filter(|_| log.is_journaled) {
+            journal.log_left((log.topic_id(), log.topic_partition().partition));
+        }
+        if !log.is_made() {
+            return Ok(());
+        }
+        let to = put_away_name(log.topic_partition(), DELETE_SUFFIX);
+        let to = self.path().join(to);
+        self.storage.rename(log.directory(), &to)?;
+        let remove_at = now.0.saturating_add(log.config().file_delete_delay_ms);
+        log.moved_to(to.clone());
+        // After a rollback, an earlier release would not delete a folder with a file that it does not know.
+        let _ = log.remove_manifest();
+        let mut doomed = self.doomed.lock();
+        doomed.folders.push((to, TimestampMs(remove_at)));
+        Ok(())
+    }
+
+    /// Takes a log out of the way that belongs to no partition here. Nobody asked to delete its records: they stay, until
+    /// somebody does it by hand. One without any goes.
+    pub fn put_aside(&self, mut log: PartitionLog, why: &str, now: TimestampMs) -> io::Result<()> {
+        if log.size_bytes() == 0 {
+            return self.delete(&mut log, now);
+        }
+        self.rename_aside(log.directory(), log.topic_partition(), why)?;
+        self.dir.log_removed();
+        Ok(())
+    }
+
+    fn rename_aside(&self, path: &Path, name: &TopicPartition, why: &str) -> io::Result<()> {
+        let stray = self.path().join(put_away_name(name, STRAY_SUFFIX));
+        self.storage.rename(path, &stray)?;
+        dohle_base::error!(
+            log = %path.display(),
+            to = %stray.display(),
+            "renamed a stray log and kept its records: {why}"
+        );
+        self.dir.strays_added(1);
+        Ok(())
+    }
+
+    /// Files that retention renamed.
+    pub fn doom(&self, files: DoomedFiles) {
+        self.doomed.lock().files.push(files);
+    }
+
+    /// Removes what has been renamed for long enough.
+    pub fn remove_doomed(&self, is_due: impl Fn(TimestampMs) -> bool) {
+        self.remove_doomed_while(is_due, || true);
+    }
+
+    /// What is left when it ends early, the next start finds by its name.
+    pub fn remove_doomed_while(
+        &self,
+        is_due: impl Fn(TimestampMs) -> bool,
+        goes_on: impl Fn() -> bool,
+    ) {
+        let (files, folders) = {
+            let mut doomed = self.doomed.lock();
+            let files: Vec<_> = doomed
+                .files
+                .extract_if(.., |files| is_due(files.remove_at))
+                .collect();
+            let folders = doomed
+                .folders
+                .extract_if(.., |(_, remove_at)| is_due(*remove_at));
+            let folders: Vec<_> = folders.map(|(folder, _)| folder).collect();
+            (files, folders)
+        };
+        if !self.dir.is_online() {
+            return;
+        }
+        for files in files.into_iter().take_while(|_| goes_on()) {
+            if let Err(error) = files.remove(&*self.storage) {
+                dohle_base::warn!(%error, "cannot remove the files of deleted segments");
+            }
+        }
+        for folder in folders.into_iter().take_while(|_| goes_on()) {
+            match self.remove_log(&folder) {
+                Ok(true) => {}
+                Ok(false) => {
+                    dohle_base::warn!(dir = %folder.display(), "keeping the directory of a deleted log because it contains unrecognized files");
+                }
+                Err(error) => {
+                    dohle_base::warn!(dir = %folder.display(), %error, "cannot remove the directory of a deleted log");
+                }
+            }
+        }
+    }
+
+    /// The one place that deletes a folder. False, and nothing is done, where anything but a log's own files is in it.
+    fn remove_log(&self, folder: &Path) -> io::Result<bool> {
+        if !holds_only_a_log(&self.storage.list(folder)?) {
+            return Ok(false);
+        }
+        self.storage.remove_dir_all(folder)?;
+        Ok(true)
+    }
+}
+
+impl From<JournalError> for io::Error {
+    fn from(error: JournalError) -> Self {
+        match error {
+            JournalError::Write(error) | JournalError::Sync(error) => error,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,64 @@
+//! Moves a replica to another log directory of the same broker (KIP-113). The steps, in order:
+//!
+//! 1. Ensure that the log exists on disk, then create an empty copy in the target directory, named `<topic>-<partition>.<uuid>-future` as in
+//!    Kafka (`create_future`). Fill the copy, and flush it up to the log's durable offset (`future_log`).
+//! 2. Void any older entries for the partition in the target's journal, and rename the copy to the log's name (`promote`).
+//! 3. Sync the rename, then delete the old log and sync the deletion (`finish_promotion`).
+//!
+//! A crash before step 2 leaves the log and a copy that is resumed. A crash before the end of step 3 leaves two logs with the same name, and
+//! the copy has every durable record. Startup then uses the one in the assigned directory. The caller is responsible for locking.
+
+use std::io;
+use std::sync::Arc;
+
+use super::ReplicaStore;
+use super::checkpoints::Life;
+use super::folders::{FUTURE_SUFFIX, put_away_name};
+use crate::partition::partition_log::PartitionLog;
+use crate::startup::recovery;
+use dohle_base::types::TimestampMs;
+
+impl ReplicaStore {
+    /// An empty copy of a log in this directory. The log itself is on disk from here on: it must not be taken for lost because
+    /// only its copy is found.
+    pub fn create_future(&self, log: &mut PartitionLog) -> io::Result<PartitionLog> {
+        log.ensure_made()?;
+        self.storage.sync_dir(log.directory())?;
+        self.storage.sync_dir(log.parent_directory())?;
+        let name = put_away_name(log.topic_partition(), FUTURE_SUFFIX);
+        let mut future = recovery::unmade(
+            Arc::clone(&self.storage),
+            &self.path().join(name),
+            log.topic_partition().clone(),
+            log.topic_id(),
+            log.config().clone(),
+        );
+        future.life = Life::new(&self.count);
+        future.ensure_made()?;
+        future.truncate_fully_and_start_at(log.log_start_offset())?;
+        self.dir.log_added();
+        Ok(future)
+    }
+
+    /// The copy, which lies here, gets the log's name.
+    pub fn promote(&self, future: &mut PartitionLog) -> io::Result<()> {
+        let name = future.topic_partition().clone();
+        self.forget_journaled(&name, future.topic_id())?;
+        let to = self.path().join(name.to_string());
+        self.clear(&to, &name)?;
+        self.storage.rename(future.directory(), &to)?;
+        future.moved_to(to);
+        Ok(())
+    }
+
+    /// What `promote` has done is on disk: now the old log, which lies in another directory, may go.
+    pub fn finish_promotion(
+        &self,
+        (old, of): (&mut PartitionLog, &ReplicaStore),
+        now: TimestampMs,
+    ) -> io::Result<()> {
+        self.storage.sync_dir(self.path())?;
+        of.delete(old, now)?;
+        self.storage.sync_dir(of.path())
+    }
+}

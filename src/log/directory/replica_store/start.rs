@@ -1,0 +1,446 @@
+//! Loads the logs of a log directory at startup, with their checkpointed state.
+//!
+//! After a clean shutdown, the logs are not scanned. After a crash, they are recovered and the journal is replayed into them. The journal is
+//! then emptied, because the logs' own files have everything. Unrecognized entries are left untouched and logged once.
+
+use std::collections::HashSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::checkpoints::{CheckpointKind, Found, Life, Remembered, fingerprint};
+use super::folders::{self, Named, STRAY_SUFFIX, holds_only_a_log};
+use super::{CheckpointDraft, ReplicaStore};
+use crate::directory::checkpoint::{self, PartitionMetadata};
+use crate::directory::journal;
+use crate::directory::journal_replay::{self, JournalContents};
+use crate::directory::log_manager::OpenError;
+use crate::integrity::manifest::Manifest;
+use crate::integrity::manifest_file::read_manifest;
+use crate::partition::flush::{FlushWork, MANY_LOGS, flushed_together};
+use crate::partition::log_config::LogConfig;
+use crate::partition::partition_log::PartitionLog;
+use crate::startup::recovery::{self, OpenLog};
+use crate::startup::recovery_progress::RecoveryProgress;
+use dohle_base::disk::log_dir_storage::{is_disk_full, is_process_limit};
+use dohle_base::disk::storage::{DirEntry, FileSystem, write_atomically};
+use dohle_base::parallel;
+use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
+
+/// So many names of what is left alone are told.
+const TOLD_AT_MOST: usize = 10;
+/// So many deleted logs give a full disk room for the start. Thousands would take minutes: the rest goes while the node serves.
+const REMOVED_AT_ONCE: usize = 32;
+
+/// A log that was found, with the high watermark that was checkpointed for it.
+#[derive(Debug)]
+pub struct FoundLog {
+    pub log: PartitionLog,
+    /// A copy that was on its way to its directory.
+    pub is_future: bool,
+    pub high_watermark: Offset,
+}
+
+impl FoundLog {
+    /// Whether it ends before what was committed.
+    pub fn is_short(&self) -> bool {
+        !self.is_future && self.log.log_end_offset() < self.high_watermark
+    }
+}
+
+/// A log to be opened.
+#[derive(Debug)]
+struct Waiting {
+    path: PathBuf,
+    open: OpenLog,
+    remembered: Remembered,
+    after_checkpoint: u64,
+}
+
+/// How a directory's logs are opened.
+pub struct Opening<'a> {
+    /// How far to recover depends on a topic's own options: a compacted log has holes.
+    pub(crate) config_of: &'a dyn Fn(&str) -> LogConfig,
+    pub threads: usize,
+    pub progress: &'a RecoveryProgress,
+}
+
+impl ReplicaStore {
+    /// Opens every log. In this order, so that a crash on the way leaves a directory that is started the same way again:
+    ///
+    /// 1. The mark of a clean shutdown goes: from here on the directory is in use.
+    /// 2. Logs are recovered, with what the journal has, and flushed.
+    /// 3. The checkpoints are written where they were not up to date. The recovery points come before there may be a journal again: from then on
+    ///    a hole above one is a loss.
+    /// 4. The journal is emptied.
+    pub fn load(&self, opening: &Opening<'_>) -> Result<Vec<FoundLog>, OpenError> {
+        let (storage, dir) = (&*self.storage, self.path());
+        let at_dir = || OpenError::at(dir);
+        self.file_system
+            .get_or_init(|| storage.file_system(dir).ok());
+        let mark = dir.join(checkpoint::CLEAN_SHUTDOWN);
+        let clean = storage.exists(&mark);
+        let found = self.read_checkpoints().map_err(at_dir())?;
+        self.count.go_on_from(found.last_number());
+        let waiting = self.find_logs(&found, clean, opening)?;
+        let journal = match clean {
+            true => JournalContents::default(),
+            false => journal_replay::read(storage, dir).map_err(at_dir())?,
+        };
+        let empty_journal = || journal_replay::discard(storage, dir).map_err(at_dir());
+        if clean {
+            empty_journal()?;
+            storage.remove_file(&mark).map_err(OpenError::at(&mark))?;
+            storage.sync_dir(dir).map_err(at_dir())?;
+        } else if !waiting.is_empty() {
+            dohle_base::info!(dir = %dir.display(), logs = waiting.len(), "recovering logs after an unclean shutdown");
+        }
+        let mut logs = self.open_all(waiting, &journal, opening)?;
+        if !clean {
+            self.flush_recovered(&mut logs, &journal, opening.threads)?;
+        }
+        let there: HashSet<_> = logs.iter().map(|one| one.log.topic_partition()).collect();
+        let gone = found.committed().filter(|(name, _)| !there.contains(name));
+        // After a crash the name may be another topic's by now.
+        let gone = gone.map(|(name, at)| (name.clone(), (*at, found.fingerprint(&name.topic))));
+        *self.vanished.lock() = gone
+            .filter(|(_, (_, topic))| clean || topic.is_some())
+            .collect();
+        // This start acts on it. The next one must not again, whatever was decided meanwhile.
+        let is_any_short = logs.iter().any(FoundLog::is_short);
+        for kind in CheckpointKind::ALL {
+            let is_due = kind == CheckpointKind::RecoveryPoint && !clean
+                || kind == CheckpointKind::HighWatermark && is_any_short;
+            if is_due || found.is_unnumbered(kind) {
+                let gather = |draft: &mut CheckpointDraft| {
+                    for FoundLog {
+                        log,
+                        high_watermark,
+                        ..
+                    } in &logs
+                    {
+                        draft.add(log, log.log_end_offset().min(*high_watermark));
+                    }
+                };
+                let written = self.checkpoint(kind, gather);
+                unless_full(
+                    written,
+                    dir,
+                    "cannot write the log directory's checkpoints yet; continuing startup",
+                )
+                .map_err(at_dir())?;
+            }
+        }
+        empty_journal()?;
+        logs.iter().for_each(|_| self.dir.log_added());
+        Ok(logs)
+    }
+
+    /// How far a log was committed that the last process had here, and that the start has not found.
+    pub fn vanished(&self, name: &TopicPartition) -> Option<Offset> {
+        self.vanished
+            .lock()
+            .get(name)
+            .map(|(committed, _)| *committed)
+    }
+
+    /// The same after any kind of stop, unless the missing log was of another topic with that name.
+    pub fn vanished_of(&self, name: &TopicPartition, topic: TopicId) -> Option<Offset> {
+        let (committed, known) = self.vanished.lock().get(name).copied()?;
+        known
+            .is_none_or(|known| known == fingerprint(topic))
+            .then_some(committed)
+    }
+
+    fn find_logs(
+        &self,
+        found: &Found,
+        clean: bool,
+        opening: &Opening<'_>,
+    ) -> Result<Vec<Waiting>, OpenError> {
+        let (storage, dir) = (&*self.storage, self.path());
+        // A recovery point that is lost says nothing of holes.
+        let has_journal =
+            journal::exists(storage, dir) && found.is_readable(CheckpointKind::RecoveryPoint);
+        let entries = storage.list(dir).map_err(OpenError::at(dir))?;
+        let (mut waiting, mut strays, mut others) = (Vec::new(), 0, Vec::new());
+        let mut deleted = 0;
+        for DirEntry { name, .. } in entries.into_iter().filter(|entry| entry.is_dir) {
+            let path = dir.join(&name);
+            let at_path = || OpenError::at(&path);
+            let (log, is_copy) = match folders::named(&name) {
+                Named::Log(log) => (log, false),
+                Named::Copy(log) => (log, true),
+                Named::Deleted => {
+                    deleted += 1;
+                    if deleted > REMOVED_AT_ONCE {
+                        self.doomed
+                            .lock()
+                            .folders
+                            .push((path.clone(), TimestampMs(0)));
+                    } else if !self.remove_log(&path).map_err(at_path())? {
+                        others.push(name);
+                    }
+                    continue;
+                }
+                Named::Stray => {
+                    strays += 1;
+                    continue;
+                }
+                Named::Beside => continue,
+                Named::Other => {
+                    others.push(name);
+                    continue;
+                }
+            };
+            let Some(metadata) = self.whose(&path, &log).map_err(at_path())? else {
+                // A new one that was never flushed leaves an empty folder.
+                if !storage.list(&path).is_ok_and(|files| files.is_empty()) {
+                    others.push(name);
+                }
+                continue;
+            };
+            self.count.go_on_from(metadata.after_checkpoint);
+            let mut remembered = found.of(&log, metadata.after_checkpoint);
+            if is_copy {
+                // It is read again: see `CheckpointDraft::add`.
+                remembered.recovery_point = Offset::ZERO;
+            }
+            waiting.push(Waiting {
+                path,
+                open: OpenLog {
+                    topic_id: metadata.topic_id,
+                    config: (opening.config_of)(&log.topic),
+                    recovery_point: remembered.recovery_point,
+                    log_start: remembered.log_start,
+                    clean,
+                    has_journal,
+                    topic_partition: log,
+                },
+                remembered,
+                after_checkpoint: metadata.after_checkpoint,
+            });
+        }
+        self.tell(strays, &others);
+        Ok(waiting)
+    }
+
+    /// Whose a folder with a log's name is. `None`: of nobody, or not any more.
+    fn whose(&self, path: &Path, name: &TopicPartition) -> io::Result<Option<PartitionMetadata>> {
+        let found = checkpoint::read_partition_metadata(&*self.storage, path);
+        if let Some(owner) = self.restore_owner(path, &found)? {
+            return Ok(Some(owner));
+        }
+        match found {
+            Ok(Some(metadata)) => Ok(Some(metadata)),
+            // A log without it is a log all the same; nobody's, until somebody says whose.
+            Ok(None) => {
+                let files = self.storage.list(path)?;
+                let is_log = !files.is_empty() && holds_only_a_log(&files);
+                Ok(is_log.then(PartitionMetadata::default))
+            }
+            // It is synced with the first flush: before that a crash may leave anything in it.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                self.put_damaged_aside(path, name, &error)?;
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Rewrites `partition.metadata` from the manifest if the two disagree: only the manifest has a checksum.
+    fn restore_owner(
+        &self,
+        path: &Path,
+        found: &io::Result<Option<PartitionMetadata>>,
+    ) -> io::Result<Option<PartitionMetadata>> {
+        let Some(Manifest { owner, .. }) = read_manifest(&*self.storage, path, false)? else {
+            return Ok(None);
+        };
+        if !found.as_ref().is_ok_and(|found| *found == Some(owner)) {
+            let file = path.join(checkpoint::PARTITION_METADATA);
+            dohle_base::warn!(file = %file.display(), "file is damaged or missing; restoring it from the segment manifest");
+            let written = write_atomically(&*self.storage, &file, owner.to_string().as_bytes());
+            unless_full(
+                written,
+                &file,
+                "cannot restore the file yet; continuing startup",
+            )?;
+        }
+        Ok(Some(owner))
+    }
+
+    /// A log of which nobody knows whose it is: out of the way with it, for good where no record is in it.
+    fn put_damaged_aside(
+        &self,
+        path: &Path,
+        name: &TopicPartition,
+        error: &io::Error,
+    ) -> io::Result<()> {
+        if !self.has_records(path)? && self.remove_log(path)? {
+            dohle_base::info!(%error, "removed an empty log that was never fully written to disk");
+            return Ok(());
+        }
+        self.rename_aside(path, name, "its topic ID is missing or unreadable")
+    }
+
+    fn has_records(&self, path: &Path) -> io::Result<bool> {
+        let entries = self.storage.list(path)?;
+        let mut entries = entries.iter();
+        Ok(entries.any(|entry| entry.name.ends_with(".log") && entry.len > 0))
+    }
+
+    fn tell(&self, strays: usize, others: &[String]) {
+        let dir = self.path().display();
+        if strays > 0 {
+            self.dir.strays_added(strays);
+            dohle_base::warn!(%dir, strays, "found stray logs (*{STRAY_SUFFIX}); they are not used and are never deleted automatically");
+        }
+        if !others.is_empty() {
+            let mut names = others.get(..TOLD_AT_MOST).unwrap_or(others).join(", ");
+            if others.len() > TOLD_AT_MOST {
+                names += ", …";
+            }
+            dohle_base::warn!(%dir, folders = others.len(), "ignoring directories that are not partition logs of this broker: {names}");
+        }
+    }
+
+    /// In the order in which they are to be opened from the end: first those with the most to read, so that no
+    /// thread is left alone with a long one.
+    fn with_bytes_to_read(
+        &self,
+        waiting: Vec<Waiting>,
+        opening: &Opening<'_>,
+    ) -> Result<Vec<Waiting>, OpenError> {
+        let sized = Mutex::new(Vec::new());
+        let errors = Mutex::new(None);
+        parallel::for_each(
+            waiting,
+            opening.threads,
+            |waiting| match recovery::bytes_to_read(&*self.storage, &waiting.path, &waiting.open) {
+                Ok(bytes) => sized.lock().push((bytes, waiting)),
+                Err(error) => *errors.lock() = Some(OpenError::at(&waiting.path)(error)),
+            },
+        );
+        if let Some(error) = errors.into_inner() {
+            return Err(error);
+        }
+        let mut sized = sized.into_inner();
+        let bytes = sized.iter().map(|(bytes, _)| bytes).sum();
+        opening.progress.expect(sized.len(), bytes);
+        sized.sort_by_key(|(bytes, _)| *bytes);
+        Ok(sized.into_iter().map(|(_, waiting)| waiting).collect())
+    }
+
+    fn open_all(
+        &self,
+        waiting: Vec<Waiting>,
+        journal: &JournalContents,
+        opening: &Opening<'_>,
+    ) -> Result<Vec<FoundLog>, OpenError> {
+        let waiting = self.with_bytes_to_read(waiting, opening)?;
+        let results = Mutex::new(Vec::new());
+        parallel::for_each(waiting, opening.threads, |waiting| {
+            let path = waiting.path.clone();
+            let log = self.open(waiting, journal, opening.progress);
+            opening.progress.log_opened();
+            results.lock().push(log.map_err(OpenError::at(&path)));
+        });
+        results.into_inner().into_iter().collect()
+    }
+
+    fn open(
+        &self,
+        waiting: Waiting,
+        journal: &JournalContents,
+        progress: &RecoveryProgress,
+    ) -> io::Result<FoundLog> {
+        let bytes_read = |bytes| progress.bytes_read(bytes);
+        let storage = Arc::clone(&self.storage);
+        let was_compacted = waiting.remembered.cleaned.is_some();
+        let mut log = recovery::open_cleaned(
+            storage,
+            &waiting.path,
+            waiting.open,
+            was_compacted,
+            &bytes_read,
+        )?;
+        log.life = Life::since(waiting.after_checkpoint, &self.count);
+        let is_future = log.is_future();
+        // The journal is of logs, not of their copies.
+        if !is_future {
+            journal.append_to(&mut log)?;
+        }
+        log.set_cleaner_checkpoint(waiting.remembered.cleaned);
+        Ok(FoundLog {
+            log,
+            is_future,
+            high_watermark: waiting.remembered.high_watermark,
+        })
+    }
+
+    /// What a crash has left in the page cache may not be on disk; who reads a log once it is led must not have to wait
+    /// for that. Where there is no room for it now, the flusher does it later, unless only the journal has some of it.
+    fn flush_recovered(
+        &self,
+        logs: &mut [FoundLog],
+        journal: &JournalContents,
+        threads: usize,
+    ) -> Result<(), OpenError> {
+        let mut unflushed: Vec<&mut FoundLog> = logs.iter_mut().collect();
+        unflushed.retain(|one| one.log.recovery_point() < one.log.log_end_offset());
+        if let Some(file_system) = self.file_system().filter(|_| unflushed.len() >= MANY_LOGS) {
+            for some in unflushed.chunks_mut(flushed_together()) {
+                flush_together(some, file_system).map_err(OpenError::at(self.path()))?;
+            }
+        }
+        let failure = Mutex::new(None);
+        parallel::for_each(unflushed, threads, |FoundLog { log, is_future, .. }| {
+            let mut flushed = log.flush_now();
+
+            if *is_future || !journal.knows(log) {
+                flushed = unless_full(
+                    flushed,
+                    log.directory(),
+                    "cannot flush a recovered log yet; continuing startup",
+                );
+            }
+            if let Err(error) = flushed {
+                *failure.lock() = Some(OpenError::at(log.directory())(error));
+            }
+        });
+        failure.into_inner().map_or(Ok(()), Err)
+    }
+}
+
+/// One whose flush cannot begin is left as it is.
+fn flush_together(logs: &mut [&mut FoundLog], file_system: &dyn FileSystem) -> io::Result<()> {
+    let begun = logs
+        .iter_mut()
+        .filter_map(|one| Some((one.log.begin_flush().ok()??, one)));
+    let mut begun: Vec<_> = begun.collect();
+    let is_done =
+        FlushWork::run_together(begun.iter_mut().map(|(work, _)| work), file_system).is_ok();
+    for (work, one) in begun {
+        let up_to = work.up_to;
+        if !is_done {
+            // The error may be of somebody else's files: each knows of its own.
+            work.run()?;
+        }
+        one.log.finish_flush(up_to);
+    }
+    Ok(())
+}
+
+/// What can wait for room does.
+fn unless_full(done: io::Result<()>, at: &Path, what: &str) -> io::Result<()> {
+    match done {
+        Err(error) if is_disk_full(&error) || is_process_limit(&error) => {
+            dohle_base::warn!(at = %at.display(), %error, "{what}");
+            Ok(())
+        }
+        done => done,
+    }
+}

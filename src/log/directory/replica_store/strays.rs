@@ -1,0 +1,56 @@
+//! Saves a copy of committed records before a log truncates them.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::PathBuf;
+
+use super::folders::{STRAY_SUFFIX, put_away_name};
+use crate::partition::partition_log::PartitionLog;
+use crate::segment::log_segment::file_name;
+use dohle_base::disk::storage::{OpenMode, read_exact_at};
+use dohle_base::types::Offset;
+use dohle_protocol::record_batch::Batches;
+
+/// Each piece becomes a segment file of its own.
+const PIECE_BYTES: usize = 32 << 20;
+
+impl PartitionLog {
+    /// Writes the batches of a range into a new stray folder, and returns that folder. `None` if the range has no batches.
+    /// A copy that fails is deleted.
+    pub fn copy_to_stray(&self, offsets: Range<Offset>) -> io::Result<Option<PathBuf>> {
+        let folder = self
+            .parent_directory()
+            .join(put_away_name(&self.topic_partition, STRAY_SUFFIX));
+        let copy = || {
+            let mut next = offsets.start.max(self.log_start);
+            while let Some(slice) = self
+                .read(next, PIECE_BYTES, offsets.end, true)
+                .map_err(io::Error::other)?
+            {
+                let mut bytes = vec![0; slice.len as usize];
+                read_exact_at(&*slice.file, &mut bytes, slice.position)?;
+                let whole = Batches::new(&bytes).map_while(Result::ok);
+                let (len, end) = whole.fold((0, offsets.end), |(len, _), (header, batch)| {
+                    (len + batch.len(), header.next_offset())
+                });
+                bytes.truncate(len);
+                self.storage.create_dir_all(&folder)?;
+                let file = self.storage.open(
+                    &folder.join(file_name(slice.first_offset, ".log")),
+                    OpenMode::Create,
+                )?;
+                file.write_at(&mut [IoSlice::new(&bytes)], 0)?;
+                file.sync_data()?;
+                next = end;
+            }
+            let is_copied = self.storage.exists(&folder);
+            if is_copied {
+                self.storage.sync_dir(&folder)?;
+                self.storage.sync_dir(self.parent_directory())?;
+            }
+            Ok(is_copied)
+        };
+        let copied = copy().inspect_err(|_: &io::Error| drop(self.storage.remove_dir_all(&folder)));
+        Ok(copied?.then_some(folder))
+    }
+}

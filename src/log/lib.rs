@@ -1,0 +1,53 @@
+//! Partition logs in Kafka's on-disk layout, built on the file traits of `disk`.
+//!
+//! `LogManager` owns the log directories, a `ReplicaStore` owns one directory's replica state, and a `PartitionLog` is one replica's log.
+//! This module knows nothing about networking or leadership.
+
+pub mod cleaner;
+mod directory;
+#[cfg(any(test, fuzzing, feature = "test-hooks"))]
+pub mod fuzz;
+pub mod integrity;
+mod partition;
+mod producers;
+mod segment;
+mod startup;
+#[cfg(any(test, feature = "test-hooks"))]
+pub mod test_log;
+#[cfg(any(test, feature = "test-hooks"))]
+pub mod test_txn;
+
+pub use directory::claim::Admitted;
+pub use directory::journal::{Journal, JournalError};
+pub use directory::journal_preparation::Urgency;
+pub use directory::log_manager::{LogManager, OpenError, ZAB_DIR};
+pub use directory::replica_store::{
+    CheckpointDraft, CheckpointKind, CutLog, FoundLog, ReplicaStore,
+};
+#[doc(hidden)]
+pub use integrity::offline::verify_stopped;
+pub use partition::append::{AppendError, AppendInfo, RecordProblem};
+pub use partition::flush::{FlushPoint, FlushWork, JournalPart};
+pub use partition::flush::{MANY_LOGS, flushed_together};
+pub use partition::future_log::{CopyBounds, can_be_moved};
+pub use partition::leader_epoch_cache::LeaderEpochCache;
+pub use partition::log_config::{CompactionConfig, LogConfig};
+pub use partition::log_validator::{Validated, validate};
+pub use partition::partition_log::{FetchedSlice, PartitionLog, ReadError, TimestampOffset};
+pub use partition::read::TimeSearch;
+pub use partition::retention::DoomedFiles;
+pub use producers::producer_state_manager::{ProducerEntry, ProducerStateManager};
+pub use producers::verification::{NewTransaction, VerificationGuard};
+pub use segment::segment_reader::{NotCached, Reads};
+pub use segment::transaction_index::AbortedTxn;
+pub use startup::recovery::{OpenLog, open};
+pub use startup::recovery_progress::RecoveryProgress;
+
+pub use dohle_base::disk::{
+    FreeSpace, LogDir, LogDirFailureChannel, LogDirOffline, MinFree, Refused, block_writer,
+    is_disk_full, is_process_limit, memory, storage,
+};
+pub use dohle_base::types::AppendOrigin;
+
+#[cfg(test)]
+mod tests;

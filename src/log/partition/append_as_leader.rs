@@ -1,0 +1,211 @@
+//! Appends batches from clients and coordinators, and assigns their offsets.
+//!
+//! A batch is validated, written with one positioned write, and then added to the in-memory state, so a failed write has no visible effect.
+//! The producer's bytes are stored unchanged except for the first sixteen.
+
+use std::io::{self, IoSlice};
+use std::sync::Arc;
+
+use super::append::{AppendError, AppendInfo};
+use super::log_validator::{Validated, validate};
+use super::partition_log::{PartitionLog, RECENT_BATCHES, RecentBatch};
+use crate::producers::producer_state_manager::{Checked, ProducerBatch, ProducerStateError};
+use crate::producers::verification::{NewTransaction, VerificationGuard};
+use dohle_base::types::AppendOrigin;
+use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs};
+use dohle_protocol::end_txn_marker::EndTxnMarker;
+use dohle_protocol::record_batch::{BatchError, BatchHeader, stored_prefix};
+
+impl PartitionLog {
+    /// Appends one batch under this node's leadership.
+    pub fn append_as_leader(
+        &mut self,
+        records: &[u8],
+        epoch: LeaderEpoch,
+        origin: AppendOrigin,
+        now: TimestampMs,
+    ) -> Result<AppendInfo, AppendError> {
+        let batch = validate(records, &self.topic_partition, &self.config, origin, now)?;
+        let marker = marker_of(&batch.header, &batch.bytes)?;
+        if batch.header.has_producer_id()
+            && let Checked::Duplicate(known) =
+                self.producers.check(&batch.header, marker, origin)?
+        {
+            return Ok(AppendInfo {
+                first_offset: known.first_offset(),
+                last_offset: known.last_offset,
+                max_timestamp: known.timestamp,
+                // As Kafka, whichever time it is.
+                log_append_time: Some(known.timestamp),
+                log_start_offset: self.log_start,
+                records: 0,
+                bytes: 0,
+                duplicate: true,
+            });
+        }
+        self.check_transaction(&batch.header, origin)?;
+        let first_offset = self.log_end;
+        let last_offset = first_offset.plus(i64::from(batch.header.last_offset_delta));
+        self.assign_epoch_start(epoch, first_offset);
+        self.write_batch(&batch, marker, epoch, now)?;
+        if batch.header.is_transactional() {
+            self.verifications.on_appended(&batch.header);
+        }
+        Ok(AppendInfo {
+            first_offset,
+            last_offset,
+            max_timestamp: batch.header.max_timestamp,
+            log_append_time: batch.log_append_time,
+            log_start_offset: self.log_start,
+            records: usize::try_from(batch.header.records_count).unwrap_or(0),
+            bytes: batch.bytes.len(),
+            duplicate: false,
+        })
+    }
+
+    /// From now on clients write here: none of their batches begins a transaction that no coordinator knows of.
+    pub fn require_verification(&mut self) {
+        self.verifications.are_required = true;
+    }
+
+    /// A producer is about to write a batch of a transaction. `None`: it may. Else its coordinator is to be asked, and
+    /// `transaction_verified` told what it says.
+    pub fn begin_transaction(
+        &mut self,
+        new: NewTransaction,
+        now: TimestampMs,
+    ) -> Result<Option<VerificationGuard>, ProducerStateError> {
+        let producers = &self.producers;
+        match producers.has_ongoing_transaction(new.producer_id, new.epoch)? {
+            true => Ok(None),
+            false => Ok(self.verifications.begin(new, now)),
+        }
+    }
+
+    /// The transaction's coordinator knows this partition to be part of it.
+    pub fn transaction_verified(&mut self, producer: ProducerId, guard: VerificationGuard) {
+        self.verifications.verified(producer, guard);
+    }
+
+    /// What a client writes in a transaction belongs to one that is open, or begins one that its coordinator knows.
+    fn check_transaction(
+        &self,
+        batch: &BatchHeader,
+        origin: AppendOrigin,
+    ) -> Result<(), ProducerStateError> {
+        let has_sequence = origin == AppendOrigin::Client;
+        let is_clients = has_sequence || origin == AppendOrigin::TransactionalOffsets;
+        let producer = batch.producer_id;
+        if !is_clients || !batch.is_transactional() || !batch.has_producer_id() {
+            return Ok(());
+        }
+        let producers = &self.producers;
+        if producers.has_ongoing_transaction(producer, batch.producer_epoch)? {
+            return Ok(());
+        }
+        let is_known = producers.remembers(producer);
+        self.verifications.check(batch, has_sequence, is_known)
+    }
+
+    fn write_batch(
+        &mut self,
+        batch: &Validated<'_>,
+        marker: Option<EndTxnMarker>,
+        epoch: LeaderEpoch,
+        now: TimestampMs,
+    ) -> io::Result<()> {
+        let base_offset = self.log_end;
+        let last_offset = base_offset.plus(i64::from(batch.header.last_offset_delta));
+        if self.must_roll(&batch.header, 0, last_offset, now)? {
+            self.roll()?;
+        }
+        let prefix = stored_prefix(&batch.bytes, base_offset, epoch);
+        let rest = batch.bytes.get(prefix.len()..).unwrap_or_default();
+        self.write_at_end(&mut [IoSlice::new(&prefix), IoSlice::new(rest)])?;
+        self.record(
+            &ProducerBatch {
+                header: &batch.header,
+                base_offset,
+                last_offset,
+                marker,
+            },
+            epoch,
+        )
+    }
+
+    /// One write behind the last batch. It is part of the log once it is recorded.
+    pub(crate) fn write_at_end(&mut self, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
+        self.ensure_made()?;
+        let storage = Arc::clone(&self.storage);
+        let reserve = self.config.preallocate.then_some(self.config.segment_bytes);
+        let active = self.active_mut()?;
+        if let Some(bytes) = reserve.filter(|_| active.size() == 0) {
+            active.reserve(&*storage, bytes)?;
+        }
+        let written = active.write(&*storage, slices);
+        if written.is_err() {
+            self.cut_unrecorded();
+        }
+        written
+    }
+
+    /// What reached the file behind the last batch is overwritten, or cut off at a start; trying to cut it now
+    /// may fail as the write did.
+    fn cut_unrecorded(&self) {
+        if let Ok(active) = self.active() {
+            let end = u64::from(active.size());
+            let file = active.file(&*self.storage);
+            let _ = file.and_then(|file| file.truncate(end));
+        }
+    }
+
+    /// A batch that was written is part of the log now. It is not when its transaction cannot be put down as
+    /// aborted: readers would take it for committed.
+    pub fn record(
+        &mut self,
+        batch: &ProducerBatch<'_>,
+        leader_epoch: LeaderEpoch,
+    ) -> io::Result<()> {
+        let interval = self.config.index_interval_bytes;
+        let size = u32::try_from(batch.header.size_in_bytes()).unwrap_or(u32::MAX);
+        let aborted = self.producers.aborted_by(batch);
+        let storage = Arc::clone(&self.storage);
+        let active = self.active_mut()?;
+        if let Some(aborted) = aborted
+            && let Err(error) = active.record_aborted(&*storage, aborted)
+        {
+            self.cut_unrecorded();
+            return Err(error);
+        }
+        let position = active.size();
+        let stored = BatchHeader {
+            base_offset: batch.base_offset,
+            leader_epoch,
+            ..*batch.header
+        };
+        active.record(&stored, interval);
+        if self.recent.len() == RECENT_BATCHES {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(RecentBatch {
+            base_offset: batch.base_offset,
+            last_offset: batch.last_offset,
+            position,
+            size,
+        });
+        self.producers.update(batch);
+        self.log_end = batch.last_offset.plus(1);
+        Ok(())
+    }
+}
+
+/// What a control batch says of a transaction.
+pub(crate) fn marker_of(
+    header: &BatchHeader,
+    batch: &[u8],
+) -> Result<Option<EndTxnMarker>, BatchError> {
+    if !header.is_control() || !header.has_producer_id() {
+        return Ok(None);
+    }
+    EndTxnMarker::of_batch(batch)
+}

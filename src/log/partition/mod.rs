@@ -1,0 +1,15 @@
+//! One partition's log: appends, reads, flushes, retention and truncation.
+
+pub mod append;
+pub(crate) mod append_as_follower;
+pub(crate) mod append_as_leader;
+pub(crate) mod epoch_file;
+pub mod flush;
+pub(crate) mod future_log;
+pub(crate) mod leader_epoch_cache;
+pub(crate) mod log_config;
+pub(crate) mod log_validator;
+pub(crate) mod partition_log;
+pub(crate) mod read;
+pub(crate) mod retention;
+pub(crate) mod truncate;

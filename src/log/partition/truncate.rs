@@ -1,0 +1,142 @@
+//! Truncates a log to match a new leader, or empties it to restart at another offset.
+//!
+//! Later segments are deleted first, so a crash leaves a valid log that is only partly truncated. Batches are never split. This module
+//! handles only the partition directory; `replica_store::cuts` handles the journal and the checkpoints.
+
+use std::io;
+use std::sync::Arc;
+
+use super::partition_log::PartitionLog;
+use crate::directory::checkpoint::{self, PartitionMetadata};
+use crate::producers::producer_recovery::ProducerSnapshots;
+use crate::segment::log_segment::LogSegment;
+use dohle_base::disk::storage::write_atomically;
+use dohle_base::types::Offset;
+
+impl PartitionLog {
+    /// Nothing at or beyond `offset` is left, and that is on disk. False when there was nothing.
+    pub fn truncate_to(&mut self, offset: Offset) -> io::Result<bool> {
+        let is_cut = self.cut_files(offset)?;
+        if is_cut {
+            self.active()?.file(&*self.storage)?.sync_data()?;
+        }
+        Ok(is_cut)
+    }
+
+    /// The same, but for the last sync: before it nothing may be appended.
+    pub(crate) fn cut_files(&mut self, offset: Offset) -> io::Result<bool> {
+        if offset >= self.log_end {
+            // An epoch that began here and wrote nothing may not be one of the leader's: a follower that named it would be
+            // told to cut for ever.
+            self.epochs_dirty |= self.epochs.truncate_from_end(self.log_end);
+            return Ok(false);
+        }
+        if self
+            .segments
+            .first()
+            .is_none_or(|first| offset < first.base_offset())
+        {
+            self.truncate_fully_and_start_at(offset)?;
+            return Ok(true);
+        }
+        self.retract_manifest_from(offset)?;
+        let storage = Arc::clone(&self.storage);
+        let keep = self
+            .segments
+            .partition_point(|segment| segment.base_offset() < offset)
+            .max(1);
+        let gone = self.segments.split_off(keep);
+        LogSegment::remove_all(&*storage, &self.dir, &gone)?;
+        let retired = self.segments.iter().rev().skip(1);
+        self.retired_bytes = retired.map(|segment| u64::from(segment.size())).sum();
+        let interval = self.config.index_interval_bytes;
+        let epochs = self.epochs.clone();
+        let active = self.active_mut()?;
+        if active.indexes().is_none() && active.load_indexes(&*storage).is_err() {
+            active.rebuild_indexes(&*storage, &epochs, interval)?;
+        }
+        let end = active.truncate(&*storage, &epochs, offset)?;
+        self.ended_at(end);
+        self.epochs_dirty |= self.epochs.truncate_from_end(end);
+        self.rebuild_producers()?;
+        Ok(true)
+    }
+
+    /// Nothing is left, and the next batch gets `offset`. Before anything goes the log begins a new life: what checkpoints say
+    /// of the old one, a log start above `offset` for example, must not be believed of what comes.
+    pub fn truncate_fully_and_start_at(&mut self, offset: Offset) -> io::Result<()> {
+        self.ensure_made()?;
+        let storage = Arc::clone(&self.storage);
+        self.remove_manifest()?;
+        if let Some(life) = self.life.next() {
+            let path = self.dir.join(checkpoint::PARTITION_METADATA);
+            let metadata = PartitionMetadata {
+                after_checkpoint: life.after_checkpoint,
+                ..self.metadata()
+            };
+            write_atomically(&*storage, &path, metadata.to_string().as_bytes())?;
+            self.life = life;
+        }
+        self.producers_unknown_from = None;
+        let gone = std::mem::take(&mut self.segments);
+        LogSegment::remove_all(&*storage, &self.dir, &gone)?;
+        self.retired_bytes = 0;
+        self.unsynced.clear();
+        self.start_segment(offset)?;
+        self.log_start = offset;
+        self.ended_at(offset);
+        self.epochs.clear();
+        self.epochs_dirty = true;
+        ProducerSnapshots::find(&*storage, &self.dir)?.remove_beyond(Offset(-1))?;
+        self.producers = crate::ProducerStateManager::default();
+        self.write_epochs()?;
+        // Without it the log could come back from before.
+        storage.sync_dir(&self.dir)?;
+        (self.flushed, self.durable) = (offset, offset);
+        Ok(())
+    }
+
+    /// An empty log begins with a batch that reaches beyond its end. The log start stays below that end until it is set again.
+    pub(crate) fn begin_with(&mut self, batch: Offset) -> io::Result<()> {
+        self.remove_manifest()?;
+        let gone = std::mem::take(&mut self.segments);
+        LogSegment::remove_all(&*self.storage, &self.dir, &gone)?;
+        self.start_segment(batch)?;
+        self.ended_at(batch);
+        Ok(())
+    }
+
+    /// Another log is to have its name.
+    pub(crate) fn is_out_of_use(&mut self) {
+        self.give_up_epochs_under_way();
+        self.manifest.cancel_updates();
+        self.flushes.log_was_cut(self.log_end);
+        self.cleaning.abort();
+    }
+
+    fn ended_at(&mut self, end: Offset) {
+        self.log_end = end;
+        self.cleaning.log_was_cut(end);
+        self.log_start = self.log_start.min(end);
+        self.flushed = self.flushed.min(end);
+        self.durable = self.durable.min(end);
+        self.durable_mark = None;
+        self.flushes.log_was_cut(end);
+        self.snapshot_offset = None;
+        self.recent.clear();
+    }
+
+    /// Takes the snapshots beyond the end away, loads the last one before it, and replays the rest.
+    fn rebuild_producers(&mut self) -> io::Result<()> {
+        let mut snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
+        snapshots.remove_beyond(self.log_end)?;
+        let (producers, _) = self.replayed_producers(&snapshots, self.log_end)?;
+        // A transaction index that was written while the producers were unknown still needs its rebuild.
+        let earlier = self
+            .producers_unknown_from
+            .filter(|from| *from < self.log_end);
+        self.producers_unknown_from = producers.unknown_from.into_iter().chain(earlier).min();
+        self.producers = producers.state;
+        Ok(())
+    }
+}

@@ -1,0 +1,293 @@
+//! Rebuilds producer state and transaction indexes when a log is opened or truncated, from the newest trustworthy snapshot and the batches
+//! after it.
+//!
+//! Invariant: a snapshot matches the current log. Truncation deletes the snapshots beyond the new end, but a crash may bring them back,
+//! so recovery ignores snapshots beyond the first segment that it scans.
+
+use std::error::Error;
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::producer_snapshot;
+use super::producer_state_manager::{ProducerBatch, ProducerStateManager};
+use crate::directory::checkpoint::{SmallFile, read_small_file};
+use crate::partition::leader_epoch_cache::LeaderEpochCache;
+use crate::partition::partition_log::{PartitionLog, remove_files};
+use crate::segment::log_segment::{LogSegment, Walked, file_name};
+use crate::segment::transaction_index::AbortedTxn;
+use dohle_base::disk::storage::{DirEntry, File, OpenMode, Storage};
+use dohle_base::types::Offset;
+use dohle_protocol::end_txn_marker::EndTxnMarker;
+use dohle_protocol::record_batch::BatchHeader;
+
+pub(crate) fn invalid(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
+/// The producer snapshots of a directory.
+pub(crate) struct ProducerSnapshots<'a> {
+    storage: &'a dyn Storage,
+    dir: &'a Path,
+    /// In order.
+    offsets: Vec<Offset>,
+}
+
+impl<'a> ProducerSnapshots<'a> {
+    pub fn find(storage: &'a dyn Storage, dir: &'a Path) -> io::Result<Self> {
+        Ok(Self::among(&storage.list(dir)?, storage, dir))
+    }
+
+    /// Of all that the directory has.
+    pub fn among(entries: &[DirEntry], storage: &'a dyn Storage, dir: &'a Path) -> Self {
+        let offset = |name: &str| name.strip_suffix(".snapshot")?.parse().ok().map(Offset);
+        let offsets = entries.iter().filter_map(|entry| offset(&entry.name));
+        let mut offsets: Vec<Offset> = offsets.collect();
+        offsets.sort();
+        Self {
+            storage,
+            dir,
+            offsets,
+        }
+    }
+
+    /// Kept are those of segments, which truncations go back to, and the newest.
+    pub fn remove_strays(&mut self, segments: &[LogSegment]) -> io::Result<()> {
+        let newest = self.offsets.last().copied();
+        self.keep(|offset| {
+            let is_of = |segment: &LogSegment| segment.base_offset() == offset;
+            Some(offset) == newest || segments.iter().any(is_of)
+        })
+    }
+
+    pub fn remove_beyond(&mut self, last: Offset) -> io::Result<()> {
+        self.keep(|offset| offset <= last)
+    }
+
+    fn keep(&mut self, is_kept: impl Fn(Offset) -> bool) -> io::Result<()> {
+        let (kept, gone) = std::mem::take(&mut self.offsets)
+            .into_iter()
+            .partition::<Vec<_>, _>(|offset| is_kept(*offset));
+        self.offsets = kept;
+        let gone = gone
+            .into_iter()
+            .map(|offset| snapshot_path(self.dir, offset));
+        remove_files(self.storage, &gone.collect::<Vec<_>>())
+    }
+
+    /// The newest readable one that is not beyond an offset, and the offset it stands for.
+    fn load(&self, up_to: Offset) -> io::Result<Option<(ProducerStateManager, Offset)>> {
+        let usable = |offset: &&Offset| **offset <= up_to;
+        for offset in self.offsets.iter().rev().filter(usable) {
+            let path = snapshot_path(self.dir, *offset);
+            if let SmallFile::Bytes(bytes) = read_small_file(self.storage, &path)?
+                && let Some(state) = producer_snapshot::decode(&bytes)
+            {
+                return Ok(Some((state, *offset)));
+            }
+            dohle_base::warn!(file = %path.display(), "ignoring damaged producer snapshot");
+        }
+        Ok(None)
+    }
+}
+
+pub(crate) fn snapshot_path(dir: &Path, offset: Offset) -> PathBuf {
+    dir.join(file_name(offset, ".snapshot"))
+}
+
+pub(crate) fn write_snapshot(
+    storage: &dyn Storage,
+    path: &Path,
+    producers: &ProducerStateManager,
+) -> io::Result<Arc<dyn File>> {
+    let file = storage.open(path, OpenMode::Create)?;
+    let bytes = producer_snapshot::encode(producers);
+    file.truncate(0)?;
+    if let Err(error) = file.write_at(&mut [IoSlice::new(&bytes)], 0) {
+        // Half of one helps nobody; a start passes it over.
+        let _ = storage.remove_file(path);
+        return Err(error);
+    }
+    Ok(file)
+}
+
+/// Producer state that is being rebuilt from batches.
+#[derive(Debug, Default)]
+pub(crate) struct Replayed {
+    pub(crate) state: ProducerStateManager,
+    /// Set once a damaged range was passed: see `PartitionLog::producers_unknown_from`.
+    pub(crate) unknown_from: Option<Offset>,
+}
+
+impl Replayed {
+    pub(crate) fn on_damage(&mut self, first: Offset) {
+        // The marker of any open transaction may be among the damaged batches.
+        let open = self.state.first_undecided_offset();
+        self.unknown_from
+            .get_or_insert(open.map_or(first, |open| open.min(first)));
+    }
+
+    /// Records the batches of one segment within a range of offsets, and returns the transactions that they abort.
+    fn replay(
+        &mut self,
+        sources: &Sources<'_>,
+        segment: &LogSegment,
+        offsets: Range<Offset>,
+    ) -> io::Result<Vec<AbortedTxn>> {
+        let (mut remaining, mut aborted) = (offsets.clone(), Vec::new());
+        while let Some(step) = segment.walk(sources.storage, sources.epochs, &mut remaining)? {
+            match step {
+                Walked::Damage(first) => self.on_damage(first),
+                Walked::Batches(batches) => {
+                    let wanted = batches.iter().filter(|one| {
+                        one.header.last_offset() >= offsets.start
+                            && one.header.base_offset < offsets.end
+                    });
+                    aborted.extend(wanted.filter_map(|one| {
+                        record_producer(&mut self.state, &one.header, one.marker)
+                    }));
+                }
+            }
+        }
+        Ok(aborted)
+    }
+}
+
+/// What the producers of a log are rebuilt from.
+pub(crate) struct Sources<'a> {
+    pub(crate) storage: &'a dyn Storage,
+    pub(crate) snapshots: &'a ProducerSnapshots<'a>,
+    pub(crate) epochs: &'a LeaderEpochCache,
+    pub(crate) log_start: Offset,
+}
+
+impl Sources<'_> {
+    /// The producers as of an offset, and the offset of the snapshot that they come from.
+    pub(crate) fn producers_at(
+        &self,
+        segments: &[LogSegment],
+        offset: Offset,
+    ) -> io::Result<(Replayed, Offset)> {
+        let (state, from) = self
+            .snapshots
+            .load(offset)?
+            .unwrap_or((ProducerStateManager::default(), self.log_start));
+        let mut producers = Replayed {
+            state,
+            unknown_from: None,
+        };
+        let first = segments
+            .partition_point(|segment| segment.base_offset() <= from)
+            .saturating_sub(1);
+        for segment in segments
+            .iter()
+            .skip(first)
+            .take_while(|segment| from < offset && segment.base_offset() < offset)
+        {
+            producers.replay(self, segment, from..offset)?;
+        }
+        Ok((producers, from))
+    }
+
+    /// Rebuilds a segment's transaction index. `producers` is the state at the segment's start, and at its end afterwards.
+    pub(crate) fn rebuild_aborted(
+        &self,
+        segment: &mut LogSegment,
+        producers: &mut Replayed,
+    ) -> io::Result<()> {
+        let damaged_index = segment.state().damaged_index;
+        let aborted = producers.replay(self, segment, segment.all_offsets())?;
+        // The replay has compared the batches with the index that is replaced here.
+        segment.state().damaged_index = damaged_index;
+        segment.reset_aborted(self.storage)?;
+        for aborted in aborted {
+            segment.record_aborted(self.storage, aborted)?;
+        }
+        segment.state().on_files_changed();
+        segment.state().is_changed = true;
+        segment.sync_aborted(self.storage)
+    }
+}
+
+impl PartitionLog {
+    pub(crate) fn replayed_producers(
+        &self,
+        snapshots: &ProducerSnapshots<'_>,
+        offset: Offset,
+    ) -> io::Result<(Replayed, Offset)> {
+        let sources = Sources {
+            storage: &*self.storage,
+            snapshots,
+            epochs: &self.epochs,
+            log_start: self.log_start,
+        };
+        sources.producers_at(&self.segments, offset)
+    }
+
+    pub(crate) fn producers_before(&self, offset: Offset) -> io::Result<ProducerStateManager> {
+        let snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
+        Ok(self.replayed_producers(&snapshots, offset)?.0.state)
+    }
+
+    /// Whether damage has kept batches out of the producer state. Appends could then miss a duplicate.
+    pub fn are_producers_unknown(&self) -> bool {
+        self.producers_unknown_from.is_some()
+    }
+
+    /// Rebuilds the producers and transaction indexes that damage has left incomplete, once that damage is gone. With `despite_damage`
+    /// the remaining batches have to do.
+    pub fn restore_producers(&mut self, despite_damage: bool) -> io::Result<()> {
+        let Some(from) = self.producers_unknown_from else {
+            return Ok(());
+        };
+        let mut ranges = self.damage().into_iter().flat_map(|segment| segment.ranges);
+        if !despite_damage && ranges.any(|range| range.has_records() && range.end > from) {
+            return Ok(());
+        }
+        let snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
+        let sources = Sources {
+            storage: &*self.storage,
+            snapshots: &snapshots,
+            epochs: &self.epochs,
+            log_start: self.log_start,
+        };
+        // A transaction may have begun long before the damage. The segments up to the newest snapshot were indexed correctly.
+        let newest = snapshots
+            .load(self.log_end)?
+            .map_or(self.log_start, |(_, offset)| offset);
+        let first = self
+            .segments
+            .partition_point(|segment| segment.base_offset() <= newest)
+            .saturating_sub(1);
+        let base_offset = self
+            .segments
+            .get(first)
+            .map_or(newest, LogSegment::base_offset);
+        let (mut producers, _) = sources.producers_at(&self.segments, base_offset)?;
+        for segment in self.segments.iter_mut().skip(first) {
+            sources.rebuild_aborted(segment, &mut producers)?;
+        }
+        self.producers_unknown_from = producers.unknown_from.filter(|_| !despite_damage);
+        self.producers = producers.state;
+        self.manifest.is_stale = true;
+        Ok(())
+    }
+}
+
+/// Records a batch that the log holds. Returns the transaction that it has aborted.
+pub(crate) fn record_producer(
+    producers: &mut ProducerStateManager,
+    header: &BatchHeader,
+    marker: Option<EndTxnMarker>,
+) -> Option<AbortedTxn> {
+    let batch = ProducerBatch {
+        header,
+        base_offset: header.base_offset,
+        last_offset: header.last_offset(),
+        marker,
+    };
+    let aborted = producers.aborted_by(&batch);
+    producers.update(&batch);
+    aborted
+}

@@ -1,0 +1,596 @@
+//! One segment: a file of record batches, its offset and time indexes, and its index of aborted transactions.
+//!
+//! The log owns its segments. The last one is active: it receives appends and keeps its indexes in memory. The others are read-only, and
+//! their files are opened on demand. A file that does not exist yet is treated as empty.
+
+mod checked;
+
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+pub(crate) use self::checked::Walked;
+use super::batch_scan::{BatchScan, ScannedBatch};
+use super::offset_index::{OffsetEntry, OffsetIndex};
+use super::segment_reader::{Reads, SegmentReader};
+use super::time_index::{self, TimeEntry, TimeIndex};
+use super::transaction_index::{AbortedTxn, TransactionIndex, TxnIndexSearchResult};
+use crate::integrity::blocks::Blocks;
+use crate::integrity::verify::{SegmentState, file_checksum};
+use crate::partition::partition_log::remove_files;
+use dohle_base::disk::log_dir_storage::is_damage;
+use dohle_base::disk::open_files::OpenFile;
+use dohle_base::disk::storage::{File, OpenMode, Storage};
+use dohle_base::types::{Offset, TimestampMs};
+use dohle_protocol::record_batch::BatchHeader;
+
+/// From a segment's base: its indexes, and Kafka's, have 31 bits for it.
+pub(crate) const LARGEST_RELATIVE_OFFSET: i64 = i32::MAX as i64;
+
+/// The largest timestamp of a segment, and the last offset of a batch that has it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Largest {
+    pub(crate) timestamp: TimestampMs,
+    pub(crate) offset: Offset,
+}
+
+/// What belongs to an active segment only.
+#[derive(Debug, Default)]
+pub(crate) struct Indexes {
+    pub(crate) offsets: OffsetIndex,
+    pub(crate) times: TimeIndex,
+    bytes_since_entry: u32,
+}
+
+/// Room on the disk behind the end of a segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reserve {
+    None,
+    /// After a crash nobody knows.
+    Suspected,
+    Held,
+}
+
+#[derive(Debug)]
+pub struct LogSegment {
+    dir: Arc<Path>,
+    base_offset: Offset,
+    size: u32,
+    /// `None` until it is known: an old segment's is in its time index.
+    largest: Option<Largest>,
+    /// `largest` comes from the batches or the manifest, and not just from a time index without a checksum.
+    is_largest_confirmed: bool,
+    /// The largest of the first batch: the age of the segment counts from it. `None` until it is known.
+    first_timestamp: Option<TimestampMs>,
+    /// When it was first asked for its age: where batches have no timestamps, the age counts from it.
+    first_asked: Option<TimestampMs>,
+    indexes: Option<Indexes>,
+    reserve: Reserve,
+    /// One of its index files is not there.
+    lacks_indexes: bool,
+    aborted: TransactionIndex,
+    file: Arc<OpenFile>,
+    /// The offset index of one that is not active.
+    index: Arc<OpenFile>,
+    state: Arc<Mutex<SegmentState>>,
+}
+
+/// Nobody asks for it any more: what was removed gives its room back.
+impl Drop for LogSegment {
+    fn drop(&mut self) {
+        self.file.close();
+        self.index.close();
+    }
+}
+
+/// `00000000000000000042.log` and the like.
+pub(crate) fn file_name(base_offset: Offset, suffix: &str) -> String {
+    format!("{:020}{suffix}", base_offset.0)
+}
+
+impl LogSegment {
+    pub fn new(dir: Arc<Path>, base_offset: Offset, size: u32) -> Self {
+        Self {
+            dir,
+            base_offset,
+            size,
+            largest: None,
+            is_largest_confirmed: false,
+            first_timestamp: None,
+            first_asked: None,
+            indexes: None,
+            reserve: Reserve::None,
+            lacks_indexes: false,
+            aborted: TransactionIndex::default(),
+            file: Arc::default(),
+            index: Arc::default(),
+            state: Arc::new(Mutex::new(SegmentState::new(Blocks::of_segment(
+                base_offset,
+            )))),
+        }
+    }
+
+    /// The transaction index that its file holds.
+    pub(crate) fn set_transaction_index(&mut self, index: TransactionIndex) {
+        self.aborted = index;
+    }
+
+    /// The directory has another name now; open files stay what they are.
+    pub(crate) fn moved_to(&mut self, dir: Arc<Path>) {
+        self.dir = dir;
+        self.state().on_files_changed();
+    }
+
+    pub fn base_offset(&self) -> Offset {
+        self.base_offset
+    }
+
+    pub fn size(&self) -> u32 {
+        self.size
+    }
+
+    /// How long it has been filled, as a batch with `timestamp` that comes now sees it.
+    pub(crate) fn age_ms(
+        &mut self,
+        storage: &dyn Storage,
+        now: TimestampMs,
+        timestamp: TimestampMs,
+    ) -> io::Result<i64> {
+        let asked = *self.first_asked.get_or_insert(now);
+        Ok(match self.first_timestamp(storage)? {
+            Some(first) if first.0 >= 0 => timestamp.0.saturating_sub(first.0),
+            _ => now.0.saturating_sub(asked.0),
+        })
+    }
+
+    /// The largest of its first batch.
+    pub(crate) fn first_timestamp(
+        &mut self,
+        storage: &dyn Storage,
+    ) -> io::Result<Option<TimestampMs>> {
+        if self.first_timestamp.is_none() && self.size > 0 {
+            self.first_timestamp = match self.scan(storage, 0)?.next().transpose() {
+                Err(error) if is_damage(&error) => Some(TimestampMs::NONE),
+                first => first?.map(|batch| batch.header.max_timestamp),
+            };
+        }
+        Ok(self.first_timestamp)
+    }
+
+    pub(crate) fn lacks_indexes(&self) -> bool {
+        self.lacks_indexes
+    }
+
+    pub(crate) fn set_lacks_indexes(&mut self, lacks: bool) {
+        self.lacks_indexes = lacks;
+    }
+
+    pub(crate) fn indexes(&self) -> Option<&Indexes> {
+        self.indexes.as_ref()
+    }
+
+    pub fn path(&self, suffix: &str) -> PathBuf {
+        self.dir.join(file_name(self.base_offset, suffix))
+    }
+
+    /// 0 for what lies before the segment, in a hole that compaction has left.
+    pub(crate) fn relative(&self, offset: Offset) -> u32 {
+        u32::try_from((offset.0 - self.base_offset.0).max(0)).unwrap_or(u32::MAX)
+    }
+
+    /// The log file, opened or made if it is not open.
+    pub fn file(&self, storage: &dyn Storage) -> io::Result<Arc<dyn File>> {
+        let path = || self.path(".log");
+        let (file, opened) = self.file.get(|| storage.open(&path(), OpenMode::Create))?;
+        if opened && let Some(files) = storage.open_files() {
+            files.add(&self.file);
+        }
+        Ok(file)
+    }
+
+    /// Lets go of the files; the next use opens them again.
+    pub(crate) fn close_file(&self) {
+        self.file.close();
+        self.index.close();
+    }
+
+    /// The offset index's file of a segment that is not active; `None` where there is none.
+    pub(crate) fn index_file(&self, storage: &dyn Storage) -> io::Result<Option<Arc<dyn File>>> {
+        let open = || storage.open(&self.path(".index"), OpenMode::Read);
+        match self.index.get(open) {
+            Ok((file, opened)) => {
+                if opened && let Some(files) = storage.open_files() {
+                    files.add(&self.index);
+                }
+                Ok(Some(file))
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.file.is_open()
+    }
+
+    pub(crate) fn is_index_open(&self) -> bool {
+        self.index.is_open()
+    }
+
+    pub(crate) fn is_aborted_open(&self) -> bool {
+        self.aborted.is_open()
+    }
+
+    /// The transaction index's file; `None` when there is nothing in it.
+    pub(crate) fn aborted_file(&self, storage: &dyn Storage) -> io::Result<Option<Arc<dyn File>>> {
+        self.aborted.file(storage, &self.path(".txnindex"))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn close_transaction_index(&self) {
+        self.aborted.close_file();
+    }
+
+    /// Looks things up, whatever it takes.
+    fn reader<'a>(&'a self, storage: &'a dyn Storage) -> SegmentReader<'a> {
+        SegmentReader {
+            segment: self,
+            storage,
+            reads: Reads::Blocking,
+        }
+    }
+
+    pub(crate) fn start_empty(&mut self) {
+        self.indexes = Some(Indexes::default());
+        self.is_largest_confirmed = true;
+        self.largest = Some(Largest {
+            timestamp: TimestampMs::NONE,
+            offset: self.base_offset,
+        });
+    }
+
+    /// Loads an active segment's indexes as the files have them. An error says that they must be
+    /// rebuilt.
+    pub(crate) fn load_indexes(&mut self, storage: &dyn Storage) -> io::Result<()> {
+        if self.size == 0 {
+            self.start_empty();
+            return Ok(());
+        }
+        let open = |suffix| storage.open(&self.path(suffix), OpenMode::Read);
+        let (offsets, times) = (open(".index")?, open(".timeindex")?);
+        let indexes = Indexes {
+            offsets: OffsetIndex::load(&*offsets)?,
+            times: TimeIndex::load(&*times)?,
+            bytes_since_entry: 0,
+        };
+        let beyond = indexes
+            .offsets
+            .last()
+            .is_some_and(|entry| entry.position >= self.size);
+        let expected = self.state().index_checksums;
+        let is_changed = match expected {
+            Some(expected) => {
+                expected.map(Some)
+                    != [
+                        file_checksum(&*offsets, u64::MAX)?,
+                        file_checksum(&*times, u64::MAX)?,
+                    ]
+            }
+            None => false,
+        };
+        if beyond || is_changed {
+            let message = format!(
+                "{} does not match its segment",
+                self.path(".index").display()
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+        }
+        let last = indexes.times.last();
+        self.largest = Some(self.largest_of(last));
+        self.is_largest_confirmed = true;
+        self.indexes = Some(indexes);
+        Ok(())
+    }
+
+    fn largest_of(&self, last: Option<TimeEntry>) -> Largest {
+        match last {
+            Some(entry) => Largest {
+                timestamp: entry.timestamp,
+                offset: self.base_offset.plus(i64::from(entry.relative_offset)),
+            },
+            None => Largest {
+                timestamp: TimestampMs::NONE,
+                offset: self.base_offset,
+            },
+        }
+    }
+
+    pub(crate) fn largest(&mut self, storage: &dyn Storage) -> io::Result<Largest> {
+        if let Some(largest) = self.largest {
+            return Ok(largest);
+        }
+        let last = match storage.open(&self.path(".timeindex"), OpenMode::Read) {
+            Ok(file) => time_index::last_in_file(&*file).or_else(|error| {
+                if is_damage(&error) {
+                    Ok(None)
+                } else {
+                    Err(error)
+                }
+            })?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(error),
+        };
+        if last.is_none() && self.size > 0 {
+            // No index, or no timestamps: the batches say which.
+            self.recount_largest(storage, self.largest_of(None))?;
+        }
+        let largest = self.largest.unwrap_or_else(|| self.largest_of(last));
+        self.largest = Some(largest);
+        Ok(largest)
+    }
+
+    /// What retention goes by: the largest timestamp, or when the file was written where there is none.
+    pub(crate) fn last_written(
+        &mut self,
+        storage: &dyn Storage,
+    ) -> io::Result<Option<TimestampMs>> {
+        let largest = self.largest(storage)?;
+        if !self.is_largest_confirmed {
+            self.recount_largest(storage, largest)?;
+        }
+        let largest = self.largest(storage)?.timestamp;
+        if largest.0 >= 0 {
+            return Ok(Some(largest));
+        }
+        self.file(storage)?.modified()
+    }
+
+    /// Takes room on the disk for a segment of so many bytes.
+    pub fn reserve(&mut self, storage: &dyn Storage, bytes: u32) -> io::Result<()> {
+        self.reserve = Reserve::Held;
+        self.file(storage)?.reserve(u64::from(bytes))
+    }
+
+    pub(crate) fn suspect_reserve(&mut self) {
+        self.reserve = Reserve::Suspected;
+    }
+
+    pub(crate) fn holds_reserve(&self) -> bool {
+        self.reserve == Reserve::Held
+    }
+
+    /// Gives back what was reserved behind the end. The file does not get younger by that.
+    pub(crate) fn release_reserve(&mut self, storage: &dyn Storage) -> io::Result<()> {
+        if self.reserve == Reserve::None {
+            return Ok(());
+        }
+        let file = self.file(storage)?;
+        let modified = file.modified()?;
+        file.truncate(u64::from(self.size))?;
+        if let Some(modified) = modified {
+            file.set_modified(modified)?;
+        }
+        self.reserve = Reserve::None;
+        Ok(())
+    }
+
+    /// Writes batches at the end. Not in the indexes yet: see `record`.
+    pub fn write(&mut self, storage: &dyn Storage, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
+        let file = self.file(storage)?;
+        file.write_at(slices, u64::from(self.size))
+    }
+
+    /// A batch that was written at the end is part of the segment now.
+    pub fn record(&mut self, header: &BatchHeader, interval: u32) {
+        self.state().append(header);
+        self.index_batch(self.size, header, interval);
+        self.size += u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
+    }
+
+    /// Adds the batch at `position` to the indexes in memory.
+    pub(crate) fn index_batch(&mut self, position: u32, header: &BatchHeader, interval: u32) {
+        let (last_offset, max_timestamp) = (header.last_offset(), header.max_timestamp);
+        let bytes = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
+        let relative_offset = self.relative(last_offset);
+        self.first_timestamp.get_or_insert(max_timestamp);
+        let largest = self.largest.get_or_insert(Largest {
+            timestamp: TimestampMs::NONE,
+            offset: self.base_offset,
+        });
+        if max_timestamp > largest.timestamp {
+            *largest = Largest {
+                timestamp: max_timestamp,
+                offset: last_offset,
+            };
+        }
+        let largest = *largest;
+        if let Some(indexes) = &mut self.indexes {
+            if indexes.bytes_since_entry > interval {
+                indexes.offsets.push(OffsetEntry {
+                    relative_offset,
+                    position,
+                });
+                indexes.times.push(TimeEntry {
+                    timestamp: largest.timestamp,
+                    relative_offset: u32::try_from(largest.offset.0 - self.base_offset.0)
+                        .unwrap_or(u32::MAX),
+                });
+                indexes.bytes_since_entry = 0;
+            }
+            indexes.bytes_since_entry += bytes;
+        }
+    }
+
+    /// Brings the index files up to date: what a reader of the files, or a clean start, needs.
+    pub(crate) fn write_indexes(
+        &mut self,
+        storage: &dyn Storage,
+    ) -> io::Result<Vec<Arc<dyn File>>> {
+        self.write_indexes_as(storage, "")
+    }
+
+    fn write_indexes_as(
+        &mut self,
+        storage: &dyn Storage,
+        suffix: &str,
+    ) -> io::Result<Vec<Arc<dyn File>>> {
+        let path = |kind| self.path(&format!("{kind}{suffix}"));
+        let (index, time) = (path(".index"), path(".timeindex"));
+        let largest = self.largest;
+        let base = self.base_offset;
+        let Some(indexes) = &mut self.indexes else {
+            return Ok(Vec::new());
+        };
+        if let Some(largest) = largest.filter(|largest| largest.timestamp.0 >= 0) {
+            indexes.times.push(TimeEntry {
+                timestamp: largest.timestamp,
+                relative_offset: u32::try_from(largest.offset.0 - base.0).unwrap_or(u32::MAX),
+            });
+        }
+        let (index, time) = (
+            storage.open(&index, OpenMode::Create)?,
+            storage.open(&time, OpenMode::Create)?,
+        );
+        indexes.offsets.write(&*index)?;
+        indexes.times.write(&*time)?;
+        let checksums = [indexes.offsets.checksum(), indexes.times.checksum()];
+        self.state().on_indexes_written(checksums);
+        Ok(vec![index, time])
+    }
+
+    /// No longer appended to: the indexes are on file and leave memory. Returns the files.
+    pub fn retire(&mut self, storage: &dyn Storage) -> io::Result<Vec<Arc<dyn File>>> {
+        self.retire_as(storage, "")
+    }
+
+    /// The same with another end to the files' names: a copy gets its own name later.
+    pub(crate) fn retire_as(
+        &mut self,
+        storage: &dyn Storage,
+        suffix: &str,
+    ) -> io::Result<Vec<Arc<dyn File>>> {
+        let mut files = self.write_indexes_as(storage, suffix)?;
+        files.extend(self.aborted.file(storage, &self.path(".txnindex"))?);
+        if self.indexes.take().is_some() && self.aborted.is_empty() {
+            self.state().trust_indexes();
+        }
+        self.index.close();
+        Ok(files)
+    }
+
+    pub(crate) fn has_aborted(&self) -> bool {
+        !self.aborted.is_empty()
+    }
+
+    /// A transaction that the batch behind the last one aborts.
+    pub(crate) fn record_aborted(
+        &mut self,
+        storage: &dyn Storage,
+        aborted: AbortedTxn,
+    ) -> io::Result<()> {
+        let path = self.path(".txnindex");
+        if self.aborted.is_empty() {
+            self.state().trust_indexes();
+        }
+        self.aborted.append(storage, &path, aborted)
+    }
+
+    /// The transactions that were aborted in this segment and reach into a range of offsets.
+    pub fn collect_aborted(
+        &self,
+        storage: &dyn Storage,
+        from: Offset,
+        to: Offset,
+    ) -> io::Result<TxnIndexSearchResult> {
+        if self.aborted.is_empty() {
+            return Ok(TxnIndexSearchResult::default());
+        }
+        let path = self.path(".txnindex");
+        self.aborted.collect_aborted(storage, &path, from, to)
+    }
+
+    /// Every transaction that was aborted in this segment.
+    pub fn aborted(&self, storage: &dyn Storage) -> io::Result<Vec<AbortedTxn>> {
+        self.aborted.all(storage, &self.path(".txnindex"))
+    }
+
+    pub(crate) fn reset_aborted(&mut self, storage: &dyn Storage) -> io::Result<()> {
+        let path = self.path(".txnindex");
+        self.aborted.reset(storage, &path)
+    }
+
+    pub(crate) fn sync_aborted(&self, storage: &dyn Storage) -> io::Result<()> {
+        match self.aborted.file(storage, &self.path(".txnindex"))? {
+            Some(file) => file.sync_data(),
+            None => Ok(()),
+        }
+    }
+
+    /// The batches from a position on.
+    pub(crate) fn scan(&self, storage: &dyn Storage, from: u32) -> io::Result<BatchScan> {
+        self.reader(storage).scan(from)
+    }
+
+    /// The first batch that ends at or after an offset.
+    pub fn find(&self, storage: &dyn Storage, offset: Offset) -> io::Result<Option<ScannedBatch>> {
+        self.reader(storage).find(offset)
+    }
+
+    /// Where to begin looking for the first batch that has a timestamp of at least `timestamp` and ends at or after an offset.
+    pub(crate) fn time_floor(
+        &self,
+        storage: &dyn Storage,
+        timestamp: TimestampMs,
+        from: Offset,
+    ) -> io::Result<u32> {
+        let ceiling = match &self.indexes {
+            Some(indexes) => indexes.times.ceiling(timestamp),
+            None => match storage.open(&self.path(".timeindex"), OpenMode::Read) {
+                Ok(file) => time_index::ceiling_in_file(&*file, timestamp)?,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    return self.reader(storage).index_floor(from);
+                }
+                Err(error) => return Err(error),
+            },
+        };
+        let before = match ceiling {
+            Some(entry) => i64::from(entry.relative_offset) - 1,
+            // It came behind all entries.
+            None => LARGEST_RELATIVE_OFFSET,
+        };
+        let before = self.base_offset.plus(before);
+        self.reader(storage).index_floor(before.max(from))
+    }
+
+    /// The files that this segment may have, `.log` first.
+    pub fn files(&self) -> [PathBuf; 4] {
+        [
+            self.path(".log"),
+            self.path(".index"),
+            self.path(".timeindex"),
+            self.path(".txnindex"),
+        ]
+    }
+
+    /// Removes all of them, the last first: a crash on the way leaves no hole. The logs go for good before their indexes go: one
+    /// that came back after a crash without its transaction index would show what was aborted.
+    pub(crate) fn remove_all(
+        storage: &dyn Storage,
+        dir: &Path,
+        segments: &[LogSegment],
+    ) -> io::Result<()> {
+        if segments.is_empty() {
+            return Ok(());
+        }
+        let logs = segments.iter().rev().map(|segment| segment.path(".log"));
+        let logs: Vec<PathBuf> = logs.collect();
+        remove_files(storage, &logs)?;
+        storage.sync_dir(dir)?;
+        for segment in segments {
+            remove_files(storage, &segment.files())?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,430 @@
+//! Lookups in a segment, either unrestricted or limited to data in memory.
+//!
+//! A lookup runs under the partition's lock, so it must not wait for the disk. With `Reads::Cached` it fails with `NotCached` instead, which
+//! identifies the missing data and can load it after the lock is released. The caller then repeats the lookup, so it sees any roll, deletion
+//! or compaction in between. The caller also decides where to wait.
+
+use std::io::{self, IoSlice};
+use std::os::fd::BorrowedFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::batch_scan::{BatchScan, ScannedBatch};
+use super::log_segment::LogSegment;
+use super::offset_index;
+use super::transaction_index::TxnIndexSearchResult;
+use crate::integrity::blocks::Point;
+use crate::integrity::verify::Readable;
+use crate::integrity::{DamagedRange, SegmentVerifier};
+use crate::partition::leader_epoch_cache::LeaderEpochCache;
+use dohle_base::disk::log_dir_storage::is_damage;
+use dohle_base::disk::storage::{File, OpenMode, Storage, is_cached};
+use dohle_base::types::Offset;
+
+/// A scan that has to wait brings in so much: what it will look at next, most likely.
+const SCAN_BYTES: u64 = 64 << 10;
+
+/// How a look-up treats the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reads {
+    /// Waits for it.
+    Blocking,
+    /// Not at all: what is not open or not in memory ends it.
+    Cached,
+    /// The same, but the files of the segment with this base offset may be opened: their names and inodes have been
+    /// read in.
+    CachedAfterOpen(Offset),
+}
+
+/// What is missing in memory.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("the data is not cached in memory")]
+pub struct NotCached(Missing);
+
+#[derive(Debug, Clone)]
+enum Missing {
+    Range {
+        file: Arc<dyn File>,
+        position: u64,
+        len: u64,
+    },
+    /// The storage is known to the log only.
+    Names {
+        storage: Option<Arc<dyn Storage>>,
+        segment: Offset,
+        paths: Vec<PathBuf>,
+    },
+    Unverified(Box<Verification>),
+}
+
+/// What a look-up needs verified before it can continue.
+#[derive(Debug, Clone)]
+struct Verification {
+    verifier: SegmentVerifier,
+    /// The first offset and the last position of the read; `None` for the indexes.
+    read: Option<(Offset, u32)>,
+}
+
+impl Verification {
+    fn run(&self) -> io::Result<bool> {
+        match self.read {
+            Some((offset, limit)) => self.verifier.verify_read(offset, limit),
+            None => self.verifier.verify_indexes(),
+        }
+    }
+}
+
+impl NotCached {
+    pub fn range(file: Arc<dyn File>, position: u64, len: u64) -> Self {
+        Self(Missing::Range {
+            file,
+            position,
+            len,
+        })
+    }
+
+    /// Unpacks an error of a look-up; `Err` gives back any other.
+    pub fn of(error: io::Error) -> Result<Self, io::Error> {
+        error.downcast::<Self>()
+    }
+
+    /// Where names are to be looked up.
+    pub fn below(mut self, storage: &Arc<dyn Storage>) -> Self {
+        if let Missing::Names { storage: below, .. } = &mut self.0 {
+            *below = Some(Arc::clone(storage));
+        }
+        self
+    }
+
+    /// How the look-up is made again when this has been read in.
+    pub fn next_reads(&self, reads: Reads) -> Reads {
+        match &self.0 {
+            Missing::Names { segment, .. } => Reads::CachedAfterOpen(*segment),
+            Missing::Range { .. } | Missing::Unverified(_) => reads,
+        }
+    }
+
+    /// In bytes; 0 where it is only names.
+    pub fn len(&self) -> u64 {
+        match &self.0 {
+            Missing::Range { len, .. } => *len,
+            Missing::Names { .. } | Missing::Unverified(_) => 0,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Brings it into memory. Blocks on the disk. What fails here fails again in the look-up, which says so.
+    pub fn read_in(&self) {
+        match &self.0 {
+            Missing::Range {
+                file,
+                position,
+                len,
+            } => {
+                let _ = file.read_in(*position, *len);
+            }
+            Missing::Unverified(verification) => {
+                let _ = verification.run();
+            }
+            Missing::Names { storage, paths, .. } => {
+                for (storage, path) in storage
+                    .iter()
+                    .flat_map(|s| paths.iter().map(move |p| (s, p)))
+                {
+                    let _ = storage.open(path, OpenMode::Read);
+                }
+            }
+        }
+    }
+}
+
+impl From<NotCached> for io::Error {
+    fn from(missing: NotCached) -> Self {
+        io::Error::new(io::ErrorKind::WouldBlock, missing)
+    }
+}
+
+/// A file of which only what is in memory is read.
+#[derive(Debug)]
+struct CachedFile {
+    inner: Arc<dyn File>,
+    /// What a miss brings in: so many bytes from where it was, or the whole file.
+    brings_in: Option<u64>,
+}
+
+impl File for CachedFile {
+    fn len(&self) -> io::Result<u64> {
+        self.inner.len()
+    }
+
+    fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
+        match self.inner.read_cached_at(buf, position) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                let (from, len) = match self.brings_in {
+                    Some(len) => (position, len.max(buf.len() as u64)),
+                    None => (0, self.inner.len()?),
+                };
+                Err(NotCached::range(Arc::clone(&self.inner), from, len).into())
+            }
+            other => other,
+        }
+    }
+
+    fn write_at(&self, slices: &mut [IoSlice<'_>], position: u64) -> io::Result<()> {
+        self.inner.write_at(slices, position)
+    }
+
+    fn truncate(&self, len: u64) -> io::Result<()> {
+        self.inner.truncate(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.inner.sync_data()
+    }
+
+    fn fd(&self) -> Option<BorrowedFd<'_>> {
+        self.inner.fd()
+    }
+}
+
+/// A segment, and how it is read.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SegmentReader<'a> {
+    pub(crate) segment: &'a LogSegment,
+    pub(crate) storage: &'a dyn Storage,
+    pub(crate) reads: Reads,
+}
+
+impl SegmentReader<'_> {
+    /// Files are opened by whoever may wait for that.
+    fn expect_open(&self, is_open: impl FnOnce() -> bool) -> io::Result<()> {
+        match self.reads {
+            Reads::Blocking => Ok(()),
+            Reads::CachedAfterOpen(segment) if segment == self.segment.base_offset() => Ok(()),
+            _ if is_open() => Ok(()),
+            _ => Err(self.not_open()),
+        }
+    }
+
+    /// The log file itself.
+    pub(crate) fn file(&self) -> io::Result<Arc<dyn File>> {
+        self.expect_open(|| self.segment.is_open())?;
+        self.segment.file(self.storage)
+    }
+
+    fn not_open(&self) -> io::Error {
+        NotCached(Missing::Names {
+            storage: None,
+            segment: self.segment.base_offset(),
+            paths: [".log", ".index", ".txnindex"]
+                .map(|suffix| self.segment.path(suffix))
+                .into(),
+        })
+        .into()
+    }
+
+    /// The transactions that were aborted in this segment and reach into a range of offsets.
+    pub(crate) fn collect_aborted(
+        &self,
+        from: Offset,
+        to: Offset,
+    ) -> io::Result<TxnIndexSearchResult> {
+        if self.reads != Reads::Blocking && self.segment.has_aborted() {
+            self.expect_open(|| self.segment.is_aborted_open())?;
+            // A short file: all of it is brought in.
+            if let Some(file) = self.segment.aborted_file(self.storage)? {
+                let len = file.len()?;
+                if !is_cached(&*file, 0, len) {
+                    return Err(NotCached::range(file, 0, len).into());
+                }
+            }
+        }
+        self.segment.collect_aborted(self.storage, from, to)
+    }
+
+    fn through(&self, inner: Arc<dyn File>, brings_in: Option<u64>) -> Arc<dyn File> {
+        match self.reads {
+            Reads::Blocking => inner,
+            Reads::Cached | Reads::CachedAfterOpen(_) => Arc::new(CachedFile { inner, brings_in }),
+        }
+    }
+
+    /// `None`: there is none.
+    fn index(&self) -> io::Result<Option<Arc<dyn File>>> {
+        self.expect_open(|| self.segment.is_index_open())?;
+        let file = self.segment.index_file(self.storage)?;
+        Ok(file.map(|file| self.through(file, None)))
+    }
+
+    /// The batches from a position on.
+    pub(crate) fn scan(&self, from: u32) -> io::Result<BatchScan> {
+        let file = self.through(self.file()?, Some(SCAN_BYTES));
+        Ok(BatchScan::new(file, from, self.segment.size()))
+    }
+
+    /// The first batch that ends at or after an offset.
+    pub(crate) fn find(&self, offset: Offset) -> io::Result<Option<ScannedBatch>> {
+        let start = self.segment.state().scan_start(offset);
+        let indexed = self.index_floor(offset)?;
+        if indexed > start.position {
+            // The index of an earlier release may have been damaged before it got its checksum.
+            let mut scan = self.scan(indexed)?;
+            match scan.next() {
+                Some(Ok(first)) if (start.offset..=offset).contains(&first.header.base_offset) => {
+                    return Self::first_ending_at([Ok(first)].into_iter().chain(scan), offset);
+                }
+                Some(Err(error)) if !is_damage(&error) => return Err(error),
+                _ => {}
+            }
+        }
+        Self::first_ending_at(self.scan(start.position)?, offset)
+    }
+
+    fn first_ending_at(
+        scan: impl Iterator<Item = io::Result<ScannedBatch>>,
+        offset: Offset,
+    ) -> io::Result<Option<ScannedBatch>> {
+        for batch in scan {
+            let batch = batch?;
+            if batch.header.last_offset() >= offset {
+                return Ok(Some(batch));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The base offset of the batch that begins at a position.
+    pub(crate) fn base_offset_at(&self, position: u32) -> io::Result<Offset> {
+        let mut base_offset = [0; 8];
+        let file = self.through(self.file()?, Some(SCAN_BYTES));
+        dohle_base::disk::storage::read_exact_at(&*file, &mut base_offset, u64::from(position))?;
+        Ok(Offset(i64::from_be_bytes(base_offset)))
+    }
+
+    pub(crate) fn index_floor(&self, offset: Offset) -> io::Result<u32> {
+        let relative = self.segment.relative(offset);
+        if let Some(indexes) = self.segment.indexes() {
+            return Ok(indexes.offsets.floor(relative));
+        }
+        match self.index()? {
+            Some(file) => offset_index::floor_in_file(&*file, relative),
+            None => Ok(0),
+        }
+    }
+
+    /// The last indexed start of a batch that is not beyond a position.
+    pub(crate) fn indexed_position(&self, position: u32) -> io::Result<Option<u32>> {
+        if let Some(indexes) = self.segment.indexes() {
+            return Ok(indexes.offsets.floor_position(position));
+        }
+        match self.index()? {
+            Some(file) => offset_index::floor_position_in_file(&*file, position),
+            None => Ok(None),
+        }
+    }
+}
+
+/// Keeps a look-up away from bytes that are damaged or unverified.
+pub(crate) struct ReadGuard<'a> {
+    pub(crate) reader: SegmentReader<'a>,
+    pub(crate) storage: &'a Arc<dyn Storage>,
+    pub(crate) epochs: &'a LeaderEpochCache,
+}
+
+impl ReadGuard<'_> {
+    fn verify(&self, read: Option<(Offset, u32)>) -> io::Result<()> {
+        let verifier = self.reader.segment.verifier(self.storage, self.epochs);
+        let verification = Verification { verifier, read };
+        match self.reader.reads {
+            Reads::Blocking => verification.run().map(drop),
+            _ => Err(NotCached(Missing::Unverified(Box::new(verification))).into()),
+        }
+    }
+
+    /// Ends the trust in the segment if another program has written to one of its files.
+    pub(crate) fn notice_changes(&self, file: Option<&dyn File>) -> io::Result<()> {
+        let segment = self.reader.segment;
+        if let Some(file) = file.filter(|_| !segment.state().was_just_written())
+            && let Some(at) = file.modified()?
+        {
+            segment.state().on_modified(at);
+        }
+        Ok(())
+    }
+
+    /// Verifies a read that begins with `offset` and wants the bytes up to position `limit`. Returns how far the verified bytes reach;
+    /// `None` if the segment has nothing at or after the offset.
+    pub(crate) fn require_batches(&self, offset: Offset, limit: u32) -> io::Result<Option<Point>> {
+        let segment = self.reader.segment;
+        loop {
+            let readable = segment.state().readable(offset, limit);
+            match readable {
+                Readable::Nothing => return Ok(None),
+                Readable::Until(end) => return Ok(Some(end)),
+                Readable::Damaged(start, end) => {
+                    return Err(DamagedRange::new(segment.path(".log"), start, end).into());
+                }
+                Readable::Unverified(..) => self.verify(Some((offset, limit)))?,
+            }
+        }
+    }
+
+    /// Verifies the index files.
+    pub(crate) fn require_indexes(&self) -> io::Result<()> {
+        let segment = self.reader.segment;
+        let state = segment.state();
+        let (damaged, is_trusted) = (state.damaged_index, state.are_indexes_trusted());
+        drop(state);
+        if damaged.is_none() && !is_trusted {
+            self.verify(None)?;
+        }
+        let damaged = segment.state().damaged_index;
+        damaged.map_or(Ok(()), |suffix| Err(segment.index_damage(suffix).into()))
+    }
+
+    /// Verifies what a look-up of `offset` reads. Returns false if the segment has nothing at or after the offset.
+    pub(crate) fn require_look_up(&self, offset: Offset) -> io::Result<bool> {
+        let SegmentReader { segment, .. } = self.reader;
+        if segment.size() == 0 && !segment.state().blocks.has_damage() {
+            return Ok(false);
+        }
+        self.notice_changes(Some(&*self.reader.file()?))?;
+        if segment.indexes().is_none() {
+            self.reader.expect_open(|| segment.is_index_open())?;
+            self.notice_changes(segment.index_file(self.reader.storage)?.as_deref())?;
+            self.require_indexes()?;
+        }
+        Ok(self.require_batches(offset, 0)?.is_some())
+    }
+
+    /// Verifies the transaction index, unless it has no entries and should have none.
+    pub(crate) fn require_aborted(&self) -> io::Result<()> {
+        let SegmentReader {
+            segment, storage, ..
+        } = self.reader;
+        if segment.has_aborted() {
+            self.reader.expect_open(|| segment.is_aborted_open())?;
+            self.notice_changes(segment.aborted_file(storage)?.as_deref())?;
+        } else if segment.state().damaged_index != Some(".txnindex") {
+            return Ok(());
+        }
+        self.require_indexes()
+    }
+
+    /// Ends the trust in the block at `position` if that byte has to come from the disk.
+    pub(crate) fn notice_eviction(&self, position: u32) -> io::Result<()> {
+        let segment = self.reader.segment;
+        if !segment.state().was_just_written()
+            && !is_cached(&*self.reader.file()?, u64::from(position), 1)
+        {
+            segment.state().on_cache_miss(position);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,198 @@
+//! Segment files that are missing without a manifest to prove it, have the wrong name, or should not exist.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::FolderContents;
+use crate::integrity::blocks::{Block, BlockState, Point};
+use crate::integrity::manifest::{Manifest, SegmentEntry};
+use crate::partition::partition_log::remove_files;
+use crate::segment::log_segment::LogSegment;
+use crate::startup::recovery::OpenLog;
+use dohle_base::disk::log_dir_storage::is_damage;
+use dohle_base::disk::storage::{DirEntry, Storage};
+use dohle_base::types::Offset;
+
+/// The offsets in the names of the files that end in `suffix`.
+fn offsets_in_names(entries: &[DirEntry], suffix: &str) -> BTreeSet<Offset> {
+    let stems = entries
+        .iter()
+        .filter_map(|entry| entry.name.strip_suffix(suffix));
+    stems
+        .filter_map(|stem| stem.parse().ok().map(Offset))
+        .collect()
+}
+
+fn offsets_of(entry: &SegmentEntry) -> std::ops::Range<Offset> {
+    entry.base_offset()..entry.blocks.end().offset
+}
+
+fn is_listed(manifest: &Manifest, segment: &LogSegment) -> bool {
+    let found = manifest
+        .segments
+        .binary_search_by_key(&segment.base_offset(), SegmentEntry::base_offset);
+    found.is_ok()
+}
+
+impl FolderContents<'_> {
+    /// Marks the offsets that the other files suggest, and that neither a segment nor the manifest accounts for.
+    pub(super) fn add_unlisted_losses(
+        &mut self,
+        dir: &Arc<Path>,
+        entries: &[DirEntry],
+        open: &OpenLog,
+    ) {
+        if self.manifest.is_none() && open.clean {
+            self.add_indexed_segments(dir, entries);
+        }
+        let listed_end = self.manifest.as_ref().map_or(Offset::ZERO, Manifest::end);
+        if listed_end == Offset::ZERO {
+            self.add_lost_beginning(dir, entries);
+        }
+        if !self.is_dense {
+            return;
+        }
+        let mut next = None;
+        for segment in self.segments.iter_mut().rev() {
+            segment.state().is_dense = true;
+            // Above the recovery point, an empty segment is an unfinished write.
+            let is_durable = |end: &Offset| open.clean || *end <= open.recovery_point;
+            let end = next.replace(segment.base_offset()).filter(is_durable);
+            if let Some(end) =
+                end.filter(|end| segment.size() == 0 && *end > listed_end.max(self.log_start))
+            {
+                segment.suspect_gap_until(end);
+            }
+        }
+    }
+
+    /// An offset index without its segment proves a loss, but only after a clean shutdown: a crash during a deletion also leaves one.
+    fn add_indexed_segments(&mut self, dir: &Arc<Path>, entries: &[DirEntry]) {
+        for base in offsets_in_names(entries, ".index").into_iter().rev() {
+            let Err(at) = self.index_of(base) else {
+                continue;
+            };
+            let next = self.segments.get(at).map(LogSegment::base_offset);
+            if let Some(offset) = next.filter(|next| *next > self.log_start) {
+                let mut segment = LogSegment::new(Arc::clone(dir), base, 0);
+                let (end, state) = (
+                    Point {
+                        position: 0,
+                        offset,
+                    },
+                    BlockState::Damaged(None),
+                );
+                segment.record_block(Block { end, state });
+                self.segments.insert(at, segment);
+            }
+        }
+    }
+
+    /// The first leader epoch begins at the log start. If the first segment begins later, its predecessors are lost, or retention
+    /// deleted them just before a crash. The log start stays where it is until the other replicas have answered.
+    fn add_lost_beginning(&mut self, dir: &Arc<Path>, entries: &[DirEntry]) {
+        let first_segment = self.segments.first().map(LogSegment::base_offset);
+        let (Some(mut end), Some((_, first_epoch))) =
+            (first_segment, self.checkpointed_epochs.first())
+        else {
+            return;
+        };
+        let start = self.log_start.max(*first_epoch);
+        let was_deleted = offsets_in_names(entries, ".log.deleted")
+            .first()
+            .is_some_and(|base| *base < end);
+        if was_deleted || self.segments.iter().all(|segment| segment.size() == 0) {
+            return;
+        }
+        // The remaining files show where the segments began. One segment could not hold them all.
+        let mut bases = offsets_in_names(entries, ".index");
+        bases.extend(offsets_in_names(entries, ".snapshot"));
+        while start < end {
+            let base = bases.range(..end).next_back().copied().unwrap_or(start);
+            let mut segment = LogSegment::new(Arc::clone(dir), base, 0);
+            segment.suspect_gap_until(end);
+            self.segments.insert(0, segment);
+            (end, self.log_start) = (base, start);
+        }
+    }
+
+    /// Renames a file back that has the size and the first offset of a missing segment. Its blocks are verified like any others.
+    pub(super) fn restore_names(
+        &mut self,
+        storage: &dyn Storage,
+        dir: &Arc<Path>,
+        manifest: &Manifest,
+    ) -> io::Result<()> {
+        for entry in &manifest.segments {
+            if self.index_of(entry.base_offset()).is_ok() {
+                continue;
+            }
+            let is_candidate = |segment: &&mut LogSegment| {
+                segment.size() == entry.size() && !is_listed(manifest, segment)
+            };
+            for segment in self.segments.iter_mut().filter(is_candidate) {
+                let first = match segment.scan(storage, 0)?.next().transpose() {
+                    Err(error) if is_damage(&error) => None,
+                    first => first?,
+                };
+                if first.is_some_and(|batch| offsets_of(entry).contains(&batch.header.base_offset))
+                {
+                    let restored =
+                        LogSegment::new(Arc::clone(dir), entry.base_offset(), entry.size());
+                    let (from, to) = (segment.path(".log"), restored.path(".log"));
+                    dohle_base::warn!(file = %from.display(), to = %to.display(), "segment has the wrong name; renaming it");
+                    storage.rename(&from, &to)?;
+                    storage.sync_dir(dir)?;
+                    *segment = restored;
+                    break;
+                }
+            }
+            self.segments.sort_by_key(LogSegment::base_offset);
+        }
+        Ok(())
+    }
+
+    /// Deletes empty files whose names lie inside a listed segment. They would hide the rest of that segment.
+    pub(super) fn remove_empty_within(
+        &mut self,
+        storage: &dyn Storage,
+        manifest: &Manifest,
+    ) -> io::Result<()> {
+        let is_foreign = |segment: &mut LogSegment| {
+            let covers = |entry: &SegmentEntry| offsets_of(entry).contains(&segment.base_offset());
+            segment.size() == 0
+                && !is_listed(manifest, segment)
+                && manifest.segments.iter().any(covers)
+        };
+        let foreign: Vec<LogSegment> = self.segments.extract_if(.., is_foreign).collect();
+        foreign
+            .iter()
+            .try_for_each(|segment| remove_foreign(storage, segment))
+    }
+
+    /// Deletes empty files whose names lie beyond the end of a cleanly closed log. They would move that end.
+    pub(super) fn remove_empty_beyond(
+        &mut self,
+        storage: &dyn Storage,
+        recovery_point: Offset,
+    ) -> io::Result<()> {
+        let listed_end = self.manifest.as_ref().map_or(Offset::ZERO, Manifest::end);
+        let end = recovery_point.max(listed_end).max(self.log_start);
+        while let [.., _, last] = self.segments.as_slice()
+            && recovery_point > Offset::ZERO
+            && last.size() == 0
+            && last.base_offset() > end
+        {
+            remove_foreign(storage, last)?;
+            self.segments.pop();
+        }
+        Ok(())
+    }
+}
+
+fn remove_foreign(storage: &dyn Storage, segment: &LogSegment) -> io::Result<()> {
+    dohle_base::warn!(file = %segment.path(".log").display(), "deleting an empty segment that does not belong to the log");
+    remove_files(storage, &segment.files())
+}

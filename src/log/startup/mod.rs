@@ -1,0 +1,6 @@
+//! Opens a partition's log after a clean shutdown or a crash.
+
+pub(crate) mod folder_contents;
+pub mod recovery;
+pub(crate) mod recovery_progress;
+pub(crate) mod recovery_scan;

@@ -1,0 +1,410 @@
+//! Opens a partition's log.
+//!
+//! After a clean shutdown, only the end of the last segment is read. After a crash, or if that end is not as expected, `recovery_scan` runs.
+//! The result is a prefix of the appended batches that includes everything below the recovery point. Missing or corrupt batches below that
+//! point are marked as damaged, and index files are rebuilt. Recovery is idempotent.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::folder_contents::FolderContents;
+use super::recovery_scan::{Recovery, first_to_read};
+use crate::integrity::manifest::Manifest;
+use crate::integrity::manifest_file::ManifestFile;
+use crate::partition::leader_epoch_cache::LeaderEpochCache;
+use crate::partition::log_config::LogConfig;
+use crate::partition::partition_log::{LogParts, PartitionLog, remove_files};
+use crate::producers::producer_recovery::{ProducerSnapshots, Replayed, Sources};
+use crate::producers::producer_state_manager::ProducerStateManager;
+use crate::segment::log_segment::{Largest, LogSegment, Walked};
+use dohle_base::disk::storage::{DirEntry, Storage};
+use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
+use dohle_protocol::record_batch::BatchHeader;
+
+/// What the checkpoints and metadata say of a log that is opened.
+#[derive(Debug, Clone)]
+pub struct OpenLog {
+    pub topic_partition: TopicPartition,
+    pub topic_id: TopicId,
+    pub config: LogConfig,
+    /// Everything below was on disk.
+    pub recovery_point: Offset,
+    /// From the checkpoint: DeleteRecords may have moved it above the first segment.
+    pub log_start: Offset,
+    pub clean: bool,
+    /// Its directory has a journal: who compacted here has done so below the recovery point.
+    pub has_journal: bool,
+}
+
+/// Opens what is there. `progress` hears of bytes read in a recovery.
+pub fn open(
+    storage: Arc<dyn Storage>,
+    dir: &Path,
+    open: OpenLog,
+    progress: &dyn Fn(u64),
+) -> io::Result<PartitionLog> {
+    open_cleaned(storage, dir, open, false, progress)
+}
+
+/// The same for a log that the cleaner may have compacted under an earlier `cleanup.policy`.
+pub(crate) fn open_cleaned(
+    storage: Arc<dyn Storage>,
+    dir: &Path,
+    mut open: OpenLog,
+    was_compacted: bool,
+    progress: &dyn Fn(u64),
+) -> io::Result<PartitionLog> {
+    let is_dense = !was_compacted && !open.config.cleanup_policy.compact;
+    let dir: Arc<Path> = dir.into();
+    let contents = FolderContents::find(&*storage, &dir, &open, is_dense)?;
+    let listed_end = contents
+        .manifest
+        .as_ref()
+        .map_or(Offset::ZERO, Manifest::end);
+    open.log_start = contents.log_start;
+    open.recovery_point = open.recovery_point.max(listed_end);
+    let mut opening = Opening::new(&*storage, &dir, &open, contents);
+    let clean_end = match open.clean {
+        true => end_after_clean_shutdown(&*storage, &mut opening.contents.segments),
+        false => None,
+    };
+    let (mut log_end, mut recovered) = match clean_end {
+        Some(end) => (opening.accept(end)?, None),
+        None => opening
+            .recover(progress)
+            .map(|(end, producers)| (end, Some(producers)))?,
+    };
+    if log_end < open.log_start {
+        log_end = open.log_start;
+        opening.start_over()?;
+        recovered = Some(Replayed::default());
+    }
+    let Opening {
+        contents,
+        mut epochs,
+        are_epochs_changed,
+        ..
+    } = opening;
+    let FolderContents {
+        segments,
+        mut snapshots,
+        has_manifest_file,
+        is_manifest_stale,
+        ..
+    } = contents;
+    let first = segments.first().map_or(Offset::ZERO, |s| s.base_offset());
+    let log_start = open.log_start.max(first).min(log_end);
+    let epochs_changed = epochs.truncate_from_end(log_end)
+        | epochs.truncate_from_start(log_start)
+        | recovered.is_some()
+        | are_epochs_changed;
+    snapshots.remove_strays(&segments)?;
+    snapshots.remove_beyond(log_end)?;
+    let sources = Sources {
+        storage: &*storage,
+        snapshots: &snapshots,
+        epochs: &epochs,
+        log_start,
+    };
+    let (producers, snapshot_offset) = match recovered {
+        // After a crash the files beside a snapshot are not known to be up to date.
+        Some(producers) => (producers, None),
+        None => sources
+            .producers_at(&segments, log_end)
+            .map(|(producers, at)| (producers, Some(at).filter(|at| *at == log_end)))?,
+    };
+    // A node may hold far more logs than it may have open files.
+    segments.iter().for_each(LogSegment::close_file);
+    let mut log = PartitionLog::new(LogParts {
+        storage,
+        dir,
+        topic_partition: open.topic_partition,
+        topic_id: open.topic_id,
+        config: open.config,
+        segments,
+        epochs,
+        producers: producers.state,
+        log_start,
+        log_end,
+        // What a crash left in the page cache may not be on disk yet.
+        flushed: clean_end.map_or(open.recovery_point.min(log_end), |_| log_end),
+        snapshot_offset,
+        unmade: false,
+    });
+    log.epochs_dirty = epochs_changed;
+    log.producers_unknown_from = producers.unknown_from;
+    if has_manifest_file {
+        log.manifest = ManifestFile::found(listed_end.max(log_start));
+    }
+    log.manifest.is_stale = is_manifest_stale;
+    log.retract_manifest_from(log_end)?;
+    Ok(log)
+}
+
+/// A log between the listing of its folder and the rebuild of its producers.
+struct Opening<'a> {
+    storage: &'a dyn Storage,
+    dir: &'a Arc<Path>,
+    open: &'a OpenLog,
+    contents: FolderContents<'a>,
+    epochs: LeaderEpochCache,
+    are_epochs_changed: bool,
+}
+
+impl<'a> Opening<'a> {
+    fn new(
+        storage: &'a dyn Storage,
+        dir: &'a Arc<Path>,
+        open: &'a OpenLog,
+        mut contents: FolderContents<'a>,
+    ) -> Self {
+        let in_file = std::mem::take(&mut contents.checkpointed_epochs);
+        let mut epochs = in_file.clone();
+        // The checkpoint has no checksum, so the manifest wins as far as it reaches.
+        if let Some(manifest) = &contents.manifest {
+            epochs.retain(|(_, start)| *start >= manifest.end());
+            epochs.splice(..0, manifest.epochs.iter().copied());
+        }
+        for pair in contents.segments.windows(2) {
+            if let [segment, next] = pair
+                && next.base_offset() < open.recovery_point
+            {
+                segment.cover_unchecked(next.base_offset());
+            }
+        }
+        let trimmed = |entries| {
+            let mut epochs = LeaderEpochCache::new(entries);
+            epochs.truncate_from_start(open.log_start);
+            epochs
+        };
+        Self {
+            storage,
+            dir,
+            open,
+            are_epochs_changed: trimmed(epochs.clone()) != trimmed(in_file),
+            epochs: LeaderEpochCache::new(epochs),
+            contents,
+        }
+    }
+
+    /// Takes the files as a clean shutdown has left them.
+    fn accept(&mut self, log_end: Offset) -> io::Result<Offset> {
+        let segments = &self.contents.segments;
+        let ends = segments
+            .iter()
+            .skip(1)
+            .map(LogSegment::base_offset)
+            .chain([log_end]);
+        segments
+            .iter()
+            .zip(ends)
+            .for_each(|(segment, end)| segment.cover_unchecked(end));
+        self.check_segments(self.contents.segments.len(), log_end)?;
+        Ok(log_end)
+    }
+
+    fn recover(&mut self, progress: &dyn Fn(u64)) -> io::Result<(Offset, Replayed)> {
+        let segments = &self.contents.segments;
+        let first = first_to_read(
+            segments.iter().map(LogSegment::base_offset),
+            self.open.recovery_point,
+        );
+        let from = segments
+            .get(first)
+            .map_or(Offset::ZERO, LogSegment::base_offset);
+        self.check_segments(first, from)?;
+        let mut recovery = Recovery {
+            storage: self.storage,
+            dir: self.dir,
+            open: self.open,
+            recorded_epochs: &self.epochs,
+            epochs: self.epochs.clone(),
+            producers: Replayed::default(),
+            last_epoch: None,
+            last_end: None,
+            is_dense: self.contents.is_dense,
+            progress,
+        };
+        let end = recovery.run(
+            &mut self.contents.segments,
+            first,
+            &mut self.contents.snapshots,
+        )?;
+        let Recovery {
+            epochs, producers, ..
+        } = recovery;
+        self.epochs = epochs;
+        self.contents.snapshots = ProducerSnapshots::find(self.storage, self.dir)?;
+        Ok((end, producers))
+    }
+
+    /// Rebuilds what is missing or damaged beside the first `count` segments, which end at `end`.
+    fn check_segments(&mut self, count: usize, end: Offset) -> io::Result<()> {
+        self.restore_epochs(count)?;
+        let (storage, contents) = (self.storage, &mut self.contents);
+        // A damaged manifest suggests more damage, and nothing else would reveal a missing transaction index.
+        let is_suspect =
+            self.open.clean && contents.has_manifest_file && contents.manifest.is_none();
+        for at in 0..count {
+            let next = contents.segments.get(at + 1).map(LogSegment::base_offset);
+            let summary = contents
+                .segments
+                .get(at)
+                .and_then(|segment| contents.summary_of(segment));
+            let (earlier, rest) = contents.segments.split_at_mut(at);
+            let Some(segment) = rest.first_mut() else {
+                break;
+            };
+            if !segment.adopt_aborted(storage, summary.as_ref(), next.unwrap_or(end))? || is_suspect
+            {
+                dohle_base::warn!(file = %segment.path(".txnindex").display(), "rebuilding damaged or missing transaction index");
+                let sources = Sources {
+                    storage,
+                    snapshots: &contents.snapshots,
+                    epochs: &self.epochs,
+                    log_start: self.open.log_start,
+                };
+                let (mut producers, _) = sources.producers_at(earlier, segment.base_offset())?;
+                sources.rebuild_aborted(segment, &mut producers)?;
+                if producers.unknown_from.is_some() {
+                    segment.mark_aborted_incomplete();
+                }
+            }
+            if next.is_some() && segment.lacks_indexes() && segment.size() > 0 {
+                dohle_base::warn!(file = %segment.path(".index").display(), "rebuilding damaged or missing offset and time indexes");
+                segment.rebuild_indexes(
+                    storage,
+                    &self.epochs,
+                    self.open.config.index_interval_bytes,
+                )?;
+                segment
+                    .retire(storage)?
+                    .iter()
+                    .try_for_each(|file| file.sync_data())?;
+                segment.set_lacks_indexes(false);
+                contents.is_manifest_stale = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the epochs from the batches of the first `count` segments if both the manifest and the checkpoint are lost.
+    fn restore_epochs(&mut self, count: usize) -> io::Result<()> {
+        if self.epochs.latest().is_some() || self.contents.manifest.is_some() {
+            return Ok(());
+        }
+        let none = LeaderEpochCache::default();
+        for segment in self.contents.segments.iter().take(count) {
+            let mut offsets = segment.all_offsets();
+            while let Some(step) = segment.walk(self.storage, &none, &mut offsets)? {
+                let Walked::Batches(batches) = step else {
+                    continue;
+                };
+                for batch in batches {
+                    self.are_epochs_changed |= self
+                        .epochs
+                        .assign(batch.header.leader_epoch, batch.header.base_offset);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The log ends before its start: nothing of it counts, and its offsets are not assigned again.
+    fn start_over(&mut self) -> io::Result<()> {
+        let log_start = self.open.log_start;
+        dohle_base::warn!(dir = %self.dir.display(), %log_start, "log end offset is below the log start offset; resetting to an empty log");
+        let mut empty = LogSegment::new(Arc::clone(self.dir), log_start, 0);
+        empty.start_empty();
+        for segment in std::mem::replace(&mut self.contents.segments, vec![empty]) {
+            remove_files(self.storage, &segment.files())?;
+        }
+        self.contents.is_manifest_stale = self.contents.has_manifest_file;
+        self.epochs.clear();
+        self.contents.snapshots.remove_beyond(Offset(-1))
+    }
+}
+
+/// An empty log of which nothing is on disk yet, not even its directory.
+pub(crate) fn unmade(
+    storage: Arc<dyn Storage>,
+    dir: &Path,
+    topic_partition: TopicPartition,
+    topic_id: TopicId,
+    config: LogConfig,
+) -> PartitionLog {
+    let dir: Arc<Path> = dir.into();
+    let mut segment = LogSegment::new(Arc::clone(&dir), Offset::ZERO, 0);
+    segment.start_empty();
+    PartitionLog::new(LogParts {
+        storage,
+        dir,
+        topic_partition,
+        topic_id,
+        config,
+        segments: vec![segment],
+        epochs: LeaderEpochCache::new(Vec::new()),
+        producers: ProducerStateManager::default(),
+        log_start: Offset::ZERO,
+        log_end: Offset::ZERO,
+        flushed: Offset::ZERO,
+        snapshot_offset: None,
+        unmade: true,
+    })
+}
+
+/// The log's end, found behind the last index entry; `None` when the files are not as a clean shutdown
+/// leaves them.
+fn end_after_clean_shutdown(storage: &dyn Storage, segments: &mut [LogSegment]) -> Option<Offset> {
+    let active = segments.last_mut()?;
+    let listed = active.state().blocks.clone();
+    if listed.has_damage() {
+        return None;
+    }
+    active.load_indexes(storage).ok()?;
+    if active.size() == 0 {
+        return Some(active.base_offset());
+    }
+    let from = active
+        .indexes()
+        .and_then(|indexes| indexes.offsets.last())
+        .map_or(0, |entry| entry.position);
+    let largest = active.largest(storage).ok()?;
+    let mut end = active.base_offset();
+    let mut has_largest = largest.timestamp.0 < 0;
+    for batch in active.scan(storage, from).ok()? {
+        let header = batch.ok()?.header;
+        // By a time index that has lost something, look-ups would pass over these records. An entry of time 0 may look like none.
+        if header.max_timestamp > largest.timestamp.max(TimestampMs(0)) {
+            return None;
+        }
+        has_largest |= is_largest(&header, largest);
+        end = header.next_offset();
+    }
+    if !has_largest {
+        let batch = active.find(storage, largest.offset).ok()??;
+        has_largest = is_largest(&batch.header, largest);
+    }
+    let listed_end = Some(listed.end()).filter(|listed| listed.position == active.size());
+    (has_largest && listed_end.is_none_or(|listed| listed.offset == end)).then_some(end)
+}
+
+fn is_largest(header: &BatchHeader, largest: Largest) -> bool {
+    header.max_timestamp == largest.timestamp && header.last_offset() == largest.offset
+}
+
+/// The segments that opening a log will go through, in bytes; 0 after a clean shutdown.
+pub(crate) fn bytes_to_read(storage: &dyn Storage, dir: &Path, open: &OpenLog) -> io::Result<u64> {
+    if open.clean {
+        return Ok(0);
+    }
+    // Names of one length: they are listed in the order of the offsets.
+    let segment = |entry: &DirEntry| {
+        let base: i64 = entry.name.strip_suffix(".log")?.parse().ok()?;
+        Some((Offset(base), entry.len))
+    };
+    let sizes: Vec<(Offset, u64)> = storage.list(dir)?.iter().filter_map(segment).collect();
+    let first = first_to_read(sizes.iter().map(|(base, _)| *base), open.recovery_point);
+    Ok(sizes.iter().skip(first).map(|(_, bytes)| bytes).sum())
+}

@@ -1,0 +1,248 @@
+//! Crash recovery: scans the segments from the recovery point, rebuilds their indexes and producer state, and discards an incomplete write.
+//!
+//! Below the recovery point, only the headers of large batches are read. Invalid bytes count as an incomplete write if they are above the
+//! recovery point and either contain an unwritten sector or have nothing intact after them. The log is truncated there. Any other invalid
+//! bytes are damage: they are kept, along with everything after them.
+
+use std::io;
+use std::path::Path;
+
+use super::recovery::OpenLog;
+use crate::integrity::blocks::{Block, Point};
+use crate::integrity::scan::{Depth, FoundBatch, Unchecked, looks_torn, scan_unchecked};
+use crate::partition::leader_epoch_cache::LeaderEpochCache;
+use crate::partition::partition_log::remove_files;
+use crate::producers::producer_recovery::{
+    ProducerSnapshots, Replayed, Sources, record_producer, snapshot_path, write_snapshot,
+};
+use crate::segment::log_segment::{LARGEST_RELATIVE_OFFSET, LogSegment, Walked};
+use dohle_base::disk::storage::{File, Storage};
+use dohle_base::types::{LeaderEpoch, Offset};
+
+/// Where a recovery begins, of segments in their order. One that ends at the recovery point is looked at too: it may have
+/// been rolled since, and its indexes not synced.
+pub(crate) fn first_to_read(bases: impl Iterator<Item = Offset>, recovery_point: Offset) -> usize {
+    let before = bases.take_while(|base| *base < recovery_point).count();
+    before.saturating_sub(1)
+}
+
+pub(crate) struct Recovery<'a> {
+    pub(crate) storage: &'a dyn Storage,
+    pub(crate) dir: &'a Path,
+    pub(crate) open: &'a OpenLog,
+    /// As the manifest and the checkpoint have them.
+    pub(crate) recorded_epochs: &'a LeaderEpochCache,
+    pub(crate) epochs: LeaderEpochCache,
+    /// As of the batch that is being read.
+    pub(crate) producers: Replayed,
+    pub(crate) last_epoch: Option<LeaderEpoch>,
+    /// The end of the last batch. `None` at the start and after damage.
+    pub(crate) last_end: Option<Offset>,
+    /// The log is not known to be compacted, and no batch has followed a gap so far.
+    pub(crate) is_dense: bool,
+    pub(crate) progress: &'a dyn Fn(u64),
+}
+
+impl Recovery<'_> {
+    /// Reads the segments from index `first` on, and returns the log end.
+    pub(crate) fn run(
+        &mut self,
+        segments: &mut Vec<LogSegment>,
+        first: usize,
+        found: &mut ProducerSnapshots<'_>,
+    ) -> io::Result<Offset> {
+        let recovery_point = self.open.recovery_point;
+        let from = segments
+            .get(first)
+            .map_or(Offset::ZERO, LogSegment::base_offset);
+        // Snapshots from here on may be of a log that was truncated since.
+        found.remove_beyond(from)?;
+        let sources = Sources {
+            storage: self.storage,
+            snapshots: found,
+            epochs: self.recorded_epochs,
+            log_start: self.open.log_start,
+        };
+        (self.producers, _) = sources.producers_at(segments, from)?;
+        self.last_epoch = self.recorded_epochs.epoch_of(from.plus(-1));
+        let (mut at, mut end, mut before) = (first, Offset::ZERO, Offset::ZERO);
+        let mut snapshots = Vec::new();
+        loop {
+            let next_base = segments.get(at + 1).map(LogSegment::base_offset);
+            let Some(segment) = segments.get_mut(at) else {
+                break;
+            };
+            let base_offset = segment.base_offset();
+            // A gap is legitimate where compaction made it; elsewhere the end of the previous segment is lost, if that could
+            // reach so far. Kafka compacts above the recovery point, too.
+            let by_kafka = self.open.config.cleanup_policy.compact && !self.open.has_journal;
+            let could_reach = base_offset.0.saturating_sub(before.0) - 1 <= LARGEST_RELATIVE_OFFSET;
+            let is_gap =
+                base_offset > end && base_offset > recovery_point && could_reach && !by_kafka;
+            before = base_offset;
+            if at > first && (base_offset < end || is_gap) {
+                break;
+            }
+            if at > first && self.producers.unknown_from.is_none() {
+                let path = snapshot_path(self.dir, base_offset);
+                snapshots.push(write_snapshot(self.storage, &path, &self.producers.state)?);
+            }
+            let is_whole = self.recover(segment, next_base)?;
+            end = segment.state().blocks.end().offset;
+            at += 1;
+            if !is_whole {
+                break;
+            }
+        }
+        for segment in segments.drain(at.max(1)..) {
+            dohle_base::warn!(file = %segment.path(".log").display(), "deleting a segment beyond the recovered end of the log");
+            remove_files(self.storage, &segment.files())?;
+        }
+        // Only the last segment is appended to. The others will not be recovered again, so their indexes are synced here.
+        for segment in segments.iter_mut().rev().skip(1) {
+            snapshots.extend(segment.retire(self.storage)?);
+        }
+        snapshots.iter().try_for_each(|file| file.sync_data())?;
+        Ok(end)
+    }
+
+    /// Returns false if the segment's end was an unfinished write.
+    fn recover(&mut self, segment: &mut LogSegment, next_base: Option<Offset>) -> io::Result<bool> {
+        let known_largest = segment.confirmed_largest();
+        segment.start_empty();
+        segment.set_lacks_indexes(false);
+        segment.suspect_reserve();
+        segment.reset_aborted(self.storage)?;
+        let (mut listed, damaged_index) = (segment.all_offsets(), segment.state().damaged_index);
+        while let Some(step) = segment.walk(self.storage, self.recorded_epochs, &mut listed)? {
+            match step {
+                Walked::Batches(batches) => batches
+                    .iter()
+                    .try_for_each(|batch| self.record(segment, batch))?,
+                Walked::Damage(first) => self.on_damage(first),
+            }
+        }
+        // The walk has compared the batches with an index that it was still rebuilding.
+        segment.state().damaged_index = damaged_index;
+        segment.keep_largest(known_largest);
+        let is_unlisted = segment.state().blocks.end().position < segment.size();
+        let is_whole = self.recover_unlisted(segment, next_base)?;
+        let end = segment.state().blocks.end().offset;
+        if let Some(next) =
+            next_base.filter(|next| end < *next && *next <= self.open.recovery_point)
+            && is_whole
+            && is_unlisted
+            && self.is_dense
+        {
+            segment.suspect_gap_until(next);
+            self.on_damage(end);
+        }
+        if !is_whole {
+            let valid = segment.state().blocks.end().position;
+            dohle_base::warn!(
+                file = %segment.path(".log").display(),
+                bytes = segment.size() - valid,
+                "truncating an incomplete write at the end of the log"
+            );
+            segment.truncate_to_blocks(self.storage)?;
+        }
+        Ok(is_whole)
+    }
+
+    /// Scans the bytes behind the last block in the manifest.
+    fn recover_unlisted(
+        &mut self,
+        segment: &mut LogSegment,
+        next_base: Option<Offset>,
+    ) -> io::Result<bool> {
+        let (file, recovery_point) = (segment.file(self.storage)?, self.open.recovery_point);
+        let end = Point {
+            position: segment.size(),
+            offset: next_base
+                .filter(|next| *next <= recovery_point)
+                .unwrap_or(Offset(i64::MAX)),
+        };
+        loop {
+            let mut start = segment.state().blocks.end();
+            if start.position >= end.position {
+                return Ok(true);
+            }
+            let stretch = Unchecked {
+                segment: segment.base_offset(),
+                start,
+                end,
+                previous_epoch: self.last_epoch,
+                epochs: self.recorded_epochs,
+                epochs_known_below: recovery_point,
+                is_dense_tail: self.is_dense
+                    && next_base.is_none()
+                    && start.offset >= self.open.log_start,
+            };
+            let scanned =
+                scan_unchecked(Some(&*file), &stretch, Depth::HeadersBelow(recovery_point))?;
+            let mut batches = scanned.batches.iter().peekable();
+            for mut block in scanned.blocks {
+                if block.is_damaged() {
+                    let Some(offset) = self.end_of_damage(&*file, start, block)? else {
+                        return Ok(false);
+                    };
+                    block.end.offset = offset;
+                    self.on_damage(start.offset);
+                }
+                while let Some(batch) = batches.next_if(|batch| batch.end() <= block.end.position) {
+                    self.record(segment, batch)?;
+                }
+                segment.record_block(block);
+                start = block.end;
+            }
+        }
+    }
+
+    /// The offset at which bad bytes end; `None` if they are an unfinished write.
+    fn end_of_damage(
+        &self,
+        file: &dyn File,
+        start: Point,
+        block: Block,
+    ) -> io::Result<Option<Offset>> {
+        let recovery_point = self.open.recovery_point;
+        let is_open_ended = block.end.offset == Offset(i64::MAX);
+        if start.offset < recovery_point {
+            return Ok(Some(if is_open_ended {
+                recovery_point
+            } else {
+                block.end.offset
+            }));
+        }
+        let is_unfinished = is_open_ended || looks_torn(file, start.position, block.end.position)?;
+        Ok((!is_unfinished).then_some(block.end.offset))
+    }
+
+    fn on_damage(&mut self, first: Offset) {
+        self.producers.on_damage(first);
+        self.last_end = None;
+    }
+
+    fn record(&mut self, segment: &mut LogSegment, batch: &FoundBatch) -> io::Result<()> {
+        let header = &batch.header;
+        let previous = self.last_end.replace(header.next_offset());
+        self.is_dense &= previous.is_none_or(|end| end == header.base_offset);
+        if let Some(aborted) = record_producer(&mut self.producers.state, header, batch.marker) {
+            segment.record_aborted(self.storage, aborted)?;
+        }
+        (self.progress)(u64::from(batch.size));
+        let (epoch, from) = (header.leader_epoch, header.base_offset);
+        if self.epochs.epoch_of(from) != Some(epoch) {
+            // The checkpoint's entries from here on are of a log that was truncated since.
+            self.epochs.truncate_from_end(from);
+        }
+        self.epochs.assign(epoch, from);
+        self.last_epoch = Some(epoch);
+        segment.index_batch(
+            batch.position,
+            header,
+            self.open.config.index_interval_bytes,
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,5 @@
+//! Tests that span several modules.
+
+mod full_disk;
+mod model;
+mod transaction;

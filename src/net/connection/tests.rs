@@ -1,0 +1,102 @@
+//! Tests of a connection to an in-memory node.
+
+use rcgen::{CertifiedKey, generate_simple_self_signed};
+use rustls::pki_types::{PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::server::TlsStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector, client};
+
+use super::*;
+use crate::listener_security::ListenerSecurity;
+use dohle_api::testing::node;
+use dohle_base::config::BrokerConfig;
+
+/// Both ends, after a handshake that leaves nothing to be read.
+async fn tls() -> (client::TlsStream<TcpStream>, TlsStream<TcpStream>) {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let CertifiedKey { cert, signing_key } =
+        generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let mut roots = RootCertStore::empty();
+    roots.add(cert.der().clone()).unwrap();
+    let ours = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
+    let mut theirs = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![cert.der().clone()], key)
+        .unwrap();
+    theirs.send_tls13_tickets = 0;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = TcpStream::connect(listener.local_addr().unwrap())
+        .await
+        .unwrap();
+    let (accepted, _) = listener.accept().await.unwrap();
+    let name = ServerName::try_from("localhost").unwrap();
+    let connector = TlsConnector::from(Arc::new(ours));
+    let acceptor = TlsAcceptor::from(Arc::new(theirs));
+    tokio::try_join!(connector.connect(name, socket), acceptor.accept(accepted)).unwrap()
+}
+
+/// ApiVersions 0.
+fn asked(correlation_id: u8) -> [u8; 14] {
+    [
+        0,
+        0,
+        0,
+        10,
+        0,
+        18,
+        0,
+        0,
+        0,
+        0,
+        0,
+        correlation_id,
+        0xff,
+        0xff,
+    ]
+}
+
+#[tokio::test]
+async fn once_the_kernels_key_has_sent_its_share_the_connection_ends_behind_an_answer() {
+    let config = BrokerConfig::default();
+    let security = Arc::new(ListenerSecurity::new(&config, "PLAINTEXT").unwrap());
+    let entry = (Principal::anonymous(), Login::new(security, Vec::new()));
+    let (mut client, server) = tls().await;
+    let peer = server.get_ref().0.peer_addr().unwrap();
+    // No kernel encrypts this one: what it sends can be read as it is.
+    let transport = Transport::encrypted(server, Some(1000), peer);
+    let limits = Limits {
+        request_bytes: 1000,
+        pipelined_requests: 1,
+        idle: Duration::from_secs(60),
+    };
+    let node = node(config).await;
+    let reached = ("PLAINTEXT".into(), BrokerHosts::default());
+    let connection = Connection::new(node, transport, reached, limits, entry);
+    let (_stop, stopping) = watch::channel(false);
+    let served = tokio::spawn(connection.serve(stopping));
+    let mut sent = 0;
+    for correlation_id in 1.. {
+        client.write_all(&asked(correlation_id)).await.unwrap();
+        client.flush().await.unwrap();
+        let socket = client.get_mut().0;
+        let answer = socket.read_u32().await.unwrap();
+        let mut answer = vec![0; answer as usize];
+        socket.read_exact(&mut answer).await.unwrap();
+        assert_eq!(answer[..4], [0, 0, 0, correlation_id]);
+        sent += 4 + answer.len();
+        if sent >= 1000 {
+            break;
+        }
+    }
+    assert_eq!(client.get_mut().0.read(&mut [0]).await.unwrap(), 0);
+    assert!(matches!(served.await.unwrap(), Closed::KeySpent));
+}

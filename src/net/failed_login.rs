@@ -1,0 +1,39 @@
+//! Describes a failed authentication for the log. Client-supplied names can be arbitrarily long, so they are truncated.
+
+use std::fmt;
+
+const LONGEST: usize = 200;
+
+#[derive(Debug, Default)]
+pub struct KeptOut {
+    pub(crate) why: &'static str,
+    pub(crate) user: Option<String>,
+    pub(crate) mechanism: Option<String>,
+    /// The name in the client's certificate, as `ssl.principal.mapping.rules` are given it.
+    pub(crate) certificate: Option<String>,
+}
+
+impl KeptOut {
+    pub(crate) fn new(why: &'static str) -> Self {
+        Self {
+            why,
+            ..Self::default()
+        }
+    }
+}
+
+/// Names who it was, as far as that is known.
+impl fmt::Display for KeptOut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.user, &self.certificate) {
+            (Some(user), _) => write!(f, "user {user}")?,
+            (None, Some(certificate)) => write!(f, "the client with certificate {certificate}")?,
+            (None, None) => f.write_str("the client")?,
+        }
+        write!(f, " failed to authenticate: {}", self.why)
+    }
+}
+
+pub fn shown(text: &str) -> String {
+    text.chars().take(LONGEST).collect()
+}

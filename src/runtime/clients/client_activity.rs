@@ -1,0 +1,322 @@
+//! Tracks connected clients and their recent produce and fetch traffic.
+//!
+//! Each connection updates its own counters under an uncontended lock; `ClientActivities` is only a registry of them. Followers do not
+//! count as clients.
+
+use std::collections::HashMap;
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::os::fd::RawFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use parking_lot::Mutex;
+use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
+
+use crate::monotonic_clock;
+use dohle_base::state_machine::Tick;
+use dohle_explain::diagnostics::{ClientActivity, TopicActivity, merged};
+use dohle_security::Principal;
+
+/// Rates are those of the last seconds: of so many parts of so much time, the last of which still runs.
+const PARTS: usize = 5;
+const PART_MS: u64 = 2_000;
+/// Of a connection that writes to more at once, further topics are left out.
+const TOPICS: usize = 1_000;
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Flow {
+    part: u64,
+    amounts: [u64; PARTS],
+}
+
+impl Flow {
+    fn amount_of(&mut self, part: u64) -> Option<&mut u64> {
+        self.amounts.get_mut((part % PARTS as u64) as usize)
+    }
+
+    fn turn(&mut self, now: Tick) {
+        let part = now.0 / PART_MS;
+        let passed = part.saturating_sub(self.part);
+        for old in self.part + 1..=self.part + passed.min(PARTS as u64) {
+            if let Some(amount) = self.amount_of(old) {
+                *amount = 0;
+            }
+        }
+        self.part = part;
+    }
+
+    fn add(&mut self, now: Tick, amount: u64) {
+        self.turn(now);
+        if let Some(sum) = self.amount_of(self.part) {
+            *sum += amount;
+        }
+    }
+
+    fn per_second(mut self, now: Tick) -> u64 {
+        self.turn(now);
+        let over = (PARTS as u64 - 1) * PART_MS + now.0 % PART_MS;
+        self.amounts.iter().sum::<u64>() * 1000 / over
+    }
+}
+
+#[derive(Debug, Default)]
+struct Seen {
+    client_id: Arc<str>,
+    user: String,
+    software: String,
+    /// Milliseconds.
+    rested: Flow,
+    /// A single rest may be longer than the time that rates are taken over.
+    rests_until: u64,
+    /// Bytes written and read.
+    topics: HashMap<Arc<str>, [Flow; 2]>,
+    /// In which part of the time idle topics were last looked for: none becomes idle within one.
+    swept_in: u64,
+}
+
+/// Of one connection.
+#[derive(Debug)]
+pub struct Activity {
+    from: SocketAddr,
+    seen: Mutex<Seen>,
+    /// The connection owns the descriptor; this is only its number.
+    socket: OnceLock<RawFd>,
+    was_refused: AtomicBool,
+    is_dismissed: AtomicBool,
+}
+
+impl Activity {
+    pub fn of(from: SocketAddr) -> Arc<Self> {
+        Arc::new(Self {
+            from,
+            seen: Mutex::default(),
+            socket: OnceLock::new(),
+            was_refused: AtomicBool::new(false),
+            is_dismissed: AtomicBool::new(false),
+        })
+    }
+
+    pub fn set_socket(&self, socket: RawFd) {
+        self.socket.get_or_init(|| socket);
+    }
+
+    /// An isolated leader has refused a produce on this connection.
+    pub fn set_refused(&self) {
+        self.was_refused.store(true, Ordering::Relaxed);
+    }
+
+    pub fn was_refused(&self) -> bool {
+        self.was_refused.load(Ordering::Relaxed)
+    }
+
+    /// The connection is closed once its requests are answered, so that the client asks another broker.
+    pub fn dismiss(&self) {
+        self.is_dismissed.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_dismissed(&self) -> bool {
+        self.is_dismissed.load(Ordering::Relaxed)
+    }
+
+    pub fn is(&self, client_id: Option<&Arc<str>>, principal: &Principal) {
+        let mut seen = self.seen.lock();
+        seen.client_id = client_id.cloned().unwrap_or_default();
+        seen.user = principal.to_string();
+    }
+
+    pub fn speaks(&self, software: String) {
+        self.seen.lock().software = software;
+    }
+
+    /// Its name and version, with a space between them; empty where the client has not said.
+    pub fn software(&self) -> String {
+        self.seen.lock().software.clone()
+    }
+
+    /// Its bindings name it beside themselves, or are Confluent's.
+    pub fn is_librdkafka(&self) -> bool {
+        let software = &self.seen.lock().software;
+        software.contains("rdkafka") || software.starts_with("confluent-kafka-")
+    }
+
+    pub fn wrote(&self, topic: &Arc<str>, bytes: usize) {
+        self.add(topic, [bytes as u64, 0]);
+    }
+
+    pub fn read(&self, topic: &Arc<str>, bytes: u64) {
+        self.add(topic, [0, bytes]);
+    }
+
+    pub fn rested(&self, ms: u64) {
+        self.rests_from(monotonic_clock(), ms);
+    }
+
+    /// Rests that overlap count once.
+    fn rests_from(&self, now: Tick, ms: u64) {
+        let mut seen = self.seen.lock();
+        let more = (now.0 + ms).saturating_sub(seen.rests_until.max(now.0));
+        seen.rests_until = seen.rests_until.max(now.0 + ms);
+        seen.rested.add(now, more);
+    }
+
+    fn add(&self, topic: &Arc<str>, amounts: [u64; 2]) {
+        let now = monotonic_clock();
+        let mut seen = self.seen.lock();
+        if !seen.topics.contains_key(topic) {
+            let part = now.0 / PART_MS;
+            if seen.topics.len() >= TOPICS && std::mem::replace(&mut seen.swept_in, part) != part {
+                let is_busy = |flows: &[Flow; 2]| flows.iter().any(|flow| flow.per_second(now) > 0);
+                seen.topics.retain(|_, flows| is_busy(flows));
+            }
+            if seen.topics.len() >= TOPICS {
+                return;
+            }
+            seen.topics.insert(Arc::clone(topic), Default::default());
+        }
+        if let Some(flows) = seen.topics.get_mut(topic) {
+            for (flow, amount) in flows.iter_mut().zip(amounts) {
+                flow.add(now, amount);
+            }
+        }
+    }
+
+    fn shown(&self, now: Tick) -> ClientActivity {
+        let seen = self.seen.lock();
+        let topics = seen
+            .topics
+            .iter()
+            .map(|(topic, [written, read])| TopicActivity {
+                topic: topic.to_string(),
+                written_bytes_per_second: written.per_second(now),
+                read_bytes_per_second: read.per_second(now),
+            });
+        let mut topics: Vec<TopicActivity> = topics.collect();
+        topics.sort();
+        // Of a thousand milliseconds.
+        let rested = match seen.rested.per_second(now).min(1000) / 10 {
+            0 if seen.rests_until > now.0 + PART_MS => 100,
+            rested => rested,
+        };
+        ClientActivity {
+            client_id: seen.client_id.to_string(),
+            user: seen.user.clone(),
+            address: self.from.ip().to_canonical().to_string(),
+            software: seen.software.clone(),
+            connections: 1,
+            throttled_percent: u32::try_from(rested).unwrap_or(100),
+            topics,
+        }
+    }
+}
+
+/// All connections of this node.
+#[derive(Debug, Default)]
+pub struct ClientActivities {
+    open: Mutex<Open>,
+}
+
+#[derive(Debug, Default)]
+struct Open {
+    all: Vec<Weak<Activity>>,
+    /// How many there were when closed ones had been forgotten.
+    left: usize,
+}
+
+impl ClientActivities {
+    pub fn open(&self, from: SocketAddr) -> Arc<Activity> {
+        let activity = Activity::of(from);
+        let mut open = self.open.lock();
+        if open.all.len() >= 64.max(open.left * 2) {
+            open.all.retain(|one| one.strong_count() > 0);
+            open.left = open.all.len();
+        }
+        open.all.push(Arc::downgrade(&activity));
+        activity
+    }
+
+    /// Shuts down every socket without the help of its task, which may be stuck. Returns how many. Needs `pidfd_getfd`, which some sandboxes forbid.
+    pub(crate) fn disconnect_all(&self) -> usize {
+        let all: Vec<Arc<Activity>> = {
+            let open = self.open.lock();
+            open.all.iter().filter_map(Weak::upgrade).collect()
+        };
+        let Ok(process) = pidfd_open(getpid(), PidfdFlags::empty()) else {
+            return 0;
+        };
+        let disconnected = all.iter().filter_map(|activity| {
+            let copy = pidfd_getfd(&process, *activity.socket.get()?, PidfdGetfdFlags::empty());
+            let socket = TcpStream::from(copy.ok()?);
+            // The number may belong to another file by now.
+            let is_same = socket.peer_addr().is_ok_and(|peer| peer == activity.from);
+            is_same.then(|| socket.shutdown(Shutdown::Both).ok())?
+        });
+        disconnected.count()
+    }
+
+    /// By client, user and address. Whoever has asked for nothing yet is left out, and so are other servers.
+    pub fn shown(&self) -> Vec<ClientActivity> {
+        let all: Vec<Arc<Activity>> = {
+            let open = self.open.lock();
+            open.all.iter().filter_map(Weak::upgrade).collect()
+        };
+        let now = monotonic_clock();
+        let shown = all.iter().map(|activity| activity.shown(now));
+        let is_client =
+            |one: &ClientActivity| !one.user.is_empty() && !one.user.starts_with("Server:");
+        merged(shown.filter(is_client))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn a_rate_is_that_of_the_last_seconds() {
+        let mut flow = Flow::default();
+        flow.add(Tick(1_000), 20_000);
+        flow.add(Tick(3_000), 8_000);
+        assert_eq!(flow.per_second(Tick(8_000)), 3_500);
+        assert_eq!(flow.per_second(Tick(10_000)), 1_000);
+        flow.add(Tick(10_000), 16_000);
+        assert_eq!(flow.per_second(Tick(10_000)), 3_000);
+        assert_eq!(flow.per_second(Tick(12_000)), 2_000);
+        assert_eq!(flow.per_second(Tick(40_000)), 0);
+    }
+
+    #[test]
+    fn a_long_rest_is_shown_for_as_long_as_it_lasts() {
+        let activity = Activity::of((Ipv4Addr::LOCALHOST, 5).into());
+        let percent = |now| activity.shown(Tick(now)).throttled_percent;
+        activity.rests_from(Tick(0), 2_000);
+        activity.rests_from(Tick(0), 2_000);
+        assert_eq!(percent(8_000), 25);
+        activity.rests_from(Tick(10_000), 60_000);
+        assert_eq!([percent(40_000), percent(71_000)], [100, 0]);
+    }
+
+    #[test]
+    fn a_closed_connection_is_forgotten() {
+        let clients = ClientActivities::default();
+        let from = (Ipv4Addr::LOCALHOST, 5).into();
+        let (one, other) = (clients.open(from), clients.open(from));
+        for activity in [&one, &other] {
+            activity.is(Some(&"c".into()), &Principal::anonymous());
+            activity.speaks("test 1".to_owned());
+        }
+        one.wrote(&"t".into(), 50_000);
+        let shown = clients.shown();
+        assert_eq!(shown.len(), 1);
+        assert_eq!(
+            (shown[0].connections, shown[0].software.as_str()),
+            (2, "test 1")
+        );
+        assert_eq!(shown[0].topics[0].topic, "t");
+        drop((one, other));
+        assert_eq!(clients.shown(), []);
+        let _silent: Vec<_> = (0..1000).map(|_| drop(clients.open(from))).collect();
+        assert!(clients.open.lock().all.len() < 200);
+    }
+}

@@ -1,0 +1,300 @@
+//! Stores the metrics that clients push (KIP-714) and exposes them on `/metrics` until the next push, or until the client stops pushing.
+//!
+//! Subscriptions are cluster metadata; pushed values are local to this node. The caller supplies the time. Storage is bounded: with too
+//! many clients, the one closest to expiry is evicted; with too many values, the excess is dropped and counted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use uuid::Uuid;
+
+use dohle_base::config::{ConfigOverrides, ConfigText};
+use dohle_base::error::ErrorCode;
+use dohle_base::metrics::{Samples, table};
+use dohle_base::state_machine::Tick;
+use dohle_base::types::TopicId;
+use dohle_controller::client_metrics::{INTERVAL_MS, MATCH, METRICS};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::records::ConfigResourceType;
+use dohle_protocol::otlp;
+use dohle_security::java_regex::JavaRegex;
+
+const MAX_CLIENTS: usize = 16_384;
+const MAX_VALUES_OF_A_CLIENT: usize = 1_000;
+const MAX_VALUES: usize = 50_000;
+/// Of the name and the attributes of one value.
+const MAX_VALUE_BYTES: usize = 512;
+const MAX_CLIENT_ID_CHARS: usize = 128;
+/// A client is forgotten after three intervals of silence, and not sooner than this.
+const KEPT_MS: i64 = 60_000;
+const DEFAULT_INTERVAL_MS: i32 = 300_000;
+/// The prefix of all metrics.
+const ALL: &str = "*";
+
+/// Who asks: its id, and what subscriptions may match of it, by their parameters.
+#[derive(Debug)]
+pub struct Client {
+    pub id: Uuid,
+    pub says: BTreeMap<&'static str, String>,
+}
+
+/// What a client is to push, and how often.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wanted {
+    pub subscription_id: i32,
+    pub interval_ms: i32,
+    pub prefixes: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+pub struct Push {
+    pub subscription_id: i32,
+    pub is_last: bool,
+}
+
+/// Values by name and attributes, each with whether it is a counter.
+#[derive(Debug, Default)]
+pub struct Values {
+    kept: BTreeMap<(String, String), (f64, bool)>,
+    left_out: u64,
+}
+
+impl Values {
+    /// Those that were asked for.
+    pub fn read(data: &[u8], wanted: &Wanted) -> Result<Self, otlp::Malformed> {
+        let mut values = Self::default();
+        otlp::points(data, &mut |mut point| {
+            let mut prefixes = wanted.prefixes.iter();
+            let is_wanted = prefixes.any(|prefix| prefix == ALL || point.name.starts_with(prefix));
+            if !is_wanted || !point.value.is_finite() {
+                return;
+            }
+            let pairs = point.attributes.iter().map(|(a, b)| a.len() + b.len() + 2);
+            let size = point.name.len() + pairs.sum::<usize>();
+            if size > MAX_VALUE_BYTES || values.kept.len() >= MAX_VALUES_OF_A_CLIENT {
+                values.left_out += 1;
+                return;
+            }
+            point.attributes.sort_unstable();
+            let pairs = point.attributes.iter().map(|(a, b)| format!("{a}={b}"));
+            let key = (point.name.to_owned(), pairs.collect::<Vec<_>>().join(","));
+            values.kept.insert(key, (point.value, point.is_counter));
+        })?;
+        Ok(values)
+    }
+}
+
+#[derive(Debug)]
+struct Subscription {
+    prefixes: Vec<String>,
+    interval_ms: i32,
+    /// A pattern that is none matches nobody.
+    patterns: Vec<(String, Option<JavaRegex>)>,
+}
+
+impl Subscription {
+    fn of(set: &ConfigOverrides) -> Self {
+        let items = |name| {
+            let items = set.get(name).map_or("", ConfigText::as_str).split(',');
+            items.map(str::trim).filter(|item| !item.is_empty())
+        };
+        let patterns = items(MATCH).filter_map(|item| item.split_once('='));
+        let patterns = patterns.map(|(parameter, pattern)| {
+            let regex = JavaRegex::new(pattern.trim()).ok();
+            (parameter.trim().to_owned(), regex)
+        });
+        let interval_ms = set.get(INTERVAL_MS).and_then(|ms| ms.trim().parse().ok());
+        Self {
+            prefixes: items(METRICS).map(str::to_owned).collect(),
+            interval_ms: interval_ms.unwrap_or(DEFAULT_INTERVAL_MS),
+            patterns: patterns.collect(),
+        }
+    }
+
+    fn is_for(&self, client: &Client) -> bool {
+        self.patterns.iter().all(|(parameter, regex)| {
+            let both = client.says.get(parameter.as_str()).zip(regex.as_ref());
+            both.is_some_and(|(said, regex)| regex.is_match(said) == Ok(true))
+        })
+    }
+}
+
+/// What is known of a client that has asked.
+#[derive(Debug, Default)]
+struct Known {
+    client_id: String,
+    subscription_id: i32,
+    /// When it may next ask, and next push.
+    asks_at: Tick,
+    pushes_at: Tick,
+    has_ended: bool,
+    forgotten_at: Tick,
+    values: Arc<Values>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The subscriptions, and what they were made of.
+    set: Vec<ConfigOverrides>,
+    subscriptions: Vec<Subscription>,
+    clients: BTreeMap<Uuid, Known>,
+    by_end: BTreeSet<(Tick, Uuid)>,
+    values: usize,
+    left_out: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct ClientMetrics(Mutex<State>);
+
+impl State {
+    fn wanted(&mut self, image: &MetadataImage, client: &Client) -> Wanted {
+        let set = || image.configs_of_kind(ConfigResourceType::ClientMetrics);
+        if !set().eq(&self.set) {
+            self.set = set().cloned().collect();
+            self.subscriptions = set().map(Subscription::of).collect();
+        }
+        let (mut prefixes, mut interval_ms) = (BTreeSet::new(), DEFAULT_INTERVAL_MS);
+        for one in self.subscriptions.iter().filter(|one| one.is_for(client)) {
+            prefixes.extend(one.prefixes.iter().cloned());
+            interval_ms = interval_ms.min(one.interval_ms);
+        }
+        if prefixes.contains(ALL) {
+            prefixes = BTreeSet::from([ALL.to_owned()]);
+        }
+        // The same on every server, since a client may push to any of them. Kafka's number, but for the order of several prefixes.
+        let listed = prefixes.iter().map(String::as_str).collect::<Vec<_>>();
+        let checksum = crc32c::crc32c(format!("[{}]{interval_ms}", listed.join(", ")).as_bytes());
+        let (most, least) = client.id.as_u64_pair();
+        let folded = ((most ^ least) >> 32) as u32 ^ (most ^ least) as u32;
+        Wanted {
+            subscription_id: (checksum ^ folded).cast_signed(),
+            interval_ms,
+            prefixes,
+        }
+    }
+
+    /// Forgets who has been silent for too long, and who has to make room for `at_most`.
+    fn forget(&mut self, now: Tick, at_most: usize) {
+        while let Some((end, id)) = self.by_end.first().copied()
+            && (end <= now || self.clients.len() > at_most)
+        {
+            self.by_end.pop_first();
+            let gone = self.clients.remove(&id);
+            self.values -= gone.map_or(0, |known| known.values.kept.len());
+        }
+    }
+
+    /// The client has been heard of. After a change of what it is to push it need not wait.
+    fn hear(&mut self, client: &Client, wanted: &Wanted, now: Tick) -> &mut Known {
+        let is_new = !self.clients.contains_key(&client.id);
+        self.forget(now, MAX_CLIENTS - usize::from(is_new));
+        let known = self.clients.entry(client.id).or_default();
+        self.by_end.remove(&(known.forgotten_at, client.id));
+        known.forgotten_at = now.plus_ms(KEPT_MS.max(3 * i64::from(wanted.interval_ms)));
+        self.by_end.insert((known.forgotten_at, client.id));
+        let client_id = client.says.get("client_id").map_or("", String::as_str);
+        known.client_id = client_id.chars().take(MAX_CLIENT_ID_CHARS).collect();
+        if known.subscription_id != wanted.subscription_id {
+            known.subscription_id = wanted.subscription_id;
+            (known.asks_at, known.pushes_at) = (now, now);
+        }
+        known
+    }
+}
+
+impl ClientMetrics {
+    /// What a client is to push. It may ask once in an interval.
+    pub fn ask(
+        &self,
+        image: &MetadataImage,
+        client: &Client,
+        now: Tick,
+    ) -> Result<Wanted, ErrorCode> {
+        let mut state = self.0.lock();
+        let wanted = state.wanted(image, client);
+        let known = state.hear(client, &wanted, now);
+        if now < known.asks_at {
+            return Err(ErrorCode::ThrottlingQuotaExceeded);
+        }
+        // Clients spread their first push over the interval.
+        (known.asks_at, known.pushes_at) = (now.plus_ms(i64::from(wanted.interval_ms)), now);
+        Ok(wanted)
+    }
+
+    /// Whether a client may push now, and what of it is wanted. It may once in an interval, and once more as it ends.
+    pub fn admit(
+        &self,
+        image: &MetadataImage,
+        client: &Client,
+        push: &Push,
+        now: Tick,
+    ) -> Result<Wanted, ErrorCode> {
+        let mut state = self.0.lock();
+        let wanted = state.wanted(image, client);
+        let known = state.hear(client, &wanted, now);
+        if known.has_ended {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        known.has_ended = push.is_last;
+        if now < known.pushes_at && !push.is_last {
+            return Err(ErrorCode::ThrottlingQuotaExceeded);
+        }
+        known.pushes_at = now.plus_ms(i64::from(wanted.interval_ms));
+        if push.subscription_id != wanted.subscription_id {
+            known.asks_at = now;
+            return Err(ErrorCode::UnknownSubscriptionId);
+        }
+        known.asks_at = known.pushes_at;
+        Ok(wanted)
+    }
+
+    /// The client has something wrong, and is to ask again at once.
+    pub fn let_ask(&self, client: &Client) {
+        if let Some(known) = self.0.lock().clients.get_mut(&client.id) {
+            known.asks_at = Tick(0);
+        }
+    }
+
+    /// These take the place of what the client pushed before.
+    pub fn keep(&self, client: &Client, mut values: Values) {
+        let state = &mut *self.0.lock();
+        let Some(known) = state.clients.get_mut(&client.id) else {
+            return;
+        };
+        let of_others = state.values - known.values.kept.len();
+        while of_others + values.kept.len() > MAX_VALUES {
+            values.kept.pop_last();
+            values.left_out += 1;
+        }
+        state.values = of_others + values.kept.len();
+        state.left_out += values.left_out;
+        known.values = Arc::new(values);
+    }
+
+    pub fn collect(&self, samples: &mut Samples, now: Tick) {
+        let (clients, left_out) = {
+            let mut state = self.0.lock();
+            state.forget(now, MAX_CLIENTS);
+            let clients = state.clients.iter();
+            let clients = clients.filter(|(_, known)| !known.values.kept.is_empty());
+            let clients =
+                clients.map(|(id, known)| (*id, known.client_id.clone(), known.values.clone()));
+            (clients.collect::<Vec<_>>(), state.left_out)
+        };
+        samples.push(table::CLIENT_VALUES_LEFT_OUT, &[], left_out as f64);
+        for (id, client_id, values) in clients {
+            let id = TopicId(id).to_string();
+            for ((name, attributes), (value, is_counter)) in &values.kept {
+                let spec = match is_counter {
+                    true => table::CLIENT_COUNTER,
+                    false => table::CLIENT_GAUGE,
+                };
+                samples.push(spec, &[&client_id, &id, name, attributes], *value);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

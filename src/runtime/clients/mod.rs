@@ -1,0 +1,8 @@
+//! What a broker tracks about its clients: activity, quotas, telemetry and addresses.
+
+pub mod client_activity;
+pub mod client_metrics;
+pub mod client_quotas;
+pub(crate) mod denials;
+pub mod listen;
+pub mod networks;

@@ -1,0 +1,178 @@
+//! Uses the kernel's routing table to find the networks of this machine or container, and to recognize clients from outside them.
+//!
+//! A connection through a container's published port appears to come from the network's gateway, because Docker's proxy or the host's
+//! kernel forwards it from there. Connections from the host to its own address, and from other machines, keep their source address. A
+//! neighbor has an address within the network and is not a gateway.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+const IPV4: &str = "/proc/net/route";
+const IPV6: &str = "/proc/net/ipv6_route";
+/// RTF_UP and RTF_GATEWAY of the kernel's tables.
+const UP: u32 = 1;
+const GATEWAY: u32 = 2;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Networks {
+    /// An address of each, and how many of its bits all its addresses share.
+    reached_directly: Vec<(IpAddr, u32)>,
+    gateways: Vec<IpAddr>,
+}
+
+impl Networks {
+    /// As they are now. None where the kernel does not say.
+    pub fn now() -> Self {
+        let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+        Self::of_routes(&read(IPV4), &read(IPV6))
+    }
+
+    fn of_routes(ipv4: &str, ipv6: &str) -> Self {
+        let mut networks = Self::default();
+        let routes = ipv4.lines().filter_map(ipv4_route);
+        for route in routes.chain(ipv6.lines().filter_map(ipv6_route)) {
+            match route {
+                Route::Direct(address, bits) => networks.reached_directly.push((address, bits)),
+                Route::By(gateway) => networks.gateways.push(gateway),
+            }
+        }
+        networks
+    }
+
+    /// Whether a client is in one of them, and has reached `here` without anybody between. The machine itself counts as outside:
+    /// some forward a published port from there.
+    pub fn has_neighbour(&self, client: IpAddr, here: IpAddr) -> bool {
+        let mut networks = self.reached_directly.iter();
+        client != here
+            && !client.is_loopback()
+            && !self.gateways.contains(&client)
+            && networks.any(|(address, bits)| shared_bits(*address, client) >= *bits)
+    }
+}
+
+#[derive(Debug)]
+enum Route {
+    Direct(IpAddr, u32),
+    By(IpAddr),
+}
+
+impl Route {
+    /// A route to everywhere without a gateway says nothing of neighbours.
+    fn new(to: (IpAddr, u32), gateway: IpAddr, flags: u32) -> Option<Self> {
+        match flags {
+            _ if flags & UP == 0 => None,
+            _ if flags & GATEWAY != 0 => Some(Route::By(gateway)),
+            _ => (to.1 > 0).then_some(Route::Direct(to.0, to.1)),
+        }
+    }
+}
+
+/// `interface destination gateway flags references use metric mask …`, addresses as the machine has them in memory.
+fn ipv4_route(line: &str) -> Option<Route> {
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let number = |at: usize| u32::from_str_radix(fields.get(at)?, 16).ok();
+    let address = |at: usize| Some(IpAddr::from(Ipv4Addr::from(number(at)?.to_ne_bytes())));
+    let bits = number(7)?.count_ones();
+    Route::new((address(1)?, bits), address(2)?, number(3)?)
+}
+
+/// `destination bits source bits gateway metric references use flags interface`. Loopback has routes for the machine's own addresses.
+fn ipv6_route(line: &str) -> Option<Route> {
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let number = |at: usize| u128::from_str_radix(fields.get(at)?, 16).ok();
+    let address = |at: usize| Some(IpAddr::from(Ipv6Addr::from(number(at)?)));
+    let small = |at: usize| u32::try_from(number(at)?).ok();
+    if fields.last() == Some(&"lo") {
+        return None;
+    }
+    Route::new((address(0)?, small(1)?), address(4)?, small(8)?)
+}
+
+/// How many of the first bits are the same; none of addresses of two kinds.
+fn shared_bits(one: IpAddr, other: IpAddr) -> u32 {
+    match (one, other) {
+        (IpAddr::V4(one), IpAddr::V4(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
+        (IpAddr::V6(one), IpAddr::V6(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
+        _ => 0,
+    }
+}
+
+#[cfg(any(test, feature = "test-hooks"))]
+impl Networks {
+    pub fn of<const N: usize, const G: usize>(
+        networks: [(&str, u32); N],
+        gateways: [&str; G],
+    ) -> Self {
+        let networks = networks.map(|(address, bits)| (address.parse().unwrap(), bits));
+        Self {
+            reached_directly: networks.into(),
+            gateways: gateways.map(|gateway| gateway.parse().unwrap()).into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Of a container in the networks 172.18.0.0/16, whose gateway it uses, 10.89.1.0/24 and fd00:1::/64.
+    const ROUTES: &str = "\
+Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT
+eth0\t00000000\t010012AC\t0003\t0\t0\t0\t00000000\t0\t0\t0
+eth0\t000012AC\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0
+eth1\t0001590A\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0
+";
+    const ROUTES_6: &str = "\
+fd000001000000000000000000000000 40 00000000000000000000000000000000 00 00000000000000000000000000000000 00000100 00000002 00000000 00000001     eth0
+00000000000000000000000000000000 00 00000000000000000000000000000000 00 fd000001000000000000000000000001 00000400 00000001 00000000 00000003     eth0
+00000000000000000000000000000001 80 00000000000000000000000000000000 00 00000000000000000000000000000000 00000000 00000002 00000000 80200001       lo
+fd000001000000000000000000000002 80 00000000000000000000000000000000 00 00000000000000000000000000000000 00000000 00000002 00000000 80200001       lo
+00000000000000000000000000000000 00 00000000000000000000000000000000 00 00000000000000000000000000000000 ffffffff 00000001 00000000 00200200       lo
+";
+
+    #[test]
+    fn who_comes_by_a_published_port_is_no_neighbour() {
+        let networks = Networks::of_routes(ROUTES, ROUTES_6);
+        let table = [
+            ("172.18.0.3", "172.18.0.2", true, "another container"),
+            (
+                "172.18.0.1",
+                "172.18.0.2",
+                false,
+                "the host, by a published port",
+            ),
+            (
+                "192.0.2.2",
+                "172.18.0.2",
+                false,
+                "the host, by its own address",
+            ),
+            ("198.51.100.7", "172.18.0.2", false, "another machine"),
+            ("172.18.0.2", "172.18.0.2", false, "the container itself"),
+            (
+                "127.0.0.1",
+                "127.0.0.1",
+                false,
+                "the same, or a forwarder inside it",
+            ),
+            (
+                "10.89.1.9",
+                "10.89.1.2",
+                true,
+                "a container of another network",
+            ),
+            ("10.89.2.9", "10.89.1.2", false, "the network beside that"),
+            ("fd00:1::3", "fd00:1::2", true, "another container, by IPv6"),
+            ("fd00:1::1", "fd00:1::2", false, "the host, by IPv6"),
+            ("fd00:2::3", "fd00:1::2", false, "another machine, by IPv6"),
+            ("::1", "::1", false, "the container itself, by IPv6"),
+        ];
+        for (client, here, expected, who) in table {
+            let (client, here) = (client.parse().unwrap(), here.parse().unwrap());
+            assert_eq!(networks.has_neighbour(client, here), expected, "{who}");
+        }
+        let unknown = Networks::of_routes("", "not a route\n");
+        assert_eq!(unknown, Networks::default());
+        let client = "172.18.0.3".parse().unwrap();
+        assert!(!unknown.has_neighbour(client, "172.18.0.2".parse().unwrap()));
+    }
+}

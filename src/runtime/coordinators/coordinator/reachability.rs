@@ -1,0 +1,164 @@
+//! Tracks how long a coordinator has been continuously reachable, so that a deadline never expires while the client could not reach it.
+//!
+//! A coordinator counts as reachable while no other broker can have taken over. Without a lease, this holds as long as the in-sync
+//! replicas, which are the candidates for leadership, keep confirming it. If the coordinator handles a deadline late, it was paused and has
+//! not yet read the requests that arrived in the meantime.
+//!
+//! Pure.
+
+use dohle_base::state_machine::Tick;
+
+/// So late comes nobody whose process runs.
+const PAUSED_MS: i64 = 2_000;
+/// So long it counts that the replicas in sync have confirmed it, or that they have not.
+const ANSWER_COUNTS_MS: i64 = 1_000;
+const ASK_AGAIN_MS: i64 = 100;
+
+#[derive(Debug, Default)]
+pub(super) struct Hearing {
+    since: Tick,
+    /// Whether the replicas have confirmed it, and when that was.
+    answer: Option<(bool, Tick)>,
+    /// The replicas have been asked: before that no deadline is looked at.
+    rests_until: Tick,
+}
+
+impl Hearing {
+    pub(super) fn rests_until(&self) -> Tick {
+        self.rests_until
+    }
+
+    /// Whether to ask the replicas. Where they do not answer, one question at a time is enough.
+    pub(super) fn may_ask(&mut self, now: Tick) -> bool {
+        match &mut self.answer {
+            Some((false, at)) => {
+                let is_over = at.plus_ms(ANSWER_COUNTS_MS) <= now;
+                if is_over {
+                    *at = now;
+                }
+                is_over
+            }
+            _ => true,
+        }
+    }
+
+    /// The replicas in sync have taken what it wrote: they know of no other leader.
+    pub(super) fn on_confirmed(&mut self, now: Tick) {
+        self.answer = Some((true, now));
+        self.rests_until = Tick(0);
+    }
+
+    /// They have not, and nobody was told anything.
+    pub(super) fn on_unconfirmed(&mut self, now: Tick) {
+        self.answer = Some((false, now));
+        self.since = now;
+    }
+
+    /// A deadline is due. Since when it hears everybody; `None`: the replicas have to be asked. `sole_since` is when the time began in which nobody
+    /// else can have coordinated, if that lasts.
+    pub(super) fn on_due(
+        &mut self,
+        due: Tick,
+        now: Tick,
+        sole_since: Option<Tick>,
+    ) -> Option<Tick> {
+        if due.plus_ms(PAUSED_MS) <= now {
+            self.since = now;
+        }
+        match (sole_since, self.answer) {
+            (Some(sole), _) => self.since = self.since.max(sole),
+            (None, Some((true, at))) if at.plus_ms(ANSWER_COUNTS_MS) > now => {}
+            (None, _) => {
+                self.rests_until = now.plus_ms(ASK_AGAIN_MS);
+                return None;
+            }
+        }
+        Some(self.since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug)]
+    enum Step {
+        /// Whether the replicas are asked.
+        Asks(bool),
+        Confirmed,
+        Unconfirmed,
+        /// A deadline of this moment, since when nobody else can have coordinated, and since when everybody is heard.
+        Due(u64, Option<u64>, Option<u64>),
+    }
+    use Step::*;
+
+    #[test]
+    fn a_deadline_counts_from_when_everybody_is_heard() {
+        let table: [(&str, &[(u64, Step)]); 6] = [
+            (
+                "with a lease all the time",
+                &[(9_000, Due(9_000, Some(0), Some(0)))],
+            ),
+            (
+                "the lease was away for a while",
+                &[(9_000, Due(8_999, Some(7_000), Some(7_000)))],
+            ),
+            (
+                "the replicas confirm it while no quorum answers",
+                &[
+                    (9_000, Due(9_000, None, None)),
+                    (9_010, Confirmed),
+                    (9_011, Due(9_000, None, Some(0))),
+                    (10_009, Due(10_009, None, Some(0))),
+                    (10_010, Due(10_010, None, None)),
+                ],
+            ),
+            (
+                "cut off from everybody, and back",
+                &[
+                    (9_000, Due(9_000, None, None)),
+                    (9_000, Asks(true)),
+                    (9_001, Asks(true)),
+                    (10_000, Unconfirmed),
+                    (10_000, Due(9_000, None, None)),
+                    (10_999, Asks(false)),
+                    (11_000, Asks(true)),
+                    (11_001, Asks(false)),
+                    (11_010, Confirmed),
+                    (11_011, Asks(true)),
+                    (12_000, Unconfirmed),
+                    (12_500, Due(12_400, Some(12_300), Some(12_300))),
+                ],
+            ),
+            (
+                "paused, and still the only one who can coordinate",
+                &[
+                    (9_000, Due(7_000, Some(0), Some(9_000))),
+                    (9_001, Due(9_001, Some(0), Some(9_000))),
+                ],
+            ),
+            (
+                "late, as a busy machine is",
+                &[(9_000, Due(7_001, Some(0), Some(0)))],
+            ),
+        ];
+        for (case, steps) in table {
+            let mut hearing = Hearing::default();
+            for (now, step) in steps {
+                let at = Tick(*now);
+                match step {
+                    Asks(expected) => assert_eq!(hearing.may_ask(at), *expected, "{case} at {now}"),
+                    Confirmed => hearing.on_confirmed(at),
+                    Unconfirmed => hearing.on_unconfirmed(at),
+                    Due(due, sole_since, expected) => {
+                        let heard = hearing.on_due(Tick(*due), at, sole_since.map(Tick));
+                        assert_eq!(heard, expected.map(Tick), "{case} at {now}");
+                        let rests = expected.is_none().then(|| at.plus_ms(ASK_AGAIN_MS));
+                        let rests = rests.unwrap_or(Tick(0));
+                        assert!(hearing.rests_until() == rests, "{case} at {now}");
+                    }
+                }
+            }
+        }
+    }
+}

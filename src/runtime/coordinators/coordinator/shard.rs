@@ -1,0 +1,646 @@
+//! Drives one coordinator shard: handles requests, appends one batch per decision, and releases each response once it is safe to send.
+//!
+//! The state is behind a lock that is held briefly and never across an await. A decision's records are appended and replayed under the
+//! lock, so the next decision sees them. Responses that await a commit are queued in log order. The shard's single task waits for the head
+//! of the queue and the next deadline, and is idle if there is neither.
+//!
+//! If another broker may have become the coordinator, the shard appends a no-op record and responds once it is committed. The in-sync
+//! replicas are the candidates for leadership, and a replica that accepts the record knows of no newer leader.
+//!
+//! Invariants: every request gets exactly one response; a response that depends on a record is not sent until the record is below the high
+//! watermark; a response served from memory reflects a time when no other broker could be the coordinator; nothing is appended after
+//! `unload`.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+#[cfg(any(test, feature = "test-hooks"))]
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
+
+use super::ShardMachine;
+use super::reachability::Hearing;
+use crate::{clock, long_work};
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::{Now, Tick};
+use dohle_base::types::{AppendOrigin, Offset, ProducerId, TimestampMs};
+use dohle_group::coordinator::{
+    Decision, InTransaction, Outcome, Release, ReplyToken, TransactionEnd,
+};
+use dohle_protocol::batch_builder::BatchBuilder;
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::NO_SEQUENCE;
+
+/// The replicas in sync are there, or it takes too long for whoever asks.
+const CONFIRMED_WITHIN_MS: i64 = 1_000;
+
+/// What was appended, and how its commit will be told; `None` when it is committed already.
+#[derive(Debug)]
+pub struct LogAppend {
+    pub base_offset: Offset,
+    pub commit: Option<oneshot::Receiver<Result<(), ErrorCode>>>,
+}
+
+/// The partition that a shard writes to.
+pub trait CoordinatorLog: std::fmt::Debug + Send + Sync + 'static {
+    /// Appends one batch, if this node still leads in the shard's epoch.
+    fn append(
+        &self,
+        batch: &[u8],
+        origin: AppendOrigin,
+        now: TimestampMs,
+    ) -> Result<LogAppend, ErrorCode>;
+    /// Tells when all that is in it now is committed; `None` when it is.
+    fn committed(&self) -> Option<oneshot::Receiver<Result<(), ErrorCode>>>;
+
+    /// For how long nobody else can have coordinated what is in it, without a break; `None` where somebody may by now.
+    fn sole_for(&self) -> Option<Duration>;
+
+    /// The largest batch it takes.
+    fn max_batch_bytes(&self) -> usize;
+}
+
+/// How a shard runs.
+#[derive(Debug, Clone)]
+pub struct ShardOptions {
+    /// How long an append may take to be committed before whoever waits is told that it is not.
+    pub commit_timeout_ms: i64,
+    /// What its batches are compressed with.
+    pub compression: Compression,
+}
+
+/// How far a head of the queue is.
+#[derive(Debug)]
+enum Commit {
+    Waiting(oneshot::Receiver<Result<(), ErrorCode>>),
+    /// The task holds the receiver.
+    Watched,
+    Done,
+}
+
+/// What waits until everything up to one append is committed.
+#[derive(Debug)]
+struct Held<M: ShardMachine> {
+    commit: Commit,
+    until: Tick,
+    replies: Vec<(ReplyToken, M::Reply)>,
+    pending: Option<M::Pending>,
+}
+
+type DecisionOf<M> = Decision<
+    <M as dohle_group::coordinator::Coordinator>::Record,
+    <M as dohle_group::coordinator::Coordinator>::Reply,
+    <M as dohle_group::coordinator::Coordinator>::Pending,
+>;
+
+#[derive(Debug)]
+struct State<M: ShardMachine> {
+    hard: M::Hard,
+    soft: M::Soft,
+    held: VecDeque<Held<M>>,
+    waiting: HashMap<ReplyToken, oneshot::Sender<M::Reply>>,
+    next_token: u64,
+    hearing: Hearing,
+    unloaded: bool,
+}
+
+#[derive(Debug)]
+pub struct RunningShard<M: ShardMachine, L> {
+    log: L,
+    options: ShardOptions,
+    started: Instant,
+    state: Mutex<State<M>>,
+    /// The queue has a new head, or a deadline has come closer.
+    changed: Notify,
+}
+
+impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
+    /// Makes what was loaded of a partition live, and starts the shard's task.
+    pub fn start(log: L, options: ShardOptions, hard: M::Hard, soft: M::Soft) -> Arc<Self> {
+        let shard = Arc::new(Self::new(log, options, hard, soft));
+        tokio::spawn(Arc::clone(&shard).run_task());
+        shard
+    }
+
+    /// Live, and without a task.
+    pub fn new(log: L, options: ShardOptions, hard: M::Hard, soft: M::Soft) -> Self {
+        let shard = Self {
+            log,
+            started: Instant::now(),
+            state: Mutex::new(State {
+                soft,
+                hard,
+                held: VecDeque::new(),
+                waiting: HashMap::new(),
+                next_token: 0,
+                hearing: Hearing::default(),
+                unloaded: false,
+            }),
+            options,
+            changed: Notify::new(),
+        };
+        shard.command(M::load());
+        shard
+    }
+
+    /// Asks the shard; the reply comes when it may leave.
+    pub async fn request(&self, request: M::Request) -> M::Reply {
+        let gone = M::refuse(&request, ErrorCode::NotCoordinator);
+        match self.ask(request) {
+            Some(reply) => reply.await.unwrap_or(gone),
+            None => gone,
+        }
+    }
+
+    /// Where the reply will be; `None` where the shard is not live any more.
+    pub fn ask(&self, request: M::Request) -> Option<oneshot::Receiver<M::Reply>> {
+        let mut state = long_work::lock(&self.state);
+        if state.unloaded {
+            return None;
+        }
+        let token = ReplyToken(state.next_token);
+        state.next_token += 1;
+        let (sender, receiver) = oneshot::channel();
+        state.waiting.insert(token, sender);
+        self.decide(&mut state, M::ask(token, request));
+        Some(receiver)
+    }
+
+    /// Tells the shard something that nobody waits for.
+    pub fn command(&self, command: M::Command) {
+        let mut state = long_work::lock(&self.state);
+        if !state.unloaded {
+            self.decide(&mut state, command);
+        }
+    }
+
+    /// The leadership is gone: everybody is told, nothing more is written.
+    pub fn unload(&self) {
+        let mut state = long_work::lock(&self.state);
+        for held in std::mem::take(&mut state.held) {
+            for (token, reply) in held.replies {
+                state.answer(token, M::failed(reply, ErrorCode::NotCoordinator));
+            }
+        }
+        drop(state);
+        self.retire();
+    }
+
+    /// The node stops: who waits for something to happen is sent elsewhere, and so is who comes now. What is written is
+    /// answered when it is committed.
+    pub fn retire(&self) {
+        let mut state = long_work::lock(&self.state);
+        if state.unloaded {
+            return;
+        }
+        state.unloaded = true;
+        let State { hard, soft, .. } = &mut *state;
+        let decision = M::decide(hard, soft, M::unload(), self.now());
+        for out in decision.replies {
+            state.answer(out.token, out.reply);
+        }
+        self.changed.notify_one();
+    }
+
+    /// Looks at the state as it is, uncommitted records included.
+    pub fn look<T>(&self, look: impl FnOnce(&M::Hard, &M::Soft) -> T) -> T {
+        let state = long_work::lock(&self.state);
+        look(&state.hard, &state.soft)
+    }
+
+    /// Waits until what `look` has shown so far cannot be lost any more; whether that came about in time.
+    pub async fn all_is_committed(&self) -> bool {
+        let until = self.now().tick.plus_ms(self.options.commit_timeout_ms);
+        let mut watched = self.log.committed().map(|commit| (commit, until));
+        watched.is_none() || matches!(self.committed(&mut watched).await, Outcome::Committed)
+    }
+
+    /// Whether nobody else can coordinate its keys by now.
+    pub fn is_sole(&self) -> bool {
+        self.log.sole_for().is_some()
+    }
+
+    fn now(&self) -> Now {
+        clock::now_since(self.started)
+    }
+
+    fn decide(&self, state: &mut State<M>, command: M::Command) {
+        let now = self.now();
+        let (head, deadline) = state.next_events();
+        let decision = M::decide(&state.hard, &mut state.soft, command, now);
+        self.carry_out(state, decision, now);
+        // The task sleeps towards what it knew: wake it only for something sooner.
+        let (head_now, deadline_now) = state.next_events();
+        let sooner = deadline_now.is_some_and(|at| deadline.is_none_or(|before| at < before));
+        if sooner || (head_now && !head) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Does what a decision asks for, and what comes of that.
+    fn carry_out(&self, state: &mut State<M>, decision: DecisionOf<M>, now: Now) {
+        let mut work = VecDeque::from([decision]);
+        while let Some(decision) = work.pop_front() {
+            let mut appended = self.append(state, &decision, now);
+            // What has records of its own is confirmed by their commit.
+            let mut replies = decision.replies.iter();
+            let has_none = matches!(appended, Ok(None));
+            let is_sole =
+                !replies.any(|out| has_none || out.release == Release::AtOnce) || self.is_sole();
+            if has_none && !is_sole {
+                appended = self.ask_replicas(state, now).map(|()| None);
+            }
+            let mut after = Vec::new();
+            for out in decision.replies {
+                match (out.release, &appended) {
+                    (Release::AtOnce, _) if is_sole => state.answer(out.token, out.reply),
+                    (_, Err(error)) => state.answer(out.token, M::failed(out.reply, *error)),
+                    (_, Ok(_)) => after.push((out.token, out.reply)),
+                }
+            }
+            match (appended, decision.pending) {
+                (Err(error), Some(pending)) => {
+                    let outcome = Outcome::NotAppended(error);
+                    work.push_back(state.settle(pending, outcome, now));
+                }
+                (Err(_), None) => {}
+                (Ok(commit), pending) => self.hold(state, commit, after, pending, now),
+            }
+            while state.head_is_done() {
+                work.extend(state.release_head(Outcome::Committed, now));
+            }
+        }
+    }
+
+    /// Queues the question whether nobody else coordinates by now.
+    fn ask_replicas(&self, state: &mut State<M>, now: Now) -> Result<(), ErrorCode> {
+        if !state.hearing.may_ask(now.tick) {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        let question = Decision {
+            records: vec![M::nothing()],
+            ..DecisionOf::<M>::default()
+        };
+        let asked = self.append(state, &question, now);
+        let commit = asked.inspect_err(|_| state.hearing.on_unconfirmed(now.tick))?;
+        state.held.push_back(Held {
+            commit: commit.unwrap_or(Commit::Done),
+            until: now.tick.plus_ms(CONFIRMED_WITHIN_MS),
+            replies: Vec::new(),
+            pending: None,
+        });
+        Ok(())
+    }
+
+    /// Appends and replays a decision's records. `Ok(None)`: there were none.
+    fn append(
+        &self,
+        state: &mut State<M>,
+        decision: &DecisionOf<M>,
+        now: Now,
+    ) -> Result<Option<Commit>, ErrorCode> {
+        if let InTransaction::End(end) = &decision.transaction {
+            return self.append_end(state, end, now).map(Some);
+        }
+        let (origin, producer) = match decision.transaction {
+            InTransaction::Of(producer, _) => (AppendOrigin::TransactionalOffsets, producer),
+            _ => (AppendOrigin::Coordinator, ProducerId::NONE),
+        };
+        let mut commit = None;
+        let mut rest = decision.records.as_slice();
+        while !rest.is_empty() {
+            let limit = match decision.splittable {
+                true => self.log.max_batch_bytes(),
+                false => usize::MAX,
+            };
+            let (batch, count) = self.batch(rest, decision.transaction, limit, now);
+            let appended = self.log_append(&batch, origin, now)?;
+            let (written, later) = rest.split_at_checked(count).unwrap_or((rest, &[]));
+            for (record, delta) in written.iter().zip(0..) {
+                let offset = appended.base_offset.plus(delta);
+                M::replay(&mut state.hard, record, offset, producer);
+                M::tell(record);
+            }
+            rest = later;
+            commit = Some(appended.into());
+        }
+        Ok(commit)
+    }
+
+    /// Appends the marker that ends a client's transaction here.
+    fn append_end(
+        &self,
+        state: &mut State<M>,
+        end: &TransactionEnd,
+        now: Now,
+    ) -> Result<Commit, ErrorCode> {
+        let origin = AppendOrigin::Marker {
+            transaction_version: end.transaction_version,
+        };
+        let batch = end.marker.to_batch(end.producer_id, end.epoch, now.wall);
+        let appended = self.log_append(&batch, origin, now)?;
+        M::replay_transaction_end(&mut state.hard, end.producer_id, end.marker.committed);
+        Ok(appended.into())
+    }
+
+    fn log_append(
+        &self,
+        batch: &[u8],
+        origin: AppendOrigin,
+        now: Now,
+    ) -> Result<LogAppend, ErrorCode> {
+        let appended = self.log.append(batch, origin, now.wall);
+        appended.inspect_err(|error| {
+            dohle_base::warn!(log = ?self.log, %error, "failed to append coordinator records");
+        })
+    }
+
+    /// One batch of as many records as fit (at least one), and how many those are.
+    fn batch(
+        &self,
+        records: &[M::Record],
+        transaction: InTransaction,
+        limit: usize,
+        now: Now,
+    ) -> (Vec<u8>, usize) {
+        let mut batch = BatchBuilder::new(Offset::ZERO, self.options.compression);
+        if let InTransaction::Of(producer, epoch) = transaction {
+            batch = batch
+                .producer(producer, epoch, NO_SEQUENCE)
+                .transactional(true);
+        }
+        let mut count = 0;
+        for record in records {
+            let (key, value) = M::encode(record);
+            // Length, attributes, deltas and no headers take less than this.
+            let size = key.len() + value.as_ref().map_or(0, Vec::len) + 40;
+            if count > 0 && batch.uncompressed_bytes() + size > limit {
+                break;
+            }
+            batch.append(now.wall, Some(&key), value.as_deref(), &[]);
+            count += 1;
+        }
+        (batch.build(), count)
+    }
+
+    /// Queues what has to wait for a commit: its own, or all those before it.
+    fn hold(
+        &self,
+        state: &mut State<M>,
+        commit: Option<Commit>,
+        replies: Vec<(ReplyToken, M::Reply)>,
+        pending: Option<M::Pending>,
+        now: Now,
+    ) {
+        let mut commit = commit;
+        if commit.is_none() && pending.is_none() {
+            if replies.is_empty() {
+                return;
+            }
+            if let Some(last) = state.held.back_mut() {
+                last.replies.extend(replies);
+                return;
+            }
+            // What was loaded, or did not commit in time, may still be lost.
+            commit = self.log.committed().map(Commit::Waiting);
+            if commit.is_none() {
+                for (token, reply) in replies {
+                    state.answer(token, reply);
+                }
+                return;
+            }
+        }
+        state.held.push_back(Held {
+            commit: commit.unwrap_or(Commit::Done),
+            until: now.tick.plus_ms(self.options.commit_timeout_ms),
+            replies,
+            pending,
+        });
+    }
+
+    async fn run_task(self: Arc<Self>) {
+        let mut watched: Option<(oneshot::Receiver<Result<(), ErrorCode>>, Tick)> = None;
+        loop {
+            let deadline = {
+                let mut state = long_work::lock(&self.state);
+                if state.unloaded {
+                    state.release_done();
+                }
+                if state.unloaded && state.held.is_empty() {
+                    return;
+                }
+                if watched.is_none() {
+                    watched = state.watch_head();
+                }
+                let deadline = M::next_deadline(&state.soft);
+                let rests_until = state.hearing.rests_until();
+                let deadline = deadline.map(|due| due.max(rests_until));
+                deadline.filter(|_| !state.unloaded)
+            };
+            tokio::select! {
+                outcome = self.committed(&mut watched) => {
+                    watched = None;
+                    self.head_ended(outcome);
+                }
+                () = self.sleep_until(deadline) => self.fire_in_its_place().await,
+                () = self.changed.notified() => {}
+            }
+        }
+    }
+
+    async fn sleep_until(&self, deadline: Option<Tick>) {
+        match deadline {
+            Some(tick) => tokio::time::sleep_until(self.at(tick)).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    fn at(&self, tick: Tick) -> Instant {
+        self.started + Duration::from_millis(tick.0)
+    }
+
+    /// Waits for the watched append, or for nothing when there is none.
+    async fn committed(
+        &self,
+        watched: &mut Option<(oneshot::Receiver<Result<(), ErrorCode>>, Tick)>,
+    ) -> Outcome {
+        let Some((receiver, until)) = watched else {
+            return std::future::pending().await;
+        };
+        match tokio::time::timeout_at(self.at(*until), receiver).await {
+            Ok(Ok(Ok(()))) => Outcome::Committed,
+            Ok(Ok(Err(error))) => Outcome::NotCommitted(error),
+            Ok(Err(_)) => Outcome::NotCommitted(ErrorCode::NotLeaderOrFollower),
+            Err(_) => Outcome::NotCommitted(ErrorCode::RequestTimedOut),
+        }
+    }
+
+    /// What the task would do now, for who has time in his own hands.
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub fn turn(&self) {
+        loop {
+            let outcome = {
+                let mut state = long_work::lock(&self.state);
+                let now = self.now().tick;
+                let Some(head) = state.held.front_mut() else {
+                    break;
+                };
+                match &mut head.commit {
+                    Commit::Waiting(commit) => match commit.try_recv() {
+                        Ok(Ok(())) => Outcome::Committed,
+                        Ok(Err(error)) => Outcome::NotCommitted(error),
+                        Err(TryRecvError::Closed) => {
+                            Outcome::NotCommitted(ErrorCode::NotLeaderOrFollower)
+                        }
+                        Err(TryRecvError::Empty) if now >= head.until => {
+                            Outcome::NotCommitted(ErrorCode::RequestTimedOut)
+                        }
+                        Err(TryRecvError::Empty) => break,
+                    },
+                    Commit::Watched | Commit::Done => Outcome::Committed,
+                }
+            };
+            self.head_ended(outcome);
+        }
+        self.fire();
+    }
+
+    fn head_ended(&self, outcome: Outcome) {
+        let mut state = long_work::lock(&self.state);
+        if state.unloaded {
+            // Nothing follows from it any more.
+            state.answer_head(outcome);
+            return;
+        }
+        let now = self.now();
+        // Even when nothing was left open: later appends may have been committed with this one.
+        let decision = state.release_head(outcome, now).unwrap_or_default();
+        self.carry_out(&mut state, decision, now);
+    }
+
+    /// Shards that were loaded together look for what has expired together, and each may have much.
+    async fn fire_in_its_place(self: &Arc<Self>) {
+        let expiry = self.look(|_, soft| M::next_expiry(soft));
+        if expiry.is_none_or(|due| due > self.now().tick) {
+            return self.fire();
+        }
+        let shard = Arc::clone(self);
+        long_work::run(async move { shard.fire() }).await;
+    }
+
+    fn fire(&self) {
+        let mut state = long_work::lock(&self.state);
+        let now = self.now();
+        if now.tick < state.hearing.rests_until() {
+            return;
+        }
+        let sole_for = self.log.sole_for();
+        let sole_since = sole_for.map(|time| now.tick.minus(time));
+        while !state.unloaded
+            && let Some(due) = M::next_deadline(&state.soft).filter(|due| *due <= now.tick)
+        {
+            let decision = match state.hearing.on_due(due, now.tick, sole_since) {
+                Some(heard_since) => {
+                    let State { hard, soft, .. } = &mut *state;
+                    M::on_deadline(hard, soft, now, heard_since)
+                }
+                // Where it cannot even be asked, it is tried again.
+                None => {
+                    let _ = self.ask_replicas(&mut state, now);
+                    DecisionOf::<M>::default()
+                }
+            };
+            self.carry_out(&mut state, decision, now);
+            if now.tick < state.hearing.rests_until() {
+                return;
+            }
+        }
+    }
+}
+
+impl From<LogAppend> for Commit {
+    fn from(appended: LogAppend) -> Self {
+        match appended.commit {
+            Some(receiver) => Commit::Waiting(receiver),
+            None => Commit::Done,
+        }
+    }
+}
+
+impl<M: ShardMachine> State<M> {
+    fn answer(&mut self, token: ReplyToken, reply: M::Reply) {
+        if let Some(sender) = self.waiting.remove(&token) {
+            // A client that is gone needs no answer.
+            let _ = sender.send(reply);
+        }
+    }
+
+    /// Whether something waits for a commit, and when the next deadline is.
+    fn next_events(&self) -> (bool, Option<Tick>) {
+        let deadline = M::next_deadline(&self.soft);
+        (!self.held.is_empty(), deadline)
+    }
+
+    fn head_is_done(&self) -> bool {
+        matches!(
+            self.held.front(),
+            Some(Held {
+                commit: Commit::Done,
+                ..
+            })
+        )
+    }
+
+    fn watch_head(&mut self) -> Option<(oneshot::Receiver<Result<(), ErrorCode>>, Tick)> {
+        let head = self.held.front_mut()?;
+        match std::mem::replace(&mut head.commit, Commit::Watched) {
+            Commit::Waiting(receiver) => Some((receiver, head.until)),
+            other => {
+                head.commit = other;
+                None
+            }
+        }
+    }
+
+    /// What waited only for those before it.
+    fn release_done(&mut self) {
+        while self.head_is_done() {
+            self.answer_head(Outcome::Committed);
+        }
+    }
+
+    /// The head's append has ended: its replies leave, and what it left open goes on.
+    fn release_head(&mut self, outcome: Outcome, now: Now) -> Option<DecisionOf<M>> {
+        match outcome {
+            Outcome::Committed => self.hearing.on_confirmed(now.tick),
+            Outcome::NotCommitted(_) => self.hearing.on_unconfirmed(now.tick),
+            Outcome::NotAppended(_) => {}
+        }
+        let pending = self.answer_head(outcome)?;
+        Some(self.settle(pending, outcome, now))
+    }
+
+    fn answer_head(&mut self, outcome: Outcome) -> Option<M::Pending> {
+        let head = self.held.pop_front()?;
+        for (token, reply) in head.replies {
+            let reply = match outcome {
+                Outcome::Committed => reply,
+                Outcome::NotAppended(error) | Outcome::NotCommitted(error) => {
+                    M::failed(reply, error)
+                }
+            };
+            self.answer(token, reply);
+        }
+        head.pending
+    }
+
+    fn settle(&mut self, pending: M::Pending, outcome: Outcome, now: Now) -> DecisionOf<M> {
+        M::settle(&self.hard, &mut self.soft, pending, outcome, now)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,447 @@
+//! The shards of one coordinator type on this node: one for each partition of the internal topic that this node leads.
+//!
+//! A key's coordinator is the leader of the key's partition, for the duration of its leadership term. `lead` starts and stops shards
+//! according to committed metadata. A new leader first rebuilds its state from the partition, off the network threads, and returns
+//! COORDINATOR_LOAD_IN_PROGRESS until it is done.
+//!
+//! Invariants: a partition has at most one shard; a shard never outlives its leadership term; the result of a load from an earlier term is
+//! discarded.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use parking_lot::RwLock;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{Semaphore, oneshot};
+
+use super::ShardMachine;
+use super::loader::{LoadError, Loader};
+use super::shard::{CoordinatorLog, LogAppend, RunningShard};
+use crate::long_work;
+use crate::replicas::partition::Partition;
+use crate::replicas::partitions::Partitions;
+use dohle_base::config::BrokerConfig;
+use dohle_base::disk::storage::read_exact_at;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, PartitionId, TimestampMs};
+use dohle_controller::topic_image::TopicImage;
+use dohle_group::partition_for;
+
+/// A partition of an internal topic as one reign over it sees it.
+pub struct LedPartition {
+    partition: Arc<Partition>,
+    reign: LeaderEpoch,
+}
+
+impl LedPartition {
+    pub fn new(partition: Arc<Partition>, reign: LeaderEpoch) -> Self {
+        Self { partition, reign }
+    }
+}
+
+/// Its name, for lines of the log.
+impl std::fmt::Debug for LedPartition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} led since epoch {}", self.partition, self.reign)
+    }
+}
+
+impl CoordinatorLog for LedPartition {
+    fn append(
+        &self,
+        batch: &[u8],
+        origin: AppendOrigin,
+        now: TimestampMs,
+    ) -> Result<LogAppend, ErrorCode> {
+        if self.partition.reign()? != self.reign {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        let appended = self
+            .partition
+            .append(batch, origin, true, now)
+            .map_err(|error| error.code())?;
+        Ok(LogAppend {
+            base_offset: appended.info.first_offset,
+            commit: appended.commit,
+        })
+    }
+
+    fn committed(&self) -> Option<oneshot::Receiver<Result<(), ErrorCode>>> {
+        self.partition.committed_in(self.reign)
+    }
+
+    fn sole_for(&self) -> Option<Duration> {
+        self.partition.led_alone_for(self.reign)
+    }
+
+    fn max_batch_bytes(&self) -> usize {
+        usize::try_from(self.partition.config().max_message_bytes).unwrap_or(0)
+    }
+}
+
+pub type Shard<M> = RunningShard<M, LedPartition>;
+
+#[derive(Debug)]
+enum State<M: ShardMachine> {
+    /// With what it was told since the load began.
+    Loading(Vec<M::Command>),
+    Active(Arc<Shard<M>>),
+    /// Its records cannot be read: another broker may do better.
+    Failed,
+}
+
+#[derive(Debug)]
+struct Slot<M: ShardMachine> {
+    reign: LeaderEpoch,
+    state: State<M>,
+}
+
+#[derive(Debug)]
+pub struct LedShards<M: ShardMachine> {
+    me: NodeId,
+    config: Arc<ArcSwap<BrokerConfig>>,
+    partitions: Arc<Partitions>,
+    /// Commits are applied on a thread outside of the runtime.
+    runtime: tokio::runtime::Handle,
+    slots: RwLock<HashMap<PartitionId, Slot<M>>>,
+    /// How many partitions keys are spread over: 0 until the topic is there.
+    partition_count: RwLock<i32>,
+    /// Who is told of shards that begin.
+    begun: RwLock<Option<UnboundedSender<Arc<Shard<M>>>>>,
+    /// Written under the lock of the slots.
+    retired: AtomicBool,
+    loads: Arc<Semaphore>,
+    steps: Arc<Semaphore>,
+}
+
+impl<M: ShardMachine> LedShards<M> {
+    /// To be called within the runtime that the shards are to run on.
+    pub fn new(
+        me: NodeId,
+        config: Arc<ArcSwap<BrokerConfig>>,
+        partitions: Arc<Partitions>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            me,
+            config,
+            partitions,
+            runtime: tokio::runtime::Handle::current(),
+            slots: RwLock::default(),
+            partition_count: RwLock::new(0),
+            begun: RwLock::new(None),
+            retired: AtomicBool::new(false),
+            // More would leave the rest of a start, or of a failover, little of the processors.
+            loads: Arc::new(Semaphore::new(long_work::processors().max(4))),
+            steps: Arc::new(Semaphore::new(1)),
+        })
+    }
+
+    /// From now on every shard that begins to serve comes out there.
+    pub fn tell_of_begun(&self) -> UnboundedReceiver<Arc<Shard<M>>> {
+        let (sender, receiver) = unbounded_channel();
+        *self.begun.write() = Some(sender);
+        receiver
+    }
+
+    /// The topic is gone.
+    pub fn topic_deleted(&self) {
+        *self.partition_count.write() = 0;
+        self.stop_all();
+    }
+
+    /// Stops every shard; whoever waits is sent elsewhere.
+    fn stop_all(&self) {
+        let slots: Vec<Slot<M>> = self.slots.write().drain().map(|(_, slot)| slot).collect();
+        for slot in slots {
+            slot.stop();
+        }
+    }
+
+    /// The node stops: nothing is coordinated here any more. What is written already is answered once it is safe.
+    pub fn retire(&self) {
+        let slots: Vec<Slot<M>> = {
+            let mut slots = self.slots.write();
+            self.retired.store(true, Ordering::Relaxed);
+            slots.drain().map(|(_, slot)| slot).collect()
+        };
+        for slot in slots {
+            if let State::Active(shard) = slot.state {
+                shard.retire();
+            }
+        }
+    }
+
+    /// Starts and stops shards so that they are those this node leads; whether any begins.
+    pub fn lead(self: &Arc<Self>, topic: &TopicImage) -> bool {
+        *self.partition_count.write() = i32::try_from(topic.partition_count()).unwrap_or(i32::MAX);
+        let mut begins = false;
+        for (index, state) in topic.partitions() {
+            let reign = state.reign();
+            let mut leads = state.leader == self.me;
+            let before = {
+                let mut slots = self.slots.write();
+                leads &= !self.retired.load(Ordering::Relaxed);
+                match slots.get(&index) {
+                    Some(slot) if leads && slot.reign == reign => continue,
+                    None if !leads => continue,
+                    _ => {}
+                }
+                let before = slots.remove(&index);
+                if leads {
+                    let loading = Slot {
+                        reign,
+                        state: State::Loading(Vec::new()),
+                    };
+                    slots.insert(index, loading);
+                }
+                before
+            };
+            if let Some(before) = before {
+                before.stop();
+            }
+            if leads {
+                let this = Arc::clone(self);
+                self.beside(&self.loads, move || this.load(index, reign));
+                begins = true;
+            }
+        }
+        begins
+    }
+
+    /// On a thread that may block, once it is its turn.
+    fn beside(&self, turns: &Arc<Semaphore>, work: impl FnOnce() + Send + 'static) {
+        let turns = Arc::clone(turns);
+        self.runtime.spawn(async move {
+            // It is never closed.
+            let turn = turns.acquire_owned().await;
+            tokio::task::spawn_blocking(move || {
+                work();
+                drop(turn);
+            });
+        });
+    }
+
+    /// Rebuilds a partition's state, and makes it live unless the reign is over by then.
+    fn load(self: Arc<Self>, index: PartitionId, reign: LeaderEpoch) {
+        let partition = match self.partitions.by_name(M::TOPIC, index) {
+            Ok(partition) => partition,
+            Err(code) => return self.fail(index, reign, &LoadError::Read(code.to_string())),
+        };
+        let had_damage = partition.damage_report().is_some();
+        let state = match read_state::<M>(&partition) {
+            Ok(state) => state,
+            Err(_) if had_damage || partition.look_for_damage() => {
+                return self.load_after_repair(partition, reign);
+            }
+            Err(error) => return self.fail(index, reign, &error),
+        };
+        // Without the lock of the slots, which every request needs: all of this grows with the state.
+        let Some(mut told) = self.take_told(index, reign, None) else {
+            return;
+        };
+        let log = LedPartition::new(partition, reign);
+        let config = self.config.load();
+        let (options, soft) = (M::options(&config), M::begin(&config, reign));
+        let shard = RunningShard::start(log, options, state, soft);
+        loop {
+            told.into_iter().for_each(|command| shard.command(command));
+            told = match self.take_told(index, reign, Some(&shard)) {
+                Some(more) if more.is_empty() => return,
+                Some(more) => more,
+                None => return shard.unload(),
+            };
+        }
+    }
+
+    /// Clients get COORDINATOR_LOAD_IN_PROGRESS until the partition is repaired, or another broker leads it.
+    fn load_after_repair(self: Arc<Self>, partition: Arc<Partition>, reign: LeaderEpoch) {
+        const LOOK_EVERY: Duration = Duration::from_millis(50);
+        self.runtime.clone().spawn(async move {
+            let index = partition.index;
+            while self
+                .slots
+                .read()
+                .get(&index)
+                .is_some_and(|slot| slot.reign == reign)
+            {
+                if partition.damage_report().is_none() {
+                    let this = Arc::clone(&self);
+                    return self.beside(&self.loads, move || this.load(index, reign));
+                }
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        });
+    }
+
+    /// What a shard that loads was told since the last call; `None` where its reign is over. One that is ready serves once it has heard everything.
+    fn take_told(
+        &self,
+        index: PartitionId,
+        reign: LeaderEpoch,
+        ready: Option<&Arc<Shard<M>>>,
+    ) -> Option<Vec<M::Command>> {
+        let mut slots = self.slots.write();
+        let slot = slots.get_mut(&index).filter(|slot| slot.reign == reign)?;
+        let State::Loading(told) = &mut slot.state else {
+            return None;
+        };
+        let told = std::mem::take(told);
+        if let Some(shard) = ready.filter(|_| told.is_empty()) {
+            if let Some(begun) = &*self.begun.read() {
+                // Nobody listens any more when the node stops.
+                let _ = begun.send(Arc::clone(shard));
+            }
+            slot.state = State::Active(Arc::clone(shard));
+        }
+        Some(told)
+    }
+
+    fn fail(&self, index: PartitionId, reign: LeaderEpoch, error: &LoadError) {
+        let mut slots = self.slots.write();
+        if let Some(slot) = slots.get_mut(&index).filter(|slot| slot.reign == reign) {
+            dohle_base::error!(
+                topic = M::TOPIC,
+                partition = %index.0,
+                %error,
+                "failed to load coordinator partition; requests for its groups or transactions are rejected"
+            );
+            slot.state = State::Failed;
+        }
+    }
+
+    /// Tells every shard something; those that load hear it afterwards.
+    pub fn tell_all(&self, command: &M::Command) {
+        for shard in self.tell_loading(std::slice::from_ref(command)) {
+            shard.command(command.clone());
+        }
+    }
+
+    /// The same of what takes long and can wait. A thread beside tells it, and requests get in between two steps.
+    pub(crate) fn tell_all_in_steps(&self, steps: Vec<M::Command>) {
+        let shards = self.tell_loading(&steps);
+        if shards.is_empty() {
+            return;
+        }
+        self.beside(&self.steps, move || {
+            for step in steps {
+                shards.iter().for_each(|shard| shard.command(step.clone()));
+            }
+        });
+    }
+
+    /// The shards that are loaded remain to be told.
+    fn tell_loading(&self, commands: &[M::Command]) -> Vec<Arc<Shard<M>>> {
+        let mut loaded = Vec::new();
+        for slot in self.slots.write().values_mut() {
+            match &mut slot.state {
+                State::Loading(told) => told.extend_from_slice(commands),
+                State::Active(shard) => loaded.push(Arc::clone(shard)),
+                State::Failed => {}
+            }
+        }
+        loaded
+    }
+
+    /// The partition of the topic that a key belongs to.
+    pub fn partition_of(&self, key: &str) -> PartitionId {
+        let count = match *self.partition_count.read() {
+            0 => M::default_partitions(&self.config.load()),
+            count => count,
+        };
+        PartitionId(partition_for(key, count))
+    }
+
+    pub fn shard(&self, index: PartitionId) -> Result<Arc<Shard<M>>, ErrorCode> {
+        match self.slots.read().get(&index).map(|slot| &slot.state) {
+            Some(State::Active(shard)) => Ok(Arc::clone(shard)),
+            Some(State::Loading(_)) => Err(ErrorCode::CoordinatorLoadInProgress),
+            Some(State::Failed) | None => Err(ErrorCode::NotCoordinator),
+        }
+    }
+
+    /// Every shard that is loaded, with its partition, in order; or that one is still loading.
+    pub fn shards(&self) -> Result<BTreeMap<PartitionId, Arc<Shard<M>>>, ErrorCode> {
+        let slots = self.slots.read();
+        let mut shards = BTreeMap::new();
+        for (index, slot) in slots.iter() {
+            match &slot.state {
+                State::Active(shard) => {
+                    shards.insert(*index, Arc::clone(shard));
+                }
+                State::Loading(_) => return Err(ErrorCode::CoordinatorLoadInProgress),
+                State::Failed => {}
+            }
+        }
+        Ok(shards)
+    }
+
+    /// Asks the coordinator of a partition. Where that may have an heir, it is soon known who it is.
+    pub async fn request_of(&self, index: PartitionId, request: M::Request) -> M::Reply {
+        if self.shard(index).is_ok_and(|shard| !shard.is_sole()) {
+            self.partitions.isr_changes().lease().wait().await;
+        }
+        match self.shard(index) {
+            Ok(shard) => shard.request(request).await,
+            Err(error) => M::refuse(&request, error),
+        }
+    }
+
+    /// The shards that are loaded, whatever the others do.
+    pub fn active(&self) -> Vec<Arc<Shard<M>>> {
+        let slots = self.slots.read();
+        let shards = slots.values().filter_map(|slot| match &slot.state {
+            State::Active(shard) => Some(Arc::clone(shard)),
+            State::Loading(_) | State::Failed => None,
+        });
+        shards.collect()
+    }
+}
+
+impl<M: ShardMachine> Slot<M> {
+    fn stop(self) {
+        if let State::Active(shard) = self.state {
+            shard.unload();
+        }
+    }
+}
+
+/// Reads the whole partition, from its first offset to its end.
+pub fn read_state<M: ShardMachine>(partition: &Partition) -> Result<M::Hard, LoadError> {
+    const CHUNK_BYTES: usize = 5 << 20;
+    let started = std::time::Instant::now();
+    let mut loader = Loader::<M>::default();
+    let (mut next, end) = partition.with_log(|log| {
+        // Every batch is verified, however recently it was written.
+        log.distrust_files();
+        (log.log_start_offset(), log.log_end_offset())
+    });
+    let mut bytes = Vec::new();
+    while next < end {
+        let slice = partition
+            .with_log(|log| log.read(next, CHUNK_BYTES, end, true))
+            .map_err(|error| LoadError::Read(error.to_string()))?;
+        let Some(slice) = slice else {
+            break;
+        };
+        bytes.resize(slice.len as usize, 0);
+        read_exact_at(&*slice.file, &mut bytes, slice.position)?;
+        match loader.load(&bytes, next)? {
+            Some(after) => next = after,
+            None => break,
+        }
+    }
+    for (version, count) in &loader.skipped {
+        dohle_base::info!(partition = %partition, version, count, "skipped coordinator records written by a newer release");
+    }
+    dohle_base::debug!(
+        partition = %partition,
+        records = loader.records,
+        bytes = loader.bytes,
+        elapsed_ms = started.elapsed().as_millis() as u64,
+        "loaded coordinator state"
+    );
+    Ok(loader.state)
+}

@@ -1,0 +1,425 @@
+//! This node's group coordinators: one shard for each `__consumer_offsets` partition that it leads.
+//!
+//! [`coordinator`](super::coordinator) implements shards and their lifecycle. This module handles group requests and the effects of topic
+//! deletion.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+
+use super::coordinator::{Decoded, LedShards, RecordUnreadable, ShardMachine, ShardOptions};
+use super::internal_topics;
+use crate::replicas::partitions::Partitions;
+use dohle_base::config::BrokerConfig;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs};
+use dohle_controller::command::CreatableTopic;
+use dohle_controller::delta::{MetadataDelta, TopicDelta};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::records::ConfigResourceType;
+use dohle_controller::topic_image::TopicImage;
+use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_explain::diagnostics::Rebalance;
+use dohle_group::classic;
+use dohle_group::command::{
+    Command, ConsumerGroupDescription, DescribeGroups, DescribedGroup, ListGroups, ListedGroup,
+    Reply, Request,
+};
+use dohle_group::consumer::{ConsumerGroupConfig, ConsumerRecord};
+use dohle_group::coordinator::{ReplyToken, TransactionEnd};
+use dohle_group::records::{self, Record};
+use dohle_group::share::{ShareGroupConfig, ShareRecord};
+use dohle_group::streams::command::{StreamsReply, StreamsRequest};
+use dohle_group::streams::{StreamsGroupConfig, StreamsRecord};
+use dohle_group::{GroupConfig, GroupCoordinator, GroupCoordinatorShard};
+use dohle_protocol::compression::Compression;
+
+impl ShardMachine for GroupCoordinator {
+    type Request = Request;
+
+    const TOPIC: &'static str = CONSUMER_OFFSETS;
+
+    fn begin(config: &BrokerConfig, _: LeaderEpoch) -> GroupCoordinatorShard {
+        let at_least_0 = |value: i32| usize::try_from(value).unwrap_or(0);
+        GroupCoordinatorShard::new(Arc::new(GroupConfig {
+            initial_rebalance_delay_ms: config.group_initial_rebalance_delay_ms,
+            max_size: at_least_0(config.group_max_size),
+            offset_metadata_max_bytes: at_least_0(config.offset_metadata_max_bytes),
+            offsets_retention_ms: i64::from(config.offsets_retention_minutes) * 60_000,
+            offsets_retention_check_interval_ms: config.offsets_retention_check_interval_ms,
+            consumer: ConsumerGroupConfig::of_broker(config),
+            share: ShareGroupConfig::of_broker(config),
+            streams: StreamsGroupConfig::of_broker(config),
+        }))
+    }
+
+    fn options(config: &BrokerConfig) -> ShardOptions {
+        ShardOptions {
+            commit_timeout_ms: i64::from(config.offsets_commit_timeout_ms),
+            // The row takes nothing but the ids of codecs.
+            compression: u8::try_from(config.offsets_topic_compression_codec)
+                .ok()
+                .and_then(Compression::from_id)
+                .unwrap_or_default(),
+        }
+    }
+
+    fn default_partitions(config: &BrokerConfig) -> i32 {
+        config.offsets_topic_num_partitions
+    }
+
+    fn ask(token: ReplyToken, request: Request) -> Command {
+        Command::Request { token, request }
+    }
+
+    fn load() -> Command {
+        Command::Load
+    }
+
+    fn unload() -> Command {
+        Command::Unload
+    }
+
+    fn refuse(request: &Request, error: ErrorCode) -> Reply {
+        request.refuse(error)
+    }
+
+    fn failed(reply: Reply, error: ErrorCode) -> Reply {
+        reply.failed(error)
+    }
+
+    fn next_expiry(soft: &GroupCoordinatorShard) -> Option<Tick> {
+        soft.next_expiry()
+    }
+
+    /// No topic has this name.
+    fn nothing() -> Record {
+        Record::tombstone_of_offset(&"".into(), &"".into(), 0)
+    }
+
+    fn encode(record: &Record) -> (Vec<u8>, Option<Vec<u8>>) {
+        record.encode()
+    }
+
+    fn decode(
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+    ) -> Result<Decoded<Record>, RecordUnreadable> {
+        match Record::decode(key, value) {
+            Ok(records::Decoded::Record(record)) => Ok(Decoded::Record(record)),
+            Ok(records::Decoded::UnknownKey { version }) => Ok(Decoded::UnknownKey { version }),
+            Err(error) => Err(RecordUnreadable(error.to_string())),
+        }
+    }
+
+    /// A line for each change of a group that is stored: rebalances are rare, and worth knowing of.
+    fn tell(record: &Record) {
+        if let Record::Consumer {
+            group,
+            record: ConsumerRecord::Group(value),
+        } = record
+        {
+            match value {
+                Some(value) => dohle_base::info!(
+                    group = &**group,
+                    epoch = value.epoch,
+                    "group changed; reassigning its partitions"
+                ),
+                None => dohle_base::info!(group = &**group, "group deleted"),
+            }
+        }
+        if let Record::Share {
+            group,
+            record: ShareRecord::Group(value),
+        } = record
+        {
+            match value {
+                Some(value) => {
+                    dohle_base::info!(group = &**group, epoch = value.epoch, "new group epoch")
+                }
+                None => dohle_base::info!(group = &**group, "group deleted"),
+            }
+        }
+        if let Record::Streams {
+            group,
+            record: StreamsRecord::Group(value),
+        } = record
+        {
+            match value {
+                Some(value) => dohle_base::info!(
+                    group = &**group,
+                    epoch = value.epoch,
+                    "group changed; reassigning its tasks"
+                ),
+                None => dohle_base::info!(group = &**group, "group deleted"),
+            }
+        }
+        if let Record::GroupMetadata { group, value } = record {
+            match value {
+                Some(value) => dohle_base::info!(
+                    group = &**group,
+                    generation = value.generation,
+                    protocol = value.protocol.as_deref(),
+                    members = value.members.len(),
+                    "group rebalanced"
+                ),
+                None => dohle_base::info!(group = &**group, "group deleted"),
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct GroupCoordinators {
+    shards: Arc<LedShards<GroupCoordinator>>,
+}
+
+impl GroupCoordinators {
+    /// To be called within the runtime that the shards are to run on.
+    pub fn new(
+        me: NodeId,
+        config: Arc<ArcSwap<BrokerConfig>>,
+        partitions: Arc<Partitions>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            shards: LedShards::new(me, config, partitions),
+        })
+    }
+
+    /// Acts on a commit, after the partitions have. `image` is the state after it.
+    pub fn apply(&self, image: &Arc<MetadataImage>, delta: &MetadataDelta) {
+        let mut deleted = Vec::new();
+        for (id, change) in &delta.topics {
+            match change {
+                TopicDelta::Deleted(before) if &*before.name == CONSUMER_OFFSETS => {
+                    self.shards.topic_deleted();
+                }
+                TopicDelta::Deleted(before) => deleted.push(&**before),
+                TopicDelta::Created | TopicDelta::Changed(_) => {
+                    if let Some(topic) = image.topic_by_id(*id)
+                        && &*topic.name == CONSUMER_OFFSETS
+                    {
+                        self.shards.lead(topic);
+                    }
+                }
+            }
+        }
+
+        if concerns_groups(delta) {
+            self.shards.tell_all(&Command::Metadata(Arc::clone(image)));
+        }
+        // By the metadata their offsets are hidden already, and there may be millions of them.
+        if !deleted.is_empty() {
+            self.shards.tell_all_in_steps(deletions(&deleted));
+        }
+    }
+
+    /// The node stops: groups go elsewhere, and what they have written is answered.
+    pub fn retire(&self) {
+        self.shards.retire();
+    }
+
+    /// The partition of `__consumer_offsets` that a group belongs to.
+    pub fn partition_of(&self, group_id: &str) -> PartitionId {
+        self.shards.partition_of(group_id)
+    }
+
+    /// Asks the coordinator of `group_id`, which the request is about.
+    pub async fn request(&self, group_id: &str, request: Request) -> Reply {
+        let index = self.partition_of(group_id);
+        self.shards.request_of(index, request).await
+    }
+
+    /// The same about a streams group.
+    pub async fn streams(&self, group_id: &str, request: StreamsRequest) -> Option<StreamsReply> {
+        match self.request(group_id, Request::Streams(request)).await {
+            Reply::Streams(reply) => Some(*reply),
+            _ => None,
+        }
+    }
+
+    /// Ends a transaction in a partition of `__consumer_offsets`: the marker is written, and its offsets count or do not.
+    pub async fn end_transaction(&self, index: PartitionId, end: TransactionEnd) -> ErrorCode {
+        let request = Request::EndTransaction(end);
+        match self.shards.request_of(index, request).await {
+            // Who asks is a broker, and is to try again.
+            Reply::EndTransaction(
+                ErrorCode::CoordinatorLoadInProgress | ErrorCode::NotCoordinator,
+            ) => ErrorCode::NotLeaderOrFollower,
+            Reply::EndTransaction(error) => error,
+            _ => ErrorCode::UnknownServerError,
+        }
+    }
+
+    /// Groups by the shard that has them.
+    fn by_partition(&self, groups: Vec<Arc<str>>) -> BTreeMap<PartitionId, Vec<Arc<str>>> {
+        let mut by_partition: BTreeMap<PartitionId, Vec<Arc<str>>> = BTreeMap::new();
+        for group in groups {
+            let partition = self.partition_of(&group);
+            by_partition.entry(partition).or_default().push(group);
+        }
+        by_partition
+    }
+
+    pub async fn describe(
+        &self,
+        groups: Vec<Arc<str>>,
+        supports_group_id_not_found: bool,
+    ) -> Vec<DescribedGroup> {
+        let mut described = Vec::with_capacity(groups.len());
+        for group_ids in self.by_partition(groups).into_values() {
+            let Some(first) = group_ids.first().cloned() else {
+                continue;
+            };
+            let request = Request::DescribeGroups(DescribeGroups {
+                group_ids,
+                supports_group_id_not_found,
+            });
+            if let Reply::DescribeGroups(groups) = self.request(&first, request).await {
+                described.extend(groups);
+            }
+        }
+        described
+    }
+
+    pub async fn describe_consumer_groups(
+        &self,
+        groups: Vec<Arc<str>>,
+    ) -> Vec<ConsumerGroupDescription> {
+        let mut described = Vec::with_capacity(groups.len());
+        for group_ids in self.by_partition(groups).into_values() {
+            let Some(first) = group_ids.first().cloned() else {
+                continue;
+            };
+            let request = Request::ConsumerGroupDescribe(group_ids);
+            if let Reply::ConsumerGroupDescribe(groups) = self.request(&first, request).await {
+                described.extend(groups);
+            }
+        }
+        described
+    }
+
+    pub async fn delete(&self, groups: Vec<Arc<str>>) -> Vec<(Arc<str>, ErrorCode)> {
+        let mut deleted = Vec::with_capacity(groups.len());
+        for group_ids in self.by_partition(groups).into_values() {
+            let Some(first) = group_ids.first().cloned() else {
+                continue;
+            };
+            let request = Request::DeleteGroups(group_ids);
+            if let Reply::DeleteGroups(results) = self.request(&first, request).await {
+                deleted.extend(results);
+            }
+        }
+        deleted
+    }
+
+    /// The groups of every shard here.
+    pub async fn list(&self, filter: ListGroups) -> Result<Vec<ListedGroup>, ErrorCode> {
+        let mut listed = Vec::new();
+        for shard in self.shards.shards()?.into_values() {
+            let reply = shard.request(Request::ListGroups(filter.clone())).await;
+            if let Reply::ListGroups {
+                error: ErrorCode::None,
+                groups,
+            } = reply
+            {
+                listed.extend(groups);
+            }
+        }
+        Ok(listed)
+    }
+
+    /// Every committed offset of the groups coordinated here, for lag: group, topic, partition, offset.
+    pub fn for_each_offset(&self, mut each: impl FnMut(&Arc<str>, &Arc<str>, PartitionId, Offset)) {
+        for shard in self.shards.active() {
+            // A copy: the groups do not wait for what is made of it.
+            let offsets: Vec<_> = shard.look(|hard, _| {
+                let offsets = hard.offsets().iter();
+                offsets
+                    .map(|(group, topic, index, known)| {
+                        (
+                            Arc::clone(group),
+                            Arc::clone(topic),
+                            index,
+                            known.value.offset,
+                        )
+                    })
+                    .collect()
+            });
+            for (group, topic, index, offset) in offsets {
+                each(&group, &topic, PartitionId(index), offset);
+            }
+        }
+    }
+
+    /// Why a group is rebalancing, if it is.
+    pub fn rebalance(&self, group_id: &str, now: TimestampMs) -> Option<Rebalance> {
+        let shards = self.shards.active();
+        let mut found = shards.iter().filter_map(|shard| {
+            shard.look(|hard, soft| match soft.group(group_id) {
+                Some(group) => classic::why_rebalancing(group, now),
+                None => soft.why_reassigning(hard, group_id, now),
+            })
+        });
+        found.next()
+    }
+
+    /// Every group coordinated here, with Kafka's name of its state.
+    pub fn for_each_group(&self, mut each: impl FnMut(&Arc<str>, &'static str)) {
+        for shard in self.shards.active() {
+            shard.look(|hard, soft| {
+                for group in soft.groups() {
+                    each(&group.group_id, group.state.name());
+                }
+                for (group_id, group) in hard.consumer_groups() {
+                    each(group_id, group.state());
+                }
+                for (group_id, group) in hard.streams_groups() {
+                    each(group_id, group.state());
+                }
+                for (group_id, group) in hard.share_groups() {
+                    each(group_id, group.state());
+                }
+            });
+        }
+    }
+}
+
+/// A few topics at a time.
+fn deletions(topics: &[&TopicImage]) -> Vec<Command> {
+    const PARTITIONS: usize = 256;
+    let (mut steps, mut step, mut partitions) = (Vec::new(), Vec::new(), 0);
+    for topic in topics {
+        step.push((Arc::clone(&topic.name), topic.id));
+        partitions += topic.partition_count();
+        if partitions >= PARTITIONS {
+            steps.push(std::mem::take(&mut step));
+            partitions = 0;
+        }
+    }
+    steps.extend(Some(step).filter(|last| !last.is_empty()));
+    steps.into_iter().map(Command::DeleteTopics).collect()
+}
+
+/// Whether consumer groups have to hear of it: topics and their partitions, racks, options of groups and brokers.
+fn concerns_groups(delta: &MetadataDelta) -> bool {
+    let mut configs = delta.configs.iter();
+    !delta.topics.is_empty()
+        || !delta.brokers.is_empty()
+        || configs.any(|resource| {
+            matches!(
+                resource.kind,
+                ConfigResourceType::Group | ConfigResourceType::Broker
+            )
+        })
+}
+
+/// `__consumer_offsets` as it is made when the first group is looked for.
+pub fn offsets_topic(config: &BrokerConfig, live_brokers: usize) -> CreatableTopic {
+    internal_topics::offsets(config, live_brokers)
+}
+
+#[cfg(test)]
+mod tests;

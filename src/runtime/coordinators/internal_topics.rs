@@ -1,0 +1,204 @@
+//! Creates the coordinators' internal topics on first use, with their partition counts, replication factors and configs.
+//!
+//! Kafka refuses to create these topics if there are fewer brokers than the replication factor. dohle uses the available brokers instead,
+//! so a single node works without configuration.
+
+use crate::node::Node;
+use dohle_base::config::BrokerConfig;
+use dohle_base::error::ErrorCode;
+use dohle_controller::command::{
+    ApiError, Command, ConfigEntry, CreatableTopic, CreateTopics, Reply,
+};
+use dohle_controller::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
+
+pub(crate) fn offsets(config: &BrokerConfig, live_brokers: usize) -> CreatableTopic {
+    let copies = copies(config.offsets_topic_replication_factor, live_brokers);
+    let segment_bytes = config.offsets_topic_segment_bytes;
+    let options = vec![
+        ("cleanup.policy", "compact".to_owned()),
+        ("compression.type", "producer".to_owned()),
+        ("segment.bytes", segment_bytes.to_string()),
+    ];
+    let size = (config.offsets_topic_num_partitions, copies);
+    made(CONSUMER_OFFSETS, size, options)
+}
+
+fn copies(wanted: i16, live_brokers: usize) -> i16 {
+    let live = i16::try_from(live_brokers.max(1)).unwrap_or(i16::MAX);
+    wanted.min(live)
+}
+
+fn made(
+    name: &str,
+    (num_partitions, replication_factor): (i32, i16),
+    options: Vec<(&str, String)>,
+) -> CreatableTopic {
+    let entries = options.into_iter().map(|(name, value)| ConfigEntry {
+        name: name.into(),
+        value: Some(value.into()),
+    });
+    CreatableTopic {
+        name: name.to_owned(),
+        num_partitions,
+        replication_factor,
+        assignments: Vec::new(),
+        configs: entries.collect(),
+    }
+}
+
+/// `None`: it is a topic like any other.
+pub(crate) fn creatable(
+    name: &str,
+    config: &BrokerConfig,
+    live_brokers: impl Fn() -> usize,
+) -> Option<CreatableTopic> {
+    let copies = |wanted| copies(wanted, live_brokers());
+    let made = |num_partitions, replication_factor, options| {
+        made(name, (num_partitions, replication_factor), options)
+    };
+    Some(match name {
+        CONSUMER_OFFSETS => offsets(config, live_brokers()),
+        TRANSACTION_STATE => {
+            let copies = copies(config.transaction_state_log_replication_factor);
+            let min_isr = config.transaction_state_log_min_isr.min(copies.into());
+            let segment_bytes = config.transaction_state_log_segment_bytes;
+            let options = vec![
+                ("cleanup.policy", "compact".to_owned()),
+                ("compression.type", "uncompressed".to_owned()),
+                ("min.insync.replicas", min_isr.to_string()),
+                ("segment.bytes", segment_bytes.to_string()),
+                ("unclean.leader.election.enable", "false".to_owned()),
+            ];
+            made(config.transaction_state_log_num_partitions, copies, options)
+        }
+        SHARE_GROUP_STATE => {
+            let copies = copies(config.share_coordinator_state_topic_replication_factor);
+            let min_isr = config.share_coordinator_state_topic_min_isr.min(copies);
+            let segment_bytes = config.share_coordinator_state_topic_segment_bytes;
+            let options = vec![
+                ("cleanup.policy", "delete".to_owned()),
+                ("compression.type", "producer".to_owned()),
+                ("min.insync.replicas", min_isr.to_string()),
+                // Its coordinator deletes what it has written anew.
+                ("retention.ms", "-1".to_owned()),
+                ("segment.bytes", segment_bytes.to_string()),
+            ];
+            let partitions = config.share_coordinator_state_topic_num_partitions;
+            made(partitions, copies, options)
+        }
+        _ => return None,
+    })
+}
+
+/// Clients ask again.
+pub fn unavailable(why: Option<String>) -> ApiError {
+    ApiError {
+        message: why,
+        ..ErrorCode::CoordinatorNotAvailable.into()
+    }
+}
+
+/// A full disk has its own code, which librdkafka shows with the reason. So has a name that no waiting makes right.
+fn why_not_made(reply: Reply) -> ApiError {
+    let refused = match reply {
+        Reply::CreateTopics(made) => made.into_iter().find_map(Result::err),
+        _ => None,
+    };
+    match refused {
+        Some(error) if error.error == ErrorCode::KafkaStorageError => error,
+        Some(error) if error.error == ErrorCode::InvalidTopicException => error,
+        error => unavailable(error.and_then(|error| error.message)),
+    }
+}
+
+impl Node {
+    /// Makes an internal topic unless it is there.
+    pub async fn make_internal_topic(&self, name: &str) -> Result<(), ApiError> {
+        match self.metadata().topic(name) {
+            Some(_) => Ok(()),
+            None => self.make_topic(self.creatable_topic(name)).await,
+        }
+    }
+
+    /// Makes a topic that somebody else may be making, too.
+    pub async fn make_topic(&self, topic: CreatableTopic) -> Result<(), ApiError> {
+        let name = &topic.name.clone();
+        let command = Command::CreateTopics(CreateTopics {
+            topics: vec![topic],
+            validate_only: false,
+        });
+        // Made, or somebody else was faster: the image tells.
+        match self.submit_soon(command).await {
+            Ok(Reply::CreateTopics(made)) if made.iter().all(Result::is_ok) => {
+                dohle_base::info!("created internal topic {name}");
+                Ok(())
+            }
+            Ok(_) if self.metadata().topic(name).is_some() => Ok(()),
+            Ok(reply) => {
+                let error = why_not_made(reply);
+                dohle_base::warn!(%error, "failed to create internal topic {name}");
+                Err(error)
+            }
+            Err(error) => {
+                dohle_base::warn!(%error, "failed to create internal topic {name}");
+                Err(unavailable(Some(error.to_string())))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::config::Origin;
+
+    #[test]
+    fn each_has_its_own_options_and_fits_the_brokers_there_are() {
+        let mut config = BrokerConfig::default();
+        for (name, value) in [
+            ("offsets.topic.num.partitions", "2"),
+            ("offsets.topic.segment.bytes", "1048576"),
+            ("transaction.state.log.num.partitions", "3"),
+            ("share.coordinator.state.topic.num.partitions", "4"),
+        ] {
+            config.set_static(name, value, Origin::File).unwrap();
+        }
+        let offsets = "cleanup.policy=compact compression.type=producer segment.bytes=1048576";
+        let transactions = "cleanup.policy=compact compression.type=uncompressed min.insync.replicas=2 \
+            segment.bytes=104857600 unclean.leader.election.enable=false";
+        let shares = "cleanup.policy=delete compression.type=producer min.insync.replicas=2 retention.ms=-1 \
+            segment.bytes=104857600";
+        for (name, partitions, options) in [
+            (CONSUMER_OFFSETS, 2, offsets),
+            (TRANSACTION_STATE, 3, transactions),
+            (SHARE_GROUP_STATE, 4, shares),
+        ] {
+            for (live, copies) in [(0, 1), (1, 1), (2, 2), (5, 3)] {
+                let topic = creatable(name, &config, || live).unwrap();
+                let made = (topic.num_partitions, topic.replication_factor);
+                assert_eq!(made, (partitions, copies), "{name} on {live}");
+                let entries = topic.configs.iter();
+                let set: Vec<String> = entries
+                    .map(|entry| format!("{}={}", entry.name, entry.value.as_deref().unwrap()))
+                    .collect();
+                let alone = options.replace("replicas=2", "replicas=1");
+                let expected = if copies == 1 { &alone } else { options };
+                assert_eq!(set.join(" "), expected, "{name} on {live}");
+            }
+        }
+        assert!(creatable("t", &config, || 1).is_none());
+    }
+
+    #[test]
+    fn who_finds_no_coordinator_is_told_why() {
+        let (full, few) = (
+            ErrorCode::KafkaStorageError,
+            ErrorCode::InvalidReplicationFactor,
+        );
+        for (error, told) in [(full, full), (few, ErrorCode::CoordinatorNotAvailable)] {
+            let refused = vec![Err(ApiError::new(error, "why"))];
+            let expected = ApiError::new(told, "why");
+            assert_eq!(why_not_made(Reply::CreateTopics(refused)), expected);
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Allocates producer ids to this broker's clients from blocks issued by the controller (KIP-730). One metadata flush covers a thousand
+//! ids.
+
+use tokio::sync::Mutex;
+
+use crate::ensemble::zab_peer::SubmitError;
+use crate::node::Node;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::ProducerId;
+use dohle_controller::command::{AllocateProducerIds, ApiError, Command, Reply};
+use dohle_controller::producer_ids::is_left_to_others;
+
+/// Ids that are this broker's to give.
+#[derive(Debug, Default)]
+pub struct ProducerIdManager {
+    left: Mutex<std::ops::Range<i64>>,
+}
+
+impl ProducerIdManager {
+    /// An id that nobody got before. Without a quorum to give out the next block that is COORDINATOR_LOAD_IN_PROGRESS: older
+    /// clients try again after no other error.
+    pub async fn generate(&self, node: &Node) -> Result<ProducerId, ErrorCode> {
+        // Whoever comes while a block is being asked for waits for that block.
+        let mut left = self.left.lock().await;
+        let image = node.metadata();
+        let mut own = left
+            .by_ref()
+            .skip_while(|id| is_left_to_others(&image, *id));
+        if let Some(id) = own.next() {
+            return Ok(ProducerId(id));
+        }
+        let registration = image.broker(node.id).map(|broker| broker.epoch);
+        let command = Command::AllocateProducerIds(AllocateProducerIds {
+            broker: node.id,
+            broker_epoch: registration.ok_or(ErrorCode::CoordinatorLoadInProgress)?,
+        });
+        let block = match node.submit_soon(command).await {
+            Ok(Reply::ProducerIds(block)) => block.map_err(|error| error.error)?,
+            Ok(_) => return Err(ErrorCode::UnknownServerError),
+            Err(SubmitError::TimedOut | SubmitError::Closed) => {
+                return Err(ErrorCode::CoordinatorLoadInProgress);
+            }
+            Err(error) => return Err(ApiError::from(error).error),
+        };
+        *left = block.first.0..block.first.0 + i64::from(block.len);
+        let id = left.next().ok_or(ErrorCode::UnknownServerError)?;
+        Ok(ProducerId(id))
+    }
+}

@@ -1,0 +1,206 @@
+//! Share group operations that involve both the group coordinator and the share coordinator.
+//!
+//! The group coordinator records which state is to be created or deleted before requesting it, then records the outcome. If this node stops
+//! in between, the next heartbeat or retry completes the operation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+
+use crate::node::Node;
+use crate::peers::broker_connection::Asks;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{NodeId, TopicId};
+use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_group::command::{Reply, Request};
+use dohle_group::consumer::TopicPartitions;
+use dohle_group::share::command::{InitializeState, ShareReply, ShareRequest};
+use dohle_group::share::coordinator::{Asked, Refused, ShareKey};
+use dohle_group::share::session::{Place, SessionKey};
+use dohle_protocol::messages::{ShareGroupDescribeRequest, StrBytes};
+
+/// What became of each partition.
+pub type OfPlaces = BTreeMap<Place, Result<(), Refused>>;
+
+impl Asks for ShareGroupDescribeRequest {
+    const VERSION: i16 = 1;
+}
+
+impl Node {
+    /// Asks the coordinator here about a share group.
+    pub async fn share_group(&self, group: &str, request: ShareRequest) -> ShareReply {
+        match self
+            .groups
+            .request(group, Request::Share(request.into()))
+            .await
+        {
+            Reply::Share(reply) => reply,
+            _ => ShareReply::failed(
+                ShareReply::StateTopics(TopicPartitions::new()),
+                ErrorCode::UnknownServerError,
+            ),
+        }
+    }
+
+    /// Has the share coordinator do something in partitions, all at the same time.
+    async fn in_places(&self, group: &Arc<str>, asked: Vec<(Place, Asked)>) -> OfPlaces {
+        let asked = asked.into_iter().map(async |((topic, index), asked)| {
+            let key = ShareKey::new(group, topic, index);
+            let done = self.share_state(&key, asked).await;
+            ((topic, index), done.map(|_| ()))
+        });
+        join_all(asked).await.into_iter().collect()
+    }
+
+    /// Makes state for a group, and tells its coordinator.
+    pub async fn initialize_share_state(
+        &self,
+        group: &Arc<str>,
+        initialize: &InitializeState,
+    ) -> OfPlaces {
+        let InitializeState {
+            state_epoch,
+            partitions,
+        } = initialize;
+        let asked = partitions.iter().flat_map(|(topic, offsets)| {
+            offsets.iter().map(|(index, start_offset)| {
+                let asked = Asked::Initialize {
+                    state_epoch: *state_epoch,
+                    start_offset: *start_offset,
+                };
+                ((*topic, *index), asked)
+            })
+        });
+        let mut made = self.in_places(group, asked.collect()).await;
+        // A topic is made as a whole: what is missing of one later is taken for partitions that were added.
+        let failed = made.iter().filter_map(|((topic, _), result)| {
+            let refused = result.as_ref().err()?;
+            Some((*topic, refused.clone()))
+        });
+        let failed: BTreeMap<TopicId, Refused> = failed.collect();
+        for ((topic, _), result) in &mut made {
+            if let Some(refused) = failed.get(topic) {
+                *result = Err(refused.clone());
+            }
+        }
+        for is_done in [false, true] {
+            let mut partitions = TopicPartitions::new();
+            for ((topic, index), result) in &made {
+                if result.is_ok() == is_done {
+                    partitions.entry(*topic).or_default().insert(*index);
+                }
+            }
+            if !partitions.is_empty() {
+                let told = ShareRequest::Initialized {
+                    group_id: Arc::clone(group),
+                    partitions,
+                    is_done,
+                };
+                // A coordinator that has not heard of it has them made again, without these offsets.
+                if let ShareReply::Done(Err(refusal)) = self.share_group(group, told).await
+                    && is_done
+                {
+                    for result in made.values_mut().filter(|result| result.is_ok()) {
+                        *result = Err(refusal.error.into());
+                    }
+                }
+            }
+        }
+        made
+    }
+
+    /// Deletes a group's state, and tells its coordinator of the topics that have none left.
+    pub async fn delete_share_state(
+        &self,
+        group: &Arc<str>,
+        partitions: &TopicPartitions,
+    ) -> OfPlaces {
+        let places = partitions.iter();
+        let places = places.flat_map(|(topic, all)| all.iter().map(|index| (*topic, *index)));
+        let asked = places.map(|place| (place, Asked::Delete)).collect();
+        let deleted = self.in_places(group, asked).await;
+        let failed: BTreeSet<TopicId> = deleted
+            .iter()
+            .filter(|(_, result)| result.is_err())
+            .map(|((topic, _), _)| *topic)
+            .collect();
+        let topics = partitions.keys().copied();
+        let topics: Vec<TopicId> = topics.filter(|topic| !failed.contains(topic)).collect();
+        if !topics.is_empty() {
+            let told = ShareRequest::OffsetsDeleted {
+                group_id: Arc::clone(group),
+                topics,
+            };
+            self.share_group(group, told).await;
+        }
+        deleted
+    }
+
+    /// Before share groups are deleted: what the share coordinator has of them. Those that still have something afterwards are told.
+    pub async fn delete_states_of_groups(&self, groups: &[Arc<str>]) -> Vec<(Arc<str>, ErrorCode)> {
+        let deleted = groups.iter().map(async |group| {
+            let request = ShareRequest::DeleteOffsets {
+                group_id: Arc::clone(group),
+                topics: None,
+            };
+            // Another kind of group, or one that may not be deleted, is for its coordinator to say.
+            let ShareReply::DeleteOffsets(Ok(partitions)) = self.share_group(group, request).await
+            else {
+                return None;
+            };
+            let deleted = self.delete_share_state(group, &partitions).await;
+            let mut errors = deleted.into_values().filter_map(Result::err);
+            errors
+                .next()
+                .map(|refused| (Arc::clone(group), refused.error))
+        });
+        join_all(deleted).await.into_iter().flatten().collect()
+    }
+
+    /// Which partitions a member is to read, as its group's coordinator last told it; `None` where that cannot be asked.
+    pub async fn share_assignment(&self, member: &SessionKey) -> Option<BTreeSet<Place>> {
+        let index = self.groups.partition_of(&member.group);
+        let image = self.metadata();
+        let coordinator = image.partition(CONSUMER_OFFSETS, index)?.leader;
+        if coordinator == self.id {
+            let request = ShareRequest::Describe(vec![Arc::clone(&member.group)]);
+            let ShareReply::Describe(groups) = self.share_group(&member.group, request).await
+            else {
+                return None;
+            };
+            let group = groups
+                .first()
+                .filter(|group| group.error == ErrorCode::None)?;
+            let mut members = group.members.iter();
+            let found = members.find(|known| known.member_id == member.member);
+            let assigned = found.into_iter().flat_map(|known| &known.assigned);
+            let places = assigned.flat_map(|one| {
+                let partitions = one.partitions.iter();
+                partitions.map(|index| (one.topic_id, *index))
+            });
+            return Some(places.collect());
+        }
+        self.ask_for_assignment(coordinator, member).await
+    }
+
+    async fn ask_for_assignment(&self, to: NodeId, member: &SessionKey) -> Option<BTreeSet<Place>> {
+        let group = StrBytes::from_string(member.group.to_string());
+        let request = ShareGroupDescribeRequest::default().with_group_ids(vec![group.into()]);
+        let answer = self.ask_broker(to, &request).await.ok()?;
+        let group = answer
+            .groups
+            .first()
+            .filter(|group| group.error_code == 0)?;
+        let mut members = group.members.iter();
+        let found = members.find(|known| *known.member_id == *member.member);
+        let assigned = found
+            .into_iter()
+            .flat_map(|known| &known.assignment.topic_partitions);
+        let places = assigned.flat_map(|one| {
+            let partitions = one.partitions.iter();
+            partitions.map(|index| (TopicId(one.topic_id), *index))
+        });
+        Some(places.collect())
+    }
+}

@@ -1,0 +1,391 @@
+//! Writes a share group's undeliverable records to its dead letter queue (KIP-1191), each with its origin and the reason.
+//!
+//! The records are archived afterward. An unreachable queue is retried; a queue that does not exist or rejects a record does not block the
+//! group. Interrupted writes are repeated, so the queue may contain duplicates.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::ShareOptions;
+use super::dead_letter_records::{self, Copies, Copy};
+use super::share_partition::LedShare;
+use crate::node::Node;
+use dohle_base::config::topic;
+use dohle_base::error::ErrorCode;
+use dohle_client::{Client, ClientError, NewRecord, Producer, ProducerOptions};
+use dohle_controller::command::{ApiError, ConfigEntry};
+use dohle_controller::records::ConfigResourceType;
+use dohle_protocol::record::Header;
+
+/// After so long it is begun again, by the group's options and the brokers of that time.
+const WITHIN: Duration = Duration::from_secs(30);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Letters are sent together up to about so many bytes, and so many of them.
+const BATCH_BYTES: usize = 128 << 10;
+const BATCH_LETTERS: i64 = 1_000;
+/// What the topic of a dead letter queue has to have set.
+const IS_QUEUE: &str = "errors.deadletterqueue.group.enable";
+
+/// Records that are alike: first, last, and how often they were delivered.
+pub(super) type Dead = (i64, i64, i16);
+
+#[derive(Debug, thiserror::Error)]
+enum NotBuried {
+    #[error("invalid dead letter queue {0}: the name must not start with __")]
+    Internal(String),
+    #[error(
+        "invalid dead letter queue {0}: the name must start with {1} (errors.deadletterqueue.topic.name.prefix)"
+    )]
+    Prefix(String, String),
+    #[error(
+        "dead letter queue {0} does not exist, and automatic creation is disabled (errors.deadletterqueue.auto.create.topics.enable)"
+    )]
+    Missing(String),
+    #[error("topic {0} is not a dead letter queue: {IS_QUEUE} is not set")]
+    NoQueue(String),
+    #[error("cannot create dead letter queue {0}: {1}")]
+    NotMade(String, ApiError),
+    #[error("cannot connect to the other brokers: {0}")]
+    NoWay(String),
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("cannot read the original records: {0}")]
+    Unread(ErrorCode),
+    #[error("timed out")]
+    TooLong,
+}
+
+impl NotBuried {
+    /// Whether the same may go well later, without anybody setting anything right.
+    fn is_passing(&self) -> bool {
+        match self {
+            Self::Internal(_) | Self::Prefix(..) | Self::Missing(_) | Self::NoQueue(_) => false,
+            Self::NoWay(_) => false,
+            Self::NotMade(_, refusal) => refusal.error.is_retriable(),
+            // A broker that has just started again has another key.
+            Self::Client(ClientError::Connection { .. } | ClientError::Login { .. }) => true,
+            Self::Client(error) => error.is_retriable(),
+            Self::Unread(_) | Self::TooLong => true,
+        }
+    }
+}
+
+/// What became of a record that was meant for the queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Buried {
+    Written,
+    /// The letter says where it is: it is gone, or with its copy the letter was too large.
+    WithoutRecord,
+    Lost,
+}
+
+impl Buried {
+    pub(super) const ALL: [Self; 3] = [Self::Written, Self::WithoutRecord, Self::Lost];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Written => "written",
+            Self::WithoutRecord => "without_record",
+            Self::Lost => "lost",
+        }
+    }
+}
+
+/// Of one record.
+struct Letter {
+    offset: i64,
+    context: [(&'static str, String); 6],
+    copy: Option<Copy>,
+    /// It was to have one.
+    lacks_copy: bool,
+}
+
+/// A partition of the dead letter queue.
+struct Queue<'a> {
+    producer: Producer<'a>,
+    partition: i32,
+    /// It takes no larger batch.
+    max_bytes: usize,
+}
+
+impl Queue<'_> {
+    /// As one batch.
+    async fn send(&mut self, letters: &[Letter], has_copies: bool) -> Result<(), ClientError> {
+        for letter in letters {
+            let copy = letter.copy.as_ref().filter(|_| has_copies);
+            let own = copy.into_iter().flat_map(|copy| &copy.headers);
+            let own = own.map(|(key, value)| Header {
+                key,
+                value: value.as_deref(),
+            });
+            let ours = letter.context.iter().map(|(key, value)| Header {
+                key: key.as_bytes(),
+                value: Some(value.as_bytes()),
+            });
+            let headers: Vec<Header<'_>> = own.chain(ours).collect();
+            self.producer.add(&NewRecord {
+                key: copy.and_then(|copy| copy.key.as_deref()),
+                value: copy.and_then(|copy| copy.value.as_deref()),
+                headers: &headers,
+                timestamp: None,
+                partition: Some(self.partition),
+            })?;
+        }
+        self.producer.flush(&mut Vec::new()).await
+    }
+
+    /// `None`: they are to be sent in smaller parts, so that one that is refused takes no other along.
+    async fn take(&mut self, letters: &[Letter]) -> Result<Option<Buried>, ClientError> {
+        let copies = letters.iter().filter_map(|letter| letter.copy.as_ref());
+        let bytes: usize = copies.map(Copy::bytes).sum();
+        let are_several = letters.len() > 1;
+        if bytes <= self.max_bytes && !(are_several && bytes > BATCH_BYTES) {
+            let Err(error) = self.send(letters, true).await else {
+                return Ok(Some(Buried::Written));
+            };
+            match error.code() {
+                Some(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge) => {}
+                // A compacted queue takes none without a key.
+                Some(ErrorCode::InvalidRecord) => {}
+                _ => return Err(error),
+            }
+        }
+        if are_several {
+            return Ok(None);
+        }
+        match self.send(letters, false).await {
+            Ok(()) => Ok(Some(Buried::WithoutRecord)),
+            Err(error) if error.code().is_some_and(|code| !code.is_retriable()) => {
+                Ok(Some(Buried::Lost))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl LedShare {
+    /// What is left of them afterwards is for the next time.
+    pub(super) async fn bury(&self, node: &Arc<Node>, dead: Vec<Dead>) {
+        let options = node.share_options(&self.key.group);
+        // It had one when the records were given up.
+        if options.config.errors_deadletterqueue_topic_name.is_empty() {
+            for (first, last, _) in dead {
+                self.archive(first, last);
+            }
+            return;
+        }
+        let written = tokio::time::timeout(WITHIN, self.write_letters(node, &options, &dead));
+        let group = &*self.key.group;
+        match written.await.unwrap_or(Err(NotBuried::TooLong)) {
+            Ok(()) => {}
+            Err(error) if error.is_passing() => {
+                if let Some(unlogged) = node.shares.unburied.admit(std::time::Instant::now()) {
+                    dohle_base::warn!(group, partition = %self.partition, %error, unlogged, "cannot write undeliverable records to the share \
+                     group's dead letter queue; retrying");
+                }
+                node.shares.carrier.lock().take();
+                tokio::time::sleep(RETRY_AFTER).await;
+                // Its group may be deleted meanwhile.
+                self.end_if_outdated(node).await;
+            }
+            Err(error) => {
+                dohle_base::warn!(group, partition = %self.partition, %error, "archiving undeliverable records without writing them to the \
+                 share group's dead letter queue");
+                for (first, last, _) in dead {
+                    self.buried(node, (first, last), Buried::Lost);
+                }
+            }
+        }
+    }
+
+    /// How many of them were still waiting for it. Where the partition is served elsewhere by now, they are buried there.
+    fn archive(&self, first: i64, last: i64) -> u64 {
+        let count = self.with(|machine| {
+            let waiting = machine.to_bury();
+            let waiting = waiting.map(|(from, to, _)| to.min(last) - from.max(first) + 1);
+            let count = waiting.filter_map(|count| u64::try_from(count).ok()).sum();
+            machine.buried(first, last);
+            count
+        });
+        self.look_again();
+        count.ok().flatten().unwrap_or(0)
+    }
+
+    fn buried(&self, node: &Node, (first, last): (i64, i64), how: Buried) {
+        let count = self.archive(first, last);
+        *node.shares.letters.lock().entry(how).or_default() += count;
+    }
+
+    async fn write_letters(
+        &self,
+        node: &Arc<Node>,
+        options: &ShareOptions,
+        dead: &[Dead],
+    ) -> Result<(), NotBuried> {
+        let name = queue(node, &options.config.errors_deadletterqueue_topic_name).await?;
+        let image = node.metadata();
+        let partitions = image.topic(&name).map_or(1, |one| one.partition_count());
+        let own = image.configs(ConfigResourceType::Topic, &name);
+        let max_bytes = topic::resolve(&node.config(), own).max_message_bytes;
+        let client = carrier(node)?;
+        let mut queue = Queue {
+            producer: Producer::without_id(&client, &name, ProducerOptions::default()).await?,
+            partition: self.key.partition % i32::try_from(partitions).unwrap_or(1).max(1),
+            max_bytes: usize::try_from(max_bytes).unwrap_or(0),
+        };
+        let wants_copies = options.config.errors_deadletterqueue_copy_record_enable;
+        let (mut letters, mut bytes) = (Vec::new(), 0);
+        for (first, last, deliveries) in dead.iter().copied() {
+            let why = match self.with(|machine| machine.is_rejected(first, &options.limits)) {
+                Ok(Some(true)) => "Offset rejected by client.",
+                Ok(Some(false)) => "Offset delivery count exceeded the threshold.",
+                // Whoever serves it now buries them.
+                Ok(None) | Err(_) => return Ok(()),
+            };
+            let mut next = first;
+            while next <= last {
+                let last = last.min(next + BATCH_LETTERS - 1);
+                let mut records = match wants_copies {
+                    true => {
+                        let read = dead_letter_records::read(
+                            &self.partition,
+                            (next, last),
+                            queue.max_bytes,
+                        );
+                        read.await.map_err(NotBuried::Unread)?
+                    }
+                    false => Copies::default(),
+                };
+                bytes += records.copies.values().map(Copy::bytes).sum::<usize>();
+                let until = records.until.unwrap_or(last + 1);
+                letters.extend((next..until).map(|offset| Letter {
+                    offset,
+                    context: self.context(offset, deliveries, why),
+                    lacks_copy: wants_copies && !records.copies.contains_key(&offset),
+                    copy: records.copies.remove(&offset),
+                }));
+                if bytes >= BATCH_BYTES || letters.len() as i64 >= BATCH_LETTERS {
+                    self.post(node, &mut queue, &letters).await?;
+                    (letters, bytes) = (Vec::new(), 0);
+                }
+                next = until;
+            }
+        }
+        Ok(self.post(node, &mut queue, &letters).await?)
+    }
+
+    /// In their order; each is archived as soon as it is there.
+    async fn post(
+        &self,
+        node: &Node,
+        queue: &mut Queue<'_>,
+        letters: &[Letter],
+    ) -> Result<(), ClientError> {
+        let (mut parts, mut lost) = (Vec::new(), 0);
+        parts.extend(Some(letters).filter(|letters| !letters.is_empty()));
+        while let Some(part) = parts.pop() {
+            let Some(how) = queue.take(part).await? else {
+                let (front, back) = part.split_at(part.len() / 2);
+                parts.extend([back, front]);
+                continue;
+            };
+            lost += usize::from(how == Buried::Lost);
+            for row in
+                part.chunk_by(|a, b| a.offset + 1 == b.offset && a.lacks_copy == b.lacks_copy)
+            {
+                if let (Some(first), Some(last)) = (row.first(), row.last()) {
+                    let how = match how {
+                        Buried::Written if first.lacks_copy => Buried::WithoutRecord,
+                        how => how,
+                    };
+                    self.buried(node, (first.offset, last.offset), how);
+                }
+            }
+        }
+        if lost > 0 {
+            let group = &*self.key.group;
+            dohle_base::warn!(group, partition = %self.partition, lost, "the dead letter queue rejected records, which are archived anyway; \
+             check its cleanup.policy and max.message.bytes");
+        }
+        Ok(())
+    }
+
+    fn context(&self, offset: i64, deliveries: i16, why: &str) -> [(&'static str, String); 6] {
+        [
+            ("__dlq.errors.topic", self.partition.topic.to_string()),
+            ("__dlq.errors.partition", self.key.partition.to_string()),
+            ("__dlq.errors.offset", offset.to_string()),
+            ("__dlq.errors.group", self.key.group.to_string()),
+            ("__dlq.errors.delivery.count", deliveries.to_string()),
+            ("__dlq.errors.message", why.to_owned()),
+        ]
+    }
+}
+
+fn carrier(node: &Node) -> Result<Arc<Client>, NotBuried> {
+    let mut kept = node.shares.carrier.lock();
+    if let Some(client) = &*kept {
+        return Ok(Arc::clone(client));
+    }
+    let client = node.client();
+    let client = client.map_err(|error| NotBuried::NoWay(error.to_string()))?;
+    Ok(Arc::clone(kept.insert(Arc::new(client))))
+}
+
+/// The topic, which is made where that is allowed.
+async fn queue(node: &Node, name: &str) -> Result<String, NotBuried> {
+    let name = name.to_owned();
+    let config = node.config();
+    if name.starts_with("__") {
+        return Err(NotBuried::Internal(name));
+    }
+    let prefix = &config.errors_deadletterqueue_topic_name_prefix;
+    if !name.starts_with(prefix.as_str()) {
+        return Err(NotBuried::Prefix(name, prefix.clone()));
+    }
+    let image = node.metadata();
+    if image.topic(&name).is_some() {
+        let own = image.configs(ConfigResourceType::Topic, &name);
+        return match topic::resolve(&config, own).errors_deadletterqueue_group_enable {
+            true => Ok(name),
+            false => Err(NotBuried::NoQueue(name)),
+        };
+    }
+    if !config.errors_deadletterqueue_auto_create_topics_enable {
+        return Err(NotBuried::Missing(name));
+    }
+    let mut topic = node.creatable_topic(&name);
+    topic.configs.push(ConfigEntry {
+        name: IS_QUEUE.into(),
+        value: Some("true".into()),
+    });
+    let made = node.make_topic(topic).await;
+    made.map_err(|error| NotBuried::NotMade(name.clone(), error))?;
+    Ok(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_is_waited_for_unless_somebody_has_to_set_it_right() {
+        let not_made = |code| NotBuried::NotMade("dlq.t".into(), ApiError::new(code, ""));
+        let restarted = ClientError::Connection {
+            address: "broker-2:9092".into(),
+            error: dohle_client::connection::ConnectionError::message("it is another server"),
+        };
+        let table = [
+            (restarted.into(), true),
+            (NotBuried::TooLong, true),
+            (ClientError::NoBroker(2).into(), true),
+            (not_made(ErrorCode::RequestTimedOut), true),
+            (not_made(ErrorCode::InvalidTopicException), false),
+            (NotBuried::Missing("dlq.t".into()), false),
+            (NotBuried::NoQueue("dlq.t".into()), false),
+        ];
+        for (error, is_passing) in table {
+            assert_eq!(error.is_passing(), is_passing, "{error}");
+        }
+    }
+}

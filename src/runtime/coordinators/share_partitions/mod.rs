@@ -1,0 +1,236 @@
+//! The share partitions that this node leads: for each group and partition, which member holds which record.
+//!
+//! A share partition is loaded on a member's first request. It is unloaded when no member of the group is connected and no record is
+//! delayed; the share coordinator stores the durable state. When a member's connection closes, its records are released immediately.
+//!
+//! Invariants: a share partition serves a single leadership term, and the next leader fences it before reading its state. Records are
+//! handed out only while no other broker can be the leader.
+
+mod connection;
+mod dead_letter_records;
+mod dead_letters;
+mod fetch;
+mod share_partition;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+pub use connection::ShareConnection;
+pub use fetch::{Fetched, ShareFetch, share_fetch};
+pub use share_partition::LedShare;
+
+use self::dead_letters::Buried;
+use crate::clock;
+use crate::monitoring::log_limit::LogLimit;
+use crate::node::Node;
+use crate::replicas::partition::Partition;
+use dohle_base::config::{GroupConfig, group};
+use dohle_base::error::ErrorCode;
+use dohle_base::metrics::{Samples, table};
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, PartitionId};
+use dohle_client::Client;
+use dohle_controller::delta::MetadataDelta;
+use dohle_controller::features::SHARE_VERSION;
+use dohle_controller::image::MetadataImage;
+use dohle_controller::records::ConfigResourceType;
+use dohle_group::share::coordinator::ShareKey;
+use dohle_group::share::limits;
+use dohle_group::share::partition::{Limits, Tally};
+use dohle_group::share::session::{SessionKey, ShareSessions};
+
+/// The level of `share.version` that has dead letter queues.
+const WITH_DEAD_LETTERS: i16 = 2;
+
+#[derive(Debug)]
+pub struct SharePartitions {
+    me: NodeId,
+    started: Instant,
+    pub sessions: Mutex<ShareSessions>,
+    led: Mutex<BTreeMap<ShareKey, Arc<LedShare>>>,
+    tally: Mutex<Tally>,
+    letters: Mutex<BTreeMap<Buried, u64>>,
+    /// Of share partitions that cannot be loaded.
+    unloaded: LogLimit,
+    /// Carries dead letters, until it fails or the brokers change.
+    carrier: Mutex<Option<Arc<Client>>>,
+    unburied: LogLimit,
+}
+
+impl SharePartitions {
+    pub fn new(me: NodeId) -> Arc<Self> {
+        Arc::new(Self {
+            me,
+            started: Instant::now(),
+            sessions: Mutex::default(),
+            led: Mutex::default(),
+            tally: Mutex::default(),
+            letters: Mutex::new(Buried::ALL.map(|buried| (buried, 0)).into()),
+            unloaded: LogLimit::default(),
+            carrier: Mutex::default(),
+            unburied: LogLimit::default(),
+        })
+    }
+
+    /// What locks are measured by.
+    pub fn now(&self) -> Tick {
+        clock::now_since(self.started).tick
+    }
+
+    /// The share partition of a group in a partition that is led here; the first one to ask has it loaded.
+    pub fn lead(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        key: &ShareKey,
+        partition: &Arc<Partition>,
+    ) -> Result<Arc<LedShare>, ErrorCode> {
+        let reign = partition.reign()?;
+        let mut led = self.led.lock();
+        if let Some(known) = led.get(key).filter(|known| known.serves(reign)) {
+            return Ok(Arc::clone(known));
+        }
+        let begun = Arc::new(LedShare::new(key.clone(), Arc::clone(partition), reign));
+        if let Some(before) = led.insert(key.clone(), Arc::clone(&begun)) {
+            before.fence(ErrorCode::NotLeaderOrFollower);
+        }
+        let (shares, node) = (Arc::clone(self), Arc::clone(node));
+        tokio::spawn(Arc::clone(&begun).run(shares, node));
+        Ok(begun)
+    }
+
+    /// One that somebody has asked for already.
+    pub fn known(&self, key: &ShareKey) -> Option<Arc<LedShare>> {
+        self.led.lock().get(key).cloned()
+    }
+
+    /// Lets go of a share partition, unless another one has its place.
+    fn forget(&self, share: &Arc<LedShare>) {
+        let mut led = self.led.lock();
+        if led
+            .get(&share.key)
+            .is_some_and(|known| Arc::ptr_eq(known, share))
+        {
+            led.remove(&share.key);
+        }
+    }
+
+    fn of_group(&self, group: &Arc<str>) -> Vec<Arc<LedShare>> {
+        let led = self.led.lock();
+        let first = ShareKey::new(group, dohle_base::types::TopicId::ZERO, i32::MIN);
+        let own = led
+            .range(first..)
+            .take_while(|(key, _)| key.group == *group);
+        own.map(|(_, share)| Arc::clone(share)).collect()
+    }
+
+    /// A member has begun a session: it is not to be served by what a group of this name knew before.
+    pub async fn opened(&self, node: &Node, member: &SessionKey) {
+        let shares = self.of_group(&member.group);
+        join_all(shares.iter().map(|share| share.end_if_outdated(node))).await;
+    }
+
+    /// A member ends its session.
+    pub fn close(&self, node: &Node, member: &SessionKey) {
+        self.sessions.lock().close(member);
+        self.release(node, member);
+    }
+
+    /// A member has no session any more: what it had is for the others.
+    fn release(&self, node: &Node, member: &SessionKey) {
+        let limits = node.share_options(&member.group).limits;
+        for share in self.of_group(&member.group) {
+            share.release(&member.member, &limits);
+        }
+    }
+
+    /// Lets go of a share partition where nobody of its group is connected any more; whether that is so.
+    fn retire(&self, share: &Arc<LedShare>) -> bool {
+        let mut led = self.led.lock();
+        // Who comes from now on begins a session first.
+        let is_read = self.sessions.lock().has_group(&share.key.group);
+        if is_read || !share.end_if_idle() {
+            return false;
+        }
+        if led
+            .get(&share.key)
+            .is_some_and(|known| Arc::ptr_eq(known, share))
+        {
+            led.remove(&share.key);
+        }
+        true
+    }
+
+    /// Acts on a commit, after the partitions have: what is led elsewhere now is served there.
+    pub fn apply(&self, image: &MetadataImage, delta: &MetadataDelta) {
+        if !delta.brokers.is_empty() {
+            self.carrier.lock().take();
+        }
+        if delta.topics.is_empty() {
+            return;
+        }
+        let mut led = self.led.lock();
+        led.retain(|key, share| {
+            if !delta.topics.contains_key(&key.topic) {
+                return true;
+            }
+            let topic = image.topic_by_id(key.topic);
+            let state = topic.and_then(|topic| topic.partition(PartitionId(key.partition)));
+            let is_led =
+                state.is_some_and(|state| state.leader == self.me && share.serves(state.reign()));
+            if !is_led {
+                share.fence(match state {
+                    Some(_) => ErrorCode::NotLeaderOrFollower,
+                    None => ErrorCode::UnknownTopicOrPartition,
+                });
+            }
+            is_led
+        });
+    }
+
+    /// Group, topic and partition of each, with how many offsets are under way.
+    pub fn for_each(&self, mut each: impl FnMut(&ShareKey, i64)) {
+        for (key, share) in self.led.lock().iter() {
+            each(key, share.in_flight());
+        }
+    }
+
+    pub fn collect(&self, image: &MetadataImage, samples: &mut Samples) {
+        let sessions = self.sessions.lock().len();
+        samples.push(table::SHARE_SESSIONS, &[], sessions as f64);
+        self.for_each(|key, count| {
+            if let Some(topic) = image.topic_by_id(key.topic) {
+                let labels: [&str; 3] = [&key.group, &topic.name, &key.partition.to_string()];
+                samples.push(table::SHARE_RECORDS_IN_FLIGHT, &labels, count as f64);
+            }
+        });
+        for (outcome, count) in self.tally.lock().named() {
+            samples.push(table::SHARE_DELIVERIES, &[outcome], count as f64);
+        }
+        for (buried, count) in self.letters.lock().iter() {
+            samples.push(table::DEAD_LETTERS, &[buried.name()], *count as f64);
+        }
+    }
+}
+
+/// What a group has set, and what its share partitions are held to.
+#[derive(Debug)]
+pub struct ShareOptions {
+    pub config: GroupConfig,
+    pub limits: Limits,
+}
+
+impl Node {
+    /// The options of a share group as they apply now.
+    pub fn share_options(&self, group_id: &str) -> ShareOptions {
+        let (image, broker) = (self.metadata(), self.config());
+        let overrides = image.configs(ConfigResourceType::Group, group_id);
+        let config = group::resolve(&broker, overrides);
+        let mut limits = limits(&broker, overrides, &config);
+        limits.buries &= image.feature(SHARE_VERSION) >= WITH_DEAD_LETTERS;
+        ShareOptions { config, limits }
+    }
+}

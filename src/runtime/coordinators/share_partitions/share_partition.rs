@@ -1,0 +1,504 @@
+//! One share partition and its task, which expires acquisition locks and persists state.
+//!
+//! The state machine is behind a briefly held lock. One write is in flight at a time, and acknowledgments that arrive in the meantime go
+//! into the next one. The load on the share coordinator is therefore bounded by its own speed, regardless of the number of members.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Mutex as Turn, Notify, oneshot};
+use tokio::time::Instant;
+
+use super::SharePartitions;
+use super::dead_letters::Dead;
+use crate::node::Node;
+use crate::replicas::fetch_waiter::FetchWaiter;
+use crate::replicas::partition::Partition;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
+use dohle_group::share::coordinator::{
+    Answer, Asked, Refused, ShareKey, Write as StateWrite, merged,
+};
+use dohle_group::share::partition::{Acknowledgement, Limits, SharePartition, Write};
+
+/// After a write that failed.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// Told to a member when what it said is stored, or cannot be.
+pub type Stored = Result<(), ErrorCode>;
+
+#[derive(Debug)]
+enum Phase {
+    Loading,
+    Active(Box<SharePartition>),
+    /// It is served elsewhere, or by another one here.
+    Over(ErrorCode),
+}
+
+#[derive(Debug)]
+struct State {
+    phase: Phase,
+    /// Writes of an earlier one are refused.
+    state_epoch: i32,
+    /// Offsets that are stored as done with; -1 while nothing is stored.
+    stored: i64,
+    /// Who waits for the write that is collected.
+    said: Vec<oneshot::Sender<Stored>>,
+    /// Dead letters are on their way.
+    buries: bool,
+    waiters: Vec<Arc<FetchWaiter>>,
+}
+
+#[derive(Debug)]
+pub struct LedShare {
+    pub key: ShareKey,
+    pub(super) partition: Arc<Partition>,
+    reign: LeaderEpoch,
+    state: Mutex<State>,
+    /// Something is to be stored, a lock ends sooner, or nobody reads any more.
+    changed: Notify,
+    /// One reads at a time: two would read the same, and one of them for nothing. It leaves how many bytes a record had, if it knows.
+    pub(super) turn: Turn<Option<usize>>,
+}
+
+impl LedShare {
+    pub(super) fn new(key: ShareKey, partition: Arc<Partition>, reign: LeaderEpoch) -> Self {
+        Self {
+            key,
+            partition,
+            reign,
+            state: Mutex::new(State {
+                phase: Phase::Loading,
+                state_epoch: 0,
+                stored: -1,
+                said: Vec::new(),
+                buries: false,
+                waiters: Vec::new(),
+            }),
+            changed: Notify::new(),
+            turn: Turn::new(None),
+        }
+    }
+
+    pub(super) fn serves(&self, reign: LeaderEpoch) -> bool {
+        self.reign == reign && !matches!(self.state.lock().phase, Phase::Over(_))
+    }
+
+    /// It serves nobody any more.
+    pub(super) fn fence(&self, code: ErrorCode) {
+        let mut state = self.state.lock();
+        state.phase = Phase::Over(code);
+        for said in state.said.drain(..) {
+            // A member that is gone needs no answer.
+            let _ = said.send(Err(code));
+        }
+        state.wake();
+        self.changed.notify_one();
+    }
+
+    /// Ends it where the group was set elsewhere, or deleted, since it was loaded. Nobody tells it so, and a member that hangs keeps it in memory.
+    pub(super) async fn end_if_outdated(&self, node: &Node) {
+        let (state_epoch, stored) = {
+            let state = self.state.lock();
+            if !matches!(state.phase, Phase::Active(_)) {
+                return;
+            }
+            (state.state_epoch, state.stored)
+        };
+        // Where nobody can say it, the next write tells.
+        let Ok(Answer::Summary(summary)) = node.share_state(&self.key, Asked::Summary).await else {
+            return;
+        };
+        let is_current = self.with(|machine| summary.is_of(state_epoch, stored, machine.start()));
+        if is_current == Ok(Some(false)) {
+            self.fence(ErrorCode::NotLeaderOrFollower);
+        }
+    }
+
+    /// Runs something on the machine; `None` while it loads.
+    pub(super) fn with<T>(
+        &self,
+        act: impl FnOnce(&mut SharePartition) -> T,
+    ) -> Result<Option<T>, ErrorCode> {
+        match &mut self.state.lock().phase {
+            Phase::Loading => Ok(None),
+            Phase::Active(machine) => Ok(Some(act(machine))),
+            Phase::Over(code) => Err(*code),
+        }
+    }
+
+    pub(super) fn in_flight(&self) -> i64 {
+        let count = self.with(|machine| machine.in_flight());
+        count.ok().flatten().unwrap_or(0)
+    }
+
+    /// Ends it unless a lock or a rest goes on, or something is to be stored or buried; whether it has.
+    pub(super) fn end_if_idle(&self) -> bool {
+        let mut state = self.state.lock();
+        let is_busy = matches!(&state.phase, Phase::Active(machine) if !machine.is_idle());
+        if is_busy || state.buries {
+            return false;
+        }
+        state.phase = Phase::Over(ErrorCode::NotLeaderOrFollower);
+        state.wake();
+        true
+    }
+
+    /// Has the task look at what has changed.
+    pub(super) fn look_again(&self) {
+        self.changed.notify_one();
+    }
+
+    pub(super) fn watch(&self, waiter: &Arc<FetchWaiter>) {
+        self.state.lock().waiters.push(Arc::clone(waiter));
+    }
+
+    pub(super) fn unwatch(&self, waiter: &Arc<FetchWaiter>) {
+        let mut state = self.state.lock();
+        state.waiters.retain(|known| !Arc::ptr_eq(known, waiter));
+    }
+
+    /// Takes what a member says of its records; the answer comes when it is stored.
+    pub async fn acknowledge(
+        &self,
+        member: &str,
+        said: &[Acknowledgement],
+        limits: &Limits,
+        now: Tick,
+    ) -> Result<(), Refused> {
+        let stored = {
+            let mut state = self.state.lock();
+            let machine = match &mut state.phase {
+                Phase::Active(machine) => machine,
+                // It was begun anew since the member got them.
+                Phase::Loading => return Err(ErrorCode::NotLeaderOrFollower.into()),
+                Phase::Over(code) => return Err((*code).into()),
+            };
+            let taken = machine.acknowledge(member, said, limits, now);
+            taken.map_err(|refused| Refused {
+                error: refused.error,
+                message: Some(refused.message),
+            })?;
+            if !machine.has_news() {
+                return Ok(());
+            }
+            let (sender, stored) = oneshot::channel();
+            state.said.push(sender);
+            stored
+        };
+        self.changed.notify_one();
+        let stored = stored.await.unwrap_or(Err(ErrorCode::NotLeaderOrFollower));
+        stored.map_err(Refused::from)
+    }
+
+    pub(super) fn release(&self, member: &str, limits: &Limits) {
+        let mut state = self.state.lock();
+        if let Phase::Active(machine) = &mut state.phase {
+            machine.release(member, limits);
+        }
+        state.wake();
+        self.changed.notify_one();
+    }
+
+    pub(super) async fn run(self: Arc<Self>, shares: Arc<SharePartitions>, node: Arc<Node>) {
+        match self.load(&node).await {
+            Ok((machine, state_epoch, stored)) => {
+                let mut state = self.state.lock();
+                if matches!(state.phase, Phase::Loading) {
+                    state.phase = Phase::Active(Box::new(machine));
+                    (state.state_epoch, state.stored) = (state_epoch, stored);
+                }
+                state.wake();
+            }
+            Err(refused) => {
+                let group = &*self.key.group;
+                // A member of a group that was deleted asks again at once, until its next heartbeat.
+                if let Some(unlogged) = shares.unloaded.admit(std::time::Instant::now()) {
+                    dohle_base::warn!(group, partition = %self.partition, error = %refused.error, unlogged, "failed to load share partition");
+                }
+                self.fence(code_for_members(refused.error));
+            }
+        }
+        while let Some(step) = self.next_step(&shares, &node) {
+            match step {
+                Step::Store(write, said) => {
+                    // Nobody of the group may be here any more, and a new group of its id may have the same epoch.
+                    if said.is_empty() && !shares.sessions.lock().has_group(&self.key.group) {
+                        self.end_if_outdated(&node).await;
+                    }
+                    if self.serves(self.reign) {
+                        self.store((&shares, &node), write, said).await;
+                    }
+                }
+                Step::Bury(dead) => {
+                    let (share, node) = (Arc::clone(&self), Arc::clone(&node));
+                    tokio::spawn(async move {
+                        share.bury(&node, dead).await;
+                        share.state.lock().buries = false;
+                        share.look_again();
+                    });
+                }
+                Step::Wait(_) if shares.retire(&self) => return,
+                Step::Wait(deadline) => {
+                    let at = shares.started + Duration::from_millis(deadline.0);
+                    tokio::select! {
+                        () = tokio::time::sleep_until(at) => {}
+                        () = self.changed.notified() => {}
+                        () = node.waits_given_up() => break,
+                    }
+                }
+            }
+        }
+        self.fence(ErrorCode::NotLeaderOrFollower);
+        shares.forget(&self);
+    }
+
+    /// `None` when it is over.
+    fn next_step(&self, shares: &SharePartitions, node: &Node) -> Option<Step> {
+        let limits = node.share_options(&self.key.group).limits;
+        let mut state = self.state.lock();
+        let State {
+            phase,
+            said,
+            buries,
+            ..
+        } = &mut *state;
+        let Phase::Active(machine) = phase else {
+            return None;
+        };
+        let is_free = machine.expire(&limits, shares.now());
+        shares.tally.lock().add(machine.take_tally());
+        let step = match machine.take_write() {
+            Some(write) => Step::Store(write, std::mem::take(said)),
+            None if !*buries && machine.to_bury().next().is_some() => {
+                *buries = true;
+                Step::Bury(machine.to_bury().collect())
+            }
+            None => {
+                // A lock that somebody gets meanwhile ends later than this.
+                let latest = shares.now().plus_ms(limits.lock_ms);
+                Step::Wait(machine.next_deadline().map_or(latest, |at| at.min(latest)))
+            }
+        };
+        if is_free {
+            state.wake();
+        }
+        Some(step)
+    }
+
+    fn to_store(&self, write: &Write, state_epoch: i32) -> Asked {
+        Asked::Write(StateWrite {
+            state_epoch,
+            leader_epoch: self.reign.0,
+            start_offset: write.start,
+            complete: write.complete,
+            batches: merged(&write.batches),
+        })
+    }
+
+    async fn store(
+        &self,
+        (shares, node): (&SharePartitions, &Node),
+        write: Write,
+        said: Vec<oneshot::Sender<Stored>>,
+    ) {
+        let asked = self.to_store(&write, self.state.lock().state_epoch);
+        let storing = node.share_state(&self.key, asked);
+        tokio::pin!(storing);
+        let stored = loop {
+            let limits = node.share_options(&self.key.group).limits;
+            let deadline = self.with(|machine| machine.next_deadline());
+            let deadline = deadline.ok().flatten().flatten();
+            let until = deadline.map(|tick| shares.started + Duration::from_millis(tick.0));
+            tokio::select! {
+                stored = &mut storing => break stored,
+                () = sleep_until(until) => {
+                    let mut state = self.state.lock();
+                    if let Phase::Active(machine) = &mut state.phase
+                        && machine.expire(&limits, shares.now())
+                    {
+                        state.wake();
+                    }
+                }
+            }
+        };
+        let outcome = stored.map(|_| ()).map_err(|refused| refused.error);
+        let limits = node.share_options(&self.key.group).limits;
+        {
+            let mut state = self.state.lock();
+            if let Phase::Active(machine) = &mut state.phase {
+                machine.written(write.number, outcome.is_ok(), &limits, shares.now());
+            }
+            if outcome.is_ok() {
+                state.stored = write.start + i64::from(write.complete);
+            }
+            state.wake();
+        }
+        let told = outcome.map_err(code_for_members);
+        for said in said {
+            let _ = said.send(told);
+        }
+        match outcome {
+            Ok(()) => {}
+            Err(
+                error @ (ErrorCode::FencedLeaderEpoch
+                | ErrorCode::FencedStateEpoch
+                | ErrorCode::InvalidRequest
+                | ErrorCode::UnknownTopicOrPartition),
+            ) => self.fence(code_for_members(error)),
+            Err(error) => {
+                dohle_base::debug!(partition = %self.partition, %error, "failed to store share group state");
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        }
+    }
+
+    async fn load(&self, node: &Arc<Node>) -> Result<(SharePartition, i32, i64), Refused> {
+        let leader_epoch = self.reign.0;
+        let read = node.share_state(&self.key, Asked::Read { leader_epoch });
+        let Answer::State(state) = read.await? else {
+            return Err(ErrorCode::UnknownServerError.into());
+        };
+        let loaded = match state.start_offset {
+            -1 => Ok(SharePartition::begin(self.reset_offset(node).await?.0)),
+            start => SharePartition::load(start, &state.batches),
+        };
+        let mut machine = loaded.map_err(|error| {
+            dohle_base::error!(partition = %self.partition, %error, "stored share group state is inconsistent");
+            ErrorCode::UnknownServerError
+        })?;
+        let state_epoch = state.state_epoch;
+        let end = self
+            .partition
+            .with_leader_log(LeaderEpoch::UNKNOWN, |view| view.log.log_end_offset())?;
+        // Later the log may have grown over the place, with records that seem to be done with.
+        if machine.start() + machine.in_flight() > end.0 {
+            self.store_anew(node, state_epoch, machine.start(), end)
+                .await?;
+            machine.log_ends(end.0);
+        }
+        // Nobody gets a record that the next leader would not know to be the group's.
+        if let Some(write) = machine.take_write() {
+            let asked = self.to_store(&write, state_epoch);
+            node.share_state(&self.key, asked).await?;
+            let limits = node.share_options(&self.key.group).limits;
+            machine.written(write.number, true, &limits, node.shares.now());
+        }
+        let stored = machine.done();
+        Ok((machine, state_epoch, stored))
+    }
+
+    /// Where a group begins that has read nothing yet (`share.auto.offset.reset`).
+    async fn reset_offset(&self, node: &Arc<Node>) -> Result<Offset, ErrorCode> {
+        let reset = node
+            .share_options(&self.key.group)
+            .config
+            .share_auto_offset_reset;
+        let bounds = self
+            .partition
+            .with_leader_log(LeaderEpoch::UNKNOWN, |view| {
+                (view.log.log_start_offset(), view.high_watermark)
+            });
+        let (start, end) = bounds?;
+        let Some(duration) = reset.strip_prefix("by_duration:") else {
+            return Ok(if reset == "earliest" { start } else { end });
+        };
+        let back_ms = dohle_base::config::group::duration_ms(duration).unwrap_or(0);
+        let since = TimestampMs(node.now().0.saturating_sub(back_ms));
+        let partition = Arc::clone(&self.partition);
+        let found = tokio::task::spawn_blocking(move || first_since(&partition, since, start));
+        let found = found.await.unwrap_or(Err(ErrorCode::UnknownServerError))?;
+        Ok(found.map_or(end, |found| found.min(end)))
+    }
+
+    /// The log has lost its end, and with it some of what the group knew of.
+    pub(super) async fn log_ends(&self, node: &Node, end: Offset) -> Result<(), ErrorCode> {
+        let state_epoch = self.state.lock().state_epoch;
+        let start = self.with(|machine| machine.start())?.unwrap_or(end.0);
+        self.store_anew(node, state_epoch, start, end).await?;
+        self.state.lock().stored = start.min(end.0);
+        self.with(|machine| machine.log_ends(end.0)).map(drop)
+    }
+
+    /// Nothing else makes the share coordinator forget what became of a record.
+    async fn store_anew(
+        &self,
+        node: &Node,
+        state_epoch: i32,
+        start: i64,
+        end: Offset,
+    ) -> Result<(), ErrorCode> {
+        let asked = Asked::Initialize {
+            state_epoch,
+            start_offset: start.min(end.0),
+        };
+        let begun = node.share_state(&self.key, asked).await;
+        begun.map_err(|refused| refused.error)?;
+        let group = &*self.key.group;
+        dohle_base::warn!(group, partition = %self.partition, offset = end.0, "the log ends before the share group's position; records \
+         written from this offset onward will be delivered as new");
+        Ok(())
+    }
+}
+
+/// Blocks on the disk, and holds the partition only to learn where to look.
+fn first_since(
+    partition: &Partition,
+    since: TimestampMs,
+    from: Offset,
+) -> Result<Option<Offset>, ErrorCode> {
+    let mut from = from;
+    loop {
+        let search = partition.with_leader_log(LeaderEpoch::UNKNOWN, |view| {
+            view.log.search_by_time(since, from)
+        })?;
+        let found = search.and_then(|search| match search {
+            Some(search) => Ok(Some((search.run()?, search.next))),
+            None => Ok(None),
+        });
+        match found {
+            Ok(Some((None, next))) => from = next,
+            Ok(found) => return Ok(found.and_then(|(found, _)| found).map(|found| found.offset)),
+            Err(error) => {
+                dohle_base::error!(%partition, %error, "failed to look up an offset by timestamp");
+                return Err(ErrorCode::KafkaStorageError);
+            }
+        }
+    }
+}
+
+enum Step {
+    Bury(Vec<Dead>),
+    Store(Write, Vec<oneshot::Sender<Stored>>),
+    Wait(Tick),
+}
+
+impl State {
+    /// Whoever waits for records looks again.
+    fn wake(&mut self) {
+        self.waiters.iter().for_each(|waiter| waiter.wake());
+    }
+}
+
+async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// What the share coordinator says, as members know it.
+fn code_for_members(error: ErrorCode) -> ErrorCode {
+    match error {
+        ErrorCode::NotCoordinator
+        | ErrorCode::CoordinatorLoadInProgress
+        | ErrorCode::NetworkException => ErrorCode::CoordinatorNotAvailable,
+        ErrorCode::FencedLeaderEpoch | ErrorCode::FencedStateEpoch => {
+            ErrorCode::NotLeaderOrFollower
+        }
+        ErrorCode::InvalidRequest => ErrorCode::UnknownServerError,
+        error => error,
+    }
+}

@@ -1,0 +1,173 @@
+//! A share group's progress and lag, combined from the share coordinators' offsets and the partition leaders' end offsets.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+
+use crate::node::Node;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId};
+use dohle_group::share::coordinator::{Answer, Asked, ShareKey};
+use dohle_group::share::session::Place;
+use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use dohle_protocol::messages::{BrokerId, ListOffsetsRequest, StrBytes};
+
+const LATEST: i64 = -1;
+const UNKNOWN: i64 = -1;
+/// Asked as a consumer: it is told how far it may read.
+const A_CONSUMER: BrokerId = BrokerId(-1);
+
+/// The end of a log, as far as it may be read.
+type End = Result<i64, ErrorCode>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Progress {
+    pub start_offset: i64,
+    pub leader_epoch: i32,
+    /// Records that the group is not done with.
+    pub lag: i64,
+}
+
+impl Progress {
+    /// The group has not begun to read there.
+    pub const NONE: Self = Self {
+        start_offset: UNKNOWN,
+        leader_epoch: 0,
+        lag: UNKNOWN,
+    };
+}
+
+impl Node {
+    /// Group, topic and partition of all that the share coordinators here have, with as many offsets as are done with.
+    pub(crate) fn for_each_share_offset(
+        &self,
+        mut each: impl FnMut(&Arc<str>, &Arc<str>, PartitionId, Offset),
+    ) {
+        let image = self.metadata();
+        self.share_coordinators.for_each_done(|key, done| {
+            if let Some(topic) = image.topic_by_id(key.topic) {
+                each(&key.group, &topic.name, PartitionId(key.partition), done);
+            }
+        });
+    }
+
+    pub async fn share_progress(
+        &self,
+        group: &Arc<str>,
+        places: Vec<Place>,
+    ) -> BTreeMap<Place, Result<Progress, ErrorCode>> {
+        let summaries = places.into_iter().map(async |(topic, index)| {
+            let key = ShareKey::new(group, topic, index);
+            let summary = match self.share_state(&key, Asked::Summary).await {
+                Ok(Answer::Summary(summary)) => Some(summary),
+                _ => None,
+            };
+            ((topic, index), summary)
+        });
+        let summaries = join_all(summaries).await;
+        let begun = summaries.iter().filter(|(_, summary)| {
+            summary.is_some_and(|one| one.start_offset != UNKNOWN && one.complete != -1)
+        });
+        let ends = self.log_ends(begun.map(|(place, _)| *place)).await;
+        let progress = summaries.into_iter().map(|(place, summary)| {
+            let Some(summary) = summary else {
+                return (place, Ok(Progress::NONE));
+            };
+            // A group can be set to any offset.
+            let behind = |end: &i64| end - summary.start_offset.clamp(0, *end.max(&0));
+            let left = |end: &i64| (behind(end) - i64::from(summary.complete)).max(0);
+            let lag = match ends.get(&place) {
+                Some(Err(error)) => return (place, Err(*error)),
+                Some(Ok(end)) => left(end),
+                None => UNKNOWN,
+            };
+            let progress = Progress {
+                start_offset: summary.start_offset,
+                leader_epoch: summary.leader_epoch,
+                lag,
+            };
+            (place, Ok(progress))
+        });
+        progress.collect()
+    }
+
+    async fn log_ends(&self, places: impl Iterator<Item = Place>) -> BTreeMap<Place, End> {
+        let image = self.metadata();
+        let mut ends = BTreeMap::new();
+        let mut elsewhere: BTreeMap<NodeId, Vec<(Place, Arc<str>)>> = BTreeMap::new();
+        for (topic, index) in places {
+            let known = image.topic_by_id(topic);
+            let leader = known.and_then(|one| image.partition(&one.name, PartitionId(index)));
+            match (known, leader.map(|one| one.leader)) {
+                (Some(known), Some(leader)) if leader == self.id => {
+                    let end = self.end_here(&known.name, PartitionId(index));
+                    ends.insert((topic, index), end);
+                }
+                (Some(known), Some(leader)) if leader.0 >= 0 => {
+                    let asked = elsewhere.entry(leader).or_default();
+                    asked.push(((topic, index), known.name.clone()));
+                }
+                (Some(_), Some(_)) => {
+                    ends.insert((topic, index), Err(ErrorCode::LeaderNotAvailable));
+                }
+                _ => {
+                    ends.insert((topic, index), Err(ErrorCode::UnknownTopicOrPartition));
+                }
+            }
+        }
+        let asked = elsewhere.into_iter();
+        let answers = asked.map(async |(leader, places)| self.ends_at(leader, &places).await);
+        ends.extend(join_all(answers).await.into_iter().flatten());
+        ends
+    }
+
+    fn end_here(&self, topic: &str, index: PartitionId) -> End {
+        let partition = self.partition_by_name(topic, index)?;
+        partition.with_leader_log(LeaderEpoch::UNKNOWN, |view| view.high_watermark.0)
+    }
+
+    async fn ends_at(&self, leader: NodeId, places: &[(Place, Arc<str>)]) -> BTreeMap<Place, End> {
+        let mut topics: HashMap<&str, Vec<ListOffsetsPartition>> = HashMap::new();
+        for ((_, index), name) in places {
+            let partitions = topics.entry(name).or_default();
+            partitions.push(ListOffsetsPartition {
+                partition_index: *index,
+                current_leader_epoch: LeaderEpoch::UNKNOWN.0,
+                timestamp: LATEST,
+                ..Default::default()
+            });
+        }
+        let topics = topics
+            .into_iter()
+            .map(|(name, partitions)| ListOffsetsTopic {
+                name: StrBytes::from_string(name.to_owned()).into(),
+                partitions,
+                ..Default::default()
+            });
+        let request = ListOffsetsRequest {
+            replica_id: A_CONSUMER,
+            topics: topics.collect(),
+            ..Default::default()
+        };
+        let answer = self.ask_broker(leader, &request).await;
+        let topics = answer.map(|answer| answer.topics).unwrap_or_default();
+        let found = topics.iter().flat_map(|topic| {
+            let partitions = topic.partitions.iter();
+            partitions.map(|one| ((topic.name.as_str(), one.partition_index), one))
+        });
+        let found: BTreeMap<_, _> = found.collect();
+        let ends = places.iter().map(|(place, name)| {
+            let end = match found.get(&(&**name, place.1)) {
+                Some(one) if one.error_code == ErrorCode::None.code() => Ok(one.offset),
+                Some(one) => {
+                    let error = ErrorCode::from_code(one.error_code);
+                    Err(error.unwrap_or(ErrorCode::UnknownServerError))
+                }
+                None => Err(ErrorCode::LeaderNotAvailable),
+            };
+            (*place, end)
+        });
+        ends.collect()
+    }
+}

@@ -1,0 +1,249 @@
+//! Sends Kafka's share state requests (KIP-932) to a share partition's coordinator, local or remote.
+//!
+//! If the coordinator is moving, loading or not available yet, the request is retried for a while, because the partition leader has nowhere
+//! else to store acknowledgments. A group's concurrent requests to one broker are combined into one, with each partition as a separate
+//! topic entry; the results come back in the same order.
+
+use std::mem::{Discriminant, discriminant};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::node::Node;
+use crate::peers::broker_connection::Asks;
+use crate::peers::request_batcher::Gathered;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::NodeId;
+use dohle_controller::topics::SHARE_GROUP_STATE;
+use dohle_group::share::coordinator::{
+    Answer, Asked, ReadState, Reply, Request, ShareKey, Summary, Write,
+};
+use dohle_group::share::partition::{DeliveryState, StateBatch};
+use dohle_protocol::messages::{
+    DeleteShareGroupStateRequest, InitializeShareGroupStateRequest, ReadShareGroupStateRequest,
+    ReadShareGroupStateSummaryRequest, StrBytes, WriteShareGroupStateRequest,
+    delete_share_group_state_request as delete, initialize_share_group_state_request as initialize,
+    read_share_group_state_request as read, read_share_group_state_response as found,
+    read_share_group_state_summary_request as summary, write_share_group_state_request as write,
+};
+
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// Those of one group and one kind go together.
+pub(crate) type Questions = Gathered<(Arc<str>, Discriminant<Asked>), Request, Reply>;
+
+impl Asks for InitializeShareGroupStateRequest {
+    const VERSION: i16 = 0;
+}
+impl Asks for ReadShareGroupStateRequest {
+    const VERSION: i16 = 0;
+}
+impl Asks for WriteShareGroupStateRequest {
+    const VERSION: i16 = 1;
+}
+impl Asks for DeleteShareGroupStateRequest {
+    const VERSION: i16 = 0;
+}
+impl Asks for ReadShareGroupStateSummaryRequest {
+    const VERSION: i16 = 1;
+}
+
+/// Another one may do it in a moment.
+fn is_passing(error: ErrorCode) -> bool {
+    matches!(
+        error,
+        ErrorCode::NotCoordinator
+            | ErrorCode::CoordinatorNotAvailable
+            | ErrorCode::CoordinatorLoadInProgress
+            | ErrorCode::NetworkException
+    )
+}
+
+impl Node {
+    pub async fn share_state(&self, key: &ShareKey, asked: Asked) -> Reply {
+        let within_ms = self.config().share_coordinator_write_timeout_ms;
+        let within = Duration::from_millis(u64::try_from(within_ms).unwrap_or(0));
+        let deadline = Instant::now() + within;
+        loop {
+            let reply = self.ask_share_coordinator(key, asked.clone()).await;
+            match &reply {
+                Err(refused) if is_passing(refused.error) && Instant::now() < deadline => {
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
+                _ => return reply,
+            }
+        }
+    }
+
+    async fn ask_share_coordinator(&self, key: &ShareKey, asked: Asked) -> Reply {
+        let made = self.make_internal_topic(SHARE_GROUP_STATE).await;
+        made.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
+        let index = self.share_coordinators.partition_of(&key.to_text());
+        let image = self.metadata();
+        let partition = image.partition(SHARE_GROUP_STATE, index);
+        let leader = partition.map_or(NodeId::NONE, |partition| partition.leader);
+        let kind = (Arc::clone(&key.group), discriminant(&asked));
+        let key = key.clone();
+        let request = Request { key, asked };
+        match leader {
+            NodeId::NONE => Err(ErrorCode::CoordinatorNotAvailable.into()),
+            to if to == self.id => self.share_coordinators.request(request).await,
+            to => {
+                let send = |all| self.ask_for_share_states(to, all);
+                let reply = self.share_questions.ask((to, kind), request, send).await;
+                reply.unwrap_or(Err(ErrorCode::NetworkException.into()))
+            }
+        }
+    }
+
+    /// All are of one group and one kind. A broker that does not answer leaves no replies.
+    async fn ask_for_share_states(&self, to: NodeId, all: Vec<Request>) -> Vec<Reply> {
+        let Some(first) = all.first() else {
+            return Vec::new();
+        };
+        let group_id = StrBytes::from_string(first.key.group.to_string());
+        let all = all.as_slice();
+        macro_rules! ask {
+            ($request:ident, $topic:ident, $reply:expr) => {{
+                let mut request = $request::default();
+                request.group_id = group_id;
+                request.topics = all.iter().filter_map($topic).collect();
+                self.ask_broker(to, &request).await.map(|answer| {
+                    let results = answer.results.into_iter();
+                    let results = results.flat_map(|topic| topic.partitions);
+                    results.map($reply).collect::<Vec<Reply>>()
+                })
+            }};
+        }
+        let replies = match first.asked {
+            Asked::Initialize { .. } => {
+                ask!(InitializeShareGroupStateRequest, to_initialize, |one| {
+                    done(one.error_code)
+                })
+            }
+            Asked::Read { .. } => ask!(ReadShareGroupStateRequest, to_read, state_of),
+            Asked::Write(_) => ask!(WriteShareGroupStateRequest, to_write, |one| {
+                done(one.error_code)
+            }),
+            Asked::Delete => ask!(DeleteShareGroupStateRequest, to_delete, |one| {
+                done(one.error_code)
+            }),
+            Asked::Summary => ask!(ReadShareGroupStateSummaryRequest, to_sum_up, |one| {
+                done(one.error_code)?;
+                Ok(Answer::Summary(Summary {
+                    state_epoch: one.state_epoch,
+                    leader_epoch: one.leader_epoch,
+                    start_offset: one.start_offset,
+                    complete: one.delivery_complete_count,
+                }))
+            }),
+        };
+        replies.unwrap_or_else(|error| {
+            dohle_base::debug!(%to, %error, "request to the share coordinator failed");
+            Vec::new()
+        })
+    }
+}
+
+fn to_initialize(Request { key, asked }: &Request) -> Option<initialize::InitializeStateData> {
+    let Asked::Initialize {
+        state_epoch,
+        start_offset,
+    } = *asked
+    else {
+        return None;
+    };
+    let partition = initialize::PartitionData::default()
+        .with_partition(key.partition)
+        .with_state_epoch(state_epoch)
+        .with_start_offset(start_offset);
+    let topic = initialize::InitializeStateData::default().with_topic_id(key.topic.0);
+    Some(topic.with_partitions(vec![partition]))
+}
+
+fn to_read(Request { key, asked }: &Request) -> Option<read::ReadStateData> {
+    let Asked::Read { leader_epoch } = *asked else {
+        return None;
+    };
+    let partition = read::PartitionData::default()
+        .with_partition(key.partition)
+        .with_leader_epoch(leader_epoch);
+    let topic = read::ReadStateData::default().with_topic_id(key.topic.0);
+    Some(topic.with_partitions(vec![partition]))
+}
+
+fn to_write(Request { key, asked }: &Request) -> Option<write::WriteStateData> {
+    let Asked::Write(state) = asked else {
+        return None;
+    };
+    Some(write::WriteStateData {
+        topic_id: key.topic.0,
+        partitions: vec![written(key.partition, state)],
+        ..write::WriteStateData::default()
+    })
+}
+
+fn written(partition: i32, state: &Write) -> write::PartitionData {
+    let batches = state.batches.iter().map(|batch| write::StateBatch {
+        first_offset: batch.first,
+        last_offset: batch.last,
+        delivery_state: batch.state.code(),
+        delivery_count: batch.deliveries,
+        ..write::StateBatch::default()
+    });
+    write::PartitionData {
+        partition,
+        state_epoch: state.state_epoch,
+        leader_epoch: state.leader_epoch,
+        start_offset: state.start_offset,
+        delivery_complete_count: state.complete,
+        state_batches: batches.collect(),
+        ..write::PartitionData::default()
+    }
+}
+
+fn to_delete(Request { key, asked }: &Request) -> Option<delete::DeleteStateData> {
+    let partition = delete::PartitionData::default().with_partition(key.partition);
+    let topic = delete::DeleteStateData::default().with_topic_id(key.topic.0);
+    matches!(asked, Asked::Delete).then(|| topic.with_partitions(vec![partition]))
+}
+
+fn to_sum_up(Request { key, asked }: &Request) -> Option<summary::ReadStateSummaryData> {
+    let partition = summary::PartitionData {
+        partition: key.partition,
+        leader_epoch: -1,
+        ..summary::PartitionData::default()
+    };
+    matches!(asked, Asked::Summary).then(|| summary::ReadStateSummaryData {
+        topic_id: key.topic.0,
+        partitions: vec![partition],
+        ..summary::ReadStateSummaryData::default()
+    })
+}
+
+fn state_of(result: found::PartitionResult) -> Reply {
+    done(result.error_code)?;
+    let batches = result.state_batches.iter().map(|batch| {
+        let state = DeliveryState::from_code(batch.delivery_state);
+        state.map(|state| StateBatch {
+            first: batch.first_offset,
+            last: batch.last_offset,
+            state,
+            deliveries: batch.delivery_count,
+        })
+    });
+    let batches = batches.collect::<Option<Vec<StateBatch>>>();
+    Ok(Answer::State(ReadState {
+        state_epoch: result.state_epoch,
+        start_offset: result.start_offset,
+        batches: batches.ok_or(ErrorCode::UnknownServerError)?,
+    }))
+}
+
+fn done(error: i16) -> Reply {
+    match ErrorCode::from_code(error).unwrap_or(ErrorCode::UnknownServerError) {
+        ErrorCode::None => Ok(Answer::Done),
+        error => Err(error.into()),
+    }
+}

@@ -1,0 +1,209 @@
+//! Ensures that a partition is part of a client's transaction before the client writes to it (KIP-890).
+//!
+//! The transaction coordinator may be another broker, which is reached through the regular Kafka protocol. If the client adds partitions
+//! implicitly by producing, they are added here. For an older client that adds them explicitly, this module only verifies that it did.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::node::Node;
+use crate::peers::broker_connection::Asks;
+use crate::replicas::partition::Partition;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{NodeId, PartitionId, ProducerEpoch, ProducerId, TopicPartition};
+use dohle_controller::topics::TRANSACTION_STATE;
+use dohle_log::VerificationGuard;
+use dohle_protocol::messages::add_partitions_to_txn_request::{
+    AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
+};
+use dohle_protocol::messages::{AddPartitionsToTxnRequest, StrBytes};
+use dohle_txn::command::{AddPartitions, Answer, EndTxn, InitProducerId, Reply, Request};
+
+/// The `transaction.version` of clients whose partitions join by being written to.
+pub const JOINING_VERSION: i16 = 2;
+
+/// A producer, and the transaction that it writes in.
+#[derive(Debug, Clone)]
+pub struct TransactionWriter {
+    pub transactional_id: Arc<str>,
+    pub producer_id: ProducerId,
+    pub epoch: ProducerEpoch,
+    /// Partitions join by being written to.
+    pub joins: bool,
+}
+
+/// A partition that its log does not let the producer write to before the coordinator was asked.
+#[derive(Debug, Clone)]
+pub struct Unverified {
+    pub partition: Arc<Partition>,
+    pub guard: VerificationGuard,
+}
+
+/// What each partition was answered, to be looked up: a transaction may have thousands.
+pub fn by_partition(answers: &[(TopicPartition, ErrorCode)]) -> BTreeMap<(&str, i32), ErrorCode> {
+    let answers = answers.iter();
+    answers
+        .map(|(name, error)| ((&*name.topic, name.partition.0), *error))
+        .collect()
+}
+
+impl Node {
+    /// Asks the coordinator for all of them at once. Where the error is none the partition may be written now.
+    pub async fn verify_transaction(
+        &self,
+        writer: &TransactionWriter,
+        unverified: &[Unverified],
+    ) -> Vec<ErrorCode> {
+        let names = unverified.iter().map(|one| name_of(&one.partition));
+        let is_asked = writer.joins || self.config().transaction_partition_verification_enable;
+        let answers = match is_asked {
+            true => {
+                let add = AddPartitions {
+                    transactional_id: Arc::clone(&writer.transactional_id),
+                    producer_id: writer.producer_id,
+                    epoch: writer.epoch,
+                    partitions: names.collect(),
+                    client_version: if writer.joins { JOINING_VERSION } else { 0 },
+                    verify_only: !writer.joins,
+                };
+                self.add_partitions_to_txn(add).await
+            }
+            false => Ok(names.map(|name| (name, ErrorCode::None)).collect()),
+        };
+        let answers = answers.as_deref().map(by_partition);
+        let answer = |one: &Unverified| {
+            let error = match &answers {
+                Ok(answers) => answers
+                    .get(&(&*one.partition.topic, one.partition.index.0))
+                    .copied(),
+                Err(error) => return **error,
+            };
+            let error = error.unwrap_or(ErrorCode::UnknownServerError);
+            if error == ErrorCode::None {
+                one.partition.verified(writer.producer_id, one.guard);
+            }
+            error
+        };
+        unverified.iter().map(answer).collect()
+    }
+
+    async fn add_partitions_to_txn(
+        &self,
+        add: AddPartitions,
+    ) -> Result<Vec<(TopicPartition, ErrorCode)>, ErrorCode> {
+        let id = Arc::clone(&add.transactional_id);
+        let index = self.transactions.partition_of(&id);
+        let image = self.metadata();
+        let coordinator = image
+            .partition(TRANSACTION_STATE, index)
+            .map(|partition| partition.leader)
+            .filter(|leader| *leader != NodeId::NONE)
+            .ok_or(ErrorCode::CoordinatorNotAvailable)?;
+        if coordinator != self.id {
+            return self.add_partitions_at(coordinator, add).await;
+        }
+        match self
+            .transactions
+            .request(&id, Request::AddPartitions(add))
+            .await
+        {
+            Ok(Answer::Partitions(partitions)) => Ok(partitions),
+            Ok(_) => Err(ErrorCode::UnknownServerError),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn add_partitions_at(
+        &self,
+        coordinator: NodeId,
+        add: AddPartitions,
+    ) -> Result<Vec<(TopicPartition, ErrorCode)>, ErrorCode> {
+        let transaction = AddPartitionsToTxnTransaction::default()
+            .with_transactional_id(StrBytes::from_string(add.transactional_id.to_string()).into())
+            .with_producer_id(add.producer_id.0.into())
+            .with_producer_epoch(add.epoch.0)
+            .with_verify_only(add.verify_only)
+            .with_topics(topics_of(&add.partitions));
+        let request = AddPartitionsToTxnRequest::default().with_transactions(vec![transaction]);
+        let answer = self.ask_broker(coordinator, &request).await;
+        let answer = answer.map_err(|error| {
+            dohle_base::debug!(%coordinator, %error, "request to the transaction coordinator failed");
+            ErrorCode::NetworkException
+        })?;
+        if answer.error_code != 0 {
+            let code = ErrorCode::from_code(answer.error_code);
+            return Err(code.unwrap_or(ErrorCode::UnknownServerError));
+        }
+        let topics = answer.results_by_transaction.into_iter();
+        let partitions = topics
+            .flat_map(|result| result.topic_results)
+            .flat_map(|topic| {
+                let name: Arc<str> = topic.name.as_str().into();
+                let results = topic.results_by_partition.into_iter();
+                results.map(move |result| {
+                    let code = ErrorCode::from_code(result.partition_error_code);
+                    let partition = TopicPartition {
+                        topic: Arc::clone(&name),
+                        partition: PartitionId(result.partition_index),
+                    };
+                    (partition, code.unwrap_or(ErrorCode::UnknownServerError))
+                })
+            });
+        Ok(partitions.collect())
+    }
+
+    /// Asks the coordinator here, with a new producer id where it needs one.
+    pub async fn init_transactional_producer(&self, mut init: InitProducerId) -> Reply {
+        let id = Arc::clone(&init.transactional_id);
+        loop {
+            let request = Request::InitProducerId(init.clone());
+            match self.transactions.request(&id, request).await {
+                Ok(Answer::NeedsProducerId) if init.fresh_id.is_none() => {
+                    init.fresh_id = Some(self.generate_producer_id().await?);
+                }
+                reply => return reply,
+            }
+        }
+    }
+
+    /// The same for the end of a transaction.
+    pub async fn end_transaction(&self, mut end: EndTxn) -> Reply {
+        let id = Arc::clone(&end.transactional_id);
+        loop {
+            let request = Request::EndTxn(end.clone());
+            match self.transactions.request(&id, request).await {
+                Ok(Answer::NeedsProducerId) if end.fresh_id.is_none() => {
+                    end.fresh_id = Some(self.generate_producer_id().await?);
+                }
+                reply => return reply,
+            }
+        }
+    }
+}
+
+impl Asks for AddPartitionsToTxnRequest {
+    const VERSION: i16 = 5;
+}
+
+/// Partitions by topic: they are in order.
+fn topics_of(partitions: &BTreeSet<TopicPartition>) -> Vec<AddPartitionsToTxnTopic> {
+    let mut topics: Vec<AddPartitionsToTxnTopic> = Vec::new();
+    for TopicPartition { topic, partition } in partitions {
+        match topics.last_mut() {
+            Some(last) if **last.name == **topic => last.partitions.push(partition.0),
+            _ => topics.push(
+                AddPartitionsToTxnTopic::default()
+                    .with_name(StrBytes::from_string(topic.to_string()).into())
+                    .with_partitions(vec![partition.0]),
+            ),
+        }
+    }
+    topics
+}
+
+fn name_of(partition: &Partition) -> TopicPartition {
+    TopicPartition {
+        topic: Arc::clone(&partition.topic),
+        partition: partition.index,
+    }
+}

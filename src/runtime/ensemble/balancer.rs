@@ -1,0 +1,259 @@
+//! Automatic balancing by the controller: preferred leader elections, unclean elections where they are allowed, and replica rebalancing
+//! when brokers join, leave permanently or are drained.
+//!
+//! The task runs on every node but acts only on the ensemble leader. `controller::balance` plans from the metadata image, and the task
+//! submits the plan as ordinary commands. The only state kept here is how long each broker has been absent; a new leader starts counting
+//! from zero.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+use super::zab_settings;
+use crate::clock::monotonic_clock;
+use crate::long_work;
+use crate::node::Node;
+use dohle_base::types::{NodeId, PartitionId, TopicId};
+use dohle_controller::balance::coordinators::{missing_copies, missing_min_isr, spare_copies};
+use dohle_controller::balance::elections::Elections;
+use dohle_controller::balance::steps::{self, Steps, Task};
+use dohle_controller::command::{Command, MarkBrokers, Reply};
+use dohle_controller::disk_health;
+use dohle_controller::elect_leaders::without_candidates;
+use dohle_controller::image::MetadataImage;
+use dohle_controller::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Of the time that planning takes: a large cluster is planned for more seldom.
+const PLANNING_SHARE: u32 = 20;
+/// Preferred leaders that come back in one command.
+const ELECTIONS: u32 = 1_000;
+
+struct Balancer {
+    node: Arc<Node>,
+    away_since: BTreeMap<NodeId, Instant>,
+    elections: Elections,
+    /// How many partitions were moving and to come when that was last logged.
+    told: Option<(usize, usize)>,
+    /// Partitions that wait for somebody's decision, as the log has named them.
+    undecided: BTreeMap<TopicId, Vec<PartitionId>>,
+    /// How long the last round computed. Waiting for handovers and commits does not count.
+    planning: Duration,
+}
+
+/// The task's life.
+pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
+    let mut balancer = Balancer {
+        elections: Elections::begin(monotonic_clock(), &node.config(), ELECTIONS),
+        away_since: BTreeMap::new(),
+        told: None,
+        undecided: BTreeMap::new(),
+        planning: Duration::ZERO,
+        node,
+    };
+    let mut leads = false;
+    let mut pause = LOOK_EVERY;
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            // The sender gone means the same.
+            _ = shutdown.wait_for(|stopping| *stopping) => return,
+        }
+        let led = std::mem::replace(
+            &mut leads,
+            balancer.node.controller_id() == balancer.node.id,
+        );
+        if !leads {
+            balancer.away_since.clear();
+            balancer.undecided.clear();
+            balancer.plans(0);
+            continue;
+        }
+        if !led {
+            balancer.elections =
+                Elections::begin(monotonic_clock(), &balancer.node.config(), ELECTIONS);
+        }
+        balancer.avoid_impaired_disks().await;
+        balancer.elect().await;
+        let started = Instant::now();
+        long_work::for_partitions(balancer.node.metadata().partition_count(), || {
+            balancer.name_undecided()
+        });
+        balancer.planning = started.elapsed();
+        balancer.spread().await;
+        pause = LOOK_EVERY.max(balancer.planning * PLANNING_SHARE);
+    }
+}
+
+impl Balancer {
+    /// A report has its effect at once. This covers what comes later: new partitions, replicas that catch up, a controller of an earlier release.
+    async fn avoid_impaired_disks(&self) {
+        let image = self.node.metadata();
+        if !disk_health::any_impaired(&image) {
+            return;
+        }
+        let settings = zab_settings::controller_settings(&self.node.config());
+        let changes = long_work::for_partitions(image.partition_count(), || {
+            disk_health::reroute(&image, &settings)
+        });
+        if !changes.is_empty() {
+            submit(&self.node, Command::RebalanceLeaders(0)).await;
+        }
+    }
+
+    async fn elect(&mut self) {
+        let (config, now) = (self.node.config(), monotonic_clock());
+        while let Some(command) = self.elections.next(&self.node.metadata(), &config, now) {
+            submit(&self.node, command).await;
+        }
+    }
+
+    /// Each once.
+    fn name_undecided(&mut self) {
+        let image = self.node.metadata();
+        let now = without_candidates(&image);
+        for (id, partitions) in &now {
+            let told = self.undecided.get(id).map_or(&[][..], Vec::as_slice);
+            let new = partitions
+                .iter()
+                .filter(|one| told.binary_search(one).is_err());
+            let partitions: Vec<i32> = new.map(|one| one.0).collect();
+            if let Some(topic) = image.topic_by_id(*id).filter(|_| !partitions.is_empty()) {
+                dohle_base::warn!(
+                    topic = %topic.name,
+                    ?partitions,
+                    "partitions have no leader: the last broker known to have all of their records has lost its disk. Start every broker \
+                     that has a replica, then run kafka-leader-election.sh --election-type unclean. The new leader may be missing the \
+                     latest records"
+                );
+            }
+        }
+        self.undecided = now;
+    }
+
+    async fn spread(&mut self) {
+        let image = self.node.metadata();
+        let config = self.node.config();
+        let enabled = config.auto_rebalance_enable;
+        let at_once = usize::try_from(config.auto_rebalance_partitions_at_once).unwrap_or(1);
+        let wanted = [
+            (CONSUMER_OFFSETS, config.offsets_topic_replication_factor),
+            (
+                TRANSACTION_STATE,
+                config.transaction_state_log_replication_factor,
+            ),
+            (
+                SHARE_GROUP_STATE,
+                config.share_coordinator_state_topic_replication_factor,
+            ),
+        ];
+        let min_isr = [
+            (TRANSACTION_STATE, config.transaction_state_log_min_isr),
+            (
+                SHARE_GROUP_STATE,
+                config.share_coordinator_state_topic_min_isr.into(),
+            ),
+        ];
+        let missing = missing_copies(&image, &wanted, at_once).or_else(|| {
+            let mut topics = min_isr.into_iter();
+            topics.find_map(|(name, wanted)| missing_min_isr(&image, name, wanted))
+        });
+        if let Some(command) = missing.filter(|_| enabled) {
+            submit(&self.node, command).await;
+            return;
+        }
+        let patience = u64::try_from(config.auto_rebalance_broker_gone_ms).unwrap_or(u64::MAX);
+        let gone = self.gone(&image, Duration::from_millis(patience));
+        let Some(task) = steps::task(&image, &gone, enabled) else {
+            self.plans(0);
+            return;
+        };
+        if enabled {
+            // Should one come back all the same, it is to be filled again.
+            let held = gone.iter().filter(|id| image.load(**id).replicas > 0);
+            let unmarked = held.filter(|id| image.broker(**id).is_some_and(|b| !b.unsettled));
+            let ids: Vec<NodeId> = unmarked.copied().collect();
+            if !ids.is_empty() {
+                let (draining, unsettled) = (None, Some(true));
+                let mark = MarkBrokers {
+                    ids,
+                    draining,
+                    unsettled,
+                };
+                submit(&self.node, Command::MarkBrokers(mark)).await;
+            }
+        }
+        let started = Instant::now();
+        let steps = look(&self.node, task).await;
+        self.planning += started.elapsed();
+        if let Some(steps) = steps {
+            let (moving, to_come) = (steps.moving, steps.plan.moves.len());
+            if self.told.replace((moving, to_come)) != Some((moving, to_come)) && to_come > 0 {
+                dohle_base::info!(moving, to_come, "rebalancing replicas across brokers");
+            }
+            self.plans(steps.plan.moves.iter().map(|one| one.copies).sum());
+            let spared = spare_copies(&image, &steps.plan.stuck);
+            for command in steps.commands.into_iter().chain(spared) {
+                submit(&self.node, command).await;
+            }
+            if steps.is_settled {
+                self.elections.on_settled(monotonic_clock());
+            }
+        }
+    }
+
+    fn plans(&self, copies: usize) {
+        let shown = &self.node.replicas_to_copy;
+        shown.store(copies, Ordering::Relaxed);
+    }
+
+    /// Brokers that have been away for longer than anybody waits.
+    fn gone(&mut self, image: &MetadataImage, patience: Duration) -> BTreeSet<NodeId> {
+        let away: BTreeSet<NodeId> = image.brokers().filter(|b| b.fenced).map(|b| b.id).collect();
+        self.away_since.retain(|id, _| away.contains(id));
+        for id in away {
+            self.away_since.entry(id).or_insert_with(Instant::now);
+        }
+        let gone = self.away_since.iter();
+        let gone = gone.filter(|(_, since)| since.elapsed() >= patience);
+        gone.map(|(id, _)| *id).collect()
+    }
+}
+
+/// What is to be done for a task, as of now. `None` when the runtime ends.
+pub async fn look(node: &Arc<Node>, task: Task) -> Option<Steps> {
+    let node = Arc::clone(node);
+    // A hundred thousand partitions take a while: not on a thread that serves clients.
+    let planning = tokio::task::spawn_blocking(move || {
+        let partitions = node.partitions.all();
+        let sizes: BTreeMap<(TopicId, PartitionId), u64> = partitions
+            .iter()
+            .map(|partition| {
+                let bytes = partition.with_log(|log| log.size_bytes());
+                ((partition.topic_id, partition.index), bytes)
+            })
+            .collect();
+        let bytes = |topic, partition| sizes.get(&(topic, partition)).copied().unwrap_or(0);
+        let at_once = usize::try_from(node.config().auto_rebalance_partitions_at_once);
+        steps::next(&node.metadata(), &task, at_once.unwrap_or(1), &bytes)
+    });
+    planning.await.ok()
+}
+
+async fn submit(node: &Node, command: Command) {
+    match node.submit(command).await {
+        Ok(Reply::AlterReassignments(results)) => {
+            for error in results.into_iter().filter_map(Result::err) {
+                dohle_base::warn!(%error, "cannot reassign a replica; leaving it in place");
+            }
+        }
+        Ok(Reply::Done(Err(error))) => {
+            dohle_base::warn!(%error, "cannot reassign replicas at the moment")
+        }
+        Ok(_) => {}
+        Err(error) => dohle_base::debug!(%error, "request to the controller failed"),
+    }
+}

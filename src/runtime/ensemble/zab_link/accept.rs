@@ -1,0 +1,262 @@
+//! Accepts peer connections. Until it has authenticated, a peer gets only a few seconds and one small frame at a time.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustls::pki_types::CertificateDer;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use super::connection::{self, Stream, read_short, write_short};
+use super::dial::{Failure, in_time, refuse};
+use super::frame::LENGTH_LEN;
+use super::handshake::{Acceptor, Opening, Refusal, voters_frame, welcome_frame};
+use super::links::Claim;
+use super::owner::Owner;
+use super::{Address, Closed, LinkError, LinkEvent, LinkOptions, Shared, owner, pairs};
+use crate::clients::listen::{listen, resolve};
+use crate::monitoring::log_limit::LogLimit;
+use dohle_base::types::NodeId;
+
+/// Handshakes under way; who comes beyond is sent away.
+const MAX_HANDSHAKES: usize = 64;
+/// How long accepting rests when the process has run out of descriptors or memory.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+const PEEK_AGAIN_AFTER: Duration = Duration::from_millis(10);
+const BACKLOG: i32 = 128;
+/// Who is refused comes again every second, and the log hears of it as often as this.
+const TELL_AGAIN_AFTER: Duration = Duration::from_secs(60);
+const MOST_TOLD: usize = 1000;
+
+/// Who was refused of late, and why.
+#[derive(Default)]
+struct Told(BTreeMap<(IpAddr, String), Instant>);
+
+impl Told {
+    fn is_new(&mut self, from: IpAddr, reason: String, now: Instant) -> bool {
+        self.0
+            .retain(|_, told| now.duration_since(*told) < TELL_AGAIN_AFTER);
+        let told = (from, reason);
+        let is_new = self.0.len() < MOST_TOLD && !self.0.contains_key(&told);
+        if is_new {
+            self.0.insert(told, now);
+        }
+        is_new
+    }
+}
+
+pub(super) async fn bind(
+    listener: &Address,
+    options: &LinkOptions,
+) -> Result<TcpListener, LinkError> {
+    let failed = |error| LinkError::Listen {
+        address: listener.to_string(),
+        error,
+    };
+    let addresses = resolve(&listener.host, listener.port).await;
+    let addresses = addresses.map_err(failed)?;
+    options.check_reach(listener, &addresses)?;
+    if options.lets_anybody_join(&addresses) {
+        dohle_base::warn!(
+            %listener,
+            "anyone who can reach this address can join the ensemble; set ensemble.secret or ensemble.tls.* on every node"
+        );
+    }
+    listen(&addresses, BACKLOG, |_| Ok(())).map_err(failed)
+}
+
+/// Until all stops.
+pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
+    shared: Arc<Shared<E>>,
+    socket: TcpListener,
+) {
+    let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+    let mut connections = JoinSet::new();
+    let not_accepted = LogLimit::seldom();
+    let told = Arc::new(Mutex::new(Told::default()));
+    // Whom other machines reach believes whoever comes, which the start has said.
+    let is_local = socket.local_addr().is_ok_and(|own| own.ip().is_loopback());
+    let knows_accounts = is_local && !shared.options.is_secured();
+    loop {
+        tokio::select! {
+            accepted = socket.accept() => match accepted {
+                Ok((tcp, address)) => {
+                    // An IPv4 address on a socket for both kinds is what it says it is.
+                    let address = SocketAddr::new(address.ip().to_canonical(), address.port());
+                    let (shared, told) = (Arc::clone(&shared), Arc::clone(&told));
+                    let Ok(place) = Arc::clone(&handshakes).try_acquire_owned() else {
+                        let failure = Failure::TooMany(MAX_HANDSHAKES);
+                        shared.refused(None, address.to_string(), &failure);
+                        continue;
+                    };
+                    connections.spawn(async move {
+                        let welcomed = tokio::select! {
+                            welcomed = welcome(&shared, tcp, knows_accounts) => welcomed,
+                            () = shared.stopped() => return,
+                        };
+                        drop(place);
+                        match welcomed {
+                            Ok(Some((claim, theirs, stream))) => {
+                                shared.serve(claim, theirs.hello, stream).await;
+                            }
+                            Ok(None) => {}
+                            Err((node, failure)) => {
+                                report(&shared, (node, address), &failure, &told);
+                            }
+                        }
+                    });
+                }
+                Err(error) => {
+                    if let Some(unlogged) = not_accepted.admit(Instant::now()) {
+                        dohle_base::warn!(%error, unlogged, "failed to accept peer connections");
+                    }
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
+                }
+            },
+            Some(_) = connections.join_next(), if !connections.is_empty() => {}
+            () = shared.stopped() => break,
+        }
+    }
+    drop(socket);
+    while connections.join_next().await.is_some() {}
+}
+
+fn report<E: From<LinkEvent> + Send + 'static>(
+    shared: &Shared<E>,
+    (node, address): (Option<NodeId>, SocketAddr),
+    failure: &Failure,
+    told: &Mutex<Told>,
+) {
+    let (from, reason) = (address.ip(), failure.to_string());
+    if failure.is_passing() {
+        dohle_base::debug!(%address, %reason, "incoming peer connection not established");
+    } else if told.lock().is_new(from, reason, Instant::now()) {
+        dohle_base::warn!(%address, reason = %failure, "rejected a peer connection");
+    }
+    shared.refused(node, address.to_string(), failure);
+}
+
+/// `None`: it has only asked who votes or looked at this server's certificate, or it is a tool.
+type Welcomed = Result<Option<(Claim, Opening, Stream)>, (Option<NodeId>, Failure)>;
+
+async fn welcome<E: From<LinkEvent> + Send + 'static>(
+    shared: &Shared<E>,
+    tcp: TcpStream,
+    knows_accounts: bool,
+) -> Welcomed {
+    let mut node = None;
+    let welcomed = in_time(async {
+        connection::configure(&tcp, shared.options.silence)?;
+        let ends = (tcp.local_addr()?, tcp.peer_addr()?);
+        let account = match knows_accounts {
+            true => owner::check(ends.0, ends.1).await,
+            false => Ok(Owner::Trusted),
+        };
+        // A secret or a certificate is what only servers have.
+        if account == Ok(Owner::Trusted) && !shared.options.is_secured() && is_tool(&tcp).await? {
+            // A driver that has no time for it hangs up, and the tool comes again.
+            let _ = (shared.events).try_send(LinkEvent::Tool(tcp.into_std()?).into());
+            return Ok(None);
+        }
+        let (mut stream, shown) = match &shared.options.tls {
+            Some(tls) => {
+                let (stream, shown) = tls.accept(tcp).await.map_err(Failure::Tls)?;
+                (stream, Some((shown, ends.1.ip())))
+            }
+            None => (connection::stream(tcp), None),
+        };
+        if let Err(refusal) = account {
+            return Err(refuse(shared.own_id(), refusal, &mut stream).await);
+        }
+        match handshake(shared, &mut stream, shown, &mut node).await {
+            Ok(welcomed) => Ok(welcomed.map(|(claim, theirs)| (claim, theirs, stream))),
+            Err(Failure::Refused(refusal)) => {
+                Err(refuse(shared.own_id(), refusal, &mut stream).await)
+            }
+            Err(failure) => Err(failure),
+        }
+    });
+    let welcomed = welcomed.await;
+    welcomed.map_err(|failure| (node, failure))
+}
+
+/// No frame of the handshake begins with a zero behind its length, and every request of Kafka's protocol does.
+async fn is_tool(tcp: &TcpStream) -> std::io::Result<bool> {
+    let mut first = [0; LENGTH_LEN + 1];
+    loop {
+        match tcp.peek(&mut first).await? {
+            0 => return Ok(false),
+            len if len == first.len() => return Ok(first.last() == Some(&0)),
+            // What was peeked at stays readable, so the socket cannot tell when more has come.
+            _ => tokio::time::sleep(PEEK_AGAIN_AFTER).await,
+        }
+    }
+}
+
+async fn handshake<E: From<LinkEvent> + Send + 'static>(
+    shared: &Shared<E>,
+    stream: &mut Stream,
+    shown: Option<(CertificateDer<'static>, IpAddr)>,
+    node: &mut Option<NodeId>,
+) -> Result<Option<(Claim, Opening)>, Failure> {
+    let frame = match read_short(stream).await {
+        Err(Closed::ByOther) if shown.is_some() => return Ok(None),
+        read => read?,
+    };
+    let theirs = Acceptor::peek(&frame, &shared.terms(NodeId::NONE))?;
+    let other = theirs.hello.node;
+    *node = Some(other);
+    if let Some((shown, from)) = shown {
+        shared
+            .check_certificate(&shown, &theirs.hello, from)
+            .await?;
+    }
+    let asks = theirs.to == NodeId::NONE;
+    if !asks {
+        shared.links.admit(&theirs)?;
+    }
+    let (acceptor, answer) = Acceptor::new(&frame, &shared.terms(other));
+    write_short(stream, &answer).await?;
+    let link = acceptor.on_proof(&read_short(stream).await?)?;
+    if shared.is_stopping() {
+        return Err(Failure::Closed(Closed::Stopping));
+    }
+    if asks {
+        let voters = voters_frame(&shared.identity.load().voters);
+        write_short(stream, &voters).await?;
+        return Ok(None);
+    }
+    match (pairs::decides(shared.own_id(), other), link) {
+        (true, None) => {
+            let claim = shared.links.decide(&theirs)?;
+            write_short(stream, &welcome_frame(claim.outbound.link())).await?;
+            Ok(Some((claim, theirs)))
+        }
+        (false, Some(link)) => Ok(Some((shared.links.obey(link, &theirs)?, theirs))),
+        _ => Err(Refusal::Malformed("the wrong side assigned the connection number").into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_is_told_once_a_minute() {
+        let (mut told, began) = (Told::default(), Instant::now());
+        let mut is_new = |from: &str, reason: &str, after: u64| {
+            let now = began + Duration::from_secs(after);
+            told.is_new(from.parse().unwrap(), reason.to_owned(), now)
+        };
+        let (one, other) = ("10.0.0.1", "10.0.0.2");
+        assert!(is_new(one, "a", 0) && is_new(one, "b", 1) && is_new(other, "a", 2));
+        assert!(!is_new(one, "a", 59) && is_new(one, "a", 60) && !is_new(one, "b", 60));
+        let told = (0..2000).filter(|at| is_new(one, &at.to_string(), 61));
+        assert!(told.count() < MOST_TOLD, "what is kept has an end");
+        assert!(is_new(one, "a", 200));
+    }
+}

@@ -1,0 +1,361 @@
+//! Certificate-based admission to the ensemble. Collects what this node knows about its peers and their permissions, so that
+//! `security::server_certificate` can decide.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+
+use rustls::pki_types::CertificateDer;
+
+use super::Address;
+use super::options::LinkError;
+use crate::authorizer;
+use crate::ensemble::zab_settings;
+use dohle_base::config::BrokerConfig;
+use dohle_base::types::NodeId;
+use dohle_controller::MetadataImage;
+use dohle_security::authorizer::{Asker, CLUSTER};
+use dohle_security::principal_mapping::PrincipalMapping;
+use dohle_security::server_certificate::{self, KnownServer, NoServer, Refused, Right, Shown};
+use dohle_security::{Authorizer, Operation, Principal, ResourceType, certificate, names, subject};
+use dohle_zab::{Hello, Voters};
+
+const OWN_RULES: &str = "ensemble.tls.principal.mapping.rules";
+const RULES: &str = "ssl.principal.mapping.rules";
+
+#[derive(Debug, Clone)]
+pub struct Gate {
+    /// This server.
+    node: NodeId,
+    /// `ensemble.tls.hosts`
+    hosts: Vec<String>,
+    /// `ensemble.voters`, which may know better where a server is than the log.
+    voters: Voters,
+    users: PrincipalMapping,
+    /// `AllowAll`, too, where the secret tells who is a server.
+    authorizer: Authorizer,
+}
+
+#[derive(Debug)]
+pub(super) struct KeptOut {
+    pub(super) why: NoServer,
+    /// For both sides.
+    pub(super) told: String,
+}
+
+/// What is known at the moment.
+#[derive(Clone, Copy)]
+pub(super) struct Known<'a> {
+    pub(super) image: &'a MetadataImage,
+    pub(super) voters: &'a Voters,
+}
+
+impl Gate {
+    pub fn of(config: &BrokerConfig) -> Result<Self, LinkError> {
+        let has_secret = config.ensemble_secret.is_some() || config.ensemble_secret_file.is_some();
+        let own = config.ensemble_tls_principal_mapping_rules.as_str();
+        let (option, rules) = match own {
+            "" => (RULES, config.ssl_principal_mapping_rules.as_str()),
+            own => (OWN_RULES, own),
+        };
+        let users = PrincipalMapping::parse(rules);
+        Ok(Self {
+            node: NodeId(config.node_id),
+            hosts: config.ensemble_tls_hosts.clone(),
+            voters: zab_settings::voters(config),
+            users: users.map_err(|why| LinkError::Rules { option, why })?,
+            authorizer: match has_secret {
+                true => Authorizer::AllowAll,
+                false => authorizer(config),
+            },
+        })
+    }
+
+    /// Whether this certificate makes a server of whoever says this `Hello`.
+    pub(super) fn check(
+        &self,
+        shown: &CertificateDer<'_>,
+        (hello, from): (&Hello, IpAddr),
+        known: Known<'_>,
+    ) -> Result<(), KeptOut> {
+        let unreadable = || KeptOut {
+            why: NoServer::WithoutHost,
+            told: format!("the certificate of node {} cannot be read", hello.node),
+        };
+        let certificate = certificate::parse(shown).ok_or_else(unreadable)?;
+        let subject = subject::name(certificate.subject().as_raw()).ok_or_else(unreadable)?;
+        let shown = Shown {
+            certificate: &certificate,
+            subject: &subject,
+            node: hello.node,
+        };
+        let user = self.users.apply(&subject);
+        let right = self.right(user.as_deref(), from, known.image);
+        let servers = self.servers(known);
+        let checked = server_certificate::check(&shown, right, &self.hosts, &servers);
+        checked.map_err(|why| {
+            let refused = Refused {
+                shown,
+                user: user.as_deref(),
+                right,
+                why,
+            };
+            let told = refused.to_string();
+            KeptOut { why, told }
+        })
+    }
+
+    /// Where a voter is dialled, by the option and by the log.
+    pub(super) fn addresses(&self, voter: NodeId, voters: &Voters) -> Vec<Address> {
+        let all = self.voters.iter().chain(voters.iter());
+        let own = all.filter(|(node, at)| *node == voter && !at.host.is_empty());
+        let addresses = own.map(|(_, at)| Address {
+            host: at.host.clone(),
+            port: at.port,
+        });
+        let mut addresses: Vec<Address> = addresses.collect();
+        addresses.dedup();
+        addresses
+    }
+
+    /// Why others would not take this server's own certificate, whatever they know of it.
+    pub fn doubt(&self, own: &CertificateDer<'_>) -> Option<String> {
+        let certificate = certificate::parse(own)?;
+        let subject = subject::name(certificate.subject().as_raw())?;
+        let shown = Shown {
+            certificate: &certificate,
+            subject: &subject,
+            node: self.node,
+        };
+        let (image, voters) = (MetadataImage::default(), Voters::default());
+        let known = Known {
+            image: &image,
+            voters: &voters,
+        };
+        let user = self.users.apply(&subject);
+        let right = self.right(user.as_deref(), Ipv4Addr::LOCALHOST.into(), &image);
+        let servers = self.servers(known);
+        match server_certificate::check(&shown, right, &self.hosts, &servers) {
+            Ok(()) | Err(NoServer::Unknown | NoServer::NotSeenThere) => None,
+            Err(why) if right == Right::Refused => Some(format!(
+                "the certificate {why}, so its principal needs the ClusterAction permission"
+            )),
+            Err(why) => Some(format!("the certificate {why}")),
+        }
+    }
+
+    fn right(&self, user: Option<&str>, from: IpAddr, image: &MetadataImage) -> Right {
+        let asked = (ResourceType::Cluster, CLUSTER);
+        let may = |authorizer: &Authorizer, principal: &Principal| {
+            let host = from.to_canonical();
+            let asker = Asker { principal, host };
+            authorizer.allows(
+                image.security().acls(),
+                asker,
+                Operation::ClusterAction,
+                asked,
+            )
+        };
+        let user = user.map(Principal::user);
+        match &user {
+            _ if !self.authorizer.is_on() => Right::Everybody,
+            Some(user) if may(&self.authorizer.strict(), user) => Right::Granted,
+            Some(user) if may(&self.authorizer, user) => Right::Everybody,
+            _ => Right::Refused,
+        }
+    }
+
+    fn servers(&self, known: Known<'_>) -> Vec<KnownServer> {
+        let mut servers: BTreeMap<NodeId, KnownServer> = BTreeMap::new();
+        for broker in known.image.brokers() {
+            let hosts = broker
+                .endpoints
+                .iter()
+                .map(|endpoint| endpoint.host.clone());
+            let server = KnownServer {
+                node: broker.id,
+                votes: false,
+                hosts: hosts.collect(),
+                subject: broker.ensemble_certificate.clone(),
+            };
+            servers.insert(broker.id, server);
+        }
+        for (node, voter) in self.voters.iter().chain(known.voters.iter()) {
+            let server = servers.entry(node).or_default();
+            server.node = node;
+            server.votes = true;
+            server.hosts.push(voter.host.clone());
+        }
+        servers.into_values().collect()
+    }
+}
+
+/// The subject of the certificate that this server shows to the others, as it registers with it.
+pub fn own_subject(config: &BrokerConfig) -> Option<String> {
+    use rustls::pki_types::pem::PemObject as _;
+    let path = config.ensemble_tls_certificate_file.as_ref()?;
+    let (subject, _) = names_of(&CertificateDer::from_pem_file(path).ok()?)?;
+    Some(subject)
+}
+
+/// Its subject and its hosts.
+pub(super) fn names_of(shown: &CertificateDer<'_>) -> Option<(String, Vec<String>)> {
+    let shown = certificate::parse(shown)?;
+    Some((
+        subject::name(shown.subject().as_raw())?,
+        names::hosts(&shown),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use dohle_base::config;
+    use dohle_controller::command::{Command, RegisterBroker};
+    use dohle_controller::security_changes::SecurityCommand;
+    use dohle_controller::testing::{cluster_of, registration, run};
+    use dohle_security::acl::{Acl, PatternType, Permission};
+    use dohle_zab::{PROTOCOL_VERSION, Voter};
+
+    const AUTHORIZER: &str =
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    const FROM: &str = "10.0.0.9";
+
+    fn signed(subject: &str, host: &str) -> CertificateDer<'static> {
+        let mut params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, subject);
+        let key = rcgen::KeyPair::generate().unwrap();
+        params.self_signed(&key).unwrap().der().clone()
+    }
+
+    fn may(principal: &str, host: &str, permission: Permission) -> Command {
+        let acl = Acl {
+            resource: ResourceType::Cluster,
+            pattern: PatternType::Literal,
+            name: CLUSTER.to_owned(),
+            principal: principal.to_owned(),
+            host: host.to_owned(),
+            operation: Operation::ClusterAction,
+            permission,
+        };
+        Command::Security(SecurityCommand::CreateAcls(vec![acl]))
+    }
+
+    /// Whether somebody with this certificate is let in as node 9.
+    fn lets_in(set: &[&str], image: &MetadataImage, (subject, host): (&str, &str)) -> bool {
+        let set: Vec<String> = set.iter().map(|one| (*one).to_owned()).collect();
+        let gate = Gate::of(&config::load(None, &set).unwrap()).unwrap();
+        let hello = Hello {
+            version: PROTOCOL_VERSION,
+            cluster_id: None,
+            is_new: None,
+            founding: None,
+            node: NodeId(9),
+            directory: Uuid::from_u128(1009),
+            is_voter: false,
+            incarnation: Uuid::nil(),
+        };
+        let voters = Voters::new([(NodeId(2), Voter::at("two.example", 1))]);
+        let known = Known {
+            image,
+            voters: &voters,
+        };
+        let from = (&hello, FROM.parse().unwrap());
+        gate.check(&signed(subject, host), from, known).is_ok()
+    }
+
+    #[test]
+    fn the_right_of_a_server_is_that_of_its_certificates_user() {
+        const ALICE: (&str, &str) = ("alice", "alice.example");
+        let (allow, deny) = (Permission::Allow, Permission::Deny);
+        let rules = "ssl.principal.mapping.rules=RULE:^CN=(.*)$/$1/";
+        let own = "ensemble.tls.principal.mapping.rules=RULE:^CN=.*$/broker/";
+        let nobody = "ssl.principal.mapping.rules=RULE:^CN=bob$/bob/";
+        let everybody = "allow.everyone.if.no.acl.found=true";
+        let listed = "ensemble.tls.hosts=b.example";
+        type Acl = (&'static str, &'static str, Permission);
+        let table: &[(&[&str], &[Acl], bool)] = &[
+            (&[], &[], true),
+            (&[AUTHORIZER], &[], false),
+            (&[AUTHORIZER, "ensemble.secret=s"], &[], true),
+            (&[AUTHORIZER, "super.users=User:CN=alice"], &[], true),
+            (&[AUTHORIZER, "super.users=User:alice"], &[], false),
+            (&[AUTHORIZER, "super.users=User:alice", rules], &[], true),
+            (
+                &[AUTHORIZER, "super.users=User:broker", rules, own],
+                &[],
+                true,
+            ),
+            (
+                &[AUTHORIZER, "super.users=User:alice", rules, own],
+                &[],
+                false,
+            ),
+            (&[AUTHORIZER, nobody], &[("User:*", "*", allow)], false),
+            (&[AUTHORIZER], &[("User:CN=alice", "*", allow)], true),
+            (&[AUTHORIZER], &[("User:CN=alice", FROM, allow)], true),
+            (
+                &[AUTHORIZER],
+                &[("User:CN=alice", "10.0.0.8", allow)],
+                false,
+            ),
+            (
+                &[AUTHORIZER],
+                &[("User:*", "*", allow), ("User:CN=alice", "*", deny)],
+                false,
+            ),
+            // As long as no ACL is about it, and then a list counts, too.
+            (&[AUTHORIZER, everybody], &[], true),
+            (&[AUTHORIZER, everybody, listed], &[], false),
+            (&[AUTHORIZER, everybody], &[("User:bob", "*", allow)], false),
+            (&[listed], &[], false),
+        ];
+        for (set, acls, expected) in table {
+            let mut image = cluster_of(&[]);
+            for (principal, host, permission) in *acls {
+                run(&mut image, may(principal, host, *permission));
+            }
+            assert_eq!(lets_in(set, &image, ALICE), *expected, "{set:?} {acls:?}");
+        }
+    }
+
+    #[test]
+    fn servers_are_known_by_what_they_have_registered_and_by_where_they_vote() {
+        let mut image = cluster_of(&[]);
+        let mut register = |id: i32, host: &str, subject: Option<&str>| {
+            let mut command = RegisterBroker {
+                ensemble_certificate: subject.map(str::to_owned),
+                ..registration(id, None)
+            };
+            for endpoint in &mut command.endpoints {
+                endpoint.host = host.to_owned();
+            }
+            run(&mut image, Command::RegisterBroker(command));
+        };
+        register(8, "eight.example", Some("CN=kafka"));
+        register(9, "nine.example", None);
+        register(1, "one.example", Some("CN=kafka"));
+        let image = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
+        let set = [
+            AUTHORIZER,
+            "ensemble.voters=1@one.internal:1,9@nine.internal:1",
+        ];
+        for (subject, host, expected) in [
+            ("kafka", "eight.example", true),
+            ("other", "eight.example", false),
+            ("kafka", "one.internal", true),
+            // It votes, and has to be seen at its address first.
+            ("other", "nine.example", false),
+            ("other", "nine.internal", false),
+            // That of node 2, as which nobody comes here.
+            ("kafka", "two.example", false),
+        ] {
+            let is_in = lets_in(&set, &image, (subject, host));
+            assert_eq!(is_in, expected, "{subject} {host}");
+        }
+    }
+}

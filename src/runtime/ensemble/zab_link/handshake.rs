@@ -1,0 +1,496 @@
+//! The handshake in which two nodes authenticate each other before trusting any message. Pure: frames in, frames out.
+//!
+//! ```text
+//! dialer                                  acceptor
+//!   OPENING identity, expected peer    ->
+//!                                      <-  ANSWER identity, proof
+//!   PROOF proof, connection number     ->
+//!                                      <-  WELCOME connection number
+//! ```
+//!
+//! A proof is an HMAC-SHA256, keyed with the ensemble's secret, over the transcript so far and a label for the sending side. Both openings
+//! contain a nonce with at least 24 random bytes, so a proof cannot be replayed. Without a secret, the proofs are empty. Either side may
+//! send REFUSAL with a reason instead of its next frame, and close the connection.
+//!
+//! The node with the higher id decides which of two connections to keep (`pairs`), so only that node assigns the connection number: in
+//! PROOF if it is the dialer, in which case there is no WELCOME, and otherwise in WELCOME.
+//!
+//! A dialer that expects no particular peer is requesting the voter list. It gets VOTERS instead of WELCOME, and no peer connection is
+//! established.
+
+use bytes::{Buf, BufMut};
+use ring::hmac;
+use uuid::Uuid;
+
+use dohle_base::types::NodeId;
+use dohle_zab::Voters;
+use dohle_zab::admission::{self, Hello, PROTOCOL_VERSION};
+
+const MAGIC: &[u8; 8] = b"dohleens";
+pub const NONCE_LEN: usize = 32;
+const PROOF_LEN: usize = 32;
+/// A reason that came is cut off here.
+const MAX_REASON_LEN: usize = 1024;
+
+const OPENING: u8 = 1;
+const ANSWER: u8 = 2;
+const PROOF: u8 = 3;
+const WELCOME: u8 = 4;
+const REFUSAL: u8 = 5;
+const VOTERS: u8 = 6;
+
+/// Flags of an opening. Who does not know one passes it over.
+const HAS_SECRET: u8 = 1;
+const IS_VOTER: u8 = 2;
+/// Releases before it leave the next one out.
+const SAYS_IF_NEW: u8 = 4;
+const IS_NEW: u8 = 8;
+/// The nonce begins with the founding of its cluster: earlier releases read no longer opening.
+const SAYS_FOUNDING: u8 = 16;
+
+/// What all servers of an ensemble know, and nobody else.
+#[derive(Clone)]
+pub struct Secret(hmac::Key);
+
+impl Secret {
+    pub fn new(text: &[u8]) -> Self {
+        Self(hmac::Key::new(hmac::HMAC_SHA256, text))
+    }
+}
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Secret")
+    }
+}
+
+/// Numbers a link between two servers; 0 is none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct LinkId(pub u64);
+
+/// The first word of each side.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Opening {
+    pub hello: Hello,
+    /// Whom a dialer wants to reach. `NodeId::NONE`: whoever is there, to ask who votes.
+    pub to: NodeId,
+    /// The last link with the other that ended here.
+    pub ended: LinkId,
+    pub nonce: [u8; NONCE_LEN],
+}
+
+/// Why there is no link.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    #[error(transparent)]
+    NotAdmitted(#[from] admission::Refusal),
+    #[error("expected node {wanted} at this address, but found node {found}")]
+    WrongNode { wanted: NodeId, found: NodeId },
+    #[error("ensemble.secret is set {}", if *.ours { "on this node but not on the peer" } else { "on the peer but not on this node" })]
+    SecretOnOneSide { ours: bool },
+    #[error("the peer has a different secret (ensemble.secret)")]
+    Secret,
+    #[error(
+        "the peer runs as a different user on this machine (uid {0}); set the same ensemble.secret on every node"
+    )]
+    OtherAccount(u32),
+    #[error("{0}")]
+    Certificate(String),
+    #[error("it is not yet known whether node {0} belongs to the cluster")]
+    TooSoon(NodeId),
+    #[error("a peer connection already exists")]
+    Duplicate,
+    #[error(
+        "two running processes use node.id {0}, possibly with copies of the same disk; stop one of them"
+    )]
+    Twice(NodeId),
+    #[error("invalid handshake: {0}")]
+    Malformed(&'static str),
+    /// The other side's reason.
+    #[error("rejected by the peer: {reason}")]
+    ByOther { code: u8, reason: String },
+}
+
+impl Refusal {
+    /// A word for metrics, the same for the same reason.
+    pub fn label(&self) -> &'static str {
+        match self {
+            Refusal::NotAdmitted(admission::Refusal::Version { .. }) => "version",
+            Refusal::NotAdmitted(
+                admission::Refusal::Cluster { .. } | admission::Refusal::Founding(_),
+            ) => "cluster id",
+            Refusal::NotAdmitted(admission::Refusal::SameNode(_)) => "own id",
+            Refusal::NotAdmitted(admission::Refusal::Copy { .. }) => "directory",
+            Refusal::WrongNode { .. } => "wrong node",
+            Refusal::SecretOnOneSide { .. } | Refusal::Secret => "secret",
+            Refusal::OtherAccount(_) => "account",
+            Refusal::Certificate(_) => "certificate",
+            Refusal::TooSoon(_) => "too soon",
+            Refusal::Duplicate => "duplicate",
+            Refusal::Twice(_) => "twice",
+            Refusal::Malformed(_) => "malformed",
+            Refusal::ByOther { code, .. } if *code == Refusal::Duplicate.code() => "duplicate",
+            Refusal::ByOther { .. } => "by the other",
+        }
+    }
+
+    /// The other server is of this cluster, and this one is of another.
+    pub fn other_cluster(&self) -> Option<(NodeId, &str)> {
+        match self {
+            Refusal::NotAdmitted(admission::Refusal::Cluster { node, theirs, .. }) => {
+                Some((*node, theirs))
+            }
+            _ => None,
+        }
+    }
+
+    /// Two connections crossed, and that is all.
+    pub fn is_duplicate(&self) -> bool {
+        self.label() == "duplicate"
+    }
+
+    /// Who is refused comes again, and is let in then if nothing is wrong.
+    pub fn is_passing(&self) -> bool {
+        self.is_duplicate() || matches!(self, Refusal::TooSoon(_))
+    }
+
+    fn code(&self) -> u8 {
+        match self {
+            Refusal::NotAdmitted(_) => 1,
+            Refusal::WrongNode { .. } => 2,
+            Refusal::SecretOnOneSide { .. } => 3,
+            Refusal::Secret => 4,
+            Refusal::Duplicate => 5,
+            Refusal::Malformed(_) => 6,
+            Refusal::Twice(_) => 7,
+            Refusal::OtherAccount(_) => 8,
+            Refusal::Certificate(_) => 9,
+            Refusal::TooSoon(_) => 10,
+            Refusal::ByOther { code, .. } => *code,
+        }
+    }
+
+    /// What the other side is told. It knows nothing of «it» and «this server» turned around, so both are named.
+    pub fn frame(&self, own: NodeId) -> Vec<u8> {
+        let mut frame = vec![REFUSAL, self.code()];
+        frame.put_slice(format!("node {}: {self}", own.0).as_bytes());
+        frame
+    }
+}
+
+/// What each side holds the other to.
+#[derive(Debug, Clone)]
+pub struct Terms {
+    pub own: Opening,
+    /// A voter comes with the directory that it voted with before.
+    pub voters: Voters,
+    pub secret: Option<Secret>,
+}
+
+/// The dialer's side, its opening sent.
+#[derive(Debug)]
+pub struct Dialer {
+    terms: Terms,
+    transcript: Vec<u8>,
+}
+
+/// What came of a frame: who the other is, and how far this has got.
+#[derive(Debug)]
+pub struct Introduced<Next> {
+    pub theirs: Opening,
+    pub next: Next,
+}
+
+impl Dialer {
+    pub fn new(terms: Terms) -> (Self, Vec<u8>) {
+        let opening = opening_frame(OPENING, &terms);
+        let transcript = opening.clone();
+        (Self { terms, transcript }, opening)
+    }
+
+    /// The other is who it says, and it is who was looked for.
+    pub fn on_answer(mut self, frame: &[u8]) -> Result<Introduced<Proven>, Refusal> {
+        let (theirs, said, proof) = read_opening(ANSWER, frame, &self.terms)?;
+        let wanted = self.terms.own.to;
+        if ![NodeId::NONE, theirs.hello.node].contains(&wanted) {
+            return Err(Refusal::WrongNode {
+                wanted,
+                found: theirs.hello.node,
+            });
+        }
+        self.transcript.extend_from_slice(said);
+        verify(&self.terms.secret, "acceptor", &self.transcript, proof)?;
+        admit(&theirs, &self.terms)?;
+        self.transcript.extend_from_slice(proof);
+        let proof = prove(&self.terms.secret, "dialer", &self.transcript);
+        Ok(Introduced {
+            theirs,
+            next: Proven { proof },
+        })
+    }
+}
+
+/// A dialer that knows who answered, and has not said so.
+#[derive(Debug)]
+pub struct Proven {
+    proof: [u8; PROOF_LEN],
+}
+
+impl Proven {
+    /// `link` when the dialer decides.
+    pub fn frame(&self, link: LinkId) -> Vec<u8> {
+        let mut frame = vec![PROOF];
+        frame.put_slice(&self.proof);
+        frame.put_u64(link.0);
+        frame
+    }
+}
+
+/// The acceptor's side, its answer sent.
+#[derive(Debug)]
+pub struct Acceptor {
+    secret: Option<Secret>,
+    transcript: Vec<u8>,
+    /// What the dialer hears once it is proven who that is.
+    refusal: Option<admission::Refusal>,
+}
+
+impl Acceptor {
+    /// Who says that they are there: it is not proven yet.
+    pub fn peek(frame: &[u8], terms: &Terms) -> Result<Opening, Refusal> {
+        let (theirs, ..) = read_opening(OPENING, frame, terms)?;
+        if ![NodeId::NONE, terms.own.hello.node].contains(&theirs.to) {
+            return Err(Refusal::WrongNode {
+                wanted: theirs.to,
+                found: terms.own.hello.node,
+            });
+        }
+        Ok(theirs)
+    }
+
+    /// The frame that `peek` has seen, and the answer to it.
+    pub fn new(frame: &[u8], terms: &Terms) -> (Self, Vec<u8>) {
+        let mut transcript = frame.to_vec();
+        let mut answer = opening_frame(ANSWER, terms);
+        transcript.extend_from_slice(&answer);
+        let proof = prove(&terms.secret, "acceptor", &transcript);
+        transcript.extend_from_slice(&proof);
+        answer.extend_from_slice(&proof);
+        let theirs = read_opening(OPENING, frame, terms).ok();
+        let acceptor = Self {
+            secret: terms.secret.clone(),
+            transcript,
+            refusal: theirs.and_then(|(theirs, ..)| admit(&theirs, terms).err()),
+        };
+        (acceptor, answer)
+    }
+
+    /// The number of the link when the dialer has decided.
+    pub fn on_proof(self, frame: &[u8]) -> Result<Option<LinkId>, Refusal> {
+        let mut rest = expect(PROOF, frame)?;
+        let proof = take(&mut rest, PROOF_LEN)?;
+        verify(&self.secret, "dialer", &self.transcript, proof)?;
+        if let Some(refusal) = self.refusal {
+            return Err(refusal.into());
+        }
+        let link = LinkId(rest.try_get_u64().map_err(short)?);
+        Ok((link != LinkId::default()).then_some(link))
+    }
+}
+
+pub fn welcome_frame(link: LinkId) -> Vec<u8> {
+    let mut frame = vec![WELCOME];
+    frame.put_u64(link.0);
+    frame
+}
+
+pub fn read_welcome(frame: &[u8]) -> Result<LinkId, Refusal> {
+    let mut rest = expect(WELCOME, frame)?;
+    match rest.try_get_u64().map_err(short)? {
+        0 => Err(Refusal::Malformed("the connection number is missing")),
+        link => Ok(LinkId(link)),
+    }
+}
+
+pub fn voters_frame(voters: &Voters) -> Vec<u8> {
+    let mut frame = vec![VOTERS];
+    frame.put_slice(&voters.encode());
+    frame
+}
+
+pub fn read_voters(frame: &[u8]) -> Result<Voters, Refusal> {
+    let voters = expect(VOTERS, frame)?;
+    Voters::decode(voters).map_err(|_| Refusal::Malformed("the voter list cannot be decoded"))
+}
+
+fn flags(hello: &Hello, has_secret: bool) -> u8 {
+    let flags = [
+        (HAS_SECRET, has_secret),
+        (IS_VOTER, hello.is_voter),
+        (SAYS_IF_NEW, hello.is_new.is_some()),
+        (IS_NEW, hello.is_new == Some(true)),
+    ];
+    let set = flags.iter().filter(|(_, is_set)| *is_set);
+    set.fold(0, |all, (flag, _)| all | flag)
+}
+
+fn opening_frame(tag: u8, terms: &Terms) -> Vec<u8> {
+    let Opening {
+        hello,
+        to,
+        ended,
+        nonce,
+    } = &terms.own;
+    let mut frame = vec![tag];
+    frame.put_slice(MAGIC);
+    // Up to here every version says the same.
+    frame.put_u16(hello.version);
+    frame.put_i32(hello.node.0);
+    let says_founding = hello.founding.map_or(0, |_| SAYS_FOUNDING);
+    frame.put_u8(flags(hello, terms.secret.is_some()) | says_founding);
+    frame.put_i32(to.0);
+    frame.put_slice(hello.directory.as_bytes());
+    frame.put_slice(hello.incarnation.as_bytes());
+    frame.put_u64(ended.0);
+    let mut nonce = *nonce;
+    if let (Some(founding), Some(first)) = (hello.founding, nonce.first_chunk_mut::<8>()) {
+        *first = founding.to_be_bytes();
+    }
+    frame.put_slice(&nonce);
+    // A cluster's id is never empty.
+    let cluster_id = hello.cluster_id.as_deref().unwrap_or_default();
+    frame.put_u16(cluster_id.len() as u16);
+    frame.put_slice(cluster_id.as_bytes());
+    frame
+}
+
+/// The opening, its bytes, and the proof behind it if one belongs there.
+fn read_opening<'a>(
+    tag: u8,
+    frame: &'a [u8],
+    terms: &Terms,
+) -> Result<(Opening, &'a [u8], &'a [u8]), Refusal> {
+    let mut rest = expect(tag, frame)?;
+    if take(&mut rest, MAGIC.len())? != MAGIC {
+        return Err(Refusal::Malformed("the peer is not a dohle node"));
+    }
+    let version = rest.try_get_u16().map_err(short)?;
+    let node = NodeId(rest.try_get_i32().map_err(short)?);
+    if version != PROTOCOL_VERSION {
+        return Err(admission::Refusal::Version { node, version }.into());
+    }
+    let flags = rest.try_get_u8().map_err(short)?;
+    let to = NodeId(rest.try_get_i32().map_err(short)?);
+    let directory = Uuid::from_u128(rest.try_get_u128().map_err(short)?);
+    let incarnation = Uuid::from_u128(rest.try_get_u128().map_err(short)?);
+    let ended = LinkId(rest.try_get_u64().map_err(short)?);
+    let mut nonce = [0; NONCE_LEN];
+    rest.try_copy_to_slice(&mut nonce).map_err(short)?;
+    let founding = nonce.first_chunk::<8>().copied().map(u64::from_be_bytes);
+    let cluster_id_len = rest.try_get_u16().map_err(short)?;
+    let cluster_id = take(&mut rest, usize::from(cluster_id_len))?;
+    let cluster_id = std::str::from_utf8(cluster_id)
+        .map_err(|_| Refusal::Malformed("the cluster id is not valid UTF-8"))?;
+    let theirs = Opening {
+        hello: Hello {
+            version,
+            cluster_id: (!cluster_id.is_empty()).then(|| cluster_id.to_owned()),
+            is_new: (flags & SAYS_IF_NEW != 0).then_some(flags & IS_NEW != 0),
+            founding: founding.filter(|_| flags & SAYS_FOUNDING != 0),
+            node,
+            directory,
+            is_voter: flags & IS_VOTER != 0,
+            incarnation,
+        },
+        to,
+        ended,
+        nonce,
+    };
+    judge(&theirs, flags & HAS_SECRET != 0, terms)?;
+    let (said, proof) = frame
+        .split_at_checked(frame.len() - rest.len())
+        .unwrap_or_default();
+    Ok((theirs, said, proof))
+}
+
+fn admit(theirs: &Opening, terms: &Terms) -> Result<(), admission::Refusal> {
+    let own = &terms.own.hello;
+    let cluster_id = own.cluster_id.as_deref();
+    admission::admit(&theirs.hello, own.node, cluster_id, &terms.voters)?;
+    admission::is_of_same_founding(&theirs.hello, own)
+}
+
+/// What neither side has to be asked for. That it is of another cluster is believed only of who has proven itself: a server
+/// that is starting acts on it.
+fn judge(theirs: &Opening, secret: bool, terms: &Terms) -> Result<(), Refusal> {
+    match admit(theirs, terms) {
+        Ok(()) | Err(admission::Refusal::Cluster { .. }) => {}
+        Err(refusal) => return Err(refusal.into()),
+    }
+    if secret != terms.secret.is_some() {
+        return Err(Refusal::SecretOnOneSide { ours: !secret });
+    }
+    Ok(())
+}
+
+/// What is behind the tag of a frame that should have this one.
+fn expect(tag: u8, frame: &[u8]) -> Result<&[u8], Refusal> {
+    match frame.split_first() {
+        Some((found, rest)) if *found == tag => Ok(rest),
+        Some((&REFUSAL, rest)) => {
+            let (code, reason) = rest.split_first().unwrap_or((&0, &[]));
+            let reason = reason.get(..MAX_REASON_LEN).unwrap_or(reason);
+            // It goes to a log, and may have a command in it.
+            let reason = String::from_utf8_lossy(reason);
+            let reason = reason.chars().filter(|c| !c.is_control()).collect();
+            let code = *code;
+            Err(Refusal::ByOther { code, reason })
+        }
+        // No tag is zero, and every request of Kafka's protocol begins with a zero.
+        Some((0, _)) => Err(Refusal::Malformed(
+            "the peer looks like a Kafka client, but with ensemble.secret or TLS this port accepts only dohle nodes. Give the client a \
+             broker's address, even for --bootstrap-controller",
+        )),
+        _ => Err(Refusal::Malformed("unexpected frame type")),
+    }
+}
+
+fn take<'a>(from: &mut &'a [u8], len: usize) -> Result<&'a [u8], Refusal> {
+    let (taken, rest) = from
+        .split_at_checked(len)
+        .ok_or(Refusal::Malformed("truncated frame"))?;
+    *from = rest;
+    Ok(taken)
+}
+
+fn short(_: bytes::TryGetError) -> Refusal {
+    Refusal::Malformed("truncated frame")
+}
+
+fn prove(secret: &Option<Secret>, side: &str, transcript: &[u8]) -> [u8; PROOF_LEN] {
+    let mut proof = [0; PROOF_LEN];
+    if let Some(Secret(key)) = secret {
+        let mut context = hmac::Context::with_key(key);
+        context.update(side.as_bytes());
+        context.update(transcript);
+        proof.copy_from_slice(context.sign().as_ref());
+    }
+    proof
+}
+
+/// In a time that does not depend on where it differs.
+fn verify(
+    secret: &Option<Secret>,
+    side: &str,
+    transcript: &[u8],
+    proof: &[u8],
+) -> Result<(), Refusal> {
+    let Some(Secret(key)) = secret else {
+        return Ok(());
+    };
+    let said = [side.as_bytes(), transcript].concat();
+    hmac::verify(key, &said, proof).map_err(|_| Refusal::Secret)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,359 @@
+//! Peer connections between the nodes of an ensemble: one ordered connection per pair.
+//!
+//! Every node both listens and dials the peers that it is given. The first connection to be established is used, and when it closes, both
+//! sides dial again. For each peer, the driver receives `Connected`, then messages, then `Disconnected`; no event from a closed connection
+//! follows the next `Connected`. A message is sent on the connection that it was meant for, or not at all.
+//!
+//! The pure parts are `frame` (size limits), `handshake` (identity and the shared secret), `gate` (certificate checks) and `pairs` (which
+//! of two connections to keep). This module neither interprets messages nor chooses the peers.
+//!
+//! All queues are bounded. If the send queue exceeds its byte limit, the connection is dropped, because the driver never blocks. If the
+//! receive queue does, reading pauses. The number of concurrent handshakes is also limited.
+
+mod accept;
+mod connection;
+mod dial;
+pub mod frame;
+mod gate;
+pub mod handshake;
+mod links;
+pub mod options;
+mod outbound;
+mod owner;
+pub mod pairs;
+pub mod tls;
+mod trust;
+pub mod voters;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use rustls::pki_types::CertificateDer;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+
+pub use connection::Room;
+use connection::{Connection, Stream};
+use dial::Failure;
+use gate::Known;
+pub use gate::{Gate, own_subject};
+pub use handshake::{LinkId, Refusal};
+use handshake::{Opening, Terms};
+use links::{Claim, Links};
+pub use options::{LinkError, LinkOptions};
+pub use outbound::{Closed, Outbound};
+
+use dohle_base::metrics::{Collect, Metrics, Samples, table};
+use dohle_base::types::NodeId;
+use dohle_controller::MetadataImage;
+use dohle_security::server_certificate::NoServer;
+use dohle_zab::{Hello, Message, Voters};
+
+/// How long a voter has to show its certificate at its own address, of the time that its handshake here may take.
+const LOOK_WITHIN: Duration = Duration::from_secs(2);
+
+/// What a driver hears.
+#[derive(Debug)]
+pub enum LinkEvent {
+    /// A link is up. What is meant for this server goes to `outbound` from now on.
+    Connected { hello: Hello, outbound: Outbound },
+    Disconnected {
+        node: NodeId,
+        /// The other side ended it, as the end of its process does.
+        by_other: bool,
+    },
+    Message {
+        from: NodeId,
+        message: Message,
+        /// To be dropped when the message is dealt with: until then it counts as waiting.
+        room: Room,
+    },
+    /// Somebody was not let in, or has not let this server in. It may be left out when many come.
+    Refused {
+        /// As far as it was said; not proven.
+        node: Option<NodeId>,
+        /// Of the other server, where that is why.
+        cluster: Option<String>,
+        /// There is a link with it, and this was a second one.
+        is_duplicate: bool,
+        address: String,
+        reason: String,
+    },
+    /// A client of Kafka's protocol has come, from where any server could. Nothing has been read from it.
+    Tool(std::net::TcpStream),
+}
+
+/// Where a server is reached.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Address {
+    pub host: String,
+    pub port: u16,
+}
+
+impl std::fmt::Display for Address {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Address { host, port } = self;
+        if host.contains(':') {
+            write!(f, "[{host}]:{port}")
+        } else {
+            write!(f, "{host}:{port}")
+        }
+    }
+}
+
+/// What this server says of itself, and what it holds others to.
+#[derive(Debug, Clone)]
+pub struct Identity {
+    pub hello: Hello,
+    /// The newest configuration: a voter whose directory is recorded is let in with that one only.
+    pub voters: Voters,
+    /// This server has the metadata of a leader, so that whom it does not know is no server.
+    pub is_current: bool,
+}
+
+/// Everybody's handle.
+#[derive(Debug)]
+pub struct ZabLink {
+    address: Option<SocketAddr>,
+    identity: Arc<ArcSwap<Identity>>,
+    targets: watch::Sender<BTreeMap<NodeId, Vec<Address>>>,
+    stop: watch::Sender<bool>,
+    tasks: parking_lot::Mutex<Vec<JoinHandle<()>>>,
+}
+
+/// What every task has.
+struct Shared<E> {
+    options: LinkOptions,
+    identity: Arc<ArcSwap<Identity>>,
+    /// What the cluster knows of its servers and of their rights.
+    image: Arc<ArcSwap<MetadataImage>>,
+    events: mpsc::Sender<E>,
+    links: Arc<Links>,
+    stop: watch::Receiver<bool>,
+    metrics: Arc<Metrics>,
+}
+
+impl ZabLink {
+    /// Listens, if the options say where; nobody is dialled before `dial`. Tasks run on the runtime of the caller.
+    /// `events` is the driver's own queue, a bounded one.
+    pub async fn start<E: From<LinkEvent> + Send + 'static>(
+        options: LinkOptions,
+        identity: Identity,
+        image: Arc<ArcSwap<MetadataImage>>,
+        events: mpsc::Sender<E>,
+        metrics: Arc<Metrics>,
+    ) -> Result<Self, LinkError> {
+        let socket = match &options.listener {
+            Some(listener) => Some(accept::bind(listener, &options).await?),
+            None => None,
+        };
+        let address = socket.as_ref().and_then(|socket| socket.local_addr().ok());
+        let links = Arc::new(Links::new(options.limits, Arc::clone(&metrics)));
+        let identity = Arc::new(ArcSwap::from_pointee(identity));
+        let (stop, stopped) = watch::channel(false);
+        let (targets, dialled) = watch::channel(BTreeMap::new());
+        metrics.register_collector(Arc::clone(&links) as Arc<dyn Collect>);
+        let shared = Arc::new(Shared {
+            options,
+            identity: Arc::clone(&identity),
+            image,
+            events,
+            links,
+            stop: stopped,
+            metrics,
+        });
+        let mut tasks = vec![tokio::spawn(dial::run(Arc::clone(&shared), dialled))];
+        tasks.extend(socket.map(|socket| tokio::spawn(accept::run(shared, socket))));
+        Ok(Self {
+            address,
+            identity,
+            targets,
+            stop,
+            tasks: parking_lot::Mutex::new(tasks),
+        })
+    }
+
+    /// Where it listens, with the port it really has.
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
+    /// Who is dialled from now on, whenever there is no link, each at one of its addresses after the other. Links to others stay.
+    pub fn dial(&self, servers: BTreeMap<NodeId, Vec<Address>>) {
+        self.targets.send_if_modified(|targets| {
+            let changed = *targets != servers;
+            *targets = servers;
+            changed
+        });
+    }
+
+    /// A new server has learnt its cluster, the voters are others: the next handshakes know it.
+    pub fn set_identity(&self, identity: Identity) {
+        self.identity.store(Arc::new(identity));
+    }
+
+    /// Ends all links and waits for the tasks.
+    pub async fn close(&self) {
+        self.stop.send_replace(true);
+        let tasks = std::mem::take(&mut *self.tasks.lock());
+        for task in tasks {
+            // One that panicked has said so.
+            let _ = task.await;
+        }
+    }
+}
+
+impl Collect for Links {
+    fn collect(&self, samples: &mut Samples) {
+        for outbound in self.up() {
+            let node = outbound.node().to_string();
+            samples.push(table::ZAB_LINK_QUEUE, &[&node], outbound.waiting() as f64);
+        }
+    }
+}
+
+impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
+    /// For a handshake with a server, or with one that has not said which it is.
+    fn terms(&self, other: NodeId) -> Terms {
+        let identity = self.identity.load();
+        Terms {
+            own: Opening {
+                hello: identity.hello.clone(),
+                to: other,
+                ended: self.links.ended(other),
+                nonce: rand::random(),
+            },
+            voters: identity.voters.clone(),
+            secret: self.options.secret.clone(),
+        }
+    }
+
+    /// Of who comes: whom this server dials is known by the host.
+    async fn check_certificate(
+        &self,
+        shown: &CertificateDer<'_>,
+        hello: &Hello,
+        from: IpAddr,
+    ) -> Result<(), Refusal> {
+        let (image, identity) = (self.image.load_full(), self.identity.load_full());
+        let known = Known {
+            image: &image,
+            voters: &identity.voters,
+        };
+        let Err(refused) = self.options.gate.check(shown, (hello, from), known) else {
+            return Ok(());
+        };
+        if refused.why == NoServer::NotSeenThere {
+            let addresses = self.options.gate.addresses(hello.node, &identity.voters);
+            let seen = tokio::time::timeout(LOOK_WITHIN, self.is_shown_at(&addresses, shown));
+            if seen.await == Ok(true) {
+                return Ok(());
+            }
+        }
+        Err(match refused.why {
+            NoServer::Unknown if !identity.is_current => Refusal::TooSoon(hello.node),
+            _ => Refusal::Certificate(refused.told),
+        })
+    }
+
+    /// Whether who answers at one of these has a certificate of the same subject and hosts.
+    async fn is_shown_at(&self, addresses: &[Address], shown: &CertificateDer<'_>) -> bool {
+        let (Some(tls), Some(names)) = (&self.options.tls, gate::names_of(shown)) else {
+            return false;
+        };
+        let mut looks = FuturesUnordered::new();
+        for address in addresses {
+            looks.push(async move {
+                let tcp = dial::connect(address, self.options.silence).await.ok()?;
+                gate::names_of(&tls.look_at(&address.host, tcp).await.ok()?)
+            });
+        }
+        while let Some(there) = looks.next().await {
+            if there.as_ref() == Some(&names) {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn own_id(&self) -> NodeId {
+        self.identity.load().hello.node
+    }
+
+    async fn stopped(&self) {
+        // An end of the handle without `close` is one, too.
+        let _ = self.stop.clone().wait_for(|stop| *stop).await;
+    }
+
+    fn is_stopping(&self) -> bool {
+        *self.stop.borrow()
+    }
+
+    fn refused(&self, node: Option<NodeId>, address: String, failure: &Failure) {
+        self.metrics.zab_link_refused(failure.label());
+        let other = failure.other_cluster();
+        let event = LinkEvent::Refused {
+            node: node.or(other.map(|(node, _)| node)),
+            cluster: other.map(|(_, cluster)| cluster.to_owned()),
+            is_duplicate: failure.is_duplicate(),
+            address,
+            reason: failure.to_string(),
+        };
+        // A driver that has no time for it has others like it.
+        let _ = self.events.try_send(event.into());
+    }
+
+    /// From the handshake to the end.
+    async fn serve(&self, claim: Claim, hello: Hello, stream: Stream) {
+        let node = hello.node;
+        let turn = Arc::clone(&claim.turn);
+        let _turn = turn.lock().await;
+        let outbound = claim.outbound.clone();
+        if outbound.is_ended() {
+            // Another took its place before it had its turn.
+            return;
+        }
+        let connected = LinkEvent::Connected {
+            hello,
+            outbound: outbound.clone(),
+        };
+        if self.tell(connected).await.is_err() {
+            return;
+        }
+        dohle_base::info!(node = node.0, "peer connection established");
+        let connection = Connection {
+            outbound,
+            events: self.events.clone(),
+            limits: self.options.limits,
+            silence: self.options.silence,
+            metrics: Arc::clone(&self.metrics),
+        };
+        let closed = tokio::select! {
+            closed = connection.run(stream) => closed,
+            () = self.stopped() => Closed::Stopping,
+        };
+        claim.take_down();
+        self.metrics.zab_link_closed(closed.label());
+        dohle_base::info!(node = node.0, reason = %closed, "peer connection closed");
+        // When all stops nobody may be there to hear it.
+        let by_other = closed.is_by_other();
+        let _ = self.tell(LinkEvent::Disconnected { node, by_other }).await;
+    }
+
+    /// Waits for room in the driver's queue, but not when all stops.
+    async fn tell(&self, event: LinkEvent) -> Result<(), ()> {
+        tokio::select! {
+            biased;
+            sent = self.events.send(event.into()) => sent.map_err(|_| ()),
+            () = self.stopped() => Err(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

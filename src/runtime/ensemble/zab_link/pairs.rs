@@ -1,0 +1,63 @@
+//! Decides which of two connections between the same pair of nodes to keep. Pure.
+//!
+//! Both nodes dial, so that a returning node reconnects immediately, and their attempts may cross. The node with the higher id decides for
+//! both once it has identified the peer. Neither side therefore has two connections at once, and both use the same connection number. The
+//! node with the lower id reports the last connection that closed on its side. This distinguishes a crossed attempt, where the existing
+//! connection is kept, from the replacement of a connection that only one side knows is dead.
+
+use uuid::Uuid;
+
+use super::handshake::LinkId;
+use dohle_base::types::NodeId;
+
+/// The link that is up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Standing {
+    pub link: LinkId,
+    /// Of the other server.
+    pub incarnation: Uuid,
+}
+
+/// What the other server says of itself when it wants a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Newcomer {
+    pub incarnation: Uuid,
+    pub ended: LinkId,
+}
+
+pub fn decides(own: NodeId, other: NodeId) -> bool {
+    own > other
+}
+
+/// Whether the newcomer's connection takes the place of the one there is.
+pub fn replaces(standing: Option<Standing>, newcomer: Newcomer) -> bool {
+    standing.is_none_or(|standing| {
+        standing.incarnation != newcomer.incarnation || standing.link == newcomer.ended
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_that_is_dead_on_the_other_side_is_replaced_and_one_that_crossed_is_not() {
+        let newcomer = |incarnation, ended| Newcomer {
+            incarnation: Uuid::from_u128(incarnation),
+            ended: LinkId(ended),
+        };
+        let standing = Some(Standing {
+            link: LinkId(7),
+            incarnation: Uuid::from_u128(1),
+        });
+        assert!(replaces(None, newcomer(1, 0)));
+        assert!(!replaces(standing, newcomer(1, 0)), "crossed");
+        assert!(
+            !replaces(standing, newcomer(1, 6)),
+            "crossed, the second time"
+        );
+        assert!(replaces(standing, newcomer(1, 7)), "half open");
+        assert!(replaces(standing, newcomer(2, 0)), "restarted");
+        assert!(decides(NodeId(2), NodeId(1)) && !decides(NodeId(1), NodeId(2)));
+    }
+}

@@ -1,0 +1,248 @@
+//! Mutual TLS 1.3 for peer connections, with certificates from a common CA (`trust`). Whether the peer may join is decided after the TLS
+//! handshake (`gate`), so that both sides can be given the reason.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use parking_lot::Mutex;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ServerConfig};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::connection::{Stream, stream};
+use super::trust::Trust;
+use crate::ensemble::signing_key::signing_key;
+use dohle_security::{certificate, names};
+
+const NO_CERTIFICATE: &str = "the file contains no PEM certificate; only PEM is supported";
+const NO_KEY: &str = "the file contains no unencrypted PEM key; convert the key with openssl pkey or openssl pkcs12 -nodes";
+const UNREADABLE: &str = "the file contains an invalid certificate";
+
+/// `ensemble.tls.*`: files in PEM.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TlsFiles {
+    /// Whose certificates are taken.
+    pub ca: PathBuf,
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+    /// By which the others dial this server, if it votes.
+    pub own_host: Option<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    #[error("{}: {why}", path.display())]
+    File { path: PathBuf, why: String },
+    #[error("cannot set up TLS with this certificate and key: {0}")]
+    Config(String),
+}
+
+/// Both sides of it. Files that are written anew are read again: a link that breaks after the old certificate has ended needs the new one.
+#[derive(Clone)]
+pub struct Tls(Arc<Made>);
+
+struct Made {
+    files: TlsFiles,
+    now: Mutex<(Stamps, Sides)>,
+}
+
+#[derive(Clone)]
+struct Sides {
+    acceptor: TlsAcceptor,
+    connector: TlsConnector,
+    own: CertificateDer<'static>,
+    /// Why other servers would not let this one in.
+    doubt: Option<String>,
+}
+
+/// What tells that one of the files has changed.
+type Stamps = [Option<(SystemTime, u64)>; 3];
+
+impl std::fmt::Debug for Tls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Tls")
+    }
+}
+
+impl Tls {
+    pub fn load(files: &TlsFiles) -> Result<Self, TlsError> {
+        let now = Mutex::new((stamps(files), Sides::load(files)?));
+        let files = files.clone();
+        Ok(Self(Arc::new(Made { files, now })))
+    }
+
+    /// What is wrong with each of the files, or else with them together.
+    pub fn faults(files: &TlsFiles) -> Vec<TlsError> {
+        let each = [
+            certificates(&files.ca).err(),
+            certificates(&files.certificate).err(),
+            key(&files.key).err(),
+        ];
+        match each.iter().any(Option::is_some) {
+            true => each.into_iter().flatten().collect(),
+            false => Vec::from_iter(Sides::load(files).err()),
+        }
+    }
+
+    /// Why other servers would not let this one in, who believe the same authority.
+    pub fn doubt(&self) -> Option<String> {
+        self.0.now.lock().1.doubt.clone()
+    }
+
+    /// This server's certificate.
+    pub fn own(&self) -> CertificateDer<'static> {
+        self.0.now.lock().1.own.clone()
+    }
+
+    async fn sides(&self) -> Sides {
+        let made = Arc::clone(&self.0);
+        // The thread of the metadata waits for no disk.
+        let looked = tokio::task::spawn_blocking(move || made.refresh()).await;
+        looked.unwrap_or_else(|_| self.0.now.lock().1.clone())
+    }
+
+    /// With the certificate of who comes.
+    pub(super) async fn accept(
+        &self,
+        tcp: TcpStream,
+    ) -> io::Result<(Stream, CertificateDer<'static>)> {
+        let sides = self.sides().await;
+        let accepted = sides.acceptor.accept(tcp).await?;
+        let shown = accepted.get_ref().1.peer_certificates();
+        let shown = shown.and_then(|chain| chain.first()).cloned();
+        let shown = shown.ok_or_else(|| io::Error::other("the peer presented no certificate"))?;
+        Ok((stream(accepted), shown))
+    }
+
+    /// The other side's certificate has to be of the host that was dialled.
+    pub(super) async fn connect(&self, host: &str, tcp: TcpStream) -> io::Result<Stream> {
+        Ok(stream(self.shake_hands(host, tcp).await?))
+    }
+
+    /// The certificate of who answers there. Nothing is said to it.
+    pub(super) async fn look_at(
+        &self,
+        host: &str,
+        tcp: TcpStream,
+    ) -> io::Result<CertificateDer<'static>> {
+        let mut session = self.shake_hands(host, tcp).await?;
+        let shown = session.get_ref().1.peer_certificates();
+        let shown = shown.and_then(|chain| chain.first()).cloned();
+        session.shutdown().await?;
+        // Who closes before the other side has done so resets the connection, which would be a failure in its log.
+        let _ = session.read(&mut [0]).await;
+        shown.ok_or_else(|| io::Error::other("the peer presented no certificate"))
+    }
+
+    async fn shake_hands(&self, host: &str, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        self.sides().await.connector.connect(name, tcp).await
+    }
+}
+
+impl Made {
+    /// What cannot be used leaves what there is, until one of the files changes again: they are written one after the other.
+    fn refresh(&self) -> Sides {
+        let stamps = stamps(&self.files);
+        let mut now = self.now.lock();
+        if now.0 != stamps {
+            now.0 = stamps;
+            let next = Sides::load(&self.files).map_err(|error| error.to_string());
+            let next = next.and_then(|next| match &next.doubt {
+                Some(why) if now.1.doubt.is_none() => Err(why.clone()),
+                None if is_of_server(&now.1.own) && !is_of_server(&next.own) => {
+                    Err("the certificate is not valid for server authentication, or contains no host name".to_owned())
+                }
+                _ => Ok(next),
+            });
+            match next {
+                Ok(next) => {
+                    dohle_base::info!("reloaded the ensemble TLS certificates");
+                    now.1 = next;
+                }
+                Err(error) => {
+                    dohle_base::error!(%error, "failed to reload the ensemble TLS certificates; keeping the previous ones");
+                }
+            }
+        }
+        now.1.clone()
+    }
+}
+
+fn stamps(files: &TlsFiles) -> Stamps {
+    [&files.ca, &files.certificate, &files.key].map(|path| {
+        let found = std::fs::metadata(path).ok()?;
+        Some((found.modified().ok()?, found.len()))
+    })
+}
+
+impl Sides {
+    fn load(files: &TlsFiles) -> Result<Self, TlsError> {
+        let config = |error: &dyn std::fmt::Display| TlsError::Config(error.to_string());
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let trust = Trust::new(&certificates(&files.ca)?);
+        let trust = Arc::new(trust.ok_or_else(|| file_error(&files.ca, &UNREADABLE))?);
+        let own = certificates(&files.certificate)?;
+        let first = own.first().cloned();
+        let first = first.ok_or_else(|| file_error(&files.certificate, &NO_CERTIFICATE))?;
+        let doubt = trust.doubt(&own, files.own_host.as_deref());
+        let known = certificate::parse(&first);
+        let known = known.ok_or_else(|| file_error(&files.certificate, &UNREADABLE))?;
+        let key = signing_key(key(&files.key)?, &known).map_err(TlsError::Config)?;
+        let shown = Arc::new(SingleCertAndKey::from(CertifiedKey::new(own, key)));
+        let versions = &[&rustls::version::TLS13];
+        let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(versions)
+            .map_err(|error| config(&error))?
+            .with_client_cert_verifier(Arc::clone(&trust) as _)
+            .with_cert_resolver(Arc::clone(&shown) as _);
+        let client = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(versions)
+            .map_err(|error| config(&error))?
+            .dangerous()
+            .with_custom_certificate_verifier(trust)
+            .with_client_cert_resolver(shown);
+        Ok(Self {
+            acceptor: TlsAcceptor::from(Arc::new(server)),
+            connector: TlsConnector::from(Arc::new(client)),
+            own: first.clone(),
+            doubt,
+        })
+    }
+}
+
+fn is_of_server(own: &CertificateDer<'_>) -> bool {
+    let own = certificate::parse(own);
+    own.is_some_and(|own| certificate::is_for_servers(&own) && !names::hosts(&own).is_empty())
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let read = CertificateDer::pem_file_iter(path).map_err(|error| file_error(path, &error))?;
+    let certificates: Result<Vec<_>, _> = read.collect();
+    match certificates {
+        Ok(none) if none.is_empty() => Err(file_error(path, &NO_CERTIFICATE)),
+        Ok(certificates) => Ok(certificates),
+        Err(error) => Err(file_error(path, &error)),
+    }
+}
+
+fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    PrivateKeyDer::from_pem_file(path).map_err(|error| match error {
+        rustls::pki_types::pem::Error::NoItemsFound => file_error(path, &NO_KEY),
+        error => file_error(path, &error),
+    })
+}
+
+fn file_error(path: &Path, why: &dyn std::fmt::Display) -> TlsError {
+    TlsError::File {
+        path: path.to_owned(),
+        why: why.to_string(),
+    }
+}

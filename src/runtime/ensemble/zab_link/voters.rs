@@ -1,0 +1,42 @@
+//! Requests the voter list from a node whose address is known but whose id is not.
+//!
+//! The requester must prove the secret or present a certificate, as for a peer connection. Releases that predate this request reject it.
+
+use super::connection::{read_short, write_short};
+use super::dial::{Failure, connect, in_time, introduce};
+use super::handshake::{LinkId, Opening, Terms, read_voters};
+use super::{Address, LinkOptions};
+use dohle_base::types::NodeId;
+use dohle_zab::{Hello, Voter, Voters};
+
+/// With the address of each, or the reason why nothing came.
+pub async fn ask(options: &LinkOptions, hello: Hello, address: &Address) -> Result<Voters, String> {
+    let terms = Terms {
+        own: Opening {
+            hello,
+            to: NodeId::NONE,
+            ended: LinkId::default(),
+            nonce: rand::random(),
+        },
+        voters: Voters::default(),
+        secret: options.secret.clone(),
+    };
+    let asked = async {
+        let tcp = connect(address, options.silence).await?;
+        let (theirs, proven, mut stream) = introduce(options, terms, address, tcp).await?;
+        let voters = in_time(async {
+            write_short(&mut stream, &proven.frame(LinkId::default())).await?;
+            Ok(read_voters(&read_short(&mut stream).await?)?)
+        });
+        Ok((theirs.hello.node, voters.await?))
+    };
+    let (asked, voters) = asked
+        .await
+        .map_err(|failure: Failure| failure.to_string())?;
+    // It is reached there, whatever the others call it, and one that began alone has no address of its own.
+    let here = Voter::at(address.host.clone(), address.port);
+    Ok(match voters.contains(asked) {
+        true => voters.with(asked, here),
+        false => voters,
+    })
+}

@@ -1,0 +1,618 @@
+//! The metadata thread: drives the ZAB peer, executes its actions, and decides commands while this node is the leader.
+//!
+//! A command is decided against the speculative image (everything proposed so far), so commands do not wait for each other's flush or
+//! quorum. A committed change is replayed into the committed image, passed to the listener (the broker's partitions), published, and only
+//! then acknowledged. A response without records of its own still waits until everything that it was based on is committed. Command
+//! sequence numbers are replayed too, so a command that is resent to a new leader is recognized and not decided twice.
+//!
+//! The driver makes no decisions about the ensemble. It stops permanently if the disk fails or a record contradicts the image.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use tokio::runtime::Runtime;
+use tokio::sync::{mpsc, oneshot, watch};
+use uuid::Uuid;
+
+use super::decisions::{Scratch, encode_request};
+use super::disconnected::LostServers;
+use super::leader_requests::Answered;
+use super::log_writer::{LogWriter, Written};
+use super::outage::Outage;
+use super::requests::Requests;
+use super::snapshots::Snapshots;
+use super::{
+    ANSWER_WITHIN_MS, Ask, Message, MetadataListener, Shown, SubmitError, Waiter, Waiting,
+    ZabPeerError, ZabPeerOptions,
+};
+use crate::clock::clock_with_sleep;
+use crate::ensemble::wakeup_relay::Bell;
+use crate::ensemble::zab_link::{Outbound, ZabLink};
+use crate::monitoring::log_limit::LogLimit;
+use crate::replicas::lease::HeldLease;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Zxid};
+use dohle_controller::command::Reply;
+use dohle_controller::lease::Lease;
+use dohle_controller::records::{Record, RequestRecord};
+use dohle_controller::sessions::Sessions;
+use dohle_controller::snapshot::decode_records;
+use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_security::token_bucket::Buckets;
+use dohle_zab::{Event, Hello, Input, Peer, Proposal, ProposalKind, Ready};
+use dohle_zab_log::ZabLogError;
+
+/// What one round takes in before it is written and sent: everybody's next flush shares it.
+const ROUND_MESSAGES: usize = 4096;
+const STATUS_EVERY_MS: i64 = 100;
+/// A node that stops waits no longer for answers to what it asked.
+const CLOSE_WITHIN_MS: i64 = 1000;
+
+pub(super) struct Driver {
+    pub(super) peer: Peer,
+    pub(super) options: ZabPeerOptions,
+    pub(super) incarnation: Uuid,
+    pub(super) log: LogWriter,
+    pub(super) links: Option<ZabLink>,
+    /// Of the links that this thread has heard of.
+    pub(super) outbound: BTreeMap<NodeId, Outbound>,
+    pub(super) lost: Arc<LostServers>,
+    pub(super) tools: mpsc::Sender<std::net::TcpStream>,
+    pub(super) started: Instant,
+    pub(super) committed: MetadataImage,
+    /// Of a leader: with everything it proposed.
+    pub(super) speculative: MetadataImage,
+    /// Of a leader: what clients with a quota may still have made.
+    pub(super) buckets: Buckets,
+    /// Proposed here and not yet committed: spares decoding them.
+    pub(super) proposed: VecDeque<(Zxid, Vec<Record>, Instant)>,
+    pub(super) requests: Requests<Waiter>,
+    pub(super) syncs: Syncs,
+    pub(super) sessions: Sessions,
+    /// On what this node leads, and what the others on this machine's threads see of it.
+    pub(super) lease: Lease,
+    pub(super) held: Arc<HeldLease>,
+    /// Of the processes that are linked: a command counts only with the process it came from.
+    pub(super) hellos: BTreeMap<NodeId, Hello>,
+    /// By this server's cluster, since it knows that.
+    pub(super) are_links_judged: bool,
+    pub(super) leader: Option<NodeId>,
+    pub(super) published: Arc<ArcSwap<MetadataImage>>,
+    pub(super) shown: watch::Sender<Shown>,
+    pub(super) listener: Option<Box<dyn MetadataListener>>,
+    pub(super) snapshots: Snapshots,
+    pub(super) cluster_known: bool,
+    /// As the log has it, before that is applied.
+    pub(super) founding: Option<u64>,
+    /// This leader has not issued producer ids yet, and did not found the cluster.
+    pub(super) must_skip_producer_ids: bool,
+    /// The leader whose snapshot is being written over a different history.
+    pub(super) diverged_from: Option<NodeId>,
+    /// The rest of the node has seen the image.
+    pub(super) has_ever_joined: bool,
+    /// For how long there was no leader.
+    pub(super) looking_since: Option<Instant>,
+    pub(super) outage: Outage,
+    /// For whoever watches: now and then, for it is not for free.
+    pub(super) status: Arc<super::published_state::Watched>,
+    pub(super) status_due: Tick,
+    pub(super) waiting: Arc<ArcSwapOption<Waiting>>,
+    /// Why there is no link to a server: the last that was heard of it.
+    pub(super) refusals: BTreeMap<NodeId, String>,
+    pub(super) violations: LogLimit,
+    pub(super) scratch: Scratch,
+    /// Not yet said.
+    pub(super) told: Vec<Told>,
+    pub(super) bell: Bell<Told>,
+    /// By when, whatever is still open.
+    pub(super) closing: Option<Tick>,
+}
+
+/// Who waits for reads to be current. Asked again of each leader.
+#[derive(Default)]
+pub(super) struct Syncs {
+    last: u64,
+    waiting: BTreeMap<u64, (SyncWaiter, Option<Zxid>, Tick)>,
+}
+
+impl Syncs {
+    fn take(&mut self, due: impl Fn(Option<Zxid>, Tick) -> bool) -> Vec<SyncWaiter> {
+        let waiting = std::mem::take(&mut self.waiting);
+        let (taken, left): (BTreeMap<_, _>, _) = waiting
+            .into_iter()
+            .partition(|(_, (_, after, by))| due(*after, *by));
+        self.waiting = left;
+        taken.into_values().map(|(waiter, ..)| waiter).collect()
+    }
+}
+
+type SyncWaiter = oneshot::Sender<Result<(), SubmitError>>;
+
+/// What somebody who asked is told.
+pub(super) enum Told {
+    Answer(Waiter, Result<Answered, SubmitError>),
+    Synced(SyncWaiter, Result<(), SubmitError>),
+}
+
+impl Told {
+    pub(super) fn tell(self) {
+        // Who asked may be gone.
+        match self {
+            Told::Answer(waiter, answer) => drop(waiter.send(answer)),
+            Told::Synced(waiter, synced) => drop(waiter.send(synced)),
+        }
+    }
+}
+
+/// The thread's own: nobody else runs its tasks.
+pub(super) fn runtime() -> std::io::Result<Runtime> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+}
+
+impl Driver {
+    /// Until it is closed and what was asked before is done, or until an error.
+    pub(super) async fn run(
+        &mut self,
+        mut queue: mpsc::Receiver<Message>,
+        mut asks: mpsc::Receiver<Ask>,
+    ) -> Result<(), ZabPeerError> {
+        self.peer.step(Input::Start, self.now());
+        self.dial();
+        self.advance()?;
+        let alarm = tokio::time::sleep(Duration::ZERO);
+        tokio::pin!(alarm);
+        loop {
+            if let Some(by) = self.closing
+                && (self.requests.is_empty() && asks.is_empty() || self.now() >= by)
+            {
+                return Ok(());
+            }
+            let due = self.started + Duration::from_millis(self.next_deadline().0);
+            // One that is too early does no harm, and is not set anew each time.
+            if alarm.is_elapsed() || alarm.deadline() > due.into() {
+                alarm.as_mut().reset(due.into());
+            }
+            tokio::select! {
+                message = queue.recv() => match message {
+                    Some(message) => self.handle(message)?,
+                    None => return Ok(()),
+                },
+                Some(ask) = asks.recv(), if self.has_room() => self.on_ask(ask),
+                () = &mut alarm => {}
+            }
+            for _ in 0..ROUND_MESSAGES {
+                match queue.try_recv() {
+                    Ok(message) => self.handle(message)?,
+                    Err(_) => break,
+                }
+            }
+            while self.has_room()
+                && let Ok(ask) = asks.try_recv()
+            {
+                self.on_ask(ask);
+            }
+            self.advance()?;
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        self.requests.has_room() && self.syncs.waiting.len() < self.options.open.requests
+    }
+
+    fn on_ask(&mut self, ask: Ask) {
+        let deadline = self.now().plus_ms(ANSWER_WITHIN_MS);
+        match ask {
+            Ask::Leader(asked, waiter) => {
+                let payload = encode_request(self.incarnation, &asked, &mut self.scratch);
+                if let Err(waiter) = self.requests.ask(*asked, payload, waiter, deadline) {
+                    self.told
+                        .push(Told::Answer(waiter, Err(SubmitError::TooLarge)));
+                }
+            }
+            Ask::Sync(waiter) => {
+                self.syncs.last += 1;
+                let seq = self.syncs.last;
+                self.syncs.waiting.insert(seq, (waiter, None, deadline));
+                self.ask_syncs(seq);
+            }
+        }
+    }
+
+    pub(super) fn now(&self) -> Tick {
+        let since = self.started.elapsed().as_millis();
+        Tick(u64::try_from(since).unwrap_or(u64::MAX))
+    }
+
+    fn next_deadline(&self) -> Tick {
+        let deadlines = [
+            self.next_question(),
+            self.requests.next_deadline(),
+            self.sessions.next_deadline(self.now()),
+            self.syncs.waiting.values().map(|(.., by)| *by).min(),
+            self.closing,
+        ];
+        deadlines
+            .into_iter()
+            .flatten()
+            .fold(self.peer.next_deadline(), Tick::min)
+    }
+
+    /// When it is time to ask for the lease. Who has no others needs none.
+    fn next_question(&self) -> Option<Tick> {
+        self.links.as_ref()?;
+        let left = self.lease.due().0.saturating_sub(clock_with_sleep().0);
+        Some(Tick(self.now().0.saturating_add(left)))
+    }
+
+    fn ask_for_lease(&mut self) {
+        let now = clock_with_sleep();
+        if self.links.is_none() || self.lease.due() > now {
+            return;
+        }
+        self.syncs.last += 1;
+        let asked = self.peer.sync(self.syncs.last);
+        let number = asked.is_ok().then_some(self.syncs.last);
+        self.lease.on_asked(number, now);
+    }
+
+    fn handle(&mut self, message: Message) -> Result<(), ZabPeerError> {
+        let now = self.now();
+        match message {
+            Message::Link(event) => return self.on_link(event),
+            Message::Written(Written::Durable(receipt, log_bytes)) => {
+                self.snapshots.log_bytes = log_bytes;
+                self.peer.step(Input::Durable(receipt), now);
+            }
+            Message::Written(Written::Shortened(log_bytes)) => {
+                self.snapshots.on_log_shortened(log_bytes);
+            }
+            Message::Written(Written::Failed(error)) => return Err(error.into()),
+            Message::SnapshotWritten(zxid, written) => {
+                if let Ok(bytes) = written {
+                    self.options.metrics.zab_snapshot_written(bytes);
+                }
+                if self.snapshots.on_written(&written) {
+                    self.log.after_snapshot(zxid);
+                }
+            }
+            Message::SnapshotTaken(zxid, body) => {
+                let body = body.into();
+                self.peer.step(Input::SnapshotTaken { zxid, body }, now);
+            }
+            Message::Attach(mut listener, attached) => {
+                let image = Arc::new(self.committed.clone());
+                listener.on_change(&image, &MetadataDelta::whole(&image));
+                self.listener = Some(listener);
+                // Who asked may be gone.
+                let _ = attached.send(());
+            }
+            Message::Status(asked) => {
+                let _ = asked.send(self.peer.status());
+            }
+            Message::Close => self.closing = Some(now.plus_ms(CLOSE_WITHIN_MS)),
+        }
+        Ok(())
+    }
+
+    /// Does everything there is to do now.
+    fn advance(&mut self) -> Result<(), ZabPeerError> {
+        let now = self.now();
+        self.peer.step(Input::Tick, now);
+        self.ask_for_lease();
+        loop {
+            let idle = self.take_ready()?;
+            let asked = self.decide_own()?;
+            if idle && !asked {
+                break;
+            }
+        }
+        let expired = self.requests.expired(now).into_iter();
+        self.told
+            .extend(expired.map(|waiter| Told::Answer(waiter, Err(SubmitError::TimedOut))));
+        let expired = self.syncs.take(|_, by| by <= now).into_iter();
+        self.told
+            .extend(expired.map(|waiter| Told::Synced(waiter, Err(SubmitError::TimedOut))));
+        self.bell.say(&mut self.told);
+        if self.snapshots.is_due() && self.diverged_from.is_none() {
+            let image = self.published.load_full();
+            let voters = self.peer.voters_at(image.applied()).clone();
+            let writer = self.log.before_snapshot();
+            self.snapshots.begin(image, voters, writer);
+        }
+        self.show();
+        Ok(())
+    }
+
+    /// Whether the peer wanted nothing.
+    pub(super) fn take_ready(&mut self) -> Result<bool, ZabPeerError> {
+        self.judge_links_again();
+        let ready = self.peer.ready();
+        let idle = ready.is_empty();
+        self.take(ready)?;
+        Ok(idle)
+    }
+
+    fn take(&mut self, ready: Ready) -> Result<(), ZabPeerError> {
+        for (to, message) in ready.send {
+            if let Some(outbound) = self.outbound.get(&to) {
+                outbound.send(&message);
+            }
+        }
+        if let Some(leader) = self.peer.take_divergence() {
+            self.diverged_from = Some(leader);
+            self.options.metrics.metadata_damaged("diverged");
+            self.log.quarantine(leader);
+        }
+        if let Some(persist) = ready.persist {
+            self.log.persist(persist);
+        }
+        if let Some(snapshot) = ready.restore {
+            self.restore(snapshot.zxid, &snapshot.body)?;
+        }
+        self.apply(ready.apply)?;
+        for event in ready.events {
+            if let Event::Refused(conflict) = event {
+                return Err(conflict.into());
+            }
+            self.on_event(event);
+        }
+        for request in ready.requests {
+            self.on_request(&request)?;
+        }
+        for (seq, zxid) in ready.synced {
+            self.lease.on_answer(seq, zxid);
+            if let Some((_, after, _)) = self.syncs.waiting.get_mut(&seq) {
+                *after = Some(zxid);
+            }
+        }
+        for answer in ready.answers {
+            match minicbor::decode(&answer.payload) {
+                Ok(reply) => self.requests.on_answer(answer.seq, answer.after, reply),
+                Err(error) => {
+                    dohle_base::warn!("cannot decode a response from the ensemble leader: {error}")
+                }
+            }
+        }
+        if ready.wants_snapshot {
+            self.snapshots.take(self.published.load_full());
+        }
+        self.release();
+        Ok(())
+    }
+
+    fn on_event(&mut self, event: Event) {
+        let now = self.now();
+        match event {
+            Event::Looking => {
+                self.leader = None;
+                self.looking_since.get_or_insert_with(Instant::now);
+                self.forget_leader();
+                self.sessions.on_led_by_another();
+            }
+            Event::Leading { epoch } => {
+                dohle_base::info!(epoch, "this node is now the ensemble leader");
+                self.leader = Some(self.options.node);
+                self.on_elected();
+                // All of the epoch's initial history was applied before.
+                self.speculative = self.committed.clone();
+                self.must_skip_producer_ids = !self.committed.cluster_id().is_empty();
+                let missed = i64::try_from(self.options.zab.timeout_ms).unwrap_or(i64::MAX);
+                let timeout = self.patience_ms();
+                self.sessions
+                    .on_leading(self.options.node, now, timeout, missed);
+                self.ask_syncs(0);
+            }
+            Event::Following { leader, epoch } => {
+                dohle_base::info!(
+                    leader = leader.0,
+                    epoch,
+                    "this node is now following the ensemble leader"
+                );
+                self.leader = Some(leader);
+                self.on_elected();
+                self.sessions.on_following(leader);
+                self.ask_syncs(0);
+            }
+            Event::LearnerConnected(node) => {
+                if let Some(hello) = self.hellos.get(&node) {
+                    self.sessions.on_learner(node, hello.incarnation);
+                }
+            }
+            // Its link has said so, and who has ended it.
+            Event::LearnerClosed(_) => {}
+            Event::LearnerSilent(node) => {
+                dohle_base::warn!(
+                    node = node.0,
+                    "node session expired: no contact for broker.session.timeout.ms"
+                );
+                let left_ms = self.patience_ms() - self.session_timeout_ms();
+                self.sessions.on_closed(node, now.plus_ms(left_ms));
+            }
+            Event::VotersChanged => {
+                self.identify();
+                self.dial();
+            }
+            // It has ended all before.
+            Event::Refused(_) => {}
+            Event::Violation { by, what } => {
+                if let Some(unlogged) = self.violations.admit(Instant::now()) {
+                    let node = by.0;
+                    dohle_base::error!(
+                        node,
+                        unlogged,
+                        "a peer violated the ensemble protocol: {what}"
+                    );
+                }
+            }
+        }
+    }
+
+    fn on_elected(&mut self) {
+        self.lease.on_leader();
+        if let Some(since) = self.looking_since.take() {
+            self.options.metrics.zab_elected(since.elapsed());
+        }
+        self.forget_leader();
+    }
+
+    /// What was decided upon a leadership that is over is decided again.
+    fn forget_leader(&mut self) {
+        self.requests.on_leader_gone();
+        self.proposed.clear();
+        self.speculative = MetadataImage::default();
+        for (_, after, _) in self.syncs.waiting.values_mut() {
+            *after = None;
+        }
+    }
+
+    /// Those from this one on.
+    fn ask_syncs(&mut self, from: u64) {
+        for (seq, _) in self.syncs.waiting.range(from..) {
+            // Without a leader they are asked when there is one.
+            let _ = self.peer.sync(*seq);
+        }
+    }
+
+    fn apply(&mut self, proposals: Vec<Proposal>) -> Result<(), ZabPeerError> {
+        if proposals.is_empty() {
+            return Ok(());
+        }
+        let mut delta = MetadataDelta::default();
+        let mut answered = Vec::new();
+        for proposal in &proposals {
+            let zxid = proposal.zxid;
+            let failed = |error| ZabPeerError::Records(zxid, error);
+            let own = self.proposed.pop_front_if(|(own, ..)| *own == zxid);
+            let records = match (own, proposal.kind) {
+                (Some((_, records, since)), _) => {
+                    self.options.metrics.zab_committed(since.elapsed());
+                    records
+                }
+                (None, ProposalKind::Data) => decode_records(&proposal.payload).map_err(failed)?,
+                (None, ProposalKind::Reconfig) => Vec::new(),
+            };
+            self.committed
+                .replay_all(zxid, &records, &mut delta)
+                .map_err(|error| failed(error.into()))?;
+            answered.extend(records.into_iter().filter_map(|record| match record {
+                Record::Request(request) => self.answer_of(request),
+                _ => None,
+            }));
+        }
+        if self.proposed.is_empty() && self.peer.is_leading() {
+            // The same, and so it takes its memory only once.
+            self.speculative = self.committed.clone();
+        }
+        self.publish(&delta);
+        self.learn_cluster();
+        let answered = answered.into_iter();
+        self.told.extend(
+            answered.map(|(waiter, reply)| Told::Answer(waiter, Ok(Answered::Reply(reply)))),
+        );
+        Ok(())
+    }
+
+    fn answer_of(&mut self, request: RequestRecord) -> Option<(Waiter, Reply)> {
+        let own = request.node == self.options.node && request.incarnation == self.incarnation;
+        let waiter = own.then(|| self.requests.on_committed(request.seq))??;
+        Some((waiter, request.reply?))
+    }
+
+    fn publish(&mut self, delta: &MetadataDelta) {
+        let image = Arc::new(self.committed.clone());
+        if let Some(listener) = self.listener.as_mut().filter(|_| !delta.is_empty()) {
+            listener.on_change(&image, delta);
+        }
+        self.published.store(image);
+    }
+
+    /// The leader's snapshot takes the place of all that was applied here.
+    fn restore(&mut self, zxid: Zxid, body: &[u8]) -> Result<(), ZabPeerError> {
+        if self.diverged_from.take().is_some() && self.has_ever_joined {
+            // Partitions and coordinators have acted on the other history, and their epochs cannot go back.
+            let why = "this node's metadata history differed from the leader's and was replaced. Restart this node";
+            let (path, source) = (self.options.dir.clone(), std::io::Error::other(why));
+            return Err(ZabLogError::Io { path, source }.into());
+        }
+        let image = MetadataImage::from_snapshot(body, zxid)
+            .map_err(|error| ZabPeerError::Records(zxid, error))?;
+        let delta = MetadataDelta::between(&self.committed, &image);
+        self.committed = image;
+        self.publish(&delta);
+        self.learn_cluster();
+        let mine = self.committed.last_request(self.options.node);
+        if let Some(last) = mine.filter(|last| last.incarnation == self.incarnation) {
+            let skipped = self.requests.on_skipped(last.seq).into_iter();
+            self.told
+                .extend(skipped.map(|waiter| Told::Answer(waiter, Err(SubmitError::TimedOut))));
+        }
+        Ok(())
+    }
+
+    /// A new node learns where it is by what it applies first.
+    fn learn_cluster(&mut self) {
+        if self.committed.founding().is_some() && self.founding != self.committed.founding() {
+            self.founding = self.committed.founding();
+            self.identify();
+        }
+        let cluster_id = self.committed.cluster_id();
+        if self.cluster_known || cluster_id.is_empty() {
+            return;
+        }
+        self.peer.set_cluster_id(cluster_id.to_owned());
+        self.cluster_known = true;
+        self.identify();
+    }
+
+    /// What waited for this node to come so far.
+    fn release(&mut self) {
+        let applied = self.committed.applied();
+        if let Some(until) = self.lease.on_applied(applied) {
+            self.held.set(until);
+        }
+        let due = self.requests.on_applied(applied).into_iter();
+        self.told
+            .extend(due.map(|(waiter, reply)| Told::Answer(waiter, Ok(reply))));
+        let due = self
+            .syncs
+            .take(|after, _| after.is_some_and(|z| z <= applied));
+        self.told
+            .extend(due.into_iter().map(|waiter| Told::Synced(waiter, Ok(()))));
+    }
+
+    fn show(&mut self) {
+        let tick = self.now();
+        if tick >= self.status_due {
+            self.status_due = tick.plus_ms(STATUS_EVERY_MS);
+            self.status.show(self.peer.status());
+            self.show_preview();
+            self.show_waiting();
+        }
+        let now = Shown {
+            leader: self.leader,
+            epoch: self.peer.current_epoch(),
+            joined: self.has_joined(),
+        };
+        self.has_ever_joined |= now.joined;
+        if *self.shown.borrow() != now {
+            self.show_waiting();
+            self.identify();
+            self.shown.send_replace(now);
+        }
+    }
+
+    pub(super) fn has_joined(&self) -> bool {
+        self.peer.is_current() && !self.committed.cluster_id().is_empty()
+    }
+
+    fn show_waiting(&mut self) {
+        let waiting = Waiting::of(&self.peer, &self.refusals);
+        let (now, patience_ms) = (self.now(), self.session_timeout_ms());
+        let waiting = self.outage.see(waiting, (now, patience_ms), self.leader);
+        self.waiting.store(waiting.map(Arc::new));
+    }
+}

@@ -1,0 +1,177 @@
+//! Requests to the leader's driver and their responses: controller commands and operations on the ensemble itself. Both are sent between
+//! nodes (ZAB's REQUEST) and follow the encoding rules of `controller::records`.
+
+use minicbor::{Decode, Encode};
+use uuid::Uuid;
+
+use dohle_base::types::{NodeId, Zxid};
+use dohle_controller::command::{ApiError, Command, Reply};
+use dohle_controller::records::uuid_bytes;
+use dohle_zab::{Status, Voters};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "almost every request is a command"
+)]
+pub(super) enum Asked {
+    #[n(0)]
+    Command(#[n(0)] Command),
+    #[n(1)]
+    DescribeQuorum,
+    #[n(2)]
+    AddVoter(#[n(0)] AddVoter),
+    #[n(3)]
+    RemoveVoter(#[n(0)] RemoveVoter),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(super) enum Answered {
+    #[n(0)]
+    Reply(#[n(0)] Reply),
+    #[n(1)]
+    Quorum(#[n(0)] Quorum),
+    #[n(2)]
+    VotersChanged(#[n(0)] Result<(), ApiError>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct AddVoter {
+    #[n(0)]
+    pub node: NodeId,
+    #[n(1)]
+    #[cbor(with = "uuid_bytes")]
+    pub directory: Uuid,
+    #[n(2)]
+    pub host: String,
+    #[n(3)]
+    pub port: u16,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct RemoveVoter {
+    #[n(0)]
+    pub node: NodeId,
+    #[n(1)]
+    #[cbor(with = "uuid_bytes")]
+    pub directory: Uuid,
+}
+
+/// The ensemble, as its leader sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Quorum {
+    #[n(0)]
+    pub leader: NodeId,
+    #[n(1)]
+    pub epoch: u32,
+    #[n(2)]
+    pub committed: Zxid,
+    #[n(3)]
+    pub elections: u64,
+    /// By id.
+    #[n(4)]
+    pub members: Vec<QuorumMember>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct QuorumMember {
+    #[n(0)]
+    pub node: NodeId,
+    #[n(1)]
+    pub is_voter: bool,
+    /// Of a voter that has followed once.
+    #[n(2)]
+    #[cbor(with = "uuid_bytes")]
+    pub directory: Uuid,
+    #[n(3)]
+    pub host: String,
+    #[n(4)]
+    pub port: u16,
+    /// What is durable there; `None` of one that the leader has not heard of.
+    #[n(5)]
+    pub durable: Option<Zxid>,
+    #[n(6)]
+    pub is_up_to_date: bool,
+    /// Milliseconds since the leader last heard of it.
+    #[n(7)]
+    pub silent_ms: Option<u64>,
+}
+
+impl Quorum {
+    /// Of a leader's own status. A voter that has moved is where `ensemble.voters` has it, and not where the log does.
+    pub(super) fn of(
+        status: &Status,
+        named: &Voters,
+        now: dohle_base::state_machine::Tick,
+    ) -> Self {
+        let mut members: Vec<QuorumMember> = status
+            .voters
+            .iter()
+            .map(|(node, voter)| {
+                let own = node == status.node;
+                let place = named.get(node).filter(|named| !named.host.is_empty());
+                let place = place.unwrap_or(voter);
+                QuorumMember {
+                    node,
+                    is_voter: true,
+                    directory: voter.directory.unwrap_or_default(),
+                    host: place.host.clone(),
+                    port: place.port,
+                    durable: own.then_some(status.durable),
+                    is_up_to_date: own,
+                    silent_ms: own.then_some(0),
+                }
+            })
+            .collect();
+        for learner in &status.learners {
+            let at = members.binary_search_by_key(&learner.node, |member| member.node);
+            let at = at.unwrap_or_else(|at| {
+                let observer = QuorumMember {
+                    node: learner.node,
+                    is_voter: false,
+                    directory: Uuid::nil(),
+                    host: String::new(),
+                    port: 0,
+                    durable: None,
+                    is_up_to_date: false,
+                    silent_ms: None,
+                };
+                members.insert(at, observer);
+                at
+            });
+            if let Some(member) = members.get_mut(at) {
+                member.is_voter = learner.is_voter;
+                member.durable = Some(learner.acked);
+                member.is_up_to_date = learner.is_up_to_date;
+                member.silent_ms = Some(now.0.saturating_sub(learner.last_contact.0));
+            }
+        }
+        Self {
+            leader: status.node,
+            epoch: status.current_epoch,
+            committed: status.committed,
+            elections: status.elections,
+            members,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::state_machine::Tick;
+    use dohle_zab::{Peer, PeerOptions, Recovered, Voter};
+
+    #[test]
+    fn a_voter_that_has_moved_is_shown_where_it_is() {
+        let at = |hosts: [&str; 2]| {
+            let hosts = hosts.iter().enumerate();
+            Voters::new(hosts.map(|(at, host)| (NodeId(at as i32 + 1), Voter::at(*host, 9))))
+        };
+        let before = PeerOptions::new(NodeId(1), at(["a", "b"]));
+        let status = Peer::new(before, Recovered::default()).unwrap().status();
+        let quorum = Quorum::of(&status, &at(["", "c"]), Tick(0));
+        let hosts = quorum.members.iter().map(|member| member.host.as_str());
+        assert_eq!(hosts.collect::<Vec<_>>(), ["a", "c"]);
+    }
+}

@@ -1,0 +1,263 @@
+//! The thread that owns the ZAB log. It persists the peer's writes in order while the peer continues to run.
+//!
+//! All writes that are pending when a flush completes share the next flush. The peer is notified through receipts that only it can
+//! interpret. After an error, nothing more is written and the node stops.
+
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use dohle_base::metrics::Metrics;
+use dohle_base::types::{NodeId, Zxid};
+use dohle_zab::{Persist, Receipt, Write};
+use dohle_zab_log::{SnapshotWriter, ZabLog, ZabLogError};
+
+/// One flush takes no more than about this much; the log refuses a write beyond a GiB.
+const FLUSH_BYTES: usize = 16 << 20;
+
+/// The file `extent` is flushed after this long without a write, so that commits rarely wait for it.
+const EXTENT_IDLE: Duration = Duration::from_millis(100);
+/// Under constant load it lags no longer than this.
+const EXTENT_MAX_LAG: Duration = Duration::from_secs(1);
+
+enum Work {
+    Persist(Persist),
+    BeforeSnapshot(Sender<SnapshotWriter>),
+    AfterSnapshot(Zxid),
+    /// This leader's history is about to replace a different one.
+    Quarantine(NodeId),
+}
+
+/// What the peer's thread hears of the log's.
+pub(super) enum Written {
+    /// Everything up to this receipt is durable; the log that a restart would read is so long.
+    Durable(Receipt, u64),
+    /// What a snapshot has made superfluous is gone; the log that a restart would read is so long.
+    Shortened(u64),
+    Failed(ZabLogError),
+}
+
+pub(super) struct LogWriter {
+    work: Option<Sender<Work>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl LogWriter {
+    pub(super) fn start(
+        log: ZabLog,
+        metrics: Arc<Metrics>,
+        told: impl Fn(Written) + Send + 'static,
+    ) -> std::io::Result<Self> {
+        let (work, queue) = channel();
+        let thread = std::thread::Builder::new().name("zab-log".into());
+        let thread = thread.spawn(move || run(log, &queue, &metrics, told))?;
+        Ok(Self {
+            work: Some(work),
+            thread: Some(thread),
+        })
+    }
+
+    pub(super) fn persist(&self, persist: Persist) {
+        self.send(Work::Persist(persist));
+    }
+
+    /// What is written from now on goes into another segment than what a snapshot of now makes superfluous. Who writes that one comes when all
+    /// before is on disk: a leader's snapshot among it begins another history, which the file is named after.
+    pub(super) fn before_snapshot(&self) -> Receiver<SnapshotWriter> {
+        let (writer, comes) = channel();
+        self.send(Work::BeforeSnapshot(writer));
+        comes
+    }
+
+    pub(super) fn after_snapshot(&self, zxid: Zxid) {
+        self.send(Work::AfterSnapshot(zxid));
+    }
+
+    pub(super) fn quarantine(&self, leader: NodeId) {
+        self.send(Work::Quarantine(leader));
+    }
+
+    /// The thread may have ended by an error, which it has told.
+    fn send(&self, work: Work) {
+        if let Some(queue) = &self.work {
+            let _ = queue.send(work);
+        }
+    }
+}
+
+impl Drop for LogWriter {
+    /// What was asked for is written.
+    fn drop(&mut self) {
+        self.work = None;
+        if let Some(thread) = self.thread.take()
+            && thread.join().is_err()
+        {
+            dohle_base::error!("the metadata log thread panicked");
+        }
+    }
+}
+
+fn run(mut log: ZabLog, queue: &Receiver<Work>, metrics: &Metrics, told: impl Fn(Written)) {
+    let mut lagging_since = Instant::now();
+    loop {
+        let first = match next_work(&mut log, queue, &mut lagging_since) {
+            Ok(Some(work)) => work,
+            Ok(None) => return,
+            Err(error) => return told(Written::Failed(error)),
+        };
+        // Whoever is about to ask for more shares this flush. Where a core is free it costs nothing.
+        std::thread::yield_now();
+        let mut writes = Vec::new();
+        let mut receipt = None;
+        let mut next = Some(first);
+        let mut done = Ok(());
+        let mut bytes = 0;
+        while let Some(work) = next.take() {
+            match work {
+                Work::Persist(persist) => {
+                    bytes += join(&mut writes, persist.writes);
+                    receipt = Some(persist.receipt);
+                    if bytes < FLUSH_BYTES {
+                        next = queue.try_recv().ok();
+                    }
+                }
+                other => {
+                    done = flush(&mut log, &mut writes, &mut receipt, metrics, &told);
+                    done = done.and_then(|()| match other {
+                        Work::AfterSnapshot(zxid) => {
+                            log.after_snapshot(zxid)?;
+                            told(Written::Shortened(log.bytes_since_snapshot()));
+                            Ok(())
+                        }
+                        Work::BeforeSnapshot(writer) => {
+                            log.before_snapshot();
+                            // Who waits for it may be gone.
+                            let _ = writer.send(log.snapshot_writer());
+                            Ok(())
+                        }
+                        Work::Quarantine(leader) => quarantine(&log, leader),
+                        Work::Persist(_) => Ok(()),
+                    });
+                }
+            }
+        }
+        let done = done.and_then(|()| flush(&mut log, &mut writes, &mut receipt, metrics, &told));
+        if let Err(error) = done {
+            told(Written::Failed(error));
+            return;
+        }
+    }
+}
+
+/// `None` once the queue is closed. Flushes the file `extent` while it waits.
+fn next_work(
+    log: &mut ZabLog,
+    queue: &Receiver<Work>,
+    lagging_since: &mut Instant,
+) -> Result<Option<Work>, ZabLogError> {
+    if log.has_unflushed_extent() {
+        if lagging_since.elapsed() < EXTENT_MAX_LAG {
+            match queue.recv_timeout(EXTENT_IDLE) {
+                Ok(work) => return Ok(Some(work)),
+                Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {}
+            }
+        }
+        log.flush_extent()?;
+    }
+    let work = queue.recv().ok();
+    *lagging_since = Instant::now();
+    Ok(work)
+}
+
+fn quarantine(log: &ZabLog, leader: NodeId) -> Result<(), ZabLogError> {
+    let kept_in = log.quarantine()?;
+    dohle_base::error!(
+        leader = leader.0,
+        kept_in = %kept_in.display(),
+        "metadata history differs from the leader's; replacing it. A node was probably restored from an old copy, and committed changes may be lost"
+    );
+    Ok(())
+}
+
+fn flush(
+    log: &mut ZabLog,
+    writes: &mut Vec<Write>,
+    receipt: &mut Option<Receipt>,
+    metrics: &Metrics,
+    told: &impl Fn(Written),
+) -> Result<(), ZabLogError> {
+    let Some(receipt) = receipt.take() else {
+        return Ok(());
+    };
+    let started = Instant::now();
+    log.persist(writes)?;
+    metrics.metadata_persisted(started.elapsed());
+    metrics.metadata_log_bytes(log.bytes_since_snapshot());
+    for write in writes.drain(..) {
+        match write {
+            Write::Truncate(_) => metrics.metadata_rewritten("truncate"),
+            Write::Install(_) => metrics.metadata_rewritten("install"),
+            _ => {}
+        }
+    }
+    told(Written::Durable(receipt, log.bytes_since_snapshot()));
+    Ok(())
+}
+
+/// Proposals behind each other become one write. Gives the bytes that came.
+fn join(before: &mut Vec<Write>, more: Vec<Write>) -> usize {
+    let mut bytes = 0;
+    for write in more {
+        if let Write::Append(proposals) = &write {
+            bytes += proposals.iter().map(|p| p.payload.len()).sum::<usize>();
+        }
+        match (before.last_mut(), write) {
+            (Some(Write::Append(before)), Write::Append(more)) => before.extend(more),
+            (_, write) => before.push(write),
+        }
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::disk::storage::RealStorage;
+    use dohle_zab::{Snapshot, Voter, Voters};
+
+    /// As on a server that has joined with an empty disk and then runs for long.
+    #[test]
+    fn snapshots_are_of_the_history_that_a_leader_has_installed() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("zab");
+        let open = || ZabLog::open(Arc::new(RealStorage), &dir, 7).unwrap();
+        let snapshot = |counter| Snapshot {
+            zxid: Zxid::new(1, counter),
+            voters: Voters::new([(NodeId(1), Voter::at("a", 9093))]),
+            body: "all".into(),
+        };
+        let (told, heard) = channel();
+        let metrics = Arc::new(Metrics::new([]).unwrap());
+        let told = move |written| told.send(written).unwrap();
+        let log = LogWriter::start(open().log, metrics, told).unwrap();
+        log.persist(Persist {
+            writes: vec![
+                Write::AcceptedEpoch(1),
+                Write::CurrentEpoch(1),
+                Write::Install(snapshot(5)),
+            ],
+            receipt: Receipt::of(1),
+        });
+        for counter in 6..10 {
+            let writer = log.before_snapshot().recv().unwrap();
+            writer.write(&snapshot(counter)).unwrap();
+            log.after_snapshot(Zxid::new(1, counter));
+        }
+        drop(log);
+        for written in heard {
+            assert!(!matches!(written, Written::Failed(_)));
+        }
+        assert_eq!(open().recovered.snapshot, Zxid::new(1, 9));
+    }
+}

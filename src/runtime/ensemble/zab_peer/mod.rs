@@ -1,0 +1,654 @@
+//! This node's membership in the ensemble. One thread owns the ZAB peer, the peer connections and the metadata images, and accepts commands
+//! from the rest of the node.
+//!
+//! The peer connections run as tasks on the same thread, so handling a message and sending the result wakes no other thread.
+//!
+//! Any node accepts any command. The thread sends it to the leader, which may be this node, and responds once the decision has been applied
+//! locally, so clients read their own writes. `driver` is the thread, `decisions` is its leader role, `requests` holds the commands
+//! awaiting the leader, `log_writer` persists the log, and `snapshots` bounds its size.
+//!
+//! If the disk fails or a record contradicts the image, the thread stops permanently, and `MetadataHandle::stopped` returns the reason.
+
+pub mod balance_status;
+mod decisions;
+mod disconnected;
+mod driver;
+mod leader_requests;
+mod log_writer;
+mod outage;
+mod peer_connections;
+mod preview;
+mod published_state;
+mod requests;
+mod snapshots;
+pub mod view;
+mod waiting;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Instant;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot, watch};
+use uuid::Uuid;
+
+use self::disconnected::LostServers;
+use self::driver::{Driver, Told};
+pub use self::leader_requests::{AddVoter, Quorum, QuorumMember, RemoveVoter};
+use self::leader_requests::{Answered, Asked};
+use self::log_writer::{LogWriter, Written};
+use self::outage::Outage;
+use self::requests::Requests;
+use self::snapshots::Snapshots;
+pub use self::waiting::{Contact, Waiting};
+use crate::ensemble::wakeup_relay::Bell;
+use crate::ensemble::zab_link::{LinkError, LinkEvent, LinkOptions};
+use crate::monotonic_clock;
+use crate::replicas::lease::HeldLease;
+use dohle_base::disk::storage::Storage;
+use dohle_base::error::ErrorCode;
+use dohle_base::metrics::Metrics;
+use dohle_base::rate_windows::Windows;
+use dohle_base::types::{NodeId, Zxid};
+use dohle_controller::command::ApiError;
+use dohle_controller::lease::Lease;
+use dohle_controller::records::Record;
+use dohle_controller::sessions::Sessions;
+use dohle_controller::snapshot::{RecordsError, decode_records};
+use dohle_controller::{Command, ConfigSchema, MetadataDelta, MetadataImage, Reply, Settings};
+use dohle_security::token_bucket::Buckets;
+use dohle_zab::founding::{self, Conflict};
+use dohle_zab::{self as zab, EnsembleError, Peer, PeerOptions, Status, Voters};
+use dohle_zab_log::{Opened, ZabLog, ZabLogError};
+
+/// What waits for the thread; a sender beyond waits, too.
+const QUEUED_MESSAGES: usize = 4096;
+/// Commands that wait for room among the open ones.
+const QUEUED_ASKS: usize = 64;
+const QUEUED_TOOLS: usize = 128;
+/// A command that no leader has answered by then is given up. Clients that give a time of their own wait no longer
+/// than that.
+const ANSWER_WITHIN_MS: i64 = 30_000;
+
+/// What the thread works with.
+pub struct ZabPeerOptions {
+    pub node: NodeId,
+    /// Of the ensemble when it begins.
+    pub voters: Voters,
+    /// Of this node's data.
+    pub directory: Option<Uuid>,
+    /// `cluster.id`.
+    pub wanted_cluster: Option<String>,
+    /// What any of its log directories knows of a cluster.
+    pub cluster_id: Option<String>,
+    /// `<first log directory>/zab`.
+    pub dir: PathBuf,
+    pub storage: Arc<dyn Storage>,
+    pub schema: Arc<dyn ConfigSchema + Send + Sync>,
+    pub settings: Settings,
+    pub zab: zab::Settings,
+    /// `None` for an ensemble of one that nobody is to join.
+    pub links: Option<LinkOptions>,
+    /// What this node may have asked and not been answered.
+    pub open: OpenLimits,
+    /// Of the quotas of partitions made and removed.
+    pub mutation_windows: Windows,
+    /// A log shorter than this is not worth a snapshot.
+    pub snapshot_after_bytes: u64,
+    pub metrics: Arc<Metrics>,
+}
+
+/// `ensemble.open.requests` and `ensemble.request.max.bytes`: who asks beyond the first waits, a command beyond the
+/// second is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OpenLimits {
+    pub requests: usize,
+    pub request_bytes: usize,
+}
+
+impl Default for OpenLimits {
+    fn default() -> Self {
+        Self {
+            requests: 4096,
+            request_bytes: 8 << 20,
+        }
+    }
+}
+
+/// Hears of every change, in order, before those who asked for it get their replies. Called on the
+/// metadata's own thread: what takes long is to be done elsewhere.
+pub trait MetadataListener: Send {
+    fn on_change(&mut self, image: &Arc<MetadataImage>, delta: &MetadataDelta);
+}
+
+impl<F: FnMut(&Arc<MetadataImage>, &MetadataDelta) + Send> MetadataListener for F {
+    fn on_change(&mut self, image: &Arc<MetadataImage>, delta: &MetadataDelta) {
+        self(image, delta);
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ZabPeerError {
+    #[error(transparent)]
+    Log(#[from] ZabLogError),
+    #[error(transparent)]
+    Ensemble(#[from] EnsembleError),
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    #[error(transparent)]
+    Conflict(#[from] Conflict),
+    /// The log is whole but cannot be what it should be.
+    #[error("the metadata at zxid {0:#x} cannot be applied: {1}")]
+    Records(Zxid, RecordsError),
+    #[error("cannot start the metadata thread: {0}")]
+    Thread(std::io::Error),
+}
+
+/// Why a command has no reply. What became of it is not known.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SubmitError {
+    #[error("the node is shutting down")]
+    Closed,
+    #[error("timed out waiting for the ensemble leader")]
+    TimedOut,
+    #[error("the ensemble leader runs an incompatible release")]
+    Misunderstood,
+    /// Nothing of it was done.
+    #[error("Unable to perform excessively large batch operation.")]
+    TooLarge,
+    /// Nothing of it was done.
+    #[error(
+        "Node {0} was last seen running an older release that does not support this operation. Upgrade or unregister the node."
+    )]
+    TooOld(NodeId),
+    #[error("the metadata can no longer be changed: {0}")]
+    Failed(Arc<str>),
+}
+
+impl From<SubmitError> for ApiError {
+    /// A server that is closing is not the controller for long; a client asks another.
+    fn from(error: SubmitError) -> Self {
+        let code = match &error {
+            SubmitError::Closed => ErrorCode::NotController,
+            SubmitError::TimedOut => ErrorCode::RequestTimedOut,
+            SubmitError::Misunderstood => ErrorCode::UnknownServerError,
+            SubmitError::TooLarge => ErrorCode::PolicyViolation,
+            SubmitError::TooOld(_) => ErrorCode::UnsupportedVersion,
+            SubmitError::Failed(_) => ErrorCode::KafkaStorageError,
+        };
+        ApiError::new(code, error.to_string())
+    }
+}
+
+/// What everybody may see of the ensemble.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Shown {
+    pub leader: Option<NodeId>,
+    pub epoch: u32,
+    /// This node has been up to date with a leader.
+    pub joined: bool,
+}
+
+/// Everybody's way to the metadata.
+#[derive(Debug, Clone)]
+pub struct MetadataHandle {
+    image: Arc<ArcSwap<MetadataImage>>,
+    queue: mpsc::Sender<Message>,
+    asks: mpsc::Sender<Ask>,
+    state: watch::Receiver<State>,
+    shown: watch::Receiver<Shown>,
+    status: Arc<published_state::Watched>,
+    waiting: Arc<ArcSwapOption<Waiting>>,
+    lost: Arc<LostServers>,
+    tools: Arc<tokio::sync::Mutex<mpsc::Receiver<std::net::TcpStream>>>,
+    lease: Arc<HeldLease>,
+    thread: Arc<Mutex<Option<JoinHandle<()>>>>,
+    incarnation: Uuid,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum State {
+    Running,
+    Closed,
+    Failed(Arc<str>),
+}
+
+type Waiter = oneshot::Sender<Result<Answered, SubmitError>>;
+
+/// What the thread hears while there is room for it.
+enum Ask {
+    Leader(Box<Asked>, Waiter),
+    /// Reads from then on are no older than this moment.
+    Sync(oneshot::Sender<Result<(), SubmitError>>),
+}
+
+/// What the thread hears.
+enum Message {
+    Link(LinkEvent),
+    Written(Written),
+    SnapshotWritten(Zxid, std::io::Result<u64>),
+    /// For a learner that is far behind.
+    SnapshotTaken(Zxid, Vec<u8>),
+    Attach(Box<dyn MetadataListener>, oneshot::Sender<()>),
+    Status(oneshot::Sender<Status>),
+    Close,
+}
+
+impl From<LinkEvent> for Message {
+    fn from(event: LinkEvent) -> Self {
+        Message::Link(event)
+    }
+}
+
+impl MetadataHandle {
+    /// Everything committed and applied here. It is a snapshot: it stays as it is.
+    pub fn image(&self) -> Arc<MetadataImage> {
+        self.image.load_full()
+    }
+
+    /// The node of the ZAB leader, as far as is known here.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.shown.borrow().leader
+    }
+
+    /// Whether a server has gone a moment ago, so that the metadata may not say so yet.
+    pub fn has_lost(&self, node: NodeId) -> bool {
+        self.lost.is_lost(node, monotonic_clock)
+    }
+
+    /// All of which that is so now.
+    pub fn lost_servers(&self) -> Vec<NodeId> {
+        self.lost.all(monotonic_clock)
+    }
+
+    /// The next client that has come to the ensemble's port; none once the peer has stopped.
+    pub async fn next_tool(&self) -> Option<std::net::TcpStream> {
+        self.tools.lock().await.recv().await
+    }
+
+    /// How often a server was lost, however shortly.
+    pub(crate) fn losses(&self) -> u64 {
+        self.lost.losses()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn lose_for_a_moment(&self, node: NodeId) {
+        self.lost.lose(node, monotonic_clock());
+        self.lost.find(node);
+    }
+
+    /// What answers from what this node leads rest on.
+    pub fn lease(&self) -> &Arc<HeldLease> {
+        &self.lease
+    }
+
+    /// Of the leadership that this node knows.
+    pub fn epoch(&self) -> u32 {
+        self.shown.borrow().epoch
+    }
+
+    /// The peer as it was a moment ago.
+    pub fn last_status(&self) -> Option<Arc<Status>> {
+        self.status.last()
+    }
+
+    /// Whether a server has been a voter at some time since this one started.
+    pub fn has_seen_vote(&self, node: NodeId) -> bool {
+        self.status.has_seen_vote(node)
+    }
+
+    /// Why this node has no leader, and whom it waits for; nothing while it has one.
+    pub fn waiting(&self) -> Option<Arc<Waiting>> {
+        self.waiting.load_full()
+    }
+
+    /// Whether the cluster counts on this server.
+    pub fn contact(&self) -> Contact {
+        if self.waiting().is_some_and(|waiting| waiting.is_cut_off) {
+            return Contact::Lost;
+        }
+        let image = self.image();
+        let mut brokers = image.brokers();
+        let own = brokers.find(|broker| broker.incarnation == self.incarnation);
+        match own.is_some_and(|broker| broker.fenced) {
+            true => Contact::Fenced,
+            false => Contact::Kept,
+        }
+    }
+
+    /// This process, as its broker registers.
+    pub fn incarnation(&self) -> Uuid {
+        self.incarnation
+    }
+
+    /// Waits until this node is up to date with a leader for the first time.
+    pub async fn joined(&self) -> Result<Arc<MetadataImage>, SubmitError> {
+        let mut shown = self.shown.clone();
+        let joined = shown.wait_for(|shown| shown.joined).await.is_ok();
+        if joined {
+            Ok(self.image())
+        } else {
+            Err(self.why_stopped().await)
+        }
+    }
+
+    /// From now on the listener hears of every change; first of all that there is.
+    pub async fn attach(
+        &self,
+        listener: impl MetadataListener + 'static,
+    ) -> Result<(), SubmitError> {
+        let message = |told| Message::Attach(Box::new(listener), told);
+        self.ask(&self.queue, message).await
+    }
+
+    /// Comes back when this node has applied what was decided, or knows that nothing was.
+    pub async fn submit(&self, command: Command) -> Result<Reply, SubmitError> {
+        if let Some(node) = self.image().too_old_for(&command) {
+            return Err(SubmitError::TooOld(node));
+        }
+        match self.ask_leader(Asked::Command(command)).await? {
+            Answered::Reply(reply) => Ok(reply),
+            _ => Err(SubmitError::Misunderstood),
+        }
+    }
+
+    /// The ensemble, as its leader sees it.
+    pub async fn describe_quorum(&self) -> Result<Quorum, SubmitError> {
+        match self.ask_leader(Asked::DescribeQuorum).await? {
+            Answered::Quorum(quorum) => Ok(quorum),
+            _ => Err(SubmitError::Misunderstood),
+        }
+    }
+
+    /// Comes back when the change is committed.
+    pub async fn add_voter(&self, voter: AddVoter) -> Result<(), ApiError> {
+        self.change_voters(Asked::AddVoter(voter)).await
+    }
+
+    pub async fn remove_voter(&self, voter: RemoveVoter) -> Result<(), ApiError> {
+        self.change_voters(Asked::RemoveVoter(voter)).await
+    }
+
+    async fn change_voters(&self, asked: Asked) -> Result<(), ApiError> {
+        match self.ask_leader(asked).await? {
+            Answered::VotersChanged(changed) => changed,
+            _ => Err(SubmitError::Misunderstood.into()),
+        }
+    }
+
+    async fn ask_leader(&self, asked: Asked) -> Result<Answered, SubmitError> {
+        self.ask(&self.asks, |answer| Ask::Leader(Box::new(asked), answer))
+            .await?
+    }
+
+    /// Comes back when this node has applied everything that was committed anywhere before the call.
+    pub async fn sync(&self) -> Result<(), SubmitError> {
+        self.ask(&self.asks, Ask::Sync).await?
+    }
+
+    pub async fn status(&self) -> Result<Status, SubmitError> {
+        self.ask(&self.queue, Message::Status).await
+    }
+
+    async fn ask<M, T>(
+        &self,
+        queue: &mpsc::Sender<M>,
+        message: impl FnOnce(oneshot::Sender<T>) -> M,
+    ) -> Result<T, SubmitError> {
+        let (to, answered) = oneshot::channel();
+        // It takes its place when it is first polled, whatever else the task has done: who asks one thing after the
+        // other without waiting has them decided in that order.
+        let sent = tokio::task::unconstrained(queue.send(message(to))).await;
+        if sent.is_err() {
+            return Err(self.why_stopped().await);
+        }
+        match answered.await {
+            Ok(answer) => Ok(answer),
+            Err(_) => Err(self.why_stopped().await),
+        }
+    }
+
+    /// The thread ended, or is about to.
+    async fn why_stopped(&self) -> SubmitError {
+        self.stopped().await.unwrap_or(SubmitError::Closed)
+    }
+
+    /// Waits until the metadata stops; the error, unless it was closed.
+    pub async fn stopped(&self) -> Option<SubmitError> {
+        let mut state = self.state.clone();
+        let state = state.wait_for(|state| *state != State::Running).await;
+        match state.as_deref() {
+            Ok(State::Failed(why)) => Some(SubmitError::Failed(why.clone())),
+            _ => None,
+        }
+    }
+
+    /// What was submitted before is done, where there is a leader; then the thread ends. Waits for it.
+    pub async fn close(&self) {
+        if self.queue.send(Message::Close).await.is_ok() {
+            self.stopped().await;
+        }
+        let thread = self.thread.lock().take();
+        if let Some(thread) = thread {
+            // It has said that it is done: the join is immediate.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// What the disk says of the voters, and what the options do.
+fn compare_voters(peer: &Peer, options: &ZabPeerOptions) -> Result<(), Conflict> {
+    let voters = peer.voters();
+    if options.links.is_none() {
+        return founding::can_be_alone(options.node, voters);
+    }
+    // Without `ensemble.voters` there is this server alone, and without an address.
+    let names_places = options
+        .voters
+        .iter()
+        .all(|(_, named)| !named.host.is_empty());
+    if names_places && founding::are_strangers(&options.voters, voters) {
+        dohle_base::warn!(
+            "ensemble.voters lists {}, but this node's disk belongs to a cluster{} with the voters {voters}. The node stays in that \
+             cluster unless the listed voters report a different one. If this is the wrong disk, stop the node and attach the right one \
+             (set cluster.id to reject disks from other clusters). If the voters have changed, update ensemble.voters",
+            options.voters,
+            peer.cluster_id()
+                .map(|id| format!(" ({id})"))
+                .unwrap_or_default(),
+        );
+    }
+    Ok(())
+}
+
+/// The founding mark, if the log holds it: among the first records, or in a short proposal of its own after an upgrade.
+fn founding_in(proposals: &[zab::Proposal]) -> Option<u64> {
+    const FIRST: usize = 8;
+    const SHORT_BYTES: usize = 128;
+    let changes = proposals
+        .iter()
+        .filter(|one| one.kind == zab::ProposalKind::Data);
+    let mut records = changes
+        .enumerate()
+        .filter(|(index, one)| *index < FIRST || one.payload.len() <= SHORT_BYTES)
+        .flat_map(|(_, one)| decode_records(&one.payload).unwrap_or_default());
+    records.find_map(|record| match record {
+        Record::Cluster(cluster) => cluster.founding,
+        _ => None,
+    })
+}
+
+/// Reads the disk, connects to the others and begins the node's life in the ensemble. Blocks on the disk, for some
+/// milliseconds when there is little to read. A new ensemble becomes a new cluster.
+pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerError> {
+    let Opened {
+        mut log,
+        recovered,
+        snapshot,
+    } = ZabLog::open(options.storage.clone(), &options.dir, rand::random())?;
+    let committed = match &snapshot {
+        Some(body) => MetadataImage::from_snapshot(body, recovered.snapshot)
+            .map_err(|error| ZabPeerError::Records(recovered.snapshot, error))?,
+        None => MetadataImage::default(),
+    };
+    let snapshot_bytes = snapshot.map_or(0, |body| body.len() as u64);
+    let incarnation = Uuid::new_v4();
+    let cluster_id = Some(committed.cluster_id()).filter(|id| !id.is_empty());
+    let cluster_id = cluster_id.map(str::to_owned);
+    // Only a server that has joined knows that the first records of its log were committed.
+    let founding = options.cluster_id.as_ref().and_then(|_| {
+        committed
+            .founding()
+            .or_else(|| founding_in(&recovered.proposals))
+    });
+    let peer_options = PeerOptions {
+        directory: options.directory,
+        cluster_id: cluster_id.clone().or_else(|| options.cluster_id.clone()),
+        wanted_cluster: options.wanted_cluster.clone(),
+        asks: true,
+        settings: options.zab.clone(),
+        seed: rand::random(),
+        ..PeerOptions::new(options.node, options.voters.clone())
+    };
+    let doubt = log.track_extent(&recovered)?;
+    let mut peer = Peer::new(peer_options, recovered)?;
+    peer.enable_checks(doubt, log.take_earlier_digests());
+    compare_voters(&peer, &options)?;
+
+    let (queue, messages) = mpsc::channel(QUEUED_MESSAGES);
+    let (asks, asked) = mpsc::channel(QUEUED_ASKS);
+    let (state_sender, state) = watch::channel(State::Running);
+    let (shown_sender, shown) = watch::channel(Shown::default());
+    let lost = Arc::new(LostServers::default());
+    let (tools_sender, tools) = mpsc::channel(QUEUED_TOOLS);
+    let lease = Arc::new(match &options.links {
+        Some(_) => HeldLease::none(),
+        None => HeldLease::default(),
+    });
+    let session_timeout_ms = i64::try_from(options.zab.session_timeout_ms).unwrap_or(i64::MAX);
+    let image: Arc<ArcSwap<MetadataImage>> = Arc::default();
+    let status: Arc<published_state::Watched> = Arc::default();
+    let waiting: Arc<ArcSwapOption<Waiting>> = Arc::default();
+    image.store(Arc::new(committed.clone()));
+    let told = {
+        let queue = queue.clone();
+        move |written| {
+            // A peer that is closed does not want to know.
+            let _ = queue.blocking_send(Message::Written(written));
+        }
+    };
+    let log =
+        LogWriter::start(log, Arc::clone(&options.metrics), told).map_err(ZabPeerError::Thread)?;
+    let mut sessions = Sessions::default();
+    sessions.on_connected(options.node, incarnation);
+    let mut driver = Driver {
+        peer,
+        incarnation,
+        log,
+        links: None,
+        outbound: BTreeMap::new(),
+        hellos: BTreeMap::new(),
+        are_links_judged: false,
+        violations: crate::monitoring::log_limit::LogLimit::seldom(),
+        started: Instant::now(),
+        speculative: MetadataImage::default(),
+        buckets: Buckets::new(options.mutation_windows),
+        committed,
+        proposed: VecDeque::new(),
+        requests: Requests::new(options.open),
+        syncs: Default::default(),
+        sessions,
+        lease: Lease::of_session(session_timeout_ms),
+        held: Arc::clone(&lease),
+        leader: None,
+        published: Arc::clone(&image),
+        shown: shown_sender,
+        lost: Arc::clone(&lost),
+        tools: tools_sender,
+        listener: None,
+        looking_since: Some(Instant::now()),
+        outage: Outage::default(),
+        status: Arc::clone(&status),
+        waiting: Arc::clone(&waiting),
+        refusals: BTreeMap::new(),
+        status_due: dohle_base::state_machine::Tick(0),
+        snapshots: Snapshots::new(
+            options.snapshot_after_bytes.max(snapshot_bytes),
+            queue.downgrade(),
+        ),
+        cluster_known: cluster_id.is_some(),
+        founding,
+        must_skip_producer_ids: false,
+        diverged_from: None,
+        has_ever_joined: false,
+        scratch: Default::default(),
+        told: Vec::new(),
+        bell: Bell::start(Told::tell).map_err(ZabPeerError::Thread)?,
+        closing: None,
+        options,
+    };
+    let runtime = driver::runtime().map_err(ZabPeerError::Thread)?;
+    let events = queue.clone();
+    let (told_linked, linked) = oneshot::channel();
+    let thread = std::thread::Builder::new()
+        .name("zab-peer".into())
+        .spawn(move || {
+            if let Err(error) = runtime.block_on(driver.link(events)) {
+                // The directory is free again when this is heard.
+                drop(driver);
+                // Who starts it may be gone, here and below.
+                let _ = told_linked.send(Err(error));
+                return;
+            }
+            let _ = told_linked.send(Ok(()));
+            // As a task among those of the links, which it is woken by: for what `block_on` itself waits for, tokio looks at
+            // all sockets first.
+            let served = runtime.spawn(async move {
+                let ended = driver.run(messages, asked).await;
+                driver.unlink().await;
+                (driver, ended)
+            });
+            let Ok((driver, ended)) = runtime.block_on(served) else {
+                // It has panicked, and said so.
+                return;
+            };
+            // A name that is still looked up is not waited for.
+            runtime.shutdown_background();
+            let ended = match ended {
+                Ok(()) => State::Closed,
+                Err(error) => {
+                    dohle_base::error!("metadata thread failed: {error}");
+                    State::Failed(error.to_string().into())
+                }
+            };
+            // What was asked to be written is, before anybody hears of the end.
+            drop(driver);
+            // Nobody may be listening any more.
+            let _ = state_sender.send(ended);
+        })
+        .map_err(ZabPeerError::Thread)?;
+    // A thread that has panicked shows as one that has stopped.
+    if let Ok(linked) = linked.await {
+        linked?;
+    }
+    Ok(MetadataHandle {
+        image,
+        queue,
+        asks,
+        state,
+        shown,
+        status,
+        waiting,
+        lost,
+        tools: Arc::new(tokio::sync::Mutex::new(tools)),
+        lease,
+        thread: Arc::new(Mutex::new(Some(thread))),
+        incarnation,
+    })
+}
+
+#[cfg(test)]
+mod tests;

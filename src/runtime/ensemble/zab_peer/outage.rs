@@ -1,0 +1,119 @@
+//! Tracks how long this node has been without an ensemble leader. An outage is logged once when it persists and once when it ends; a brief
+//! election is not logged.
+//!
+//! The state machine is pure. The startup code reports what happens before the node first joins the ensemble.
+
+use super::Waiting;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::NodeId;
+
+#[derive(Debug, Default)]
+pub(super) struct Outage {
+    has_joined: bool,
+    since: Option<Tick>,
+    is_told: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Begins,
+    EndsAfter { ms: u64 },
+}
+
+impl Outage {
+    /// `is_led`: this server is up to date with a leader. After `patience_ms` without one others may have taken over what it leads.
+    fn look(&mut self, is_led: bool, now: Tick, patience_ms: i64) -> Option<Change> {
+        if is_led {
+            self.has_joined = true;
+            let since = self.since.take().unwrap_or(now);
+            let ms = now.0.saturating_sub(since.0);
+            return std::mem::take(&mut self.is_told).then_some(Change::EndsAfter { ms });
+        }
+        let since = *self.since.get_or_insert(now);
+        if !self.has_joined || self.is_told || now < since.plus_ms(patience_ms) {
+            return None;
+        }
+        self.is_told = true;
+        Some(Change::Begins)
+    }
+
+    /// Tells the log, and completes what others are shown.
+    pub(super) fn see(
+        &mut self,
+        mut waiting: Option<Waiting>,
+        (now, patience_ms): (Tick, i64),
+        leader: Option<NodeId>,
+    ) -> Option<Waiting> {
+        let change = self.look(waiting.is_none(), now, patience_ms);
+        if let Some(waiting) = &mut waiting {
+            waiting.seconds = self.seconds(now);
+            waiting.is_cut_off = self.lasts();
+        }
+        if let Some(change) = change {
+            tell(change, waiting.as_ref(), leader);
+        }
+        waiting
+    }
+
+    /// Whether it has lasted so long that the cluster goes on without this server, or does not go on.
+    fn lasts(&self) -> bool {
+        self.is_told
+    }
+
+    fn seconds(&self, now: Tick) -> u64 {
+        let ms = self.since.map_or(0, |since| now.0.saturating_sub(since.0));
+        ms / 1000
+    }
+}
+
+/// The line for it. `waiting` says who is missing.
+fn tell(change: Change, waiting: Option<&Waiting>, leader: Option<NodeId>) {
+    match (change, waiting) {
+        (Change::Begins, Some(waiting)) => dohle_base::warn!(
+            seconds = waiting.seconds,
+            "this node has lost the quorum: {waiting}. Until the quorum is restored, topics, options, ACLs and leaders cannot be changed, \
+             and acks=all writes block on partitions with an unreachable replica. Records on this node can still be read"
+        ),
+        (Change::EndsAfter { ms }, _) => {
+            let leader = leader.map(|leader| leader.0);
+            dohle_base::info!(
+                seconds = ms / 1000,
+                leader,
+                "this node has regained the quorum"
+            );
+        }
+        (Change::Begins, None) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_is_told_once_when_it_lasts_and_once_when_it_is_over() {
+        let mut outage = Outage::default();
+        let table = [
+            (false, 0, None, "it starts"),
+            (false, 9_000, None, "and has joined nobody yet"),
+            (true, 10_000, None, "it joins"),
+            (false, 20_000, None, "an election"),
+            (true, 20_300, None, "is soon over"),
+            (false, 30_000, None, "another one"),
+            (false, 31_999, None, "takes longer"),
+            (false, 32_000, Some(Change::Begins), "and is an outage"),
+            (false, 50_000, None, "which goes on"),
+            (
+                true,
+                64_000,
+                Some(Change::EndsAfter { ms: 34_000 }),
+                "until it is over",
+            ),
+            (true, 65_000, None, "and all is well"),
+        ];
+        for (is_led, now, expected, step) in table {
+            assert_eq!(outage.look(is_led, Tick(now), 2_000), expected, "{step}");
+            assert_eq!(outage.lasts(), (32_000..64_000).contains(&now), "{step}");
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The driver's handling of peer connections: which nodes to dial, how this node identifies itself, and how it reacts to connects, messages
+//! and disconnects.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use super::driver::Driver;
+use super::{Message, ZabPeerError};
+use crate::ensemble::zab_link::{Address, Identity, LinkError, LinkEvent, ZabLink};
+use crate::monotonic_clock;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::NodeId;
+use dohle_zab::admission::{Belonging, why_link_ends};
+use dohle_zab::founding::Decision;
+use dohle_zab::{Hello, Input, Voter};
+
+impl Driver {
+    /// Listens to the other servers, where there may be some.
+    pub(super) async fn link(&mut self, events: mpsc::Sender<Message>) -> Result<(), LinkError> {
+        if let Some(options) = self.options.links.clone() {
+            let metrics = Arc::clone(&self.options.metrics);
+            let image = Arc::clone(&self.published);
+            let links = ZabLink::start(options, self.identity(), image, events, metrics).await?;
+            self.links = Some(links);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn unlink(&mut self) {
+        if let Some(links) = self.links.take() {
+            links.close().await;
+        }
+    }
+
+    pub(super) fn on_link(&mut self, event: LinkEvent) -> Result<(), ZabPeerError> {
+        let now = self.now();
+        match event {
+            LinkEvent::Connected { hello, outbound } => {
+                // What was meant for the link before goes nowhere.
+                self.take_ready()?;
+                if let Some(why) = self.why_link_ends(&hello) {
+                    outbound.close(why);
+                    return Ok(());
+                }
+                let node = hello.node;
+                self.peer.meet(&hello);
+                self.refusals.remove(&node);
+                self.outbound.insert(node, outbound);
+                self.lost.find(node);
+                self.sessions.on_connected(node, hello.incarnation);
+                self.hellos.insert(node, hello);
+                self.peer.step(Input::Connected(node), now);
+                self.identify();
+                self.dial();
+            }
+            // Of a link that was ended here.
+            LinkEvent::Disconnected { node, .. } if !self.hellos.contains_key(&node) => {}
+            LinkEvent::Message { from, .. } if !self.outbound.contains_key(&from) => {}
+            LinkEvent::Disconnected { node, by_other } => {
+                self.outbound.remove(&node);
+                self.lost.lose(node, monotonic_clock());
+                self.hellos.remove(&node);
+                if by_other {
+                    self.sessions.on_closed(node, now);
+                } else {
+                    // It may live, and believe what it has heard last.
+                    self.sessions.on_lost(node, now.plus_ms(self.patience_ms()));
+                }
+                self.peer.step(Input::Disconnected(node), now);
+                // This node may be taken for gone there. A firewall can reset both sides.
+                if !by_other || self.peer.is_cut_off() {
+                    self.lease.give_up();
+                    self.held.set(Tick(0));
+                }
+            }
+            LinkEvent::Message {
+                from,
+                message,
+                room,
+            } => {
+                self.sessions.on_message(from, now);
+                self.peer.step(Input::Message { from, message }, now);
+                drop(room);
+            }
+            // The link's own task has said so.
+            LinkEvent::Refused {
+                node: Some(node),
+                cluster,
+                is_duplicate: false,
+                reason,
+                ..
+            } => {
+                self.refusals.insert(node, reason);
+                self.peer.miss(node, cluster);
+                self.dial();
+            }
+            LinkEvent::Refused { .. } => {}
+            // While this node waits for its cluster, they are to try another.
+            LinkEvent::Tool(_) if self.listener.is_none() => {}
+            LinkEvent::Tool(stream) => drop(self.tools.try_send(stream)),
+        }
+        Ok(())
+    }
+
+    /// What others are told, and what they are let in by.
+    fn identity(&self) -> Identity {
+        let mut hello = self.peer.hello(self.incarnation);
+        hello.founding = self.committed.founding().or(self.founding);
+        Identity {
+            hello,
+            voters: self.peer.voters().clone(),
+            is_current: self.has_joined(),
+        }
+    }
+
+    pub(super) fn identify(&self) {
+        if let Some(links) = &self.links {
+            links.set_identity(self.identity());
+        }
+    }
+
+    /// Every voter, where `ensemble.voters` has it or else where the log has it: an observer finds the leader among them. Where one alone votes, or has no
+    /// address because it began alone, those that are named as well, and only them as long as it is they who are asked.
+    pub(super) fn dial(&self) {
+        let Some(links) = &self.links else { return };
+        let status = self.peer.status();
+        let has_address = |(_, voter): &(NodeId, &Voter)| !voter.host.is_empty();
+        let all_placed = status.voters.iter().all(|voter| has_address(&voter));
+        let asks = matches!(self.peer.decision(), Decision::Wait(_)) && self.peer.rival().is_none();
+        let may_grow = asks || self.peer.is_damaged() || status.voters.len() == 1 || !all_placed;
+        let named = self.options.voters.iter();
+        let named = named.filter(|(node, _)| may_grow || status.voters.contains(*node));
+        let voters = status.voters.iter().filter(|_| !asks);
+        let mut servers: BTreeMap<NodeId, Vec<Address>> = BTreeMap::new();
+        for (node, voter) in named.chain(voters).filter(has_address) {
+            let (host, port) = (voter.host.clone(), voter.port);
+            let address = Address { host, port };
+            let known = servers.entry(node).or_default();
+            if node != status.node && !known.contains(&address) {
+                known.push(address);
+            }
+        }
+        links.dial(servers);
+    }
+
+    fn why_link_ends(&self, theirs: &Hello) -> Option<&'static str> {
+        let applied = Some(self.committed.cluster_id()).filter(|id| !id.is_empty());
+        let own = Belonging {
+            cluster_id: applied.or(self.options.cluster_id.as_deref()),
+            founding: self.committed.founding().or(self.founding),
+            leads: self.peer.is_elected(),
+            voters: self.peer.voters(),
+        };
+        why_link_ends(theirs, own)
+    }
+
+    /// Before anything is sent, while this server does not know its cluster, and once more when it does.
+    pub(super) fn judge_links_again(&mut self) {
+        if std::mem::replace(&mut self.are_links_judged, self.cluster_known) {
+            return;
+        }
+        let hellos = self.hellos.values();
+        let ended = hellos.filter_map(|hello| Some((hello.node, self.why_link_ends(hello)?)));
+        for (node, why) in ended.collect::<Vec<_>>() {
+            if let Some(outbound) = self.outbound.remove(&node) {
+                outbound.close(why);
+            }
+        }
+    }
+}

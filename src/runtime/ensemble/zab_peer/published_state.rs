@@ -1,0 +1,31 @@
+//! The ZAB peer's state as published to other threads: a recent snapshot, and the nodes that have been voters since startup.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
+
+use dohle_base::types::NodeId;
+use dohle_zab::Status;
+
+#[derive(Debug, Default)]
+pub(super) struct Watched {
+    last: ArcSwapOption<Status>,
+    voters: Mutex<BTreeSet<NodeId>>,
+}
+
+impl Watched {
+    pub(super) fn show(&self, status: Status) {
+        self.voters.lock().extend(status.voters.nodes());
+        self.last.store(Some(Arc::new(status)));
+    }
+
+    pub(super) fn last(&self) -> Option<Arc<Status>> {
+        self.last.load_full()
+    }
+
+    pub(super) fn has_seen_vote(&self, node: NodeId) -> bool {
+        self.voters.lock().contains(&node)
+    }
+}

@@ -1,0 +1,167 @@
+//! Snapshots of the metadata image, used to bound the log and to catch up a learner that is too far behind.
+//!
+//! Both kinds are built on a separate thread from an immutable image. The first kind is not urgent, so its thread runs at low priority.
+
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+
+use tokio::sync::mpsc;
+
+use super::Message;
+use dohle_controller::MetadataImage;
+use dohle_zab::{Snapshot, Voters};
+use dohle_zab_log::SnapshotWriter;
+
+/// When the next snapshot is due.
+pub(super) struct Snapshots {
+    at_least: u64,
+    after_bytes: u64,
+    /// The log that a restart would read.
+    pub(super) log_bytes: u64,
+    /// Until the log is shorter for it: before that its length still speaks for another.
+    taking: bool,
+    to_itself: mpsc::WeakSender<Message>,
+}
+
+impl Snapshots {
+    pub(super) fn new(after_bytes: u64, to_itself: mpsc::WeakSender<Message>) -> Self {
+        Self {
+            at_least: after_bytes,
+            after_bytes,
+            log_bytes: 0,
+            taking: false,
+            to_itself,
+        }
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        !self.taking && self.log_bytes >= self.after_bytes
+    }
+
+    /// Whether one was begun. `writer` comes from the log.
+    pub(super) fn begin(
+        &mut self,
+        image: Arc<MetadataImage>,
+        voters: Voters,
+        writer: Receiver<SnapshotWriter>,
+    ) -> bool {
+        let to_itself = self.to_itself.clone();
+        let work = move || {
+            give_way();
+            // A log that has failed takes none.
+            let Ok(writer) = writer.recv() else {
+                return;
+            };
+            let snapshot = Snapshot {
+                zxid: image.applied(),
+                voters,
+                body: image.to_snapshot().into(),
+            };
+            let written = writer.write(&snapshot).map(|()| snapshot.body.len() as u64);
+            if let Some(queue) = to_itself.upgrade() {
+                // A peer that is closed finds the snapshot when it opens again.
+                let _ = queue.blocking_send(Message::SnapshotWritten(snapshot.zxid, written));
+            }
+        };
+        self.taking = spawn("zab-snapshot", work);
+        self.taking
+    }
+
+    /// Whether it is there.
+    pub(super) fn on_written(&mut self, written: &std::io::Result<u64>) -> bool {
+        match written {
+            Ok(bytes) => {
+                self.after_bytes = self.at_least.max(*bytes);
+                true
+            }
+            // The log has everything; another is tried when it has grown by as much again.
+            Err(error) => {
+                self.taking = false;
+                dohle_base::warn!("failed to write a metadata snapshot: {error}");
+                self.after_bytes = self.after_bytes.max(self.log_bytes) + self.at_least;
+                false
+            }
+        }
+    }
+
+    pub(super) fn on_log_shortened(&mut self, log_bytes: u64) {
+        self.log_bytes = log_bytes;
+        self.taking = false;
+    }
+
+    /// For a learner.
+    pub(super) fn take(&self, image: Arc<MetadataImage>) {
+        let to_itself = self.to_itself.clone();
+        spawn("zab-snap", move || {
+            let body = image.to_snapshot();
+            if let Some(queue) = to_itself.upgrade() {
+                // A peer that is closed has no learners.
+                let _ = queue.blocking_send(Message::SnapshotTaken(image.applied(), body));
+            }
+        });
+    }
+}
+
+/// A tenth of what an ordinary thread gets where both want a core.
+const NICE: i32 = 10;
+
+/// Of this thread, for Linux counts them one by one.
+fn give_way() {
+    if let Err(error) = rustix::process::setpriority_process(None, NICE) {
+        dohle_base::debug!("cannot lower the priority of the metadata snapshot thread: {error}");
+    }
+}
+
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> bool {
+    let spawned = std::thread::Builder::new().name(name.into()).spawn(work);
+    if let Err(error) = &spawned {
+        dohle_base::warn!("failed to start the metadata snapshot thread: {error}");
+    }
+    spawned.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use rustix::process::getpriority_process;
+
+    use super::*;
+    use dohle_base::disk::storage::RealStorage;
+    use dohle_zab_log::ZabLog;
+
+    #[test]
+    fn one_snapshot_is_taken_for_a_log_whose_length_is_heard_late() {
+        let temp = tempfile::tempdir().unwrap();
+        let open = |dir: &Path| ZabLog::open(Arc::new(RealStorage), dir, 1).unwrap();
+        let (queue, mut messages) = mpsc::channel(1);
+        let (log, writer) = std::sync::mpsc::channel();
+        log.send(open(temp.path()).log.snapshot_writer()).unwrap();
+        let mut snapshots = Snapshots::new(1000, queue.downgrade());
+        snapshots.log_bytes = 1001;
+        assert!(snapshots.is_due());
+        assert!(snapshots.begin(Arc::default(), Voters::of([]), writer));
+        let Some(Message::SnapshotWritten(_, written)) = messages.blocking_recv() else {
+            panic!("no snapshot was written");
+        };
+        assert!(snapshots.on_written(&written));
+        // Of a flush before the log heard of the snapshot.
+        snapshots.log_bytes = 1002;
+        assert!(!snapshots.is_due());
+        snapshots.on_log_shortened(300);
+        assert!(!snapshots.is_due());
+        snapshots.log_bytes = 1000;
+        assert!(snapshots.is_due());
+    }
+
+    #[test]
+    fn only_the_thread_that_asks_gives_way() {
+        let before = getpriority_process(None).unwrap();
+        let gave_way = std::thread::spawn(|| {
+            give_way();
+            getpriority_process(None).unwrap()
+        });
+        assert_eq!(gave_way.join().unwrap(), NICE);
+        assert_eq!(getpriority_process(None).unwrap(), before);
+    }
+}

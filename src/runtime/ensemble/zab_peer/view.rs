@@ -1,0 +1,76 @@
+//! The ensemble's status for operators and `dohle status`: this node's own state, and the whole ensemble's if the leader responds.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{MetadataHandle, Quorum};
+use dohle_base::types::Zxid;
+
+/// Somebody looks because the leader does not answer: they are not to wait long for that.
+const LEADER_WITHIN: Duration = Duration::from_secs(2);
+
+/// `None` when the metadata has stopped.
+pub async fn of(metadata: &MetadataHandle) -> Option<Value> {
+    let status = metadata.status().await.ok()?;
+    let quorum = tokio::time::timeout(LEADER_WITHIN, metadata.describe_quorum()).await;
+    let quorum = quorum.ok().and_then(Result::ok);
+    let image = metadata.image();
+    let brokers = image.brokers().map(|broker| {
+        json!({
+            "id": broker.id.0,
+            "fenced": broker.fenced,
+            "rack": broker.rack,
+            "endpoints": broker.endpoints.iter()
+                .map(|e| format!("{}://{}:{}", e.name, e.host, e.port))
+                .collect::<Vec<_>>(),
+        })
+    });
+    Some(json!({
+        "node": status.node.0,
+        "cluster_id": cluster_id(metadata),
+        "waiting": metadata.waiting().map(|waiting| waiting.to_json()),
+        "role": format!("{:?}", status.role).to_lowercase(),
+        "phase": format!("{:?}", status.phase).to_lowercase(),
+        "leader": status.leader.map(|node| node.0),
+        "epoch": status.current_epoch,
+        "elections": status.elections,
+        "last_zxid": text(status.last_zxid),
+        "committed": text(status.committed),
+        "applied": text(image.applied()),
+        "brokers": brokers.collect::<Vec<_>>(),
+        "quorum": quorum.map(|quorum| of_quorum(&quorum)),
+    }))
+}
+
+/// The one it belongs to, or the one that it has heard of and waits for.
+pub fn cluster_id(metadata: &MetadataHandle) -> Option<String> {
+    let joined = Some(metadata.image().cluster_id().to_owned()).filter(|id| !id.is_empty());
+    joined.or_else(|| metadata.waiting()?.cluster_id.clone())
+}
+
+fn of_quorum(quorum: &Quorum) -> Value {
+    let members = quorum.members.iter().map(|member| {
+        json!({
+            "id": member.node.0,
+            "voter": member.is_voter,
+            "leader": member.node == quorum.leader,
+            // Of observers, and of a server alone, nobody has to know one.
+            "address": (!member.host.is_empty()).then(|| format!("{}:{}", member.host, member.port)),
+            "durable": member.durable.map(text),
+            "up_to_date": member.is_up_to_date,
+            "silent_ms": member.silent_ms,
+        })
+    });
+    json!({
+        "leader": quorum.leader.0,
+        "epoch": quorum.epoch,
+        "committed": text(quorum.committed),
+        "members": members.collect::<Vec<_>>(),
+    })
+}
+
+/// Epoch and counter.
+fn text(zxid: Zxid) -> String {
+    format!("{}.{}", zxid.epoch(), zxid.counter())
+}

@@ -1,0 +1,158 @@
+//! Describes which cluster this node belongs to and which voters it is waiting for. Used by `/health/ready`, `dohle status` and the log.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde_json::{Value, json};
+
+use dohle_base::types::NodeId;
+use dohle_zab::founding::{Decision, Missing};
+use dohle_zab::{Peer, Voter};
+
+/// Why there is no leader for this server yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Waiting {
+    /// The one that it belongs to, or has heard of.
+    pub cluster_id: Option<String>,
+    why: &'static str,
+    missing: Vec<MissingVoter>,
+    /// For how long there has been none.
+    pub(super) seconds: u64,
+    /// The cluster goes on without this server, or does not go on at all.
+    pub(super) is_cut_off: bool,
+}
+
+/// What this server and its cluster know of each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Contact {
+    #[default]
+    Kept,
+    /// No leader is heard: what this server leads may have other leaders by now, or no replica can leave its ISR.
+    Lost,
+    /// A leader is heard, and takes this server for gone.
+    Fenced,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct MissingVoter {
+    node: NodeId,
+    address: Option<String>,
+    why: String,
+}
+
+impl Waiting {
+    /// `None` where it is up to date with a leader. `refusals` are the last words about each server without a link.
+    pub(super) fn of(peer: &Peer, refusals: &BTreeMap<NodeId, String>) -> Option<Self> {
+        if peer.is_current() {
+            return None;
+        }
+        let cluster_id = peer.cluster_id().map(str::to_owned);
+        let why = match (peer.decision(), peer.is_new(), &cluster_id) {
+            (Decision::Wait(_), true, _) => {
+                "this node has an empty disk and will not bootstrap a cluster until every voter in ensemble.voters reports an empty disk too"
+            }
+            (Decision::Wait(_), false, _) if peer.rival().is_some() => {
+                "after dohle standalone, another node led this cluster with a different metadata history. Restart that node with an empty \
+                 disk, or run dohle standalone on this node"
+            }
+            (Decision::Wait(_), false, _) => {
+                "this node belongs to a cluster and is checking whether the other nodes in ensemble.voters belong to a different one"
+            }
+            _ if peer.is_damaged() => {
+                "this node's metadata files were damaged, so it waits for a voter that has the lost changes. If no such voter is left, \
+                 run dohle standalone on the node with the most recent change"
+            }
+            _ if peer.doubt().is_some() => {
+                "this node's last metadata write is incomplete and may have been committed, so it waits for a voter that has this write, \
+                 or for all voters. If a voter is permanently lost, run dohle standalone on the node with the most recent change"
+            }
+            (_, true, Some(_)) => {
+                "this node has an empty disk, and the ensemble it is joining has no leader. Start a majority of the voters with their \
+                 original disks; if those disks are permanently lost, run dohle standalone on a node that still has its data"
+            }
+            (_, true, None) => "no ensemble leader found yet",
+            (_, false, _) => {
+                "the ensemble has no leader; electing one requires a majority of the voters"
+            }
+        };
+        let missing = peer.missing().into_iter().map(|(node, missing)| {
+            let said = refusals.get(&node).filter(|_| missing == Missing::Away);
+            MissingVoter {
+                node,
+                address: peer.address(node).map(address),
+                why: said.cloned().unwrap_or_else(|| missing.to_string()),
+            }
+        });
+        Some(Self {
+            cluster_id,
+            why,
+            missing: missing.collect(),
+            seconds: 0,
+            is_cut_off: false,
+        })
+    }
+
+    pub fn is_cut_off(&self) -> bool {
+        self.is_cut_off
+    }
+
+    /// Whom it cannot reach.
+    pub fn missing(&self) -> impl Iterator<Item = NodeId> {
+        self.missing.iter().map(|missing| missing.node)
+    }
+
+    /// The same with their addresses, and why.
+    pub fn missing_in_words(&self) -> impl Iterator<Item = String> {
+        let missing = self.missing.iter();
+        missing.map(|MissingVoter { node, address, why }| match address {
+            Some(address) => format!("node {node} ({address}): {why}"),
+            None => format!("node {node}: {why}"),
+        })
+    }
+
+    pub fn to_json(&self) -> Value {
+        let missing = self.missing.iter().map(
+            |MissingVoter { node, address, why }| json!({ "id": node.0, "address": address, "why": why }),
+        );
+        json!({ "why": self.why, "seconds": self.seconds, "missing": missing.collect::<Vec<_>>() })
+    }
+}
+
+fn address(voter: &Voter) -> String {
+    format!("{}:{}", voter.host, voter.port)
+}
+
+impl fmt::Display for Waiting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(cluster) = &self.cluster_id {
+            write!(f, "cluster {cluster}: ")?;
+        }
+        f.write_str(self.why)?;
+        let mut missing = self.missing_in_words();
+        missing.try_for_each(|missing| write!(f, "; {missing}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_zab::{PeerOptions, Recovered, Voters};
+
+    #[test]
+    fn it_says_for_whom_and_why() {
+        let voters =
+            Voters::new([1, 2].map(|node| (NodeId(node), Voter::at("host", 9000 + node as u16))));
+        let options = PeerOptions {
+            asks: true,
+            ..PeerOptions::new(NodeId(1), voters)
+        };
+        let mut peer = Peer::new(options, Recovered::default()).unwrap();
+        peer.step(dohle_zab::Input::Start, dohle_base::state_machine::Tick(0));
+        peer.miss(NodeId(2), None);
+        let refusals = BTreeMap::from([(NodeId(2), "it sleeps".to_owned())]);
+        let waiting = Waiting::of(&peer, &refusals).unwrap();
+        let told = "; node 2 (host:9002): it sleeps";
+        assert!(waiting.to_string().ends_with(told), "{waiting}");
+        assert_eq!(waiting.to_json()["missing"][0]["address"], "host:9002");
+    }
+}

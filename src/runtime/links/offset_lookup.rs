@@ -1,0 +1,206 @@
+//! Queries the offsets of a link's topics and groups on both clusters, for promotion and for status output.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::{StreamExt as _, stream};
+
+use super::source::Source;
+use crate::node::Node;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{PartitionId, TopicPartition};
+use dohle_client::{Client, ClientError, Committed, FoundOffsets, ListedGroup, Refusal, When};
+use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_replication::cutover::SourceEnd;
+
+/// Groups that a cluster is asked for side by side.
+const AT_ONCE: usize = 8;
+/// Groups of this name say how far a link has written back.
+pub(super) const NOTES: &str = "dohle-link-";
+
+/// Where a group is; `None` while a transaction may still change it.
+pub(super) type Positions = BTreeMap<TopicPartition, Option<Committed>>;
+
+/// Of partitions that are known, in their order.
+#[derive(Debug, Default)]
+pub(super) struct Ends<T>(BTreeMap<TopicPartition, T>);
+
+impl<T: Copy> Ends<T> {
+    pub(super) fn get(&self, partition: &TopicPartition) -> Option<T> {
+        self.0.get(partition).copied()
+    }
+
+    /// Of all partitions of a topic that has so many, if all are known.
+    pub(super) fn of(&self, topic: &str, partitions: usize) -> Option<Vec<T>> {
+        let keys = (0..).take(partitions);
+        keys.map(|index| self.get(&TopicPartition::new(topic, index)))
+            .collect()
+    }
+}
+
+/// Of those of these topics that the source has.
+pub(super) async fn at_source(
+    client: &Client,
+    source: &Source,
+    topics: &[&str],
+) -> Result<Ends<SourceEnd>, ClientError> {
+    let mut leaders = BTreeMap::new();
+    for topic in topics {
+        let name: Arc<str> = (*topic).into();
+        for (index, (leader, _)) in (0..).zip(source.leaders(topic)) {
+            leaders.insert(TopicPartition::new(Arc::clone(&name), index), *leader);
+        }
+    }
+    ends_of(client, &leaders).await
+}
+
+/// Of partitions by their leaders. The end is that of the log: a record that was acknowledged by its leader alone is hidden from consumers while a replica is behind.
+pub(super) async fn ends_of(
+    client: &Client,
+    leaders: &BTreeMap<TopicPartition, i32>,
+) -> Result<Ends<SourceEnd>, ClientError> {
+    // What is stable is asked for last: it may be ahead, and never seems to be decided before it is. Only who still leads tells it.
+    let ends = client.log_ends(leaders).await?;
+    let stable = client.offsets(leaders, When::End, true).await?;
+    let known = |offsets: &FoundOffsets, key: &TopicPartition| {
+        let found = offsets.get(key)?.as_ref().ok()?;
+        Some(found.offset)
+    };
+    let ends = leaders.keys().filter_map(|key| {
+        let end = known(&ends, key)?;
+        let stable = known(&stable, key)?.min(end);
+        Some((key.clone(), SourceEnd { end, stable }))
+    });
+    Ok(Ends(ends.collect()))
+}
+
+/// What is committed here, as the leaders of the partitions have it.
+pub(super) async fn here(
+    node: &Node,
+    partitions: impl IntoIterator<Item = TopicPartition>,
+) -> Result<Ends<i64>, ClientError> {
+    let image = node.metadata();
+    let mut ends = BTreeMap::new();
+    let mut elsewhere = BTreeMap::new();
+    for key in partitions {
+        let Some(state) = image.partition(&key.topic, key.partition) else {
+            continue;
+        };
+        let held = node.partitions.by_name(&key.topic, key.partition).ok();
+        match held.filter(|_| state.leader == node.id) {
+            Some(held) => {
+                ends.insert(key, held.offsets().high_watermark.0);
+            }
+            None => {
+                elsewhere.insert(key, state.leader.0);
+            }
+        }
+    }
+    if !elsewhere.is_empty() {
+        let client = own_client(node)?;
+        let found = client.offsets(&elsewhere, When::End, false).await?;
+        let found = found.into_iter();
+        ends.extend(found.filter_map(|(key, end)| Some((key, end.ok()?.offset))));
+    }
+    Ok(Ends(ends))
+}
+
+/// All partitions of topics that are here.
+pub(super) fn partitions_of<'a>(
+    node: &Node,
+    topics: impl IntoIterator<Item = &'a str>,
+) -> Vec<TopicPartition> {
+    let image = node.metadata();
+    let mut all = Vec::new();
+    for topic in topics.into_iter().filter_map(|name| image.topic(name)) {
+        let count = i32::try_from(topic.partition_count()).unwrap_or(i32::MAX);
+        all.extend((0..count).map(|index| TopicPartition {
+            topic: Arc::clone(&topic.name),
+            partition: PartitionId(index),
+        }));
+    }
+    all
+}
+
+/// Of this cluster.
+pub(super) fn own_client(node: &Node) -> Result<Client, ClientError> {
+    let client = node.client();
+    client.map_err(|error| ClientError::Other(error.to_string()))
+}
+
+/// Share groups keep what they have read in another way.
+pub(super) fn is_share_group(group: &ListedGroup) -> bool {
+    group.protocol_type == "share" || group.kind.eq_ignore_ascii_case("share")
+}
+
+/// The groups of a cluster, whatever their members speak.
+pub(super) async fn groups(client: &Client) -> Result<Vec<ListedGroup>, ClientError> {
+    let mut groups = client.groups().await?;
+    groups.retain(|group| !group.group.starts_with(NOTES));
+    Ok(groups)
+}
+
+/// Nobody lists the groups of a coordinator that is down.
+pub(super) async fn check_coordinators(client: &Client) -> Result<(), ClientError> {
+    let kept = client.metadata(Some(&[CONSUMER_OFFSETS]), false).await?;
+    let mut states = kept.topics.iter().flat_map(|topic| &topic.partitions);
+    if states.all(|state| state.leader_id.0 >= 0) {
+        return Ok(());
+    }
+    let refusal = Refusal {
+        code: ErrorCode::CoordinatorNotAvailable,
+        told: None,
+    };
+    Err(refusal.about("some groups on the source cluster"))
+}
+
+/// Who coordinates a group here, if anybody does.
+pub(super) fn coordinator_here(node: &Node, group: &str) -> Option<i32> {
+    let image = node.metadata();
+    let state = image.partition(CONSUMER_OFFSETS, node.groups.partition_of(group))?;
+    Some(state.leader.0).filter(|leader| *leader >= 0)
+}
+
+/// Of one group, at the coordinator that it names. A cluster that cannot tell where share groups are has none that could be followed.
+pub(super) async fn position(
+    client: &Client,
+    group: &ListedGroup,
+    stable: bool,
+) -> Result<Positions, ClientError> {
+    let (name, coordinator) = (&group.group, group.coordinator);
+    if !is_share_group(group) {
+        return client.offsets_of_group(name, coordinator, stable).await;
+    }
+    let offsets = match client.share_offsets(name, coordinator).await {
+        Err(error) if error.is_unsupported() => BTreeMap::new(),
+        offsets => offsets?,
+    };
+    let at = |offset| Committed {
+        offset,
+        leader_epoch: -1,
+        metadata: String::new(),
+    };
+    let offsets = offsets.into_iter();
+    Ok(offsets.map(|(key, start)| (key, Some(at(start)))).collect())
+}
+
+/// The same of several, in their order.
+pub(super) async fn positions(
+    client: &Client,
+    groups: Vec<ListedGroup>,
+    stable: bool,
+) -> Vec<(ListedGroup, Result<Positions, ClientError>)> {
+    let mut asked = Vec::new();
+    for group in groups {
+        asked.push(async move {
+            let found = position(client, &group, stable).await;
+            (group, found)
+        });
+    }
+    stream::iter(asked).buffered(AT_ONCE).collect().await
+}
+
+/// The offset of a partition, if there is one that is sure.
+pub(super) fn offset_in(positions: &Positions, partition: &TopicPartition) -> Option<i64> {
+    Some(positions.get(partition)?.as_ref()?.offset)
+}

@@ -1,0 +1,281 @@
+//! Copies the offsets of local groups back to the source cluster, and ends the reverse link once everything has been copied (`dohle link
+//! reverse --finish`). Runs on one node.
+//!
+//! `replication::returning` translates the offsets. A group that still consumes from the source cluster is left to the forward link.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::groups::{is_of_link, owner};
+use super::offset_lookup::{self, Positions};
+use super::reverse_link::{self, Noted, digests, is_compacted, is_told};
+use super::{Part, current, is_first, submit};
+use crate::monotonic_clock;
+use crate::node::Node;
+use dohle_base::types::TopicPartition;
+use dohle_client::{Client, ClientError, Committed, ListedGroup, Position};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::links::{Link, LinkCommand, MirrorState, Note, Returns, Reverse};
+use dohle_replication::cutover::{self, Progress, Seen};
+use dohle_replication::mirrored_offsets::Owner;
+use dohle_replication::reverse_link::{Translation, Written, translation};
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Of the time that a look takes: many groups are looked at more seldom.
+const LOOKING_SHARE: u32 = 4;
+const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const HURRY: Duration = Duration::from_millis(100);
+
+struct Telling<'a> {
+    node: &'a Node,
+    there: &'a Client,
+    link: &'a Link,
+    /// Where each group was found to be, here and there.
+    translated: BTreeMap<(String, TopicPartition), Written>,
+    /// What the other cluster has been told.
+    told: BTreeMap<(String, TopicPartition), i64>,
+    seen: Option<Seen>,
+}
+
+/// Ends with what does not go away by itself.
+pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError {
+    let mut telling = Telling {
+        node,
+        there,
+        link,
+        translated: BTreeMap::new(),
+        told: BTreeMap::new(),
+        seen: None,
+    };
+    let returns = || current(node, link).and_then(|link| link.returns);
+    loop {
+        let started = Instant::now();
+        let outcome = match returns().filter(|_| is_first(&node.metadata(), node.id)) {
+            Some(Returns::Running) => telling.tell_all(false).await,
+            Some(Returns::Finishing) => telling.finish().await,
+            Some(Returns::Stopped) | None => {
+                telling.told.clear();
+                Ok(Vec::new())
+            }
+        };
+        if let Some(error) = node.links.looked(link, Part::ReturningGroups, outcome) {
+            return error;
+        }
+        let pause = (started.elapsed() * LOOKING_SHARE).clamp(LOOK_EVERY, LONGEST_PAUSE);
+        let until = Instant::now() + pause;
+        sleep(HURRY).await;
+        while Instant::now() < until && returns() != Some(Returns::Finishing) {
+            sleep(HURRY).await;
+        }
+    }
+}
+
+impl Telling<'_> {
+    /// The cutover, the other way round: nothing new here for a while, all of it there, and then the groups.
+    async fn finish(&mut self) -> Result<Vec<Note>, ClientError> {
+        let image = self.node.metadata();
+        let mut names: Vec<&str> = Vec::new();
+        for topic in image.links().topics_of(&self.link.name) {
+            names.extend((topic.state == MirrorState::Own).then_some(topic.name.as_str()));
+        }
+        let partitions = offset_lookup::partitions_of(self.node, names);
+        let noted = reverse_link::noted(self.node, self.there, self.link).await?;
+        let own = offset_lookup::own_client(self.node)?;
+        let leaders = own.leaders_of(partitions.iter()).await?;
+        let ends = offset_lookup::ends_of(&own, &leaders).await?;
+        let (mut here, mut written) = (Vec::new(), Vec::new());
+        for partition in &partitions {
+            let Some((ends, noted)) = ends.get(partition).zip(noted.get(partition)) else {
+                let why = format!("{partition} has not been copied back to the source cluster yet");
+                return Ok(vec![Note::Waits(why)]);
+            };
+            here.push(ends);
+            written.push(noted.here.min(ends.end));
+        }
+        let progress = cutover::look(&mut self.seen, &here, &written, monotonic_clock());
+        if cutover::is_held_back(&here, &written) {
+            let why = "this cluster has uncommitted records: a transaction is open, or a replica is lagging";
+            return Ok(vec![Note::Waits(why.to_owned())]);
+        }
+        if !matches!(progress, Progress::Complete { .. }) {
+            return Ok(Vec::new());
+        }
+        let mut notes = self.tell_all(true).await?;
+        if notes.iter().all(|note| matches!(note, Note::Lacks(_))) {
+            let stop = LinkCommand::Reverse(Reverse {
+                link: self.link.name.clone(),
+                returns: Returns::Stopped,
+            });
+            notes.extend(submit(self.node, stop).await.err().map(Note::Fails));
+        }
+        Ok(notes)
+    }
+
+    /// Says which groups are not where they should be. `is_last`: they have to have stopped here.
+    async fn tell_all(&mut self, is_last: bool) -> Result<Vec<Note>, ClientError> {
+        let here = offset_lookup::own_client(self.node)?;
+        let noted = reverse_link::noted(self.node, self.there, self.link).await?;
+        let groups = offset_lookup::groups(&here).await?;
+        // Of groups that are gone nothing is kept.
+        let names: BTreeSet<&str> = groups.iter().map(|group| group.group.as_str()).collect();
+        let is_there = |group: &String| names.contains(group.as_str());
+        self.translated.retain(|(group, _), _| is_there(group));
+        self.told.retain(|(group, _), _| is_there(group));
+        let image = self.node.metadata();
+        let mut notes: Vec<Note> = Vec::new();
+        for (listed, positions) in offset_lookup::positions(&here, groups, is_last).await {
+            let (group, mut positions) = (&listed.group, positions?);
+            positions.retain(|partition, _| is_of_link(&image, &self.link.name, &partition.topic));
+            let is_open = positions.values().any(Option::is_none);
+            let is_active = !listed.state.eq_ignore_ascii_case("Empty");
+            if is_last && !positions.is_empty() && (is_open || is_active) {
+                notes.push(Note::Waits(format!(
+                    "group {group} is still consuming from this cluster"
+                )));
+                continue;
+            }
+            let offsets = self.translate(&here, (group, positions), &noted).await?;
+            match self.tell(&image, &listed, offsets, is_last).await {
+                Ok(()) => {}
+                Err(error) if error.is_unsupported() => {
+                    let why = format!("the source cluster does not support group {group}: {error}");
+                    notes.push(Note::Lacks(why));
+                }
+                Err(error @ ClientError::Refused { .. }) => {
+                    let why = format!("the source cluster rejected a group's offsets: {error}");
+                    notes.push(Note::Fails(why));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(notes)
+    }
+
+    /// Where a group goes on there.
+    async fn translate(
+        &mut self,
+        here: &Client,
+        (group, positions): (&str, Positions),
+        noted: &Noted,
+    ) -> Result<BTreeMap<TopicPartition, Committed>, ClientError> {
+        let image = self.node.metadata();
+        let mut offsets = BTreeMap::new();
+        for (partition, at) in positions {
+            let linked = image.links().topic(&partition.topic);
+            let state = image.partition(&partition.topic, partition.partition);
+            let (Some(at), Some(linked), Some(state)) = (at, linked, state) else {
+                continue;
+            };
+            let key = (group.to_owned(), partition);
+            let last = self.translated.get(&key).copied();
+            let own_from = linked.own_from(key.1.partition);
+            let how = match own_from.zip(noted.get(&key.1).copied()) {
+                Some(known) => translation(at.offset, known, last, is_compacted(self.node, &key.1)),
+                None if linked.state == MirrorState::Own => continue,
+                None => Translation::Known(at.offset),
+            };
+            let range = |next, until| Position {
+                leader: state.leader.0,
+                next,
+                until,
+            };
+            let offset = match how {
+                Translation::Known(offset) => offset,
+                Translation::CountFrom(from) => {
+                    from.there + count(here, &key.1, range(from.here, at.offset)).await?
+                }
+                Translation::CountTo(to) => {
+                    to.there - count(here, &key.1, range(at.offset, to.here)).await?
+                }
+            };
+            // A group that is ahead of what is written back has no place there yet.
+            if noted.get(&key.1).is_some_and(|to| at.offset <= to.here) {
+                let (here, there) = (at.offset, offset);
+                self.translated.insert(key.clone(), Written { here, there });
+            }
+            let there = Committed {
+                offset,
+                leader_epoch: -1,
+                metadata: at.metadata,
+            };
+            offsets.insert(key.1, there);
+        }
+        Ok(offsets)
+    }
+
+    async fn tell(
+        &mut self,
+        image: &MetadataImage,
+        listed: &ListedGroup,
+        mut offsets: BTreeMap<TopicPartition, Committed>,
+        is_last: bool,
+    ) -> Result<(), ClientError> {
+        let group = listed.group.as_str();
+        let key = |partition: &TopicPartition| (group.to_owned(), partition.clone());
+        offsets.retain(|partition, at| self.told.get(&key(partition)) != Some(&at.offset));
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        let coordinator = self.there.coordinator(group).await?;
+        let listed = ListedGroup {
+            coordinator,
+            ..listed.clone()
+        };
+        let there = offset_lookup::position(self.there, &listed, false).await?;
+        let owner = owner(image, &self.link.name, group);
+        let mut settled = Vec::new();
+        offsets.retain(|partition, at| {
+            let linked = image.links().topic(&partition.topic);
+            let is_promoted = linked.is_some_and(|topic| topic.state == MirrorState::Own);
+            let is_ours = is_told(owner, is_promoted);
+            match offset_lookup::offset_in(&there, partition) {
+                // One that only follows the other cluster may have been deleted there a moment ago.
+                None => owner != Owner::Source || is_last,
+                Some(there) if there == at.offset => {
+                    settled.push((key(partition), there));
+                    false
+                }
+                Some(there) if there < at.offset => is_ours || is_last,
+                // It was set back here, unless it has gone back to the other cluster already.
+                Some(there) => {
+                    is_ours && (is_last || self.told.get(&key(partition)) == Some(&there))
+                }
+            }
+        });
+        self.told.extend(settled);
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        if offset_lookup::is_share_group(&listed) {
+            let starts = offsets.iter().map(|(key, at)| (key.clone(), at.offset));
+            let starts: BTreeMap<TopicPartition, i64> = starts.collect();
+            self.there.set_share_offsets(group, &starts).await?;
+        } else {
+            self.there.commit_all(group, &offsets).await?;
+        }
+        let told = offsets.iter().map(|(at, now)| (key(at), now.offset));
+        self.told.extend(told);
+        Ok(())
+    }
+}
+
+/// The committed records in a range of a partition here.
+async fn count(
+    here: &Client,
+    partition: &TopicPartition,
+    mut range: Position,
+) -> Result<i64, ClientError> {
+    let mut count = 0;
+    while range.next < range.until {
+        let (records, next) = digests(here, partition, range).await?;
+        if next <= range.next {
+            // Its leader has changed: the next look knows the new one.
+            return Err(ClientError::NoBroker(range.leader));
+        }
+        count += i64::try_from(records.len()).unwrap_or(i64::MAX);
+        range.next = next;
+    }
+    Ok(count)
+}

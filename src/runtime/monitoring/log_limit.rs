@@ -1,0 +1,148 @@
+//! Rate-limits log messages of one kind, so that invalid requests cannot fill the disk and long-lasting problems do not flood the log.
+//!
+//! Owned by the code that logs the message. The caller supplies the time.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+const WINDOW: Duration = Duration::from_secs(60);
+/// Enough for every client of a wrong kind that somebody starts by mistake.
+const LINES: u32 = 20;
+/// How many that repeat themselves are told apart.
+const KNOWN: usize = 1_000;
+const SELDOM: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+struct Window {
+    since: Instant,
+    lines: u32,
+    unlogged: u64,
+}
+
+/// At most twenty lines a minute, unless it is `seldom`.
+#[derive(Debug)]
+pub struct LogLimit {
+    state: Mutex<Option<Window>>,
+    window: Duration,
+    lines: u32,
+}
+
+impl Default for LogLimit {
+    fn default() -> Self {
+        Self {
+            state: Mutex::default(),
+            window: WINDOW,
+            lines: LINES,
+        }
+    }
+}
+
+impl LogLimit {
+    /// One line each half a minute.
+    pub fn seldom() -> Self {
+        Self {
+            window: SELDOM,
+            lines: 1,
+            ..Self::default()
+        }
+    }
+
+    /// Whether a line may be written, and how many were not since the last one that was.
+    pub fn admit(&self, now: Instant) -> Option<u64> {
+        let mut state = self.state.lock();
+        let window = state.get_or_insert(Window {
+            since: now,
+            lines: 0,
+            unlogged: 0,
+        });
+        if now.saturating_duration_since(window.since) >= self.window {
+            window.since = now;
+            window.lines = 0;
+        }
+        if window.lines == self.lines {
+            window.unlogged += 1;
+            return None;
+        }
+        window.lines += 1;
+        Some(std::mem::take(&mut window.unlogged))
+    }
+}
+
+/// Lines about who does the same again and again: the first one is written, and then one a minute with the number of those between. So a client that tries
+/// all day hides no other one.
+#[derive(Debug, Default)]
+pub struct Repeated {
+    known: Mutex<BTreeMap<String, Window>>,
+    /// Of all that are not known yet.
+    new: LogLimit,
+}
+
+impl Repeated {
+    /// `who` names the client and what it does. Whether a line may be written, and for how many it stands beside itself.
+    pub fn admit(&self, who: &str, now: Instant) -> Option<u64> {
+        let mut known = self.known.lock();
+        if let Some(window) = known.get_mut(who) {
+            if now.saturating_duration_since(window.since) < WINDOW {
+                window.unlogged += 1;
+                return None;
+            }
+            window.since = now;
+            return Some(std::mem::take(&mut window.unlogged));
+        }
+        if known.len() >= KNOWN {
+            known.retain(|_, one| now.saturating_duration_since(one.since) < WINDOW);
+        }
+        let unlogged = self.new.admit(now)?;
+        if known.len() < KNOWN {
+            let window = Window {
+                since: now,
+                lines: 1,
+                unlogged: 0,
+            };
+            known.insert(who.to_owned(), window);
+        }
+        Some(unlogged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_tries_all_day_has_a_line_a_minute_and_hides_nobody() {
+        let repeated = Repeated::default();
+        let start = Instant::now();
+        let at = |tenths: u64| start + Duration::from_millis(100 * tenths);
+        let mut lines: Vec<u64> = Vec::new();
+        for tenth in 0..1_500 {
+            lines.extend(repeated.admit("bob, a wrong password", at(tenth)));
+        }
+        assert_eq!(lines, [0, 599, 599]);
+        assert_eq!(repeated.admit("eve, a wrong password", at(1_500)), Some(0));
+        let others = (0..2_000).filter_map(|other| repeated.admit(&other.to_string(), at(1_501)));
+        assert_eq!(
+            others.count(),
+            19,
+            "and many of them have few lines together"
+        );
+    }
+
+    #[test]
+    fn what_is_not_written_is_counted_in_the_next_line() {
+        let limit = LogLimit::default();
+        let start = Instant::now();
+        let told: Vec<Option<u64>> = (0..25).map(|_| limit.admit(start)).collect();
+        assert!(told.iter().take(20).all(|told| *told == Some(0)));
+        assert!(told.iter().skip(20).all(Option::is_none));
+        let before = start + WINDOW - Duration::from_millis(1);
+        assert_eq!(limit.admit(before), None);
+        assert_eq!(limit.admit(start + WINDOW), Some(6));
+        assert_eq!(limit.admit(start + WINDOW), Some(0));
+        let seldom = LogLimit::seldom();
+        let told = [0, 1, 29, 30].map(|secs| seldom.admit(start + Duration::from_secs(secs)));
+        assert_eq!(told, [Some(0), None, None, Some(2)]);
+    }
+}

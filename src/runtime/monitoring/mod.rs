@@ -1,0 +1,6 @@
+//! Metrics, readiness and rate-limited logging.
+
+pub mod collectors;
+pub mod log_limit;
+pub mod rates;
+pub mod readiness;

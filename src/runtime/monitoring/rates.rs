@@ -1,0 +1,166 @@
+//! This node's throughput over the last hour, for charts that need no external monitoring system. Kept in memory only.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::Serialize;
+use tokio::sync::watch;
+
+use crate::node::Node;
+use dohle_explain::diagnostics::Stages;
+use dohle_replication::quota::Side;
+
+const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// An hour, and the look before.
+const LOOKS_KEPT: usize = 361;
+/// Kafka's key of Produce.
+const PRODUCE: i16 = 0;
+
+/// Sums since the start, as of one look.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+struct Look {
+    at_ms: i64,
+    records_in: f64,
+    bytes_in: f64,
+    bytes_out: f64,
+    replicated: f64,
+    requests: f64,
+    produces: f64,
+    produce_seconds: f64,
+    produce_stages: Stages,
+}
+
+/// Each a second, but for `produce_ms`, the mean time of a produce request; the last one at the end.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+pub struct Past {
+    /// When the last of them was, in milliseconds since 1970.
+    pub until: i64,
+    pub every_seconds: u64,
+    pub records_in: Vec<f64>,
+    pub bytes_in: Vec<f64>,
+    pub bytes_out: Vec<f64>,
+    pub replicated: Vec<f64>,
+    pub requests: Vec<f64>,
+    pub produce_ms: Vec<f64>,
+}
+
+#[derive(Debug, Default)]
+pub struct Rates(Mutex<VecDeque<Look>>);
+
+impl Rates {
+    fn add(&self, look: Look) {
+        let mut looks = self.0.lock();
+        if looks.len() == LOOKS_KEPT {
+            looks.pop_front();
+        }
+        looks.push_back(look);
+    }
+
+    pub fn past(&self) -> Past {
+        let looks = self.0.lock();
+        let mut past = Past {
+            until: looks.back().map_or(0, |look| look.at_ms),
+            every_seconds: LOOK_EVERY.as_secs(),
+            ..Past::default()
+        };
+        for (before, now) in looks.iter().zip(looks.iter().skip(1)) {
+            let seconds = ((now.at_ms - before.at_ms) as f64 / 1000.0).max(0.001);
+            // A topic that is deleted takes its sums along.
+            let rate = |of: fn(&Look) -> f64| ((of(now) - of(before)) / seconds).max(0.0);
+            past.records_in.push(rate(|look| look.records_in));
+            past.bytes_in.push(rate(|look| look.bytes_in));
+            past.bytes_out.push(rate(|look| look.bytes_out));
+            past.replicated.push(rate(|look| look.replicated));
+            past.requests.push(rate(|look| look.requests));
+            let produces = now.produces - before.produces;
+            let mean = (now.produce_seconds - before.produce_seconds) / produces.max(1.0);
+            past.produce_ms.push(mean.max(0.0) * 1000.0);
+        }
+        past
+    }
+}
+
+/// Where the time of produce requests went since the last look but one.
+pub fn recent_produces(node: &Node) -> Stages {
+    let looks = node.rates.0.lock();
+    let before = looks.iter().nth_back(1).map(|look| look.produce_stages);
+    produce_stages(node).since(before.unwrap_or_default())
+}
+
+/// Since the start.
+fn produce_stages(node: &Node) -> Stages {
+    let ms = |time: Duration| time.as_secs_f64() * 1000.0;
+    let (sums, (flushes, flushing)) = (node.metrics.stages(PRODUCE), node.metrics.flushes());
+    Stages {
+        requests: node.metrics.staged(PRODUCE).0,
+        local_ms: ms(sums.local),
+        remote_ms: ms(sums.remote),
+        queue_ms: ms(sums.response_queue),
+        throttle_ms: ms(sums.throttle),
+        flush_ms: ms(flushing),
+        flushes,
+    }
+}
+
+fn look(node: &Node) -> Look {
+    let (produces, produce_seconds) = node.metrics.staged(PRODUCE);
+    let mut look = Look {
+        at_ms: node.now().0,
+        replicated: node.replication_quotas.replicated_bytes(Side::Follower) as f64,
+        requests: node.metrics.all_staged() as f64,
+        produces: produces as f64,
+        produce_seconds,
+        produce_stages: produce_stages(node),
+        ..Look::default()
+    };
+    for (_, counters) in node.partitions.counters() {
+        look.records_in += counters.messages_in.load(Ordering::Relaxed) as f64;
+        look.bytes_in += counters.bytes_in.load(Ordering::Relaxed) as f64;
+        look.bytes_out += counters.bytes_out.load(Ordering::Relaxed) as f64;
+    }
+    look
+}
+
+/// The task's life.
+pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
+    loop {
+        node.rates.add(look(&node));
+        tokio::select! {
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+            // The sender gone means the same.
+            _ = shutdown.wait_for(|stopping| *stopping) => return,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_are_between_two_looks() {
+        let rates = Rates::default();
+        assert!(rates.past().records_in.is_empty());
+        for (at_ms, records_in, produces, produce_seconds) in [
+            (0, 0.0, 0.0, 0.0),
+            (10_000, 50.0, 5.0, 0.01),
+            // A topic was deleted, and nobody has produced.
+            (20_000, 20.0, 5.0, 0.01),
+        ] {
+            rates.add(Look {
+                at_ms,
+                records_in,
+                produces,
+                produce_seconds,
+                ..Look::default()
+            });
+        }
+        let past = rates.past();
+        assert_eq!((past.until, past.every_seconds), (20_000, 10));
+        assert_eq!(past.records_in, [5.0, 0.0]);
+        assert_eq!(past.produce_ms, [2.0, 0.0]);
+    }
+}

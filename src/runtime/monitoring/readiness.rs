@@ -1,0 +1,184 @@
+//! Reports whether the node is ready and, if not, why. Used by `/health/ready`, `/metrics` and the code that starts the node.
+//!
+//! A node is ready while it can serve every kind of client request. A node that has lost the quorum or is fenced is not ready, but it still
+//! serves reads (`/health/reads`), and a restart would not help (`/health/live`). A node whose disk hangs or is far slower than its peers'
+//! is not ready either.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use serde_json::{Value, json};
+
+use crate::ensemble::zab_peer::{Contact, MetadataHandle};
+use crate::replicas::partitions::Partitions;
+use dohle_base::metrics::{Collect, Samples, table};
+use dohle_controller::disk_health::Speed;
+use dohle_log::{RecoveryProgress, Refused};
+
+/// Where a node is in its life.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Phase {
+    Starting = 0,
+    Ready = 1,
+    ShuttingDown = 2,
+    /// It waits for a quorum of the ensemble's voters.
+    Joining = 3,
+}
+
+/// Shared by the broker, which moves it on, and by who asks.
+#[derive(Debug, Default)]
+pub struct Readiness {
+    phase: AtomicU8,
+    pub recovery: Arc<RecoveryProgress>,
+    partitions: OnceLock<Weak<Partitions>>,
+    metadata: OnceLock<MetadataHandle>,
+}
+
+/// In the word that `/health/ready` has for it.
+fn status(phase: Phase, contact: Contact) -> &'static str {
+    match (phase, contact) {
+        (Phase::Starting, _) => "starting",
+        (Phase::Joining, _) => "waiting for a quorum",
+        (Phase::Ready, Contact::Kept) => READY,
+        (Phase::Ready, Contact::Lost) => "without a quorum",
+        (Phase::Ready, Contact::Fenced) => "fenced",
+        (Phase::ShuttingDown, _) => "shutting down",
+    }
+}
+
+const READY: &str = "ready";
+
+impl Readiness {
+    pub fn enter(&self, phase: Phase) {
+        self.phase.store(phase as u8, Ordering::Release);
+    }
+
+    /// From here on their state is told, too.
+    pub fn show_log_dirs(&self, partitions: &Arc<Partitions>) {
+        // A node has one table for its life.
+        let _ = self.partitions.set(Arc::downgrade(partitions));
+    }
+
+    /// From here on it is told whether the cluster counts on this node.
+    pub fn show_contact(&self, metadata: &MetadataHandle) {
+        let _ = self.metadata.set(metadata.clone());
+    }
+
+    fn status(&self) -> &'static str {
+        let contact = self.metadata.get().map(MetadataHandle::contact);
+        match status(self.phase(), contact.unwrap_or_default()) {
+            READY if self.has_degraded_disk() => "stalled disk",
+            status => status,
+        }
+    }
+
+    fn has_degraded_disk(&self) -> bool {
+        let partitions = self.partitions.get().and_then(Weak::upgrade);
+        partitions.is_some_and(|partitions| {
+            let mut places = partitions.log_dirs().places().iter();
+            places.any(|place| place.flusher.monitor().status().is_degraded)
+        })
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.status() == READY
+    }
+
+    /// Whether records can be read here, whatever else cannot be done.
+    pub fn serves_readers(&self) -> bool {
+        self.phase() == Phase::Ready
+    }
+
+    pub fn phase(&self) -> Phase {
+        match self.phase.load(Ordering::Acquire) {
+            0 => Phase::Starting,
+            1 => Phase::Ready,
+            3 => Phase::Joining,
+            _ => Phase::ShuttingDown,
+        }
+    }
+
+    /// What `/health/ready` says.
+    pub fn describe(&self) -> Value {
+        let recovery = self.recovery.state();
+        json!({
+            "status": self.status(),
+            "reads": self.serves_readers(),
+            "logs": recovery.logs,
+            "logs_opened": recovery.logs_done,
+            "bytes_to_recover": recovery.bytes,
+            "bytes_recovered": recovery.bytes_done,
+            "seconds_left": recovery.left.map(|left| left.as_secs_f64().ceil()),
+            "log_dirs": self.log_dirs(),
+        })
+    }
+
+    /// A node goes on without some of its directories: what is wrong with them is told, and it stays ready.
+    fn log_dirs(&self) -> Vec<Value> {
+        let Some(partitions) = self.partitions.get().and_then(Weak::upgrade) else {
+            return Vec::new();
+        };
+        let places = partitions.log_dirs().places().iter();
+        places
+            .map(|place| {
+                let dir = place.dir.path().display().to_string();
+                let speed = place.flusher.monitor().status().health.speed;
+                match place.dir.failure() {
+                    Some(why) => json!({ "dir": dir, "state": "offline", "why": why }),
+                    None => json!({
+                        "dir": dir,
+                        "state": match place.dir.space().refused() {
+                            _ if speed == Speed::Stalled => "stalled",
+                            Refused::Nobody if speed == Speed::Recovering => "recovering",
+                            Refused::Nobody => "online",
+                            Refused::Producers => "too full for producers",
+                            Refused::CoordinatorsToo => "too full",
+                        },
+                        "free_bytes": place.dir.space().usable(),
+                        "floor_bytes": place.dir.space().floor(),
+                    }),
+                }
+            })
+            .collect()
+    }
+}
+
+impl Collect for Readiness {
+    fn collect(&self, samples: &mut Samples) {
+        samples.push(table::READY, &[], f64::from(u8::from(self.is_ready())));
+        let recovery = self.recovery.state();
+        let logs = recovery.logs.saturating_sub(recovery.logs_done);
+        samples.push(table::RECOVERY_LOGS, &[], logs as f64);
+        let bytes = recovery.bytes.saturating_sub(recovery.bytes_done);
+        samples.push(table::RECOVERY_BYTES, &[], bytes as f64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_that_can_do_everything_is_ready() {
+        for (phase, contact, expected) in [
+            (Phase::Joining, Contact::Lost, "waiting for a quorum"),
+            (Phase::Ready, Contact::Kept, "ready"),
+            (Phase::Ready, Contact::Lost, "without a quorum"),
+            (Phase::Ready, Contact::Fenced, "fenced"),
+            (Phase::ShuttingDown, Contact::Fenced, "shutting down"),
+        ] {
+            assert_eq!(status(phase, contact), expected);
+        }
+    }
+
+    #[test]
+    fn a_node_says_where_it_is() {
+        let readiness = Readiness::default();
+        assert_eq!(readiness.describe()["status"], "starting");
+        readiness.enter(Phase::Ready);
+        assert_eq!(readiness.describe()["status"], "ready");
+        readiness.enter(Phase::ShuttingDown);
+        assert_eq!(readiness.phase(), Phase::ShuttingDown);
+    }
+}

@@ -1,0 +1,199 @@
+//! A connection to another broker in the cluster: selects the listener, then authenticates with `broker_connection/login.rs`.
+
+mod login;
+
+pub use login::{OwnKeys, client_tls};
+
+use std::fmt;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_protocol::protocol::Request;
+use rustls::ClientConfig;
+use rustls::sign::SingleCertAndKey;
+
+use dohle_base::config::{BrokerConfig, SecurityProtocol as Protocol};
+use dohle_base::types::NodeId;
+use dohle_client::connection::{Connection, Target};
+use dohle_client::{Client, ClientOptions, Enter, Entering, Login, LoginError};
+use dohle_controller::image::{BrokerRegistration, MetadataImage};
+use dohle_controller::records::{BrokerEndpoint, SecurityProtocol};
+use login::Entry;
+
+pub use dohle_client::connection::ConnectionError;
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+const LOG_IN_WITHIN: Duration = Duration::from_secs(30);
+
+/// What brokers ask each other.
+pub trait Asks: Request {
+    /// Of this request, between brokers of one release.
+    const VERSION: i16;
+}
+
+/// The newest version that identifies topics by name.
+impl Asks for dohle_protocol::messages::offset_fetch_request::OffsetFetchRequest {
+    const VERSION: i16 = 9;
+}
+
+#[derive(Debug)]
+pub struct BrokerConnection(Connection);
+
+/// Where other brokers reach one: by the listener for that, else by one that speaks what brokers speak, else by any.
+pub(crate) fn endpoint_for_brokers<'a>(
+    broker: &'a BrokerRegistration,
+    config: &BrokerConfig,
+) -> Option<&'a BrokerEndpoint> {
+    if let Some(name) = &config.inter_broker_listener_name {
+        return broker.endpoint(&name.to_ascii_uppercase());
+    }
+    let wanted = match config.security_inter_broker_protocol {
+        Protocol::Plaintext => SecurityProtocol::Plaintext,
+        Protocol::Ssl => SecurityProtocol::Ssl,
+        Protocol::SaslPlaintext => SecurityProtocol::SaslPlaintext,
+        Protocol::SaslSsl => SecurityProtocol::SaslSsl,
+    };
+    let mut endpoints = broker.endpoints.iter();
+    let found = endpoints.find(|endpoint| endpoint.security_protocol == wanted);
+    found.or(broker.endpoints.first())
+}
+
+/// The server that connects.
+#[derive(Debug, Clone, Copy)]
+pub struct Caller<'a> {
+    pub me: NodeId,
+    pub config: &'a BrokerConfig,
+    pub keys: &'a OwnKeys,
+}
+
+fn message(text: &str) -> ConnectionError {
+    ConnectionError::message(text)
+}
+
+fn tls_of(
+    endpoint: &BrokerEndpoint,
+    own: Option<Arc<SingleCertAndKey>>,
+) -> io::Result<Option<Arc<ClientConfig>>> {
+    match endpoint.security_protocol {
+        SecurityProtocol::Plaintext | SecurityProtocol::SaslPlaintext => Ok(None),
+        SecurityProtocol::Ssl | SecurityProtocol::SaslSsl => login::tls_showing(own).map(Some),
+    }
+}
+
+/// A client of the whole cluster that is logged in everywhere as the server that it runs in: what it may show to whom is for others to say.
+pub fn client_of_cluster(
+    caller: Caller<'_>,
+    client_id: String,
+    image: Arc<MetadataImage>,
+) -> Result<Client, ConnectionError> {
+    let Caller { me, config, keys } = caller;
+    let own = image.broker(me);
+    let endpoint = own.and_then(|broker| endpoint_for_brokers(broker, config));
+    let endpoint = endpoint
+        .ok_or_else(|| message("this node has no listener for inter-broker connections"))?;
+    let tls = tls_of(endpoint, keys.of(&endpoint.name))?;
+    let bootstrap = vec![(endpoint.host.clone(), endpoint.port)];
+    let keys = keys.clone();
+    let options = ClientOptions {
+        bootstrap,
+        client_id,
+        login: Some(Login::By(Arc::new(Server { me, keys, image }))),
+        ..ClientOptions::default()
+    };
+    Ok(Client::new(options, tls))
+}
+
+/// This server among the others of a cluster, which are told apart by where they are.
+struct Server {
+    me: NodeId,
+    keys: OwnKeys,
+    image: Arc<MetadataImage>,
+}
+
+impl fmt::Debug for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node {}", self.me)
+    }
+}
+
+impl Enter for Server {
+    fn enter<'a>(
+        &'a self,
+        connection: &'a mut Connection,
+        (host, port): &'a (String, u16),
+    ) -> Entering<'a> {
+        Box::pin(async move {
+            let is_there =
+                |endpoint: &BrokerEndpoint| endpoint.host == *host && endpoint.port == *port;
+            let mut brokers = self.image.brokers();
+            let found = brokers.find(|broker| broker.endpoints.iter().any(is_there));
+            let found = found.ok_or_else(|| {
+                LoginError::Refused(
+                    "no broker of this cluster is registered at this address".to_owned(),
+                )
+            })?;
+            let mut entry = Entry(connection);
+            let entered = entry.enter((self.me, &self.keys), found, &self.image);
+            Ok(entered.await?)
+        })
+    }
+}
+
+impl BrokerConnection {
+    /// To a broker of the cluster that an image shows, and logged in there as another one of it.
+    pub async fn to(
+        broker: NodeId,
+        caller: Caller<'_>,
+        client_id: String,
+        image: &MetadataImage,
+    ) -> Result<Self, ConnectionError> {
+        let Caller { me, config, keys } = caller;
+        let no_listener = || message("the broker has no listener for inter-broker connections");
+        let broker = image.broker(broker).ok_or_else(no_listener)?;
+        let endpoint = endpoint_for_brokers(broker, config).ok_or_else(no_listener)?;
+        let largest = usize::try_from(config.socket_request_max_bytes).unwrap_or(usize::MAX);
+        let tls = tls_of(endpoint, keys.of(&endpoint.name))?;
+        let mut connection = Self::open_with(endpoint, client_id, largest, tls).await?;
+        let mut entry = Entry(&mut connection.0);
+        let logged_in = entry.enter((me, keys), broker, image);
+        let logged_in = tokio::time::timeout(LOG_IN_WITHIN, logged_in).await;
+        logged_in.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        Ok(connection)
+    }
+
+    /// To any broker, as nobody yet.
+    pub async fn open(
+        endpoint: &BrokerEndpoint,
+        client_id: String,
+        largest_answer: usize,
+    ) -> Result<Self, ConnectionError> {
+        let tls = tls_of(endpoint, None)?;
+        Self::open_with(endpoint, client_id, largest_answer, tls).await
+    }
+
+    async fn open_with(
+        endpoint: &BrokerEndpoint,
+        client_id: String,
+        largest_answer: usize,
+        tls: Option<Arc<ClientConfig>>,
+    ) -> Result<Self, ConnectionError> {
+        let target = Target {
+            host: &endpoint.host,
+            port: endpoint.port,
+            tls,
+            connect_within: CONNECT_WITHIN,
+        };
+        let connection = Connection::open(target, client_id, largest_answer).await?;
+        Ok(Self(connection))
+    }
+
+    /// By the key that all servers of the cluster share, as those of earlier releases do.
+    pub async fn log_in(&mut self, me: NodeId, key: &[u8]) -> Result<(), ConnectionError> {
+        Entry(&mut self.0).log_in(me, key).await
+    }
+
+    pub async fn ask<R: Asks>(&mut self, request: &R) -> Result<R::Response, ConnectionError> {
+        self.0.ask(request, R::VERSION).await
+    }
+}

@@ -1,0 +1,306 @@
+//! Inter-broker authentication, independent of what the listener requires from clients: TLS if the listener uses it, followed by the proof
+//! from `security/peer_login.rs`. The proof uses per-process keys if both nodes have registered one.
+//!
+//! The remote broker is not identified by its certificate. Both proofs are bound to the TLS session, so a man in the middle cannot reuse
+//! them.
+
+use std::fmt;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
+use minicbor::bytes::ByteVec;
+use ring::rand::{SecureRandom, SystemRandom};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::sign::SingleCertAndKey;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme};
+
+use super::{Asks, ConnectionError, message};
+use dohle_base::types::NodeId;
+use dohle_client::connection::Connection;
+use dohle_controller::image::{BrokerRegistration, MetadataImage};
+use dohle_protocol::messages::StrBytes;
+use dohle_security::certificate;
+use dohle_security::peer_login::{self, End, KnownKeys, NONCE_BYTES, Nonce, ProcessKey};
+
+/// How soon another server is asked again that has not heard of this process yet: first, and at last.
+const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
+
+impl Asks for SaslHandshakeRequest {
+    const VERSION: i16 = 1;
+}
+
+impl Asks for SaslAuthenticateRequest {
+    const VERSION: i16 = 2;
+}
+
+/// Takes every certificate whose key the other side has, or only the one that is known.
+#[derive(Debug)]
+struct HoldsKey {
+    known: Option<CertificateDer<'static>>,
+}
+
+impl ServerCertVerifier for HoldsKey {
+    fn verify_server_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        match &self.known {
+            Some(known) if known != shown => Err(CertificateError::UnknownIssuer.into()),
+            _ => Ok(ServerCertVerified::assertion()),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        said: &[u8],
+        shown: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        certificate::verify_tls12(said, shown, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        said: &[u8],
+        shown: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        certificate::verify_tls13(said, shown, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        certificate::schemes()
+    }
+}
+
+/// TLS with whoever has the key of `known`; without it the other side has to prove who it is in another way.
+pub fn client_tls(known: Option<CertificateDer<'static>>) -> Result<ClientConfig, rustls::Error> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(HoldsKey { known }));
+    Ok(builder.with_no_client_auth())
+}
+
+static TLS: LazyLock<Result<ClientConfig, rustls::Error>> = LazyLock::new(|| client_tls(None));
+
+/// With the key that is shown if the other side asks for a certificate.
+pub(super) fn tls_showing(own: Option<Arc<SingleCertAndKey>>) -> io::Result<Arc<ClientConfig>> {
+    let mut tls = TLS.as_ref().map_err(io::Error::other)?.clone();
+    if let Some(own) = own {
+        tls.client_auth_cert_resolver = own;
+    }
+    Ok(Arc::new(tls))
+}
+
+/// What other servers know this one by: the key of its process, and those of its listeners. A server that wants to see a certificate
+/// (`ssl.client.auth`) is shown that of the listener which has the same name here, as Kafka's brokers show it.
+#[derive(Clone)]
+pub struct OwnKeys {
+    of_listener: Arc<KeyOf>,
+    process: Option<Arc<ProcessKey>>,
+    ensemble_subject: Option<Arc<str>>,
+    unheard: Arc<AtomicU64>,
+}
+
+type KeyOf = dyn Fn(&str) -> Option<Arc<SingleCertAndKey>> + Send + Sync;
+
+impl OwnKeys {
+    /// `key_of` is asked for the key of a listener as it is now.
+    pub fn new(
+        key_of: impl Fn(&str) -> Option<Arc<SingleCertAndKey>> + Send + Sync + 'static,
+    ) -> Self {
+        let mut seed = [0; ProcessKey::SEED_BYTES];
+        let filled = SystemRandom::new().fill(&mut seed).ok();
+        Self {
+            of_listener: Arc::new(key_of),
+            process: filled.and_then(|()| ProcessKey::new(&seed)).map(Arc::new),
+            ensemble_subject: None,
+            unheard: Arc::default(),
+        }
+    }
+
+    /// `subject` is that of the certificate which this server shows to the ensemble.
+    pub fn with_ensemble_subject(self, subject: Option<String>) -> Self {
+        Self {
+            ensemble_subject: subject.map(Arc::from),
+            ..self
+        }
+    }
+
+    pub fn ensemble_subject(&self) -> Option<&str> {
+        self.ensemble_subject.as_deref()
+    }
+
+    pub(super) fn of(&self, listener: &str) -> Option<Arc<SingleCertAndKey>> {
+        (self.of_listener)(listener)
+    }
+
+    /// `None` where the system gives no randomness.
+    pub fn process(&self) -> Option<&ProcessKey> {
+        self.process.as_deref()
+    }
+
+    /// As it is registered.
+    pub fn registered(&self) -> Option<ByteVec> {
+        self.process().map(|key| key.public().to_vec().into())
+    }
+
+    /// Another server does not know the key of this process: it is to be registered again.
+    pub fn note_unheard(&self) {
+        self.unheard.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How often that was so.
+    pub fn times_unheard(&self) -> u64 {
+        self.unheard.load(Ordering::Relaxed)
+    }
+}
+
+impl Default for OwnKeys {
+    /// None at all.
+    fn default() -> Self {
+        Self::new(|_| None)
+    }
+}
+
+impl fmt::Debug for OwnKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("OwnKeys")
+    }
+}
+
+fn nonce() -> Result<Nonce, ConnectionError> {
+    let mut nonce = [0; NONCE_BYTES];
+    let filled = SystemRandom::new().fill(&mut nonce);
+    filled.map_err(|_| message("the system's random number generator failed"))?;
+    Ok(nonce)
+}
+
+/// A connection on which a server logs in.
+pub(super) struct Entry<'a>(pub(super) &'a mut Connection);
+
+impl Entry<'_> {
+    /// As one of the servers that an image shows, at another one.
+    pub(super) async fn enter(
+        &mut self,
+        (me, keys): (NodeId, &OwnKeys),
+        other: &BrokerRegistration,
+        image: &MetadataImage,
+    ) -> Result<(), ConnectionError> {
+        // One that is not there yet, or is of the process before, will be.
+        let is_registered = image.broker(me).is_none_or(|own| own.process_key.is_some());
+        let known = KnownKeys {
+            own: is_registered,
+            others: other.process_key.is_some(),
+        };
+        let own = keys.process().filter(|_| known.are_used());
+        match (own, &other.process_key, image.security().server_key()) {
+            (Some(own), Some(theirs), _) => {
+                let heard = self.log_in_by(own, me, theirs).await?;
+                if !heard {
+                    keys.note_unheard();
+                    return Err(message(
+                        "the remote broker has not seen this node's registration yet",
+                    ));
+                }
+                Ok(())
+            }
+            (_, _, Some(key)) => self.log_in(me, key).await,
+            (_, _, None) => Ok(()),
+        }
+    }
+
+    /// Whether the other one knows the key of this process: it may hear of a start a moment later. `theirs` is what its own process is
+    /// registered with.
+    async fn log_in_by(
+        &mut self,
+        own: &ProcessKey,
+        me: NodeId,
+        theirs: &[u8],
+    ) -> Result<bool, ConnectionError> {
+        let binding = self.binding()?;
+        let binding = binding.as_slice();
+        let end = End { own, binding };
+        self.choose(peer_login::KEY_MECHANISM).await?;
+        let nonce = nonce()?;
+        let mut pause = ASK_AGAIN.0;
+        let answer = loop {
+            let answer = self.token(end.hello(me, &nonce)).await?;
+            if !answer.is_empty() {
+                break answer;
+            }
+            if pause > ASK_AGAIN.1 {
+                return Ok(false);
+            }
+            tokio::time::sleep(pause).await;
+            pause *= 2;
+        };
+        let proof = end.prove(me, &nonce, &answer, theirs);
+        let proof = proof.ok_or_else(|| {
+            message("the remote broker failed to prove that it is the expected node")
+        })?;
+        self.token(proof).await?;
+        Ok(true)
+    }
+
+    async fn ask<R: Asks>(&mut self, request: &R) -> Result<R::Response, ConnectionError> {
+        self.0.ask(request, R::VERSION).await
+    }
+
+    /// What only the two ends of this TLS session know; nothing where there is none.
+    fn binding(&self) -> io::Result<Vec<u8>> {
+        let Some(session) = self.0.tls() else {
+            return Ok(Vec::new());
+        };
+        peer_login::binding(|binding, label| {
+            let exported = session.export_keying_material(binding, label, None);
+            exported.map(drop).map_err(io::Error::other)
+        })
+    }
+
+    async fn choose(&mut self, mechanism: &'static str) -> Result<(), ConnectionError> {
+        let handshake =
+            SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(mechanism));
+        match self.ask(&handshake).await?.error_code {
+            0 => Ok(()),
+            _ => Err(message(
+                "the remote broker does not support inter-broker authentication",
+            )),
+        }
+    }
+
+    /// Proves that this is a server of the cluster whose key that is, and that the other one is, too.
+    pub(super) async fn log_in(&mut self, me: NodeId, key: &[u8]) -> Result<(), ConnectionError> {
+        let key = peer_login::channel_key(key, &self.binding()?);
+        self.choose(peer_login::MECHANISM).await?;
+        let nonce = nonce()?;
+        let answer = self.token(peer_login::hello(me, &nonce)).await?;
+        let proof = peer_login::prove(&key, me, &nonce, &answer);
+        let proof = proof.ok_or_else(|| {
+            message("the remote broker failed to prove that it belongs to this cluster")
+        })?;
+        self.token(proof).await?;
+        Ok(())
+    }
+
+    async fn token(&mut self, token: Vec<u8>) -> Result<Vec<u8>, ConnectionError> {
+        let request = SaslAuthenticateRequest::default().with_auth_bytes(token.into());
+        let answer = self.ask(&request).await?;
+        match answer.error_code {
+            0 => Ok(answer.auth_bytes.to_vec()),
+            _ => Err(message(
+                "the remote broker does not accept this node as a member of its cluster",
+            )),
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Batches small requests to another broker: everything submitted while a batch waits for its turn is sent as one request.
+//!
+//! Only a few requests per broker are in flight at a time, so that their connections can be reused. A batch has no owner: one of its
+//! waiters sends it, and if that waiter is canceled, the next one does. Requests must therefore be safe to repeat.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tokio::sync::{OnceCell, Semaphore};
+
+use super::broker_pool::IDLE;
+use dohle_base::types::NodeId;
+
+/// In one request.
+const MOST_QUESTIONS: usize = 500;
+
+#[derive(Debug)]
+struct Request<Q, A> {
+    questions: Mutex<Vec<Q>>,
+    answers: OnceCell<Vec<A>>,
+}
+
+/// The way to one broker.
+#[derive(Debug)]
+struct Way<K, Q, A> {
+    turns: Arc<Semaphore>,
+    /// Those that take more questions, by what theirs have in common.
+    open: HashMap<K, Weak<Request<Q, A>>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Gathered<K, Q, A>(Mutex<HashMap<NodeId, Way<K, Q, A>>>);
+
+impl<K, Q, A> Default for Gathered<K, Q, A> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> Gathered<K, Q, A> {
+    /// `send` answers questions of one kind in their order; `None` where it has left this one out.
+    pub(crate) async fn ask<F: Future<Output = Vec<A>>>(
+        &self,
+        (to, kind): (NodeId, K),
+        question: Q,
+        send: impl FnOnce(Vec<Q>) -> F,
+    ) -> Option<A> {
+        let (request, at, turns) = self.join(to, &kind, question);
+        let (request, kind) = (&request, &kind);
+        let answers = request.answers.get_or_init(move || async move {
+            // Who asks for many partitions at once has not come to the others yet.
+            tokio::task::yield_now().await;
+            let _turn = turns.acquire().await;
+            send(self.close(to, kind, request)).await
+        });
+        answers.await.get(at).cloned()
+    }
+
+    /// The request that has the question now, where, and what it has to wait for.
+    fn join(&self, to: NodeId, kind: &K, question: Q) -> Joined<Q, A> {
+        let mut ways = self.0.lock();
+        let way = ways.entry(to).or_insert_with(|| Way {
+            turns: Arc::new(Semaphore::new(IDLE)),
+            open: HashMap::new(),
+        });
+        let open = way.open.get(kind).and_then(Weak::upgrade);
+        let open = open.filter(|open| open.questions.lock().len() < MOST_QUESTIONS);
+        let request = open.unwrap_or_else(|| {
+            // Those that everybody has given up.
+            if way.open.len() == way.open.capacity() {
+                way.open.retain(|_, open| open.strong_count() > 0);
+            }
+            let request = Arc::new(Request {
+                questions: Mutex::default(),
+                answers: OnceCell::new(),
+            });
+            way.open.insert(kind.clone(), Arc::downgrade(&request));
+            request
+        });
+        let at = {
+            let mut questions = request.questions.lock();
+            questions.push(question);
+            questions.len() - 1
+        };
+        (request, at, Arc::clone(&way.turns))
+    }
+
+    fn close(&self, to: NodeId, kind: &K, request: &Arc<Request<Q, A>>) -> Vec<Q> {
+        let is_this = |open: &Weak<Request<Q, A>>| open.as_ptr() == Arc::as_ptr(request);
+        if let Some(way) = self.0.lock().get_mut(&to)
+            && way.open.get(kind).is_some_and(is_this)
+        {
+            way.open.remove(kind);
+        }
+        request.questions.lock().clone()
+    }
+}
+
+type Joined<Q, A> = (Arc<Request<Q, A>>, usize, Arc<Semaphore>);
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::future::join_all;
+    use tokio::time::{Instant, sleep, timeout};
+
+    use super::*;
+
+    const TAKES: Duration = Duration::from_millis(10);
+
+    /// A broker that doubles numbers, and the sizes of the requests that it has got.
+    #[derive(Default)]
+    struct Doubler {
+        gathered: Gathered<usize, usize, usize>,
+        requests: Mutex<Vec<usize>>,
+    }
+
+    impl Doubler {
+        async fn ask(&self, to: i32, kind: usize, number: usize) -> Option<usize> {
+            let send = |numbers: Vec<usize>| async move {
+                self.requests.lock().push(numbers.len());
+                sleep(TAKES).await;
+                numbers.iter().map(|number| 2 * number).collect()
+            };
+            self.gathered.ask((NodeId(to), kind), number, send).await
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_questions_take_few_requests_and_each_gets_its_own_answer() {
+        let doubler = Doubler::default();
+        let answers = join_all((0..1_200).map(|number| doubler.ask(1, 0, number))).await;
+        assert!(answers.into_iter().eq((0..1_200).map(|one| Some(2 * one))));
+        let requests = doubler.requests.lock();
+        assert!(requests.len() <= 2 * IDLE, "{requests:?}");
+        assert!(requests.iter().all(|size| *size <= MOST_QUESTIONS));
+        assert_eq!(requests.iter().sum::<usize>(), 1_200);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_take_turns_at_their_own_broker_only() {
+        let (doubler, began) = (Doubler::default(), Instant::now());
+        let busy = join_all((0..3 * IDLE).map(|kind| doubler.ask(1, kind, 1)));
+        let other = async {
+            doubler.ask(2, 0, 1).await;
+            began.elapsed()
+        };
+        let (_, other_took) = tokio::join!(busy, other);
+        assert_eq!((began.elapsed(), other_took), (3 * TAKES, TAKES));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_gives_up_leaves_nobody_waiting() {
+        let doubler = Doubler::default();
+        let impatient = timeout(TAKES / 2, doubler.ask(1, 0, 1));
+        let (gave_up, answer) = tokio::join!(biased; impatient, doubler.ask(1, 0, 2));
+        assert!(gave_up.is_err());
+        assert_eq!(answer, Some(4));
+    }
+}

@@ -1,0 +1,115 @@
+//! How long a client request waits for metadata operations that need a quorum. It waits for an election, but not for a lost quorum, because
+//! it would block all later requests on the connection.
+
+use std::future::Future;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::ensemble::zab_peer::SubmitError;
+
+/// Longer than an election takes.
+const ELECTION: Duration = Duration::from_secs(1);
+/// Longer than it takes to miss a leader that has fallen silent, and to elect another.
+const SILENCE: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub struct Patience {
+    within: Duration,
+    /// A leader that takes longer is waited for.
+    while_led: bool,
+    /// Somebody has waited, and nothing was decided.
+    in_vain: AtomicBool,
+}
+
+impl Patience {
+    /// Of a client that did not ask for the change: its look-up makes a topic, its producer needs a block of ids.
+    pub fn for_a_side_effect() -> Self {
+        Self::new(ELECTION, false)
+    }
+
+    /// Of a client that did, and did not say how long it waits.
+    pub fn for_a_change() -> Self {
+        Self::new(SILENCE, true)
+    }
+
+    fn new(within: Duration, while_led: bool) -> Self {
+        Self {
+            within,
+            while_led,
+            in_vain: AtomicBool::new(false),
+        }
+    }
+
+    /// `TimedOut` where nothing is decided soon; it may be later. Who comes after one that has waited in vain hears so at
+    /// once, until there is a leader.
+    pub async fn wait<T>(
+        &self,
+        has_leader: impl Fn() -> bool,
+        decided: impl Future<Output = Result<T, SubmitError>>,
+    ) -> Result<T, SubmitError> {
+        if !has_leader() && self.in_vain.load(Ordering::Relaxed) {
+            return Err(SubmitError::TimedOut);
+        }
+        let mut decided = pin!(decided);
+        loop {
+            let outcome = tokio::time::timeout(self.within, &mut decided).await;
+            if outcome.is_err() && self.while_led && has_leader() {
+                continue;
+            }
+            self.in_vain.store(outcome.is_err(), Ordering::Relaxed);
+            return outcome.unwrap_or(Err(SubmitError::TimedOut));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_waits_and_those_behind_it_hear_of_it() {
+        let patience = Patience::for_a_side_effect();
+        let table = [
+            // Whether somebody leads, whether he decides; how long that took.
+            (true, true, Duration::ZERO),
+            (false, false, ELECTION),
+            (false, false, Duration::ZERO),
+            (false, true, Duration::ZERO),
+            (true, false, ELECTION),
+            (true, true, Duration::ZERO),
+            (false, false, ELECTION),
+        ];
+        for (row, (has_leader, decides, took)) in table.into_iter().enumerate() {
+            let began = Instant::now();
+            let outcome = match decides {
+                true => patience.wait(|| has_leader, ready(Ok(()))).await,
+                false => {
+                    let never = pending::<Result<(), _>>();
+                    patience.wait(|| has_leader, never).await
+                }
+            };
+            assert_eq!(began.elapsed(), took, "row {row}");
+            assert_eq!(outcome.is_ok(), decides && row != 3, "row {row}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_leader_is_waited_for_by_who_asked_it() {
+        let patience = Patience::for_a_change();
+        let slow = async {
+            tokio::time::sleep(SILENCE * 3).await;
+            Ok(())
+        };
+        assert!(patience.wait(|| true, slow).await.is_ok());
+        let began = Instant::now();
+        let leads = || began.elapsed() < SILENCE + ELECTION;
+        let never = pending::<Result<(), _>>();
+        assert!(patience.wait(leads, never).await.is_err());
+        assert_eq!(began.elapsed(), SILENCE * 2, "it has stepped down");
+    }
+}

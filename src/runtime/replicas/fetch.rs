@@ -1,0 +1,282 @@
+//! Executes a fetch: reads the available records, and waits for more if there are too few.
+//!
+//! A fetch completes immediately if it asked not to wait, if it found `min_bytes`, or if a partition has an urgent result (an error or a
+//! diverging epoch). An unknown or unauthorized partition is not urgent when the fetch includes a readable one; its error is returned with
+//! the rest of the response. Otherwise the fetch joins its partitions' wait lists until enough bytes are readable or it times out, and then
+//! reads again: once, or with `read_committed` for as long as it finds too little.
+//!
+//! A lookup that would block on the disk waits on a separate thread, without the partition's lock, and is then retried. While the
+//! replication quota is exceeded, an out-of-sync follower gets no records from a throttled partition and is not woken by appends to it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::fetch_waiter::FetchWaiter;
+use super::partition::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest};
+use super::replication_quotas::ReplicationQuotas;
+use crate::storage::cold_reads::ColdReads;
+use dohle_base::disk::open_files::held_at_most;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::NodeId;
+use dohle_log::Reads;
+use dohle_replication::fetch_session::{FetchKey, FetchPartition};
+use dohle_replication::quota::Side;
+use dohle_replication::repair::FollowerAlert;
+use dohle_replication::replicas::FollowerFetch;
+
+/// One partition of a fetch: where it is, or why it may not be read.
+#[derive(Debug, Clone)]
+pub struct FetchTarget {
+    pub key: FetchKey,
+    pub request: FetchPartition,
+    pub partition: Result<Arc<Partition>, ErrorCode>,
+    /// The replica that the client should read from instead.
+    pub preferred: Option<NodeId>,
+}
+
+impl FetchTarget {
+    /// Refused before any partition was asked. Nothing will come of it, and a client that keeps asking must not turn the
+    /// waits of the others into a spin.
+    fn is_left_out(&self) -> bool {
+        matches!(
+            self.partition,
+            Err(ErrorCode::UnknownTopicOrPartition
+                | ErrorCode::UnknownTopicId
+                | ErrorCode::TopicAuthorizationFailed)
+        )
+    }
+}
+
+/// The replica that asks.
+#[derive(Debug, Clone, Copy)]
+pub struct FetchingReplica<'a> {
+    pub node: NodeId,
+    pub broker_epoch: i64,
+    pub quotas: &'a ReplicationQuotas,
+}
+
+/// The limits that the whole fetch goes by.
+#[derive(Debug, Clone, Copy)]
+pub struct FetchParams<'a> {
+    pub max_wait: Duration,
+    pub min_bytes: usize,
+    pub max_bytes: usize,
+    pub isolation: Isolation,
+    pub follower: Option<FetchingReplica<'a>>,
+    /// A consumer that can be answered by followers.
+    pub any_replica: bool,
+}
+
+/// What one partition answered, in the order of the targets.
+pub type FetchResult = Result<ReadOutcome, ErrorCode>;
+
+/// A look-up misses a few pages: names, of an index, of the log. More often than this, they are forgotten
+/// as fast as they are read.
+const MISSES: usize = 64;
+
+pub async fn fetch(
+    cold: &ColdReads,
+    targets: &[FetchTarget],
+    params: FetchParams<'_>,
+) -> Vec<FetchResult> {
+    let results = wait_and_read(cold, targets, params).await;
+    if let Some(replica) = params.follower {
+        for outcome in results.iter().flatten() {
+            let bytes = outcome.slice.as_ref().map_or(0, |slice| slice.len as usize);
+            let quotas = replica.quotas;
+            quotas.record(Side::Leader, outcome.throttled, bytes);
+        }
+    }
+    results
+}
+
+async fn wait_and_read(
+    cold: &ColdReads,
+    targets: &[FetchTarget],
+    params: FetchParams<'_>,
+) -> Vec<FetchResult> {
+    let mut results = read_all(cold, targets, params).await;
+    if targets.iter().all(FetchTarget::is_left_out) || params.max_wait.is_zero() {
+        return sure(results);
+    }
+    let deadline = Instant::now() + params.max_wait;
+    loop {
+        let found = found_bytes(&results);
+        if found >= params.min_bytes || must_not_wait(targets, &results, params.isolation) {
+            return results;
+        }
+        let standing = Standing::new(targets, &results, params, params.min_bytes - found);
+        let woken = tokio::time::timeout_at(deadline, standing.waiter.wait()).await;
+        drop(standing);
+        drop(results);
+        results = read_all(cold, targets, params).await;
+        // The bytes were counted for who reads everything; who reads what is committed counts them now.
+        if woken.is_err() || params.isolation != Isolation::ReadCommitted {
+            return sure(results);
+        }
+    }
+}
+
+/// Whose leader was not sure to lead all the while is to look for another.
+fn sure(results: Vec<FetchResult>) -> Vec<FetchResult> {
+    let sure = results.into_iter().map(|result| match result {
+        Ok(outcome) if outcome.is_unsure => Err(ErrorCode::NotLeaderOrFollower),
+        result => result,
+    });
+    sure.collect()
+}
+
+async fn read_all(
+    cold: &ColdReads,
+    targets: &[FetchTarget],
+    params: FetchParams<'_>,
+) -> Vec<FetchResult> {
+    let exceeded = params
+        .follower
+        .map(|replica| replica.quotas.exceeded(Side::Leader));
+    let exceeded = exceeded.unwrap_or_default();
+    let mut left = params.max_bytes;
+    let mut found_any = false;
+    // Each range keeps its file open until the client has taken it.
+    let mut files_left = held_at_most();
+    let mut results = Vec::with_capacity(targets.len());
+    for target in targets {
+        let partition = match &target.partition {
+            Ok(partition) => partition,
+            Err(code) => {
+                results.push(Err(*code));
+                continue;
+            }
+        };
+        let wanted = usize::try_from(target.request.max_bytes).unwrap_or(0);
+        let request = ReadRequest {
+            offset: target.request.fetch_offset,
+            max_bytes: wanted.min(left),
+            min_one_batch: !found_any,
+            isolation: params.isolation,
+            current_leader_epoch: target.request.current_leader_epoch,
+            last_fetched_epoch: target.request.last_fetched_epoch,
+            any_replica: params.any_replica,
+        };
+        let mut result = read_one(cold, partition, request).await;
+        if let (Ok(outcome), Some(preferred)) = (&mut result, target.preferred) {
+            outcome.preferred = Some(preferred);
+            outcome.slice = None;
+        }
+        let diverging = result.as_ref().ok().and_then(|outcome| outcome.diverging);
+        if let (Some(replica), Some((_, cut))) = (params.follower, diverging) {
+            let theirs = (request.last_fetched_epoch, request.offset);
+            if FollowerAlert::of(target.request.log_start_offset)
+                == Some(FollowerAlert::KeepsCommitted)
+            {
+                partition.on_truncation_refused(replica.node);
+            }
+            result = partition.before_cut(replica.node, theirs, cut).and(result);
+        }
+        if let (Some(replica), Ok(outcome)) = (params.follower, &mut result)
+            && outcome.diverging.is_none()
+        {
+            let (throttled, in_sync) = partition.on_follower_fetch(FollowerFetch {
+                node: replica.node,
+                broker_epoch: replica.broker_epoch,
+                offset: request.offset,
+                log_start: target.request.log_start_offset,
+            });
+            outcome.throttled = throttled;
+            if !in_sync && exceeded.until(throttled).is_some() {
+                outcome.hold_back();
+            }
+        }
+        if let Ok(ReadOutcome {
+            slice: Some(slice), ..
+        }) = &result
+        {
+            found_any = true;
+            files_left = files_left.saturating_sub(1);
+            left = match files_left {
+                0 => 0,
+                _ => left.saturating_sub(slice.len as usize),
+            };
+        }
+        results.push(result);
+    }
+    results
+}
+
+async fn read_one(cold: &ColdReads, partition: &Partition, request: ReadRequest) -> FetchResult {
+    let mut reads = Reads::Cached;
+    for _ in 0..MISSES {
+        match partition.read_as(reads, request) {
+            Ok(outcome) => return Ok(outcome),
+            Err(NotRead::Refused(code)) => return Err(code),
+            Err(NotRead::NotCached(missing)) => {
+                reads = missing.next_reads(reads);
+                cold.read_in(missing).await;
+            }
+        }
+    }
+    partition.read(request)
+}
+
+fn found_bytes(results: &[FetchResult]) -> usize {
+    results
+        .iter()
+        .flatten()
+        .filter_map(|outcome| outcome.slice.as_ref())
+        .map(|slice| slice.len as usize)
+        .sum()
+}
+
+/// Whether somebody has something to say at once. As in Kafka that is also so where more could be read than one
+/// read gives, and where a reader has come from behind what it may see.
+fn must_not_wait(targets: &[FetchTarget], results: &[FetchResult], isolation: Isolation) -> bool {
+    targets
+        .iter()
+        .zip(results)
+        .any(|(target, result)| match result {
+            Ok(outcome) => {
+                outcome.diverging.is_some()
+                    || outcome.preferred.is_some()
+                    || outcome.more_readable
+                    || target.request.fetch_offset > outcome.bound(isolation)
+            }
+            Err(_) => !target.is_left_out(),
+        })
+}
+
+/// A waiter in its partitions' lists; leaves them when dropped, however the wait ends.
+struct Standing<'a> {
+    targets: &'a [FetchTarget],
+    waiter: Arc<FetchWaiter>,
+}
+
+impl<'a> Standing<'a> {
+    fn new(
+        targets: &'a [FetchTarget],
+        results: &[FetchResult],
+        params: FetchParams<'_>,
+        missing: usize,
+    ) -> Self {
+        let waiter = Arc::new(FetchWaiter::new(missing, params.isolation));
+        for (target, result) in targets.iter().zip(results) {
+            if let (Ok(partition), Ok(outcome)) = (&target.partition, result)
+                && !outcome.held_back
+            {
+                partition.watch(&waiter, outcome);
+            }
+        }
+        Self { targets, waiter }
+    }
+}
+
+impl Drop for Standing<'_> {
+    fn drop(&mut self) {
+        for target in self.targets {
+            if let Ok(partition) = &target.partition {
+                partition.unwatch(&self.waiter);
+            }
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! The node's lease as request handlers see it: the time until which no other node can lead this node's partitions.
+//!
+//! A handler must check the lease *after* reading the data for its response, while still holding the lock under which a leadership change
+//! would be applied. The lease is extended only after the node has applied all committed metadata. `controller::lease` determines its
+//! length.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use tokio::time::Instant;
+
+use crate::clock::clock_with_sleep;
+use dohle_base::state_machine::Tick;
+use dohle_controller::MetadataImage;
+
+/// Who was paused has an answer after a moment; who is cut off has none, and sends its clients on.
+const PATIENCE: Duration = Duration::from_millis(500);
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+#[derive(Debug)]
+pub struct HeldLease {
+    until: AtomicU64,
+    /// Since when it has been held without a break.
+    since: AtomicU64,
+    /// The end of the last one that somebody has waited in vain to see longer.
+    given_up: AtomicU64,
+    /// Later than `until` while this node's disk lags behind the ensemble.
+    heard_until: AtomicU64,
+    /// See `zab_peer/preview.rs`.
+    preview: ArcSwapOption<MetadataImage>,
+}
+
+/// Of a node that has no others.
+impl Default for HeldLease {
+    fn default() -> Self {
+        Self::until(u64::MAX)
+    }
+}
+
+impl HeldLease {
+    /// Of one that has yet to hear of the others.
+    pub fn none() -> Self {
+        Self::until(0)
+    }
+
+    fn until(until: u64) -> Self {
+        Self {
+            until: AtomicU64::new(until),
+            since: AtomicU64::new(0),
+            given_up: AtomicU64::new(u64::MAX),
+            heard_until: AtomicU64::new(0),
+            preview: ArcSwapOption::empty(),
+        }
+    }
+
+    pub fn holds(&self) -> bool {
+        self.held_for().is_some()
+    }
+
+    /// Whether the ensemble hears this node, even if the node has not applied everything. Proves nothing about leadership.
+    pub(crate) fn is_heard(&self) -> bool {
+        self.holds() || clock_with_sleep().0 < self.heard_until.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_preview(&self, preview: Option<Arc<MetadataImage>>, heard_until: Tick) {
+        self.preview.store(preview);
+        self.heard_until.store(heard_until.0, Ordering::Release);
+    }
+
+    /// Committed metadata that is newer than the applied image.
+    pub(crate) fn preview_after(&self, applied: &MetadataImage) -> Option<Arc<MetadataImage>> {
+        let preview = self.preview.load_full();
+        preview.filter(|preview| preview.applied() > applied.applied())
+    }
+
+    /// For how long, without a break; `None` where it does not hold.
+    pub fn held_for(&self) -> Option<Duration> {
+        let now = clock_with_sleep();
+        let holds = now < Tick(self.until.load(Ordering::Acquire));
+        let since = self.since.load(Ordering::Acquire);
+        holds.then(|| Duration::from_millis(now.0.saturating_sub(since)))
+    }
+
+    /// Comes back when it holds, or when it takes longer than an answer of the ensemble. That is tried once: where no quorum is there, nobody waits for it
+    /// again and again.
+    pub async fn wait(&self) {
+        let began = Instant::now();
+        let over = self.until.load(Ordering::Acquire);
+        while !self.holds() && self.given_up.load(Ordering::Relaxed) != over {
+            if began.elapsed() >= PATIENCE {
+                self.given_up.store(over, Ordering::Relaxed);
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// From here on it goes until then.
+    pub fn set(&self, until: Tick) {
+        let now = clock_with_sleep();
+        if now.0 >= self.until.load(Ordering::Acquire) {
+            self.since.store(now.0, Ordering::Release);
+        }
+        self.given_up.store(u64::MAX, Ordering::Relaxed);
+        self.until.store(until.0, Ordering::Release);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replicas::isr_changes::IsrChanges;
+    use crate::replicas::partition::{Isolation, ReadRequest};
+    use crate::tests::read_committed::{ME, plain, undurable};
+    use dohle_base::types::{LeaderEpoch, Offset};
+    use dohle_controller::PartitionState;
+    use dohle_controller::node_list::NodeList;
+
+    #[test]
+    fn without_it_a_leader_says_nothing_that_another_may_know_better() {
+        const EPOCH: LeaderEpoch = LeaderEpoch(0);
+        let alone = NodeList::from([1]);
+        let both = NodeList::from([1, 2]);
+        for (isr, until, is_sure) in [
+            (&both, Tick(u64::MAX), true),
+            (&both, Tick(0), false),
+            // Nobody else has everything.
+            (&alone, Tick(0), true),
+        ] {
+            let lease = Arc::new(HeldLease::none());
+            lease.set(until);
+            let changes = Arc::new(IsrChanges::new(30_000, false).with_lease(&lease));
+            let partition = undurable();
+            plain(&partition, 10);
+            let state = PartitionState::new(both.clone(), isr.clone(), ME, EPOCH);
+            partition.on_metadata(&state, ME, &changes);
+            let read = |offset, isolation| {
+                partition.read(ReadRequest {
+                    offset: Offset(offset),
+                    max_bytes: 100,
+                    min_one_batch: true,
+                    isolation,
+                    current_leader_epoch: EPOCH,
+                    last_fetched_epoch: LeaderEpoch::UNKNOWN,
+                    any_replica: true,
+                })
+            };
+            let row = format!("{isr:?} {until:?}");
+            assert!(read(0, Isolation::ReadUncommitted).is_ok(), "{row}");
+            assert!(read(1, Isolation::LogEnd).is_ok(), "{row}: a follower");
+            let end = read(1, Isolation::ReadUncommitted).unwrap();
+            assert_eq!(!end.is_unsure, is_sure, "{row}");
+            let looked = partition.with_leader_log(EPOCH, |view| view.high_watermark);
+            assert_eq!(looked.is_ok(), is_sure, "{row}");
+            // Those who could lead instead have said that they know of no later epoch than this one.
+            for (said, is_certain) in [(EPOCH, true), (LeaderEpoch(1), is_sure)] {
+                let looked = partition.with_certain_log(EPOCH, Some(said), |_| ());
+                assert_eq!(looked.is_ok(), is_certain, "{row}: {said}");
+            }
+            assert_eq!(partition.committed_in(EPOCH).is_none(), is_sure, "{row}");
+            assert_eq!(partition.led_alone_for(EPOCH).is_some(), is_sure, "{row}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn where_no_quorum_answers_one_waits_and_the_others_do_not() {
+        let lease = HeldLease::none();
+        let waited = async || {
+            let began = Instant::now();
+            lease.wait().await;
+            began.elapsed()
+        };
+        assert!(waited().await >= PATIENCE);
+        assert_eq!(waited().await, Duration::ZERO);
+        lease.set(Tick(0));
+        assert!(waited().await >= PATIENCE, "there was an answer since");
+    }
+}

@@ -1,0 +1,699 @@
+//! One partition on this node: its log behind a briefly held lock, who may write to it, how far it may be read, and its waiters.
+//!
+//! Invariants: the lock is never held across an await or a flush; log_start ≤ last_stable ≤ high_watermark ≤ log_end; the high watermark
+//! never decreases; a waiter for an offset is completed exactly once. Leadership is not decided here; it comes from committed metadata.
+
+mod admission;
+pub(crate) mod damage;
+mod flush;
+mod flushed_bytes;
+pub mod following;
+mod leadership;
+pub mod leading;
+pub mod mirroring;
+pub mod moving;
+mod produce_error;
+mod statistics;
+mod yielding;
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+
+use self::admission::StateLock;
+use self::damage::Health;
+pub(crate) use self::flush::FlushStep;
+use self::flushed_bytes::FlushedBytes;
+use self::following::Cut;
+use self::leading::Leading;
+use self::moving::FutureLog;
+pub use self::produce_error::ProduceError;
+pub use self::statistics::{PartitionOffsets, TopicCounters};
+use super::fetch_waiter::FetchWaiter;
+use super::isr_changes::IsrChanges;
+use crate::storage::descriptor_budget::tell_of_limit;
+use crate::storage::log_dirs::Place;
+use dohle_base::config::TopicConfig;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{
+    LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId,
+};
+use dohle_log::{
+    AppendError, AppendInfo, AppendOrigin, LogConfig, LogDir, NewTransaction, PartitionLog,
+    ProducerEntry, ReadError, Reads, VerificationGuard, is_disk_full,
+};
+use dohle_replication::quota::Throttled;
+use dohle_replication::trust::Trust;
+
+pub use super::partition_read::{Isolation, NotRead, ReadOutcome, ReadRequest};
+
+/// The last of what was appended is taken to be in memory for so long.
+const STAYS_CACHED: Duration = Duration::from_secs(30);
+
+/// Told to an `acks=all` producer when its records are below the high watermark, or never will be.
+pub type CommitOutcome = Result<(), ErrorCode>;
+
+/// An append that was made.
+#[derive(Debug)]
+pub struct Appended {
+    pub info: AppendInfo,
+    /// Resolves when the records are committed; `None` when they already are.
+    pub commit: Option<oneshot::Receiver<CommitOutcome>>,
+}
+
+#[derive(Debug)]
+struct State {
+    log: PartitionLog,
+    place: Place,
+    /// Its copy in another directory, while it moves.
+    future: Option<Arc<FutureLog>>,
+    /// Nothing is flushed while a copy takes the log's place.
+    flushes_held: bool,
+    cut: Cut,
+    trust: Trust,
+    health: Health,
+    /// `None` while another node leads.
+    leading: Option<LeaderEpoch>,
+    leader: NodeId,
+    /// This node.
+    me: NodeId,
+    /// It gets its replica since the cluster is made even.
+    moves_here: bool,
+    /// Another cluster writes it.
+    mirrors: bool,
+    /// Where that one's log begins, as it has last said.
+    source_start: Offset,
+    /// Whoever leads.
+    leader_epoch: LeaderEpoch,
+    /// Since when: who waits for this leader goes by it (`PartitionState::reign`).
+    reign: LeaderEpoch,
+    /// While this node leads and others are to have everything, too.
+    replicated: Option<Box<Leading>>,
+    /// Where a leader asks for another ISR.
+    changes: Option<Arc<IsrChanges>>,
+    config: Arc<TopicConfig>,
+    /// Where the log ended when this node's reign began.
+    leading_from: Offset,
+    high_watermark: Offset,
+    /// As the waiting readers were last told.
+    last_stable_told: Offset,
+    /// Bytes ever appended, and those of them that are below the high watermark.
+    appended_bytes: u64,
+    /// When the last of them came.
+    appended_at: Option<Instant>,
+    readable_bytes: u64,
+    flushed_bytes: FlushedBytes,
+    queued_to_flush: bool,
+    /// `flush.ms` runs for what was appended.
+    flush_timer: bool,
+    /// Who waits for the high watermark; on a follower, for the disk.
+    commits: VecDeque<(Offset, oneshot::Sender<CommitOutcome>)>,
+    readers: Vec<Arc<FetchWaiter>>,
+    /// Set once: deleted, or its disk failed.
+    closed: Option<ErrorCode>,
+}
+
+pub struct Partition {
+    pub topic: Arc<str>,
+    pub topic_id: TopicId,
+    pub index: PartitionId,
+    pub counters: Arc<TopicCounters>,
+    state: StateLock,
+}
+
+impl Partition {
+    pub fn new(
+        mut log: PartitionLog,
+        config: Arc<TopicConfig>,
+        counters: Arc<TopicCounters>,
+        place: Place,
+        high_watermark: Offset,
+    ) -> Self {
+        let bounded = high_watermark.clamp(log.log_start_offset(), log.log_end_offset());
+        log.on_high_watermark_updated(bounded);
+        log.require_verification();
+        Self {
+            topic: Arc::clone(&log.topic_partition().topic),
+            topic_id: log.topic_id(),
+            index: log.topic_partition().partition,
+            counters,
+            state: StateLock::new(State {
+                log,
+                place,
+                future: None,
+                flushes_held: false,
+                cut: Cut::default(),
+                trust: Trust::default(),
+                health: Health::default(),
+                leading: None,
+                leader: NodeId::NONE,
+                me: NodeId::NONE,
+                moves_here: false,
+                mirrors: false,
+                source_start: Offset::ZERO,
+                leader_epoch: LeaderEpoch::UNKNOWN,
+                reign: LeaderEpoch::UNKNOWN,
+                replicated: None,
+                changes: None,
+                config,
+                leading_from: Offset::ZERO,
+                high_watermark: bounded,
+                last_stable_told: bounded,
+                appended_bytes: 0,
+                appended_at: None,
+                readable_bytes: 0,
+                flushed_bytes: FlushedBytes::default(),
+                queued_to_flush: false,
+                flush_timer: false,
+                commits: VecDeque::new(),
+                readers: Vec::new(),
+                closed: None,
+            }),
+        }
+    }
+
+    pub fn configure(self: &Arc<Self>, config: Arc<TopicConfig>) {
+        let future = {
+            let mut state = self.state.lock();
+            state.log.set_config(LogConfig::from(&*config));
+            state.config = Arc::clone(&config);
+            self.advance_high_watermark(&mut state);
+            state.future.clone()
+        };
+        if let Some(future) = future {
+            future.with_log(|log| log.set_config(LogConfig::from(&*config)));
+        }
+    }
+
+    pub fn config(&self) -> Arc<TopicConfig> {
+        Arc::clone(&self.state.lock().config)
+    }
+
+    /// Appends as the leader. With `wait` the answer says when the records are committed.
+    pub fn append(
+        self: &Arc<Self>,
+        records: &[u8],
+        origin: AppendOrigin,
+        wait: bool,
+        now: TimestampMs,
+    ) -> Result<Appended, ProduceError> {
+        let mut state = crate::long_work::lock(&self.state);
+        let epoch = state.leading_epoch().map_err(ProduceError::Unavailable)?;
+        state.check_settled().map_err(ProduceError::Unavailable)?;
+        if state.log.are_producers_unknown() {
+            return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
+        }
+        if state.mirrors {
+            return Err(ProduceError::Mirrored);
+        }
+        let admitted = state.check_admission(origin, wait);
+        admitted.map_err(ProduceError::Unavailable)?;
+        if wait && state.is_under_min_isr() {
+            return Err(ProduceError::Unavailable(ErrorCode::NotEnoughReplicas));
+        }
+        let space = state.place.dir.space();
+        if !space.admits(origin) {
+            return Err(ProduceError::DiskFull {
+                free: space.usable(),
+                floor: space.floor(),
+            });
+        }
+        let info = match state.log.append_as_leader(records, epoch, origin, now) {
+            Ok(info) => info,
+            Err(error) => {
+                if let AppendError::Disk(cause) = &error {
+                    state.on_failed_write(self, cause);
+                }
+                if error.code() == ErrorCode::OutOfOrderSequenceNumber
+                    && state.is_log_end_unconfirmed()
+                {
+                    return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
+                }
+                return Err(error.into());
+            }
+        };
+        self.appended(&mut state, &info);
+        if !wait {
+            state.trust.on_answered_alone(crate::monotonic_clock);
+        }
+        let target = info.last_offset.plus(1);
+        let commit = (wait && state.high_watermark < target).then(|| {
+            let (sender, receiver) = oneshot::channel();
+            state.commits.push_back((target, sender));
+            receiver
+        });
+        Ok(Appended { info, commit })
+    }
+
+    /// Counts what the leader's log has got, and tells who waits for it.
+    fn appended(self: &Arc<Self>, state: &mut State, info: &AppendInfo) {
+        state.appended_bytes += info.bytes as u64;
+        state.appended_at = Some(Instant::now());
+        let TopicCounters {
+            messages_in,
+            bytes_in,
+            ..
+        } = &*self.counters;
+        messages_in.fetch_add(info.records as u64, Ordering::Relaxed);
+        bytes_in.fetch_add(info.bytes as u64, Ordering::Relaxed);
+        let (end, all_bytes) = (state.log.log_end_offset(), state.appended_bytes);
+        if let Some(leading) = &mut state.replicated {
+            leading.appended(end, all_bytes, info.bytes);
+        }
+        self.advance_high_watermark(state);
+    }
+
+    /// A producer is about to write a batch of a transaction. `None`: it may; else the transaction's coordinator is to
+    /// be asked first.
+    pub fn begin_transaction(
+        &self,
+        new: NewTransaction,
+        now: TimestampMs,
+    ) -> Result<Option<VerificationGuard>, ErrorCode> {
+        let mut state = self.state.lock();
+        state.leading_epoch()?;
+        if state.mirrors {
+            // Its markers would have to wait, too.
+            return Err(ProduceError::Mirrored.code());
+        }
+        let begun = state.log.begin_transaction(new, now);
+        begun.map_err(|error| AppendError::from(error).code())
+    }
+
+    /// The coordinator knows this partition to be part of the transaction.
+    pub fn verified(&self, producer: ProducerId, guard: VerificationGuard) {
+        self.state.lock().log.transaction_verified(producer, guard);
+    }
+
+    /// Reads without waiting for the disk, or at whatever it takes: see `Reads`. Only `Reads::Blocking` is sure to be
+    /// answered.
+    pub fn read_as(&self, reads: Reads, request: ReadRequest) -> Result<ReadOutcome, NotRead> {
+        let mut state = crate::long_work::lock(&self.state);
+        state.check_epoch(request.current_leader_epoch)?;
+        if !request.is_repair() && (!request.any_replica || state.leader == NodeId::NONE) {
+            state.leading_epoch()?;
+        }
+        state.usable()?;
+        let mut outcome = ReadOutcome {
+            high_watermark: state.high_watermark,
+            last_stable_offset: state.last_stable_offset(),
+            log_start_offset: state.log.log_start_offset(),
+            log_end_offset: state.log.log_end_offset(),
+            slice: None,
+            more_readable: false,
+            aborted: None,
+            diverging: None,
+            preferred: None,
+            throttled: Throttled::default(),
+            held_back: false,
+            is_unsure: false,
+        };
+        let is_unconfirmed = |state: &State| {
+            request.isolation != Isolation::LogEnd && state.is_log_end_unconfirmed()
+        };
+        if request.offset > outcome.log_end_offset && is_unconfirmed(&state) {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
+        if request.last_fetched_epoch != LeaderEpoch::UNKNOWN {
+            let led_in = state.leading.unwrap_or(LeaderEpoch::UNKNOWN);
+            let (epoch, end) = state
+                .log
+                .end_offset_up_to(request.last_fetched_epoch, led_in)
+                .ok_or(NotRead::Refused(ErrorCode::OffsetOutOfRange))?;
+            if epoch < request.last_fetched_epoch || end < request.offset {
+                if is_unconfirmed(&state) {
+                    return Err(ErrorCode::NotLeaderOrFollower.into());
+                }
+                outcome.diverging = Some((epoch, end));
+                return Ok(outcome);
+            }
+        }
+        let found = match request.is_repair() {
+            true => self.read_for_repair(&mut state, reads, &request, &mut outcome),
+            false => state.read_log(reads, &request, &mut outcome),
+        };
+        found.map_err(|error| match error {
+            ReadError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange.into(),
+            ReadError::NotCached(missing) => NotRead::NotCached(missing),
+            ReadError::Io(error) => self.read_failed(&mut state, &error).into(),
+        })?;
+        // What is committed stays so, whoever leads. Of followers nobody expects to know the end.
+        outcome.is_unsure = outcome.slice.is_none()
+            && request.isolation != Isolation::LogEnd
+            && state.leading.is_some()
+            && state.is_sole_leader().is_err();
+        Ok(outcome)
+    }
+
+    /// Reads, whatever it takes.
+    pub fn read(&self, request: ReadRequest) -> Result<ReadOutcome, ErrorCode> {
+        match self.read_as(Reads::Blocking, request) {
+            Ok(outcome) => Ok(outcome),
+            Err(NotRead::Refused(code)) => Err(code),
+            Err(NotRead::NotCached(_)) => Err(ErrorCode::KafkaStorageError),
+        }
+    }
+
+    /// Puts a waiting fetch on the list, or wakes it at once when there is already news of what it
+    /// saw when it read.
+    pub fn watch(&self, waiter: &Arc<FetchWaiter>, seen: &ReadOutcome) {
+        let mut state = self.state.lock();
+        if waiter.isolation() == Isolation::LogEnd {
+            let news = seen.log_end_offset != state.log.log_end_offset();
+            match &mut state.replicated {
+                Some(leading) if !news => leading.wait(waiter),
+                _ => waiter.wake(),
+            }
+            return;
+        }
+        let news = (seen.high_watermark, seen.last_stable_offset)
+            != (state.high_watermark, state.last_stable_offset());
+        if news || state.usable().is_err() || state.leader == NodeId::NONE {
+            waiter.wake();
+        } else {
+            state.readers.push(Arc::clone(waiter));
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn waiting_readers(&self) -> usize {
+        self.state.lock().readers.len()
+    }
+
+    pub fn unwatch(&self, waiter: &Arc<FetchWaiter>) {
+        let mut state = self.state.lock();
+        if let Some(at) = state.readers.iter().position(|r| Arc::ptr_eq(r, waiter)) {
+            state.readers.swap_remove(at);
+        } else if let Some(leading) = &mut state.replicated {
+            leading.leave(waiter);
+        }
+    }
+
+    /// Runs something short on the log of a partition that this node leads.
+    pub fn with_leader_log<T>(
+        &self,
+        current_leader_epoch: LeaderEpoch,
+        look: impl FnOnce(LogView<'_>) -> T,
+    ) -> Result<T, ErrorCode> {
+        self.with_certain_log(current_leader_epoch, None, look)
+    }
+
+    /// The same where those who could lead instead may have said that they do not (`runtime::heirs`): `certain` is the epoch for which they have.
+    pub fn with_certain_log<T>(
+        &self,
+        current_leader_epoch: LeaderEpoch,
+        certain: Option<LeaderEpoch>,
+        look: impl FnOnce(LogView<'_>) -> T,
+    ) -> Result<T, ErrorCode> {
+        let mut state = self.state.lock();
+        state.check_epoch(current_leader_epoch)?;
+        let leader_epoch = state.leading_epoch()?;
+        let (high_watermark, last_stable_offset, leading_from) = (
+            state.high_watermark,
+            state.last_stable_offset(),
+            state.leading_from,
+        );
+        let seen = look(LogView {
+            log: &mut state.log,
+            leader_epoch,
+            leading_from,
+            high_watermark,
+            last_stable_offset,
+        });
+        if certain != Some(leader_epoch) {
+            state.is_sole_leader()?;
+        }
+        Ok(seen)
+    }
+
+    /// The producers that the log knows, by id; a follower knows them, too.
+    pub fn producers(&self) -> Result<Vec<(ProducerId, ProducerEntry)>, ErrorCode> {
+        let state = self.state.lock();
+        state.usable()?;
+        let entries = state.log.producers().entries().into_iter();
+        Ok(entries.map(|(id, entry)| (id, entry.clone())).collect())
+    }
+
+    /// Whether this node leads it and a transaction in it should have been ended long ago.
+    pub fn has_late_transaction(&self, now: TimestampMs, max_timeout_ms: i64) -> bool {
+        let state = self.state.lock();
+        let producers = state.log.producers();
+        state.leading_epoch().is_ok() && producers.has_late_transaction(now, max_timeout_ms)
+    }
+
+    /// Whose open transaction holds back those who read what is committed, and how many records; where this node leads.
+    pub fn held_back(&self) -> Option<(ProducerId, i64)> {
+        let state = self.state.lock();
+        state.leading_epoch().ok()?;
+        let producer = state.log.producers().first_undecided_producer()?;
+        let lag = state.high_watermark.0 - state.last_stable_offset().0;
+        (lag > 0).then_some((producer, lag))
+    }
+
+    /// Runs something short on the log, whoever leads.
+    pub fn with_log<T>(&self, look: impl FnOnce(&mut PartitionLog) -> T) -> T {
+        look(&mut self.state.lock().log)
+    }
+
+    pub fn count_failed_produce(&self) {
+        self.counters
+            .failed_produces
+            .fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn leader_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
+        self.state.lock().leading_epoch()
+    }
+
+    /// This node's, where it leads.
+    pub fn reign(&self) -> Result<LeaderEpoch, ErrorCode> {
+        let state = self.state.lock();
+        state.leading_epoch().map(|_| state.reign)
+    }
+
+    pub fn offsets(&self) -> PartitionOffsets {
+        let state = self.state.lock();
+        PartitionOffsets {
+            log_start: state.log.log_start_offset(),
+            high_watermark: state.high_watermark,
+            log_end: state.log.log_end_offset(),
+            recovery_point: state.log.recovery_point(),
+            size_bytes: state.log.size_bytes(),
+            segments: state.log.segment_count(),
+        }
+    }
+
+    /// Makes the directory of a new log, unless that is done or the partition is gone.
+    pub(crate) fn make_log(&self) {
+        let mut state = self.state.lock();
+        if state.closed.is_some() {
+            return;
+        }
+        if let Err(error) = state.log.ensure_made() {
+            // Its first append tries again, and says so to whoever sent it.
+            dohle_base::error!(partition = %self, %error, "failed to create the partition directory");
+        }
+    }
+
+    /// Renames the segments that retention lets go, and gives back room that is held for nothing.
+    pub fn delete_old_segments(
+        &self,
+        now: TimestampMs,
+    ) -> io::Result<Option<dohle_log::DoomedFiles>> {
+        let mut state = self.state.lock();
+        let bound = state.high_watermark;
+        state.log.release_unwanted_reserve()?;
+        state.log.delete_old_segments(bound, now)
+    }
+
+    /// The log directory that the log lies in.
+    pub fn dir(&self) -> Arc<LogDir> {
+        Arc::clone(&self.state.lock().place.dir)
+    }
+
+    /// Whether its log can be used.
+    pub fn is_online(&self) -> bool {
+        let state = self.state.lock();
+        state.closed != Some(ErrorCode::KafkaStorageError) && state.place.dir.is_online()
+    }
+
+    /// Takes the log away for good; whoever waits is told `code`.
+    pub fn close(&self, code: ErrorCode) {
+        self.state.lock().close(code);
+    }
+}
+
+/// A log under its lock, with the marks that bound what others may see of it.
+pub struct LogView<'a> {
+    pub log: &'a mut PartitionLog,
+    pub leader_epoch: LeaderEpoch,
+    /// Where the log ended when the reign began.
+    pub leading_from: Offset,
+    pub high_watermark: Offset,
+    pub last_stable_offset: Offset,
+}
+
+impl State {
+    /// Whoever leads.
+    fn usable(&self) -> Result<(), ErrorCode> {
+        match self.closed {
+            Some(code) => Err(code),
+            None if !self.place.dir.is_online() => Err(ErrorCode::KafkaStorageError),
+            None => Ok(()),
+        }
+    }
+
+    fn leading_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
+        self.usable()?;
+        let leading = self.leading.filter(|_| self.trust.yields().is_none());
+        leading.ok_or(ErrorCode::NotLeaderOrFollower)
+    }
+
+    /// KIP-320: a client that knows another epoch than this replica must look again.
+    fn check_epoch(&self, client: LeaderEpoch) -> Result<(), ErrorCode> {
+        let mine = self.leader_epoch;
+        if self.closed.is_some() || client == LeaderEpoch::UNKNOWN || client == mine {
+            Ok(())
+        } else if client < mine {
+            Err(ErrorCode::FencedLeaderEpoch)
+        } else {
+            Err(ErrorCode::UnknownLeaderEpoch)
+        }
+    }
+
+    fn was_appended_lately(&self) -> bool {
+        self.appended_at
+            .is_some_and(|at| at.elapsed() < STAYS_CACHED)
+    }
+
+    /// Everything below is decided, and the decision cannot be lost.
+    fn last_stable_offset(&self) -> Offset {
+        self.log
+            .first_unstable_offset()
+            .map_or(self.high_watermark, |first| first.min(self.high_watermark))
+    }
+
+    /// Wakes who waits for decisions when there are some.
+    fn tell_last_stable(&mut self) {
+        let last_stable = self.last_stable_offset();
+        if last_stable != self.last_stable_told {
+            self.last_stable_told = last_stable;
+            for reader in &self.readers {
+                reader.more_is_stable();
+            }
+        }
+    }
+
+    /// Puts what is there into the outcome.
+    fn read_log(
+        &self,
+        reads: Reads,
+        request: &ReadRequest,
+        outcome: &mut ReadOutcome,
+    ) -> Result<(), ReadError> {
+        let bound = outcome.bound(request.isolation);
+        let (offset, max_bytes) = (request.offset, request.max_bytes);
+        let log = &self.log;
+        outcome.slice = log.read_as(reads, offset, max_bytes, bound, request.min_one_batch)?;
+        if let Some(slice) = &mut outcome.slice {
+            slice.is_recent &= self.was_appended_lately();
+        }
+        let next = outcome.slice.as_ref().map(|slice| slice.next_offset);
+        outcome.more_readable = next.is_some_and(|next| next.is_none_or(|next| next < bound));
+        if request.isolation == Isolation::ReadCommitted
+            || request.is_repair() && log.config().cleanup_policy.compact
+        {
+            outcome.aborted = Some(match next {
+                Some(next) => log.collect_aborted_as(reads, offset, next.unwrap_or(bound))?,
+                None => Vec::new(),
+            });
+        }
+        Ok(())
+    }
+
+    /// Whoever waits for what lies below has it.
+    fn answer_commits(&mut self, reached: Offset) {
+        while let Some((target, _)) = self.commits.front() {
+            if *target > reached {
+                break;
+            }
+            if let Some((_, sender)) = self.commits.pop_front() {
+                // A producer that is gone needs no answer.
+                let _ = sender.send(Ok(()));
+            }
+        }
+    }
+
+    /// `acks=all` is refused then.
+    fn is_under_min_isr(&self) -> bool {
+        let min_insync = self.config.min_insync_replicas;
+        let replicated = self.replicated.as_ref();
+        replicated.is_some_and(|leading| leading.replicas.is_under_min_isr(min_insync))
+    }
+
+    fn fail_waiters(&mut self, code: ErrorCode) {
+        for (_, sender) in self.commits.drain(..) {
+            let _ = sender.send(Err(code));
+        }
+        self.wake_readers();
+    }
+
+    /// Whoever reads looks again.
+    fn wake_readers(&mut self) {
+        self.readers.drain(..).for_each(|reader| reader.wake());
+        if let Some(leading) = &mut self.replicated {
+            leading.wake_followers();
+        }
+    }
+
+    /// A write that failed has changed nothing. A full disk, or a process at its limits, may take the next one;
+    /// what else there is takes the log away.
+    fn on_failed_write(&mut self, partition: &Partition, error: &io::Error) {
+        if is_disk_full(error) {
+            self.place.flusher.monitor().on_no_space();
+            dohle_base::warn!(%partition, %error, "disk is full; the producer gets a retriable error");
+        } else if error.kind() == io::ErrorKind::NotFound
+            && self.closed.is_none()
+            && self.log.restore_folder().unwrap_or(false)
+        {
+            partition.note_damage(self);
+        } else if !tell_of_limit(error) {
+            if self.place.dir.is_online() {
+                dohle_base::error!(%partition, %error, "failed to write to the log; taking the partition offline");
+            }
+            self.close(ErrorCode::KafkaStorageError);
+        }
+    }
+
+    fn flush_failed(&mut self, error: &io::Error) {
+        if self.closed.is_none() {
+            self.place.dir.fail("a flush failed", error);
+            self.close(ErrorCode::KafkaStorageError);
+        }
+    }
+
+    fn close(&mut self, code: ErrorCode) {
+        self.closed = Some(code);
+        self.leading = None;
+        self.replicated = None;
+        self.log.abort_cleaning();
+        self.fail_waiters(code);
+    }
+}
+
+impl std::fmt::Display for Partition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}-{}", self.topic, self.index)
+    }
+}
+
+/// Its name, too: a line of the log that shows a partition, or what holds one, is not to have hundreds of kilobytes.
+impl std::fmt::Debug for Partition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{self}")
+    }
+}

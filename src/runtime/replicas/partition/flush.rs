@@ -1,0 +1,202 @@
+//! The partition's side of flushing: hands unflushed data to the flusher and applies the result.
+//!
+//! Owned by the partition. The log directory's flusher calls it without holding the partition's lock.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::{Partition, State};
+use crate::storage::descriptor_budget::tell_of_limit;
+use crate::storage::flusher::Flusher;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::Offset;
+use dohle_log::{
+    CheckpointDraft, FlushPoint, FlushWork, JournalPart, PartitionLog, is_disk_full,
+    is_process_limit,
+};
+
+/// When a flush is tried again that had no room to begin.
+const FLUSH_RETRY: Duration = Duration::from_secs(1);
+
+/// How long, and how often, room is waited for where a journal's file is to be given free.
+const SETTLE_WAIT: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1000 });
+const SETTLE_ATTEMPTS: usize = 10;
+
+/// How a partition is brought to disk this time.
+#[derive(Debug)]
+pub(crate) enum FlushStep {
+    Journal(JournalPart),
+    Files(FlushWork),
+}
+
+impl Partition {
+    /// The flusher's part: gathers what is not on disk now, for the journal where that is no more than
+    /// `journal_bytes`, and the flusher is that of the log's directory: the log may have moved while it was
+    /// queued. `None` where there is nothing to do.
+    pub(crate) fn begin_flush(
+        self: &Arc<Self>,
+        by: Option<&Flusher>,
+        journal_bytes: u32,
+    ) -> Option<FlushStep> {
+        self.begin(|state| {
+            if state.flushes_held {
+                // It stays queued: the end of the swap queues it where it is then.
+                return Ok(None);
+            }
+            let same = by.is_some_and(|by| std::ptr::eq(by, &*state.place.flusher));
+            let journal_bytes = if same { journal_bytes } else { 0 };
+            state.queued_to_flush = false;
+            state.flush_timer = false;
+            let end = state.log.log_end_offset();
+            state.flushed_bytes.begin(end, state.appended_bytes);
+            if journal_bytes > 0
+                && let Some(part) = state.log.begin_journal(journal_bytes)?
+            {
+                return Ok(Some(FlushStep::Journal(part)));
+            }
+            Ok(state.log.begin_flush()?.map(FlushStep::Files))
+        })
+    }
+
+    /// Gathers what only the journal has. It must be: the journal's file is used again. Waits for room, and not
+    /// for ever.
+    pub(crate) fn begin_settling(self: &Arc<Self>) -> Option<FlushWork> {
+        for attempt in 1.. {
+            let mut state = self.state.lock();
+            if state.closed.is_some() || !state.place.dir.is_online() {
+                return None;
+            }
+            match state.log.begin_settling() {
+                Ok(work) => return work,
+                Err(error)
+                    if attempt < SETTLE_ATTEMPTS
+                        && (is_disk_full(&error) || is_process_limit(&error)) =>
+                {
+                    drop(state);
+                    crate::clock::sleep(SETTLE_WAIT);
+                }
+                Err(error) => {
+                    state.flush_failed(&error);
+                    return None;
+                }
+            }
+        }
+        None
+    }
+
+    fn begin<T>(
+        self: &Arc<Self>,
+        gather: impl FnOnce(&mut State) -> io::Result<Option<T>>,
+    ) -> Option<T> {
+        let mut state = self.state.lock();
+        if state.closed.is_some() || !state.place.dir.is_online() {
+            return None;
+        }
+        match gather(&mut state) {
+            Ok(gathered) => gathered,
+            // Nothing has been synced yet, and so nothing has been lost.
+            Err(error) if is_disk_full(&error) || is_process_limit(&error) => {
+                if !tell_of_limit(&error) {
+                    state.place.flusher.monitor().on_no_space();
+                    dohle_base::warn!(partition = %self, %error, "failed to start a flush; retrying");
+                }
+                if let Some(due) = Instant::now().checked_add(FLUSH_RETRY) {
+                    state.queued_to_flush = true;
+                    state.place.flusher.enqueue_at(due, self);
+                }
+                None
+            }
+            Err(error) => {
+                state.flush_failed(&error);
+                None
+            }
+        }
+    }
+
+    /// A flush of the files has ended.
+    pub(crate) fn finish_flush(self: &Arc<Self>, point: FlushPoint, result: io::Result<()>) {
+        let mut state = self.state.lock();
+        state.place.flusher.monitor().flushes.step();
+        match result {
+            Ok(()) => {
+                state.log.finish_flush(point);
+                self.advance_high_watermark(&mut state);
+            }
+            // What was not synced may never be, whatever a second try would say.
+            Err(error) => state.flush_failed(&error),
+        }
+    }
+
+    pub(crate) fn finish_journal(self: &Arc<Self>, point: FlushPoint) {
+        let mut state = self.state.lock();
+        state.log.finish_journal(point);
+        self.advance_high_watermark(&mut state);
+    }
+
+    /// The journal did not take the part, and nothing else has happened.
+    pub(crate) fn abandon_journal(&self) {
+        self.state.lock().log.abandon_flush();
+    }
+
+    /// What its directory's checkpoint is to say of it.
+    pub fn add_to(&self, draft: &mut CheckpointDraft) {
+        let state = self.state.lock();
+        draft.add(&state.log, state.high_watermark);
+    }
+
+    /// Whether only other replicas keep what lies below `end` from being committed: this node has done its part.
+    pub fn waits_for_replicas(&self, end: Offset) -> bool {
+        let state = self.state.lock();
+        let here = !state.config.durable_acks || state.log.durable_offset() >= end;
+        here && state.high_watermark < end
+    }
+
+    /// Flushes by the files, here and now. Blocks on the disk.
+    pub fn flush(self: &Arc<Self>) {
+        if let Some(FlushStep::Files(work)) = self.begin_flush(None, 0) {
+            let point = work.up_to;
+            self.finish_flush(point, work.run());
+        }
+    }
+
+    pub(crate) fn needs_first_flush(&self) -> bool {
+        self.state.lock().log.needs_first_flush()
+    }
+
+    pub(crate) fn begin_last_flush(self: &Arc<Self>) -> Option<FlushWork> {
+        self.begin(|state| state.log.begin_last_flush())
+    }
+
+    /// For a clean shutdown: everything is flushed, and the directory says so.
+    pub fn close_clean(self: &Arc<Self>) -> io::Result<()> {
+        self.close_by(PartitionLog::close_clean)
+    }
+
+    pub(crate) fn close_by(
+        self: &Arc<Self>,
+        close: fn(&mut PartitionLog) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.flush();
+        let future = {
+            let mut state = self.state.lock();
+            state.close(ErrorCode::NotLeaderOrFollower);
+            close(&mut state.log)?;
+            state.future.take()
+        };
+        future.map_or(Ok(()), |future| future.close_clean())
+    }
+
+    /// `flush.ms` counts from the first record that is not on disk.
+    pub(super) fn start_flush_timer(self: &Arc<Self>, state: &mut State) {
+        if state.flush_timer || state.queued_to_flush || state.config.flush_ms == i64::MAX {
+            return;
+        }
+        let wait = Duration::from_millis(u64::try_from(state.config.flush_ms).unwrap_or(0));
+        // One that ends beyond all time never ends.
+        if let Some(due) = Instant::now().checked_add(wait) {
+            state.flush_timer = true;
+            state.place.flusher.enqueue_at(due, self);
+        }
+    }
+}

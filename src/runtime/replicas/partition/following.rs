@@ -1,0 +1,330 @@
+//! A partition in the follower role: appends the leader's batches unchanged, truncates where the logs diverge, and acknowledges records
+//! once they are as durable as the topic requires.
+//!
+//! Owned by the partition and protected by its lock. Every operation carries the leader epoch of its fetch, so a late response from an
+//! earlier leadership term has no effect.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use super::{CommitOutcome, Partition, State};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
+use dohle_log::{AppendError, CutLog, LogDir};
+use dohle_replication::diverging::{self, LeadersEpoch};
+use dohle_replication::fetcher::Position;
+use dohle_replication::quota::Throttled;
+use dohle_replication::repair::FollowerAlert;
+
+/// Resolves when what was appended is on disk.
+pub type OnDisk = oneshot::Receiver<CommitOutcome>;
+
+/// What a leader sent of a partition.
+#[derive(Debug, Clone, Copy)]
+pub struct FromLeader<'a> {
+    /// Under which it was asked.
+    pub leader_epoch: LeaderEpoch,
+    pub records: &'a [u8],
+    pub high_watermark: Offset,
+    pub log_start: Offset,
+}
+
+/// Why nothing was taken.
+#[derive(Debug, thiserror::Error)]
+pub enum FollowError {
+    /// It follows somebody else by now, or nobody.
+    #[error("the leader has changed")]
+    Stale,
+    /// The leader's log begins within a batch, from this offset on: DeleteRecords has cut it there. A log that begins again there
+    /// takes it.
+    #[error("the leader's log starts in the middle of a batch")]
+    BeginsWithin(Offset),
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    #[error("disk error: {0}")]
+    Disk(#[from] std::io::Error),
+}
+
+impl State {
+    /// What was asked under an earlier epoch of the same reign has come from the same leader.
+    fn follows(&self, epoch: LeaderEpoch) -> Result<(), FollowError> {
+        let is_its = (self.reign..=self.leader_epoch).contains(&epoch);
+        // A mirrored partition follows another cluster where it is led.
+        if self.closed.is_none() && (self.leading.is_none() || self.mirrors) && is_its {
+            Ok(())
+        } else {
+            Err(FollowError::Stale)
+        }
+    }
+
+    pub(super) fn position(&self) -> Position {
+        let alert = self.health.alert().filter(|_| self.leading.is_none());
+        Position {
+            offset: self.log.log_end_offset(),
+            log_start: alert.map_or(self.log.log_start_offset(), FollowerAlert::as_log_start),
+            last_fetched_epoch: self.log.latest_epoch().unwrap_or(LeaderEpoch::UNKNOWN),
+            leader_epoch: self.leader_epoch,
+        }
+    }
+
+    /// Nothing is appended to a log that was cut before that is written down: what was cut could come back behind it.
+    pub(super) fn check_settled(&self) -> Result<(), ErrorCode> {
+        match self.cut {
+            Cut::Settled => Ok(()),
+            Cut::ToSettle(_) | Cut::Settling => Err(ErrorCode::NotLeaderOrFollower),
+        }
+    }
+
+    /// Whether a batch of the leader's reaches into this log, which has nothing that is left in the leader's.
+    pub(super) fn begins_within(&self, batch: Offset, leaders_start: Offset) -> bool {
+        let end = self.log.log_end_offset();
+        let is_empty = self.log.log_start_offset() == end;
+        batch < end && (is_empty || end <= leaders_start)
+    }
+
+    /// The leader's marks, as far as this log goes.
+    fn take_marks(&mut self, high_watermark: Offset, log_start: Offset) -> std::io::Result<()> {
+        let reached = high_watermark.min(self.log.log_end_offset());
+        if reached > self.high_watermark {
+            self.high_watermark = reached;
+            self.log.on_high_watermark_updated(reached);
+            // Consumers that read here.
+            self.readers.iter().for_each(|reader| reader.wake());
+        }
+        if log_start > self.log.log_start_offset() {
+            self.log.delete_records_before(log_start)?;
+        }
+        Ok(())
+    }
+}
+
+/// How far a cut of the log is written down: see `ReplicaStore::settle_cuts`.
+#[derive(Debug, Default)]
+pub(super) enum Cut {
+    #[default]
+    Settled,
+    ToSettle(CutLog),
+    Settling,
+}
+
+impl Partition {
+    /// What is to be written down of a cut, and in which directory.
+    pub(crate) fn take_cut(&self) -> Option<(Arc<LogDir>, CutLog)> {
+        let mut state = self.state.lock();
+        match std::mem::take(&mut state.cut) {
+            Cut::ToSettle(cut) => {
+                state.cut = Cut::Settling;
+                Some((Arc::clone(&state.place.dir), cut))
+            }
+            other => {
+                state.cut = other;
+                None
+            }
+        }
+    }
+
+    /// That is done; unless the log was cut again meanwhile.
+    pub(crate) fn cut_settled(&self) {
+        let mut state = self.state.lock();
+        if matches!(state.cut, Cut::Settling) {
+            state.cut = Cut::Settled;
+            state.log.cut_settled();
+        }
+    }
+
+    /// Where it is; `None` where it follows nobody.
+    pub fn position(&self) -> Option<Position> {
+        let state = self.state.lock();
+        let follows = state.closed.is_none() && state.leading.is_none();
+        follows.then(|| state.position())
+    }
+
+    /// Why the copying of this replica is throttled, if it is.
+    pub fn throttled(&self) -> Throttled {
+        let state = self.state.lock();
+        let listed = &state.config.follower_replication_throttled_replicas;
+        Throttled {
+            by_topic: listed.has(self.index, state.me),
+            by_plan: state.moves_here,
+        }
+    }
+
+    /// From where a leader is to be asked, and what must come first: the end of this log may have been written under another leader,
+    /// or as one, and not be on disk yet. `None` where it follows nobody.
+    pub fn begin_following(self: &Arc<Self>) -> Option<(Position, Option<OnDisk>)> {
+        let mut state = self.state.lock();
+        let follows = state.closed.is_none() && state.leading.is_none();
+        follows.then(|| {
+            let on_disk = self.bring_to_disk(&mut state);
+            (state.position(), on_disk)
+        })
+    }
+
+    /// The receiver is there when the log must be on disk before a leader may be told that it is here.
+    fn bring_to_disk(self: &Arc<Self>, state: &mut State) -> Option<OnDisk> {
+        let target = state.log.log_end_offset();
+        let durable = state.config.durable_acks;
+        self.queue_flush(state, durable);
+        let waits = durable && state.log.durable_offset() < target;
+        waits.then(|| {
+            let (sender, receiver) = oneshot::channel();
+            state.commits.push_back((target, sender));
+            receiver
+        })
+    }
+
+    /// Takes up what the leader sent.
+    pub fn append_from_leader(
+        self: &Arc<Self>,
+        sent: FromLeader<'_>,
+        now: TimestampMs,
+    ) -> Result<(Position, Option<OnDisk>), FollowError> {
+        let mut state = self.state.lock();
+        state.follows(sent.leader_epoch)?;
+        state.check_settled().map_err(|_| FollowError::Stale)?;
+        if !sent.records.is_empty() && self.lacks_room_to_follow(&state) {
+            // The leader's log start still applies: it frees space.
+            state.take_marks(sent.high_watermark, sent.log_start)?;
+            return Err(FollowError::Stale);
+        }
+        if !sent.records.is_empty() {
+            let appended = state
+                .log
+                .append_as_follower(sent.records, sent.leader_epoch, now);
+            if let Err(error) = appended {
+                return Err(match error {
+                    AppendError::UnexpectedOffset { found, .. }
+                        if state.begins_within(found, sent.log_start) =>
+                    {
+                        FollowError::BeginsWithin(found)
+                    }
+                    AppendError::Disk(cause) => {
+                        state.on_failed_write(self, &cause);
+                        AppendError::Disk(cause).into()
+                    }
+                    error => error.into(),
+                });
+            }
+        }
+        state.take_marks(sent.high_watermark, sent.log_start)?;
+        state.health.on_log_matches_leader();
+        let (end, has_got) = (state.log.log_end_offset(), !sent.records.is_empty());
+        state.trust.on_followed(end, sent.high_watermark, has_got);
+        let on_disk = self.bring_to_disk(&mut state);
+        Ok((state.position(), on_disk))
+    }
+
+    /// Cuts what the leader does not have. Nothing is appended before `Partitions::settle_cuts`.
+    pub fn truncate_to_leader(
+        self: &Arc<Self>,
+        leader_epoch: LeaderEpoch,
+        leaders: LeadersEpoch,
+    ) -> Result<Position, FollowError> {
+        self.cut(leader_epoch, |state| {
+            let own = state.log.end_offset_for_epoch(leaders.epoch);
+            let end = diverging::truncation(leaders, own, state.log.log_end_offset());
+            if end < state.high_watermark {
+                self.before_losing_committed(state, end)?;
+            }
+            let is_damaged = state.first_damaged_records().is_some();
+            let cut = state.log.cut_to(end)?;
+            // A damaged block is removed as a whole, and with it records that this replica has acknowledged.
+            if is_damaged && state.log.log_end_offset() < end {
+                state.trust.on_discarded(end);
+            }
+            Ok(cut)
+        })
+    }
+
+    /// An unclean election leaves no other replica in the ISR or eligible to lead. So if this replica is either, the leader's files are
+    /// wrong, and the truncation is refused. Any other replica cannot tell, and sets the records aside.
+    fn before_losing_committed(&self, state: &mut State, end: Offset) -> Result<(), FollowError> {
+        let (leader, high_watermark) = (state.leader.0, state.high_watermark);
+        if state.health.may_lead() && !state.mirrors {
+            if state.health.refuse_truncation() {
+                dohle_base::error!(partition = %self, leader, offset = end.0, high_watermark = high_watermark.0, "refusing to truncate committed records; asking the leader to step down");
+            }
+            return Err(FollowError::Stale);
+        }
+        dohle_base::warn!(
+            partition = %self, offset = end.0, high_watermark = high_watermark.0,
+            "truncating committed records that the leader does not have; the leader was elected uncleanly or its disk lost them"
+        );
+        let is_expected = state.mirrors
+            || !state.config.durable_acks
+            || state.config.unclean_leader_election_enable;
+        if !is_expected {
+            match state.log.copy_to_stray(end..high_watermark) {
+                Ok(None) => {}
+                Ok(Some(folder)) => {
+                    state.place.dir.strays_added(1);
+                    dohle_base::warn!(partition = %self, folder = %folder.display(), "saved a copy of the committed records before truncating them");
+                }
+                Err(error) => {
+                    dohle_base::warn!(partition = %self, %error, "failed to save a copy of the committed records before truncating them")
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Truncates the log at its first damage, so that the rest is fetched again. Nothing is appended before `Partitions::settle_cuts`.
+    pub fn discard_from_damage(self: &Arc<Self>) -> Result<Position, FollowError> {
+        let epoch = self.state.lock().leader_epoch;
+        self.cut(epoch, |state| {
+            let first = state.first_damaged_records().filter(|_| state.leading.is_none() && !state.health.is_in_sync());
+            let range = first.ok_or(FollowError::Stale)?;
+            dohle_base::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged range does not match the leader's log; fetching the rest of the log again");
+            state.trust.on_discarded(state.log.log_end_offset());
+            Ok(state.log.cut_to(range.first)?)
+        })
+    }
+
+    /// The leader's log begins beyond this one's end, or ends before its beginning: nothing of it can be gone on with. Nothing is
+    /// appended before `Partitions::settle_cuts`.
+    pub fn start_again_at(
+        self: &Arc<Self>,
+        leader_epoch: LeaderEpoch,
+        offset: Offset,
+    ) -> Result<Position, FollowError> {
+        self.cut(leader_epoch, |state| Ok(state.log.begin_anew_at(offset)?))
+    }
+
+    fn cut(
+        self: &Arc<Self>,
+        leader_epoch: LeaderEpoch,
+        cut: impl FnOnce(&mut State) -> Result<Option<CutLog>, FollowError>,
+    ) -> Result<Position, FollowError> {
+        let mut state = self.state.lock();
+        state.follows(leader_epoch)?;
+        self.cut_locked(&mut state, cut)
+    }
+
+    pub(super) fn cut_locked(
+        self: &Arc<Self>,
+        state: &mut State,
+        cut: impl FnOnce(&mut State) -> Result<Option<CutLog>, FollowError>,
+    ) -> Result<Position, FollowError> {
+        match cut(state) {
+            Ok(Some(cut)) => state.cut = Cut::ToSettle(cut),
+            Ok(None) => {}
+            Err(FollowError::Disk(error)) => {
+                state.on_failed_write(self, &error);
+                return Err(error.into());
+            }
+            Err(error) => return Err(error),
+        }
+        state.health.on_log_matches_leader();
+        self.note_damage(state);
+        for (_, waiting) in state.commits.drain(..) {
+            let _ = waiting.send(Err(ErrorCode::NotLeaderOrFollower));
+        }
+        let (start, end) = (state.log.log_start_offset(), state.log.log_end_offset());
+        state.high_watermark = state.high_watermark.clamp(start, end);
+        Ok(state.position())
+    }
+}
+
+#[cfg(test)]
+mod tests;

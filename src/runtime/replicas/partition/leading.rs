@@ -1,0 +1,396 @@
+//! A partition as the leader of several replicas: follower progress, the ISR, and the resulting high watermark.
+//!
+//! Owned by the partition and protected by its lock. `replication::replicas` decides. An ISR change is sent to the controller through
+//! `IsrChanges` and takes effect when it comes back as committed metadata.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{oneshot, watch};
+
+use super::{CommitOutcome, Partition, State};
+use crate::monotonic_clock;
+use crate::replicas::fetch_waiter::FetchWaiter;
+use crate::replicas::isr_changes::IsrChanges;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
+use dohle_controller::PartitionState;
+use dohle_controller::command::Lack;
+use dohle_replication::admission::Admission;
+use dohle_replication::high_watermark::{self, ReplicaProgress};
+use dohle_replication::quota::Throttled;
+use dohle_replication::replicas::{FollowerFetch, LeaderLog, Replicas};
+
+/// Ends of appends that are remembered; beyond it several share one.
+const MARKS: usize = 1024;
+/// How often it is looked who is still there.
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// A follower asks several times in this time, also where there is nothing to fetch.
+const SILENT_MS: u64 = 3_000;
+
+/// What only the leader of several replicas keeps.
+#[derive(Debug)]
+pub(super) struct Leading {
+    pub(super) replicas: Replicas,
+    pub(super) admission: Admission,
+    changes: Arc<IsrChanges>,
+    /// Fetches of followers that wait for records.
+    waiting: Vec<Arc<FetchWaiter>>,
+    /// Where appends ended, and the bytes that had come by then: so many are readable when the high watermark gets there.
+    marks: VecDeque<(Offset, u64)>,
+    /// Told when a follower has deleted records, too.
+    low_watermark: watch::Sender<()>,
+}
+
+/// An ISR that the controller is to be asked for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WantedIsr {
+    pub leader_epoch: LeaderEpoch,
+    pub partition_epoch: i32,
+    /// With the broker epoch under which each fetches; -1 is unknown.
+    pub isr: Vec<(NodeId, i64)>,
+    /// All of them have on disk what is committed, and answer from there.
+    pub on_disk: bool,
+    /// Instead of all that: another one is to lead.
+    pub lacks: Option<Lack>,
+}
+
+impl Leading {
+    pub(super) fn new(me: NodeId, state: &PartitionState, changes: &Arc<IsrChanges>) -> Self {
+        let lag_ms = changes.lag_ms();
+        Self {
+            replicas: Replicas::new(me, state, lag_ms, monotonic_clock()),
+            admission: Admission::default(),
+            changes: Arc::clone(changes),
+            waiting: Vec::new(),
+            marks: VecDeque::new(),
+            low_watermark: watch::Sender::default(),
+        }
+    }
+
+    /// For how long nobody else can have led, without a break; `None` where somebody may by now.
+    fn alone_for(&self) -> Option<Duration> {
+        match self.replicas.has_heir() {
+            true => self.changes.lease().held_for(),
+            false => Some(Duration::MAX),
+        }
+    }
+
+    pub(super) fn high_watermark(
+        &self,
+        partition: (TopicId, PartitionId),
+        current: Offset,
+        mine: ReplicaProgress,
+        durable: bool,
+        min_insync: i32,
+    ) -> Offset {
+        if self.replicas.is_under_min_isr(min_insync) {
+            return current;
+        }
+        let is_away = |node| {
+            self.changes.is_away(node) || self.changes.is_sidelined(partition, node, min_insync)
+        };
+        let others = self.replicas.in_sync(monotonic_clock(), is_away);
+        high_watermark::advance(current, others.chain([mine]), durable)
+    }
+
+    pub(super) fn appended(&mut self, end: Offset, all_bytes: u64, bytes: usize) {
+        if self.marks.len() >= MARKS {
+            self.marks.pop_back();
+        }
+        self.marks.push_back((end, all_bytes));
+        for follower in &self.waiting {
+            follower.bytes_readable(bytes as u64);
+        }
+    }
+
+    /// The bytes that had come when the log ended at or before an offset.
+    pub(super) fn bytes_below(&mut self, offset: Offset) -> u64 {
+        let mut below = 0;
+        while let Some((end, bytes)) = self.marks.front()
+            && *end <= offset
+        {
+            below = *bytes;
+            self.marks.pop_front();
+        }
+        below
+    }
+
+    pub(super) fn tell_high_watermark(&mut self) {
+        if self.changes.followers_serve() || self.replicas.is_observed() {
+            self.wake_followers();
+        }
+    }
+
+    /// Followers hear of what has changed without waiting for records.
+    pub(super) fn wake_followers(&mut self) {
+        self.waiting.drain(..).for_each(|follower| follower.wake());
+    }
+
+    pub(super) fn wait(&mut self, waiter: &Arc<FetchWaiter>) {
+        self.waiting.push(Arc::clone(waiter));
+    }
+
+    pub(super) fn leave(&mut self, waiter: &Arc<FetchWaiter>) {
+        if let Some(at) = self.waiting.iter().position(|w| Arc::ptr_eq(w, waiter)) {
+            self.waiting.swap_remove(at);
+        }
+    }
+}
+
+impl Drop for Leading {
+    /// Who waits looks again, and is told who leads.
+    fn drop(&mut self) {
+        self.waiting.iter().for_each(|follower| follower.wake());
+    }
+}
+
+impl State {
+    pub(super) fn leads_since(&self, reign: LeaderEpoch) -> bool {
+        self.leading_epoch().is_ok() && self.reign == reign
+    }
+
+    /// Committed metadata says which replicas there are.
+    pub(super) fn lead_replicas(
+        &mut self,
+        committed: &PartitionState,
+        changes: &Arc<IsrChanges>,
+        is_new_epoch: bool,
+    ) {
+        match &mut self.replicated {
+            _ if committed.replicas.len() < 2 => self.replicated = None,
+            Some(leading) => {
+                if is_new_epoch {
+                    leading.replicas.epoch_begins();
+                }
+                if committed.partition_epoch > leading.replicas.partition_epoch() {
+                    changes.counts.changed(leading.replicas.isr(), committed);
+                }
+                leading.replicas.committed(committed, monotonic_clock());
+            }
+            None => self.begin_leading(committed, changes),
+        }
+    }
+
+    fn begin_leading(&mut self, committed: &PartitionState, changes: &Arc<IsrChanges>) {
+        let mut leading = Leading::new(self.me, committed, changes);
+        leading.appended(self.log.log_end_offset(), self.appended_bytes, 0);
+        self.replicated = Some(Box::new(leading));
+    }
+
+    /// An error where another one may lead by now: to be asked after the look at what is said to be so (`runtime::lease`).
+    pub(super) fn is_sole_leader(&self) -> Result<(), ErrorCode> {
+        let alone = self.alone_for();
+        alone.map(|_| ()).ok_or(ErrorCode::NotLeaderOrFollower)
+    }
+
+    fn alone_for(&self) -> Option<Duration> {
+        let replicated = self.replicated.as_ref();
+        replicated.map_or(Some(Duration::MAX), |leading| leading.alone_for())
+    }
+
+    /// Somebody follows a partition that has no other replica.
+    fn be_observed(&mut self) {
+        if let (Some(epoch), None, Some(changes)) = (self.leading, &self.replicated, &self.changes)
+        {
+            let alone = PartitionState::alone(self.leader, epoch);
+            self.begin_leading(&alone, &Arc::clone(changes));
+        }
+    }
+
+    fn leader_log(&self) -> LeaderLog {
+        LeaderLog {
+            log_end: self.log.log_end_offset(),
+            high_watermark: self.high_watermark,
+            reign_start: self.leading_from,
+            is_on_disk: self.config.durable_acks
+                && self.log.durable_offset() >= self.high_watermark,
+        }
+    }
+}
+
+impl Partition {
+    /// For how long nobody else can have led it, without a break, while this reign of this node lasts; `None` where somebody may by now.
+    pub fn led_alone_for(&self, reign: LeaderEpoch) -> Option<Duration> {
+        let state = self.state.lock();
+        state.alone_for().filter(|_| state.leads_since(reign))
+    }
+
+    /// Who may lead it by now, and the epoch in which this node does; `None` where nobody else can, or this node does not.
+    pub fn heirs(&self) -> Option<(LeaderEpoch, Vec<NodeId>)> {
+        let state = self.state.lock();
+        let epoch = state.leading_epoch().ok()?;
+        let leading = state.replicated.as_ref()?;
+        let is_unsure = leading.alone_for().is_none();
+        is_unsure.then(|| (epoch, leading.replicas.heirs().collect()))
+    }
+
+    /// Tells when all that is here now is committed, in the same reign; `None` when it is.
+    pub fn committed_in(&self, reign: LeaderEpoch) -> Option<oneshot::Receiver<CommitOutcome>> {
+        let mut state = self.state.lock();
+        let end = state.log.log_end_offset();
+        let leads = state.leads_since(reign);
+        let is_committed = state.high_watermark >= end;
+        if leads && is_committed && state.is_sole_leader().is_ok() {
+            return None;
+        }
+        let (sender, receiver) = oneshot::channel();
+        // Who confirms the end of the log knows of no other leader.
+        if leads && !is_committed {
+            state.commits.push_back((end, sender));
+        }
+        Some(receiver)
+    }
+
+    /// A follower asked for what comes from an offset on: it has everything below. Why its copying is throttled, if it is, and whether it
+    /// is in sync.
+    pub fn on_follower_fetch(self: &Arc<Self>, fetch: FollowerFetch) -> (Throttled, bool) {
+        let mut state = self.state.lock();
+        self.take_progress(&mut state, fetch);
+        let listed = &state.config.leader_replication_throttled_replicas;
+        let by_topic = listed.has(self.index, state.me);
+        let replicas = state.replicated.as_ref().map(|leading| &leading.replicas);
+        let throttled = Throttled {
+            by_topic,
+            by_plan: replicas.is_some_and(|all| all.moves_to(fetch.node)),
+        };
+        let now = monotonic_clock();
+        let in_sync = replicas.is_some_and(|all| all.is_in_sync(fetch.node, now));
+        (throttled, in_sync)
+    }
+
+    fn take_progress(self: &Arc<Self>, state: &mut State, fetch: FollowerFetch) {
+        let log = state.leader_log();
+        state.be_observed();
+        let Some(leading) = &mut state.replicated else {
+            return;
+        };
+        let now = monotonic_clock();
+        if !leading.replicas.knows(fetch.node) {
+            leading.replicas.on_observer_fetch(fetch, log.log_end, now);
+            return;
+        }
+        if leading.replicas.on_fetch(fetch, log.log_end, now) {
+            leading.low_watermark.send_replace(());
+        }
+        let replicas = &leading.replicas;
+        if replicas.can_join(fetch.node, log)
+            || replicas.must_leave(fetch.node)
+            || replicas.can_prove(log)
+        {
+            leading.changes.add(self);
+        }
+        self.advance_high_watermark(state);
+    }
+
+    /// What the controller should make of the ISR, if anything, and remembers that it is asked. `may_join` knows which
+    /// brokers are there.
+    pub fn ask_for_isr(&self, may_join: impl Fn(NodeId) -> bool) -> Option<WantedIsr> {
+        let mut state = self.state.lock();
+        if let Some(wanted) = state.wanted_to_yield() {
+            return Some(wanted);
+        }
+        let leader_epoch = state.leading_epoch().ok()?;
+        let log = state.leader_log();
+        let (id, min_insync) = (
+            (self.topic_id, self.index),
+            state.config.min_insync_replicas,
+        );
+        let Leading {
+            replicas, changes, ..
+        } = &mut **state.replicated.as_mut()?;
+        let may_join = |node| may_join(node) && !changes.is_sidelined(id, node, min_insync);
+        let isr = replicas.wanted_isr(log, monotonic_clock(), may_join)?;
+        replicas.asked(&isr);
+        let nodes: Vec<NodeId> = isr.iter().map(|(node, _)| *node).collect();
+        Some(WantedIsr {
+            leader_epoch,
+            partition_epoch: replicas.partition_epoch(),
+            on_disk: replicas.answers_from_disk(&nodes, log),
+            isr,
+            lacks: None,
+        })
+    }
+
+    /// The controller has answered, and all that it had decided by then has come here.
+    pub fn isr_answered(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        if let Some(leading) = &mut state.replicated {
+            leading.replicas.answered();
+        }
+        state.trust.on_refused();
+        self.ask_to_yield(&state);
+        self.advance_high_watermark(&mut state);
+    }
+
+    /// No answer has come: the ISR may be the one that was asked for.
+    pub fn isr_unanswered(&self) {
+        if let Some(leading) = &mut self.state.lock().replicated {
+            leading.replicas.unanswered();
+        }
+    }
+
+    /// A broker has gone, for whose replica it may have waited.
+    pub fn go_on_without(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        if state.replicated.is_some() {
+            self.advance_high_watermark(&mut state);
+        }
+    }
+
+    /// Whether this node leads it, and others are to have it, too.
+    pub fn leads_replicas(&self) -> bool {
+        self.state.lock().replicated.is_some()
+    }
+
+    /// Resolves when no replica that is there has records below an offset any more, with the first offset that any of them has.
+    pub async fn deleted_below(&self, offset: Offset, is_alive: impl Fn(NodeId) -> bool) -> Offset {
+        loop {
+            let mut news = {
+                let mut state = self.state.lock();
+                let start = state.log.log_start_offset();
+                let Some(leading) = &mut state.replicated else {
+                    return start;
+                };
+                let low = leading.replicas.low_watermark(start, &is_alive);
+                if low >= offset {
+                    return low;
+                }
+                leading.wake_followers();
+                leading.low_watermark.subscribe()
+            };
+            // Who has died is not waited for, and says nothing.
+            let _ = tokio::time::timeout(LOOK_AGAIN, news.changed()).await;
+        }
+    }
+
+    /// Where a consumer finds an offset nearer than here.
+    pub fn nearest_replica(
+        &self,
+        offset: Offset,
+        is_near: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let state = self.state.lock();
+        let replicas = &state.replicated.as_ref()?.replicas;
+        replicas.nearest(offset, is_near)
+    }
+
+    /// Whether it lacks in-sync replicas, and whether so many that `acks=all` is not answered; both false where another node leads. While the ensemble does not
+    /// hear this node nobody can leave the ISR: then those are counted that still fetch.
+    pub fn under_replicated(&self) -> (bool, bool) {
+        let state = self.state.lock();
+        let Some(leading) = &state.replicated else {
+            return (false, state.is_under_min_isr());
+        };
+        let replicas = &leading.replicas;
+        if leading.changes.lease().holds() {
+            return (replicas.lacks_in_sync(), state.is_under_min_isr());
+        }
+        let since = Tick(monotonic_clock().0.saturating_sub(SILENT_MS));
+        let heard = replicas.heard_in_sync(since);
+        let wanted = replicas.wanted_in_sync(state.config.min_insync_replicas);
+        (heard < replicas.count(), heard < wanted)
+    }
+}

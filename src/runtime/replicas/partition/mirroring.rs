@@ -1,0 +1,158 @@
+//! The leader of a mirror topic's partition (`controller/links.rs`): appends the source cluster's batches unchanged, like a follower, then
+//! commits them like any other append on a leader.
+//!
+//! Owned by the partition and protected by its lock. Every operation carries the local leader epoch under which the fetch was sent.
+
+use std::sync::Arc;
+
+use super::{Partition, State};
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
+use dohle_log::{AppendError, AppendOrigin};
+use dohle_protocol::end_txn_marker::EndTxnMarker;
+use dohle_protocol::record_batch::{BatchHeader, next_batch};
+use dohle_replication::fetcher::Position;
+
+/// What the source sent of a partition.
+#[derive(Debug, Clone, Copy)]
+pub struct FromSource<'a> {
+    /// Under which it was asked.
+    pub leader_epoch: LeaderEpoch,
+    /// From where it was asked.
+    pub offset: Offset,
+    pub records: &'a [u8],
+    pub log_start: Offset,
+}
+
+/// Why nothing was taken.
+#[derive(Debug, thiserror::Error)]
+pub enum MirrorError {
+    /// It is led elsewhere by now, or promoted.
+    #[error("this broker no longer mirrors the partition")]
+    Stale,
+    /// Batches keep their epochs, and replicas take none that is ahead of the partition's own.
+    #[error("the source cluster's leader epoch {0} is not yet known to this cluster")]
+    NewEpoch(LeaderEpoch),
+    /// The source's log begins within a batch, from this offset on. A log that begins again there takes it.
+    #[error("the source cluster's log starts in the middle of a batch")]
+    BeginsWithin(Offset),
+    #[error("the log directory is too full")]
+    DiskFull,
+    #[error(transparent)]
+    Append(#[from] AppendError),
+}
+
+impl State {
+    /// Whether the source's batches are taken here, and those asked for under this epoch are still wanted.
+    fn mirrors_under(&self, epoch: LeaderEpoch) -> bool {
+        let is_its = (self.reign..=self.leader_epoch).contains(&epoch);
+        self.mirrors && is_its && self.leading_epoch().is_ok() && self.check_settled().is_ok()
+    }
+
+    /// A batch may bring records that are deleted at the source. They go as they are committed, before anybody reads them: the source need not answer again.
+    pub(super) fn begin_with_source(&mut self) -> std::io::Result<()> {
+        let start = self.source_start.min(self.high_watermark);
+        match self.mirrors {
+            true => self.log.delete_records_before(start),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Partition {
+    /// From where the source is asked; `None` where it is not.
+    pub fn mirrored_position(&self) -> Option<Position> {
+        let state = self.state.lock();
+        let epoch = state.leader_epoch;
+        state.mirrors_under(epoch).then(|| state.position())
+    }
+
+    /// Takes up what the source sent, and says where the log ends then.
+    pub fn append_from_source(
+        self: &Arc<Self>,
+        sent: FromSource<'_>,
+        now: TimestampMs,
+    ) -> Result<Position, MirrorError> {
+        let mut state = self.state.lock();
+        // An answer to a question from before the log was cut would leave a hole.
+        if !state.mirrors_under(sent.leader_epoch) || sent.offset > state.log.log_end_offset() {
+            return Err(MirrorError::Stale);
+        }
+        if !sent.records.is_empty() {
+            if !state.place.dir.space().admits(AppendOrigin::Client) {
+                return Err(MirrorError::DiskFull);
+            }
+            let epoch = state.leader_epoch;
+            match state.log.append_as_follower(sent.records, epoch, now) {
+                Ok(Some(info)) => self.appended(&mut state, &info),
+                Ok(None) => {
+                    let next = epoch_of(sent.records).filter(|next| *next > epoch);
+                    return match next {
+                        Some(next) => Err(MirrorError::NewEpoch(next)),
+                        // A batch that is cut off comes whole when it is asked for alone.
+                        None => Ok(state.position()),
+                    };
+                }
+                Err(AppendError::UnexpectedOffset { found, .. })
+                    if state.begins_within(found, sent.log_start) =>
+                {
+                    return Err(MirrorError::BeginsWithin(found));
+                }
+                Err(error) => {
+                    if let AppendError::Disk(cause) = &error {
+                        state.on_failed_write(self, cause);
+                    }
+                    return Err(error.into());
+                }
+            }
+        }
+        state.source_start = sent.log_start;
+        state.begin_with_source().map_err(AppendError::Disk)?;
+        Ok(state.position())
+    }
+
+    /// Of a promoted partition that was last copied under `last_epoch`: aborts the transactions that the source has left open, which no coordinator here knows. Says
+    /// where this cluster's own records begin; `None` while it is not led here as this cluster's own.
+    pub fn seal(self: &Arc<Self>, last_epoch: LeaderEpoch, now: TimestampMs) -> Option<Offset> {
+        let (own_from, markers) = {
+            let state = self.state.lock();
+            if state.mirrors || state.leading_epoch().is_err() {
+                return None;
+            }
+            let log = &state.log;
+            let mut epochs = log.leader_epochs().entries().iter();
+            let own = epochs.find(|(epoch, _)| *epoch > last_epoch);
+            let is_copied = |first| log.epoch_of(first).is_some_and(|epoch| epoch <= last_epoch);
+            let mut markers = Vec::new();
+            if log.producers().first_undecided_offset().is_some() {
+                for (id, producer) in log.producers().entries() {
+                    if producer.current_txn_first_offset.is_some_and(is_copied) {
+                        let marker = EndTxnMarker {
+                            committed: false,
+                            coordinator_epoch: producer.coordinator_epoch.max(0),
+                        };
+                        markers.push(marker.to_batch(id, producer.epoch, now));
+                    }
+                }
+            }
+            (own.map_or(log.log_end_offset(), |own| own.1), markers)
+        };
+        for marker in markers {
+            let origin = AppendOrigin::Marker {
+                transaction_version: 0,
+            };
+            self.append(&marker, origin, false, now).ok()?;
+            dohle_base::warn!(partition = %self, "aborted a transaction that the source cluster left open");
+        }
+        Some(own_from)
+    }
+}
+
+/// Of the first batch.
+fn epoch_of(records: &[u8]) -> Option<LeaderEpoch> {
+    let batch = next_batch(records).ok()??;
+    let header = BatchHeader::parse(batch).ok()?;
+    Some(header.leader_epoch)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,151 @@
+//! Reports partitions that restart with an empty log because their disk was replaced. If another replica has all the records, they are
+//! replicated and nothing is lost. If the local replica becomes the leader instead, the records are lost without clients noticing, so a
+//! warning is logged.
+//!
+//! A log can also lose records without a disk replacement. Evidence of that found at startup is passed to `replication::trust`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use super::Partitions;
+use dohle_base::types::{NodeId, Offset, PartitionId, TopicId, TopicPartition, Zxid};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::records::DirectoryId;
+use dohle_controller::topic_image::{PartitionState, TopicImage};
+use dohle_log::FoundLog;
+use dohle_replication::trust::Doubt;
+
+#[derive(Debug, Default)]
+pub(super) struct BegunAnew {
+    /// Of which it is not known yet whether another replica has everything.
+    waiting: Mutex<BTreeMap<TopicId, BTreeSet<PartitionId>>>,
+    /// The process before had none of the disks that this one has.
+    has_new_disks: AtomicBool,
+    /// The disks are as a process left them that was not the last one.
+    is_old_copy: AtomicBool,
+}
+
+impl BegunAnew {
+    fn add(&self, topic: TopicId, index: PartitionId) {
+        self.waiting.lock().entry(topic).or_default().insert(index);
+    }
+
+    pub(super) fn forget(&self, topic: TopicId) {
+        self.waiting.lock().remove(&topic);
+    }
+
+    /// Those that this node leads now, each once. What was copied from another leader is complete.
+    fn take_led(&self, topic: &TopicImage, me: NodeId) -> Vec<i32> {
+        let mut all = self.waiting.lock();
+        let Some(waiting) = all.get_mut(&topic.id) else {
+            return Vec::new();
+        };
+        let mut led = Vec::new();
+        waiting.retain(|index| {
+            let Some(state) = topic.partition(*index) else {
+                return false;
+            };
+            if state.leader == me {
+                led.push(index.0);
+            }
+            state.leader == NodeId::NONE || !state.isr.contains(&me)
+        });
+        if waiting.is_empty() {
+            all.remove(&topic.id);
+        }
+        led
+    }
+}
+
+impl Partitions {
+    /// Before this process registers itself: metadata still knows the disks of the one before.
+    pub fn compare_disks(&self, image: &MetadataImage) {
+        let has_new_disks = self.has_other_disks(image);
+        let known = &self.begun_anew.has_new_disks;
+        known.store(has_new_disks, Ordering::Relaxed);
+    }
+
+    /// At the same moment. `ended_cleanly` is the broker epoch of the process that has closed these logs.
+    pub fn compare_stops(&self, image: &MetadataImage, ended_cleanly: Option<Zxid>) {
+        let last = image.broker(self.me).map(|broker| broker.epoch);
+        if ended_cleanly
+            .zip(last)
+            .is_some_and(|(ended, last)| ended < last)
+        {
+            dohle_base::warn!(
+                "the log directories are a stale copy from before this broker's last run; its replicas cannot become leaders until they \
+                 have caught up"
+            );
+            self.begun_anew.is_old_copy.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Of a replica whose log was found, or is to be made.
+    pub(super) fn doubt_of(
+        &self,
+        name: &TopicPartition,
+        id: TopicId,
+        found: Option<&FoundLog>,
+    ) -> Doubt {
+        if self.started.load(Ordering::Acquire) {
+            return Doubt::None;
+        }
+        let mut stores = self.logs.stores().iter();
+        let owed = match found {
+            Some(found) => found.is_short().then_some(found.high_watermark),
+            None => stores.find_map(|store| store.vanished_of(name, id)),
+        };
+        match owed {
+            Some(owed) => {
+                let end = found.map_or(0, |found| found.log.log_end_offset().0);
+                dohle_base::warn!(partition = %name, end, committed = owed.0, "log is missing committed records");
+                Doubt::Short(owed)
+            }
+            None if self.begun_anew.is_old_copy.load(Ordering::Relaxed) => {
+                Doubt::Short(Offset::ZERO)
+            }
+            None => Doubt::Unproven,
+        }
+    }
+
+    /// An empty log was made for a partition that may have had records here.
+    pub(super) fn note_made(&self, (topic, index): (TopicId, PartitionId), state: &PartitionState) {
+        let before = state.directory(self.me);
+        let is_gone = match before.is_reserved() {
+            // What is made after the start is new.
+            true => {
+                self.begun_anew.has_new_disks.load(Ordering::Relaxed)
+                    && !self.started.load(Ordering::Acquire)
+            }
+            false => !self.is_here(before),
+        };
+        // An unclean election has begun it anew.
+        if is_gone || state.recovering && state.leader == self.me {
+            self.begun_anew.add(topic, index);
+        }
+    }
+
+    pub(super) fn name_those_begun_anew(&self, topic: &TopicImage) {
+        let partitions = self.begun_anew.take_led(topic, self.me);
+        if !partitions.is_empty() {
+            dohle_base::warn!(
+                topic = %topic.name,
+                ?partitions,
+                "partitions restart with an empty log: their disk is gone, and no other replica has all of their records"
+            );
+        }
+    }
+
+    fn is_here(&self, directory: DirectoryId) -> bool {
+        let mut places = self.dirs.places().iter();
+        places.any(|place| place.id() == Some(directory))
+    }
+
+    /// Whether this node was last registered with none of the directories that it has.
+    fn has_other_disks(&self, image: &MetadataImage) -> bool {
+        let registered = image.broker(self.me);
+        registered.is_some_and(|broker| !broker.directories.iter().any(|dir| self.is_here(*dir)))
+    }
+}

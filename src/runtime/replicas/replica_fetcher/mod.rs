@@ -1,0 +1,219 @@
+//! Keeps this node's follower replicas up to date by assigning each to a fetcher task for its leader.
+//!
+//! Owned by the thread that applies commits, which notifies the tasks of changes. Tasks are started on demand, up to `num.replica.fetchers`
+//! per leader. This module only distributes partitions among the tasks.
+
+mod task;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+
+use self::task::Task;
+use super::partition::Partition;
+use super::partitions::Partitions;
+use super::replication_quotas::ReplicationQuotas;
+use crate::ensemble::zab_peer::MetadataHandle;
+use crate::peers::broker_connection::OwnKeys;
+use dohle_base::config::BrokerConfig;
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
+use dohle_controller::delta::{MetadataDelta, TopicDelta};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::topic_image::{PartitionState, TopicImage};
+use dohle_replication::fetcher::FollowedPartition;
+
+/// What a task is told.
+#[derive(Debug)]
+enum Change {
+    /// From where it is now, under the leader epoch that it knows now.
+    Follow(Arc<Partition>),
+    /// Its leader goes on under a new epoch. It sends away whoever waits there, so that no fetch has to be given up for it.
+    GoOn(Arc<Partition>),
+    /// What had to be on disk before a partition could be followed is there.
+    OnDisk(FollowedPartition),
+    /// Its damage cannot be repaired in place: it is truncated there and fetched again.
+    Recopy(Arc<Partition>),
+    /// What it reports to its leader has changed, though its log has not.
+    ReportAgain(FollowedPartition),
+    Unfollow(FollowedPartition),
+}
+
+/// A leader, and which of the tasks that fetch from it.
+type TaskId = (NodeId, usize);
+
+#[derive(Debug, Default)]
+struct Table {
+    tasks: HashMap<TaskId, mpsc::UnboundedSender<Change>>,
+    followed: HashMap<FollowedPartition, Told>,
+}
+
+/// What a task was told of a partition: a change of the ISR alone is no news there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Told {
+    task: TaskId,
+    reign: LeaderEpoch,
+    epoch: LeaderEpoch,
+}
+
+/// What every fetcher needs of its node.
+#[derive(Debug, Clone)]
+pub struct FetcherParts {
+    pub me: NodeId,
+    pub config: Arc<ArcSwap<BrokerConfig>>,
+    pub metadata: MetadataHandle,
+    pub partitions: Arc<Partitions>,
+    pub quotas: Arc<ReplicationQuotas>,
+    pub own_keys: OwnKeys,
+}
+
+#[derive(Debug)]
+pub struct ReplicaFetchers {
+    parts: FetcherParts,
+    runtime: Handle,
+    table: Mutex<Table>,
+}
+
+impl ReplicaFetchers {
+    /// Its tasks run where it is made.
+    pub fn new(parts: FetcherParts) -> Self {
+        Self {
+            parts,
+            runtime: Handle::current(),
+            table: Mutex::default(),
+        }
+    }
+
+    /// Acts on a commit that the partitions here know already.
+    pub fn apply(&self, image: &MetadataImage, delta: &MetadataDelta) {
+        let mut table = self.table.lock();
+        for (id, change) in &delta.topics {
+            match change {
+                TopicDelta::Deleted(before) => {
+                    for (index, _) in before.partitions() {
+                        table.unfollow((*id, index));
+                    }
+                }
+                TopicDelta::Created => {
+                    if let Some(topic) = image.topic_by_id(*id) {
+                        let all = topic.partitions().map(|(index, _)| index);
+                        self.update(&mut table, topic, all);
+                    }
+                }
+                TopicDelta::Changed(partitions) => {
+                    if let Some(topic) = image.topic_by_id(*id) {
+                        self.update(&mut table, topic, partitions.iter().copied());
+                    }
+                }
+            }
+        }
+    }
+
+    fn update(
+        &self,
+        table: &mut Table,
+        topic: &TopicImage,
+        changed: impl Iterator<Item = PartitionId>,
+    ) {
+        for index in changed {
+            let Some(state) = topic.partition(index) else {
+                continue;
+            };
+            let key = (topic.id, index);
+            let follows = state.leader != NodeId::NONE && state.leader != self.parts.me;
+            let partition = self.parts.partitions.by_id(topic.id, index);
+            let Some(partition) = partition.ok().filter(|_| follows) else {
+                table.unfollow(key);
+                continue;
+            };
+            let each = usize::try_from(self.parts.config.load().num_replica_fetchers).unwrap_or(1);
+            let task = (
+                state.leader,
+                self.first_task(&partition, state, each) + spread(key, each.max(1)),
+            );
+            let told = Told {
+                task,
+                reign: state.reign(),
+                epoch: state.leader_epoch,
+            };
+            let change = match table.followed.get(&key) {
+                Some(known) if *known == told => continue,
+                Some(known) if known.task != task => {
+                    table.unfollow(key);
+                    Change::Follow(partition)
+                }
+                Some(known) if known.reign == told.reign => Change::GoOn(partition),
+                _ => Change::Follow(partition),
+            };
+            table.followed.insert(key, told);
+            let sender = table.tasks.entry(task).or_insert_with(|| {
+                let (sender, changes) = mpsc::unbounded_channel();
+                let to_self = sender.downgrade();
+                let task = Task::new(self.parts.clone(), task, changes, to_self);
+                self.runtime.spawn(task.run());
+                sender
+            });
+            // A task ends only with the runtime.
+            let _ = sender.send(change);
+        }
+    }
+
+    /// Each log directory has its own tasks, because a task waits for the flushes of all its partitions.
+    fn first_task(&self, partition: &Partition, state: &PartitionState, each: usize) -> usize {
+        let places = self.parts.partitions.log_dirs().places();
+        let assigned = Some(state.directory(self.parts.me));
+        let directory = places.iter().position(|place| place.id() == assigned);
+        let directory = directory.or_else(|| {
+            let current = partition.dir();
+            places
+                .iter()
+                .position(|place| Arc::ptr_eq(&place.dir, &current))
+        });
+        directory.unwrap_or(0) * each
+    }
+
+    pub(crate) fn report_again(&self, partition: &Partition) {
+        self.tell(
+            partition,
+            Change::ReportAgain((partition.topic_id, partition.index)),
+        );
+    }
+
+    pub fn recopy(&self, partition: &Arc<Partition>) {
+        self.tell(partition, Change::Recopy(Arc::clone(partition)));
+    }
+
+    /// Does nothing if the partition is not followed.
+    fn tell(&self, partition: &Partition, change: Change) {
+        let table = self.table.lock();
+        let told = table.followed.get(&(partition.topic_id, partition.index));
+        if let Some(sender) = told.and_then(|told| table.tasks.get(&told.task)) {
+            // A task ends only with the runtime.
+            let _ = sender.send(change);
+        }
+    }
+
+    /// Nobody is followed any more: this node stops.
+    pub fn stop(&self) {
+        *self.table.lock() = Table::default();
+    }
+}
+
+impl Table {
+    fn unfollow(&mut self, partition: FollowedPartition) {
+        if let Some(told) = self.followed.remove(&partition)
+            && let Some(sender) = self.tasks.get(&told.task)
+        {
+            let _ = sender.send(Change::Unfollow(partition));
+        }
+    }
+}
+
+/// Partitions of one topic go to different tasks.
+fn spread((topic, index): (TopicId, PartitionId), tasks: usize) -> usize {
+    let at = topic.0.as_u128() as usize;
+    at.wrapping_add(usize::try_from(index.0).unwrap_or(0)) % tasks
+}

@@ -1,0 +1,205 @@
+//! Persists offset checkpoints and log truncations in the log directories of a running node.
+//!
+//! Owned by `Partitions`. Called by the maintenance thread, the log cleaner, code that truncates logs, and shutdown. The files belong to
+//! each directory's `ReplicaStore`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::replicas::partition::Partition;
+use crate::replicas::partitions::Partitions;
+use dohle_base::parallel;
+use dohle_base::types::{LeaderEpoch, Offset};
+use dohle_log::{CheckpointDraft, CheckpointKind, CutLog, ReplicaStore};
+use dohle_replication::fetcher::{FollowedPartition, Position};
+
+/// Logs that are begun again at the same time: each waits for the disk a few times.
+const BEGINNING_THREADS: usize = 8;
+
+/// A log of which its leader goes on with nothing, and where the leader's own begins.
+#[derive(Debug, Clone)]
+pub struct Beginning {
+    pub partition: Arc<Partition>,
+    /// Under which the leader has said so.
+    pub leader_epoch: LeaderEpoch,
+    pub offset: Offset,
+}
+
+impl Partitions {
+    /// One kind of every directory that is online.
+    pub fn checkpoint(&self, kind: CheckpointKind) {
+        for store in self.logs().stores() {
+            self.checkpoint_store(kind, store);
+        }
+    }
+
+    /// The same for one directory. False when it could not be written.
+    pub fn checkpoint_dir(&self, kind: CheckpointKind, dir: &Path) -> bool {
+        let store = self.logs().store_of(dir);
+        store.is_ok_and(|store| self.checkpoint_store(kind, store))
+    }
+
+    fn checkpoint_store(&self, kind: CheckpointKind, store: &ReplicaStore) -> bool {
+        if !store.dir().is_online() {
+            return false;
+        }
+        let written = store.checkpoint(kind, |draft| self.gather(store, draft));
+        if let Err(error) = &written {
+            let dir = store.dir().path().display();
+            dohle_base::error!(%dir, ?kind, %error, "failed to write checkpoint file");
+        }
+        written.is_ok()
+    }
+
+    /// Every log that lies in a directory, and every copy on its way there.
+    fn gather(&self, store: &ReplicaStore, draft: &mut CheckpointDraft) {
+        for partition in self.all() {
+            if Arc::ptr_eq(&partition.dir(), store.dir()) && partition.is_online() {
+                partition.add_to(draft);
+            }
+            let future = partition.future();
+            if let Some(future) = future.filter(|to| Arc::ptr_eq(&to.place.dir, store.dir())) {
+                future.with_log(|log| draft.add(log, log.log_start_offset()));
+            }
+        }
+    }
+
+    /// Begins logs again where their leaders' do. Where each is then; `None` where it could not be done. A server that was away for long may have
+    /// thousands of them, and its other partitions wait meanwhile. Blocks on the disk.
+    pub fn start_again(&self, logs: Vec<Beginning>) -> Vec<(FollowedPartition, Option<Position>)> {
+        let begun = Mutex::new(Vec::new());
+        let all: Vec<Arc<Partition>> = logs.iter().map(|log| Arc::clone(&log.partition)).collect();
+        parallel::for_each(logs, BEGINNING_THREADS, |log| {
+            let (partition, offset) = (log.partition, log.offset);
+            let had_records = partition.with_log(|log| log.size_bytes() > 0);
+            let position = partition.start_again_at(log.leader_epoch, offset);
+            match &position {
+                Ok(_) if !had_records => {}
+                Ok(_) => {
+                    dohle_base::warn!(%partition, offset = offset.0, "replica is entirely outside the leader's offset range; discarding it \
+                     and replicating from the leader");
+                }
+                Err(error) => {
+                    dohle_base::warn!(%partition, %error, "failed to reset replica to the leader's log start offset");
+                }
+            }
+            let key = (partition.topic_id, partition.index);
+            begun.lock().push((key, position.ok()));
+        });
+        self.settle_cuts(&all);
+        begun.into_inner()
+    }
+
+    /// Writes down that these logs were cut; before that nothing can be appended to them. One sync for many. Blocks on the disk.
+    pub fn settle_cuts(&self, cut: &[Arc<Partition>]) {
+        let mut by_dir: BTreeMap<PathBuf, (Vec<CutLog>, Vec<&Arc<Partition>>)> = BTreeMap::new();
+        for partition in cut {
+            if let Some((dir, cut)) = partition.take_cut() {
+                let (cuts, partitions) = by_dir.entry(dir.path().to_owned()).or_default();
+                cuts.push(cut);
+                partitions.push(partition);
+            }
+        }
+        for (dir, (cuts, partitions)) in by_dir {
+            let Ok(store) = self.logs().store_of(&dir) else {
+                continue;
+            };
+            let cuts: Vec<&CutLog> = cuts.iter().collect();
+            match store.settle_cuts(&cuts, &|draft| self.gather(store, draft)) {
+                Ok(()) => partitions
+                    .iter()
+                    .for_each(|partition| partition.cut_settled()),
+                // What was cut could come back behind what is appended from here on.
+                Err(error) => store.dir().fail("cannot persist a log truncation", &error),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use dohle_base::config::BrokerConfig;
+    use dohle_base::disk::crash::CrashStorage;
+    use dohle_base::disk::memory::MemStorage;
+    use dohle_base::disk::storage::{OpenMode, Storage};
+    use dohle_base::types::{NodeId, TimestampMs};
+    use dohle_controller::MetadataDelta;
+    use dohle_controller::testing::{cluster_of, make, topic};
+    use dohle_log::{AppendOrigin, LogManager, test_log};
+
+    /// The checkpoints of a directory are written once for all of them, and not once for each.
+    #[test]
+    fn many_logs_begin_again_together() {
+        let disk = CrashStorage::default();
+        let logs = LogManager::open(Arc::new(disk.clone()), vec!["/data".into()]).unwrap();
+        let partitions = Partitions::new(NodeId(1), Arc::new(logs), Vec::new(), 0);
+        let mut image = cluster_of(&[(1, None), (2, None)]);
+        make(&mut image, vec![topic("t", 40, 2)]);
+        let delta = MetadataDelta::whole(&image);
+        partitions.apply(&image, &delta, &BrokerConfig::default(), TimestampMs(0));
+        let following = partitions.all().into_iter().filter_map(|partition| {
+            Some(Beginning {
+                leader_epoch: partition.position()?.leader_epoch,
+                partition,
+                offset: Offset(5),
+            })
+        });
+        let mut following: Vec<Beginning> = following.collect();
+        let mut begin = |many: usize| {
+            let before = disk.syncs();
+            let begun = partitions.start_again(following.split_off(following.len() - many));
+            assert_eq!(begun.len(), many);
+            for (_, position) in begun {
+                assert_eq!(position.unwrap().offset, Offset(5));
+            }
+            disk.syncs() - before
+        };
+        begin(1);
+        let (alone, together) = (begin(1), begin(10));
+        assert!(together <= 10 * (alone - 2), "{together} {alone}");
+    }
+
+    #[test]
+    fn a_checkpoint_is_written_when_something_has_moved() {
+        let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+        let logs = LogManager::open(Arc::clone(&storage), vec!["/data".into()]).unwrap();
+        let me = NodeId(1);
+        let partitions = Partitions::new(me, Arc::new(logs), Vec::new(), 0);
+        let mut image = cluster_of(&[(1, None)]);
+        make(&mut image, vec![topic("t", 2, 1)]);
+        let delta = MetadataDelta::whole(&image);
+        partitions.apply(&image, &delta, &BrokerConfig::default(), TimestampMs(0));
+        let path = Path::new("/data/recovery-point-offset-checkpoint");
+        let written = || {
+            partitions.checkpoint(CheckpointKind::RecoveryPoint);
+            let text = storage.open(path, OpenMode::Read).ok().map(|file| {
+                let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
+                file.read_at(&mut bytes, 0).unwrap();
+                String::from_utf8(bytes).unwrap()
+            });
+            let _ = storage.remove_file(path);
+            text
+        };
+        let lines = |text: Option<String>| -> Vec<String> {
+            text.unwrap().lines().skip(4).map(str::to_owned).collect()
+        };
+        assert_eq!(lines(written()), ["t 0 0", "t 1 0"]);
+        assert_eq!(written(), None);
+        let partition = partitions
+            .by_name("t", dohle_base::types::PartitionId(1))
+            .unwrap();
+        let batch = test_log::batch(1, 3, 10);
+        let append = || partition.append(&batch, AppendOrigin::Client, false, TimestampMs(1));
+        append().unwrap();
+        assert_eq!(written(), None, "it is not on disk yet");
+        partition.flush();
+        assert_eq!(lines(written()), ["t 0 0", "t 1 3"]);
+        assert_eq!(written(), None);
+    }
+}

@@ -1,0 +1,209 @@
+//! Moves logs between this broker's log directories, like Kafka's `ReplicaAlterLogDirsManager` and its threads.
+//!
+//! `num.replica.alter.log.dirs.threads` threads share one queue. Each takes the next partition, performs one step of its move, and requeues
+//! it. Their combined rate is limited to `replica.alter.log.dirs.io.max.bytes.per.second`. A move that has caught up is reported to the
+//! controller before the swap (KIP-858); from then on, the log is expected in the new directory.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+use super::directory_assignments::{self, NotAssigned};
+use crate::node::Node;
+use crate::replicas::partition::Partition;
+use crate::replicas::partition::moving::{MoveError, Swap};
+use crate::replicas::partitions::Partitions;
+use dohle_base::types::TimestampMs;
+use dohle_controller::command::DirectoryAssignment;
+use dohle_controller::records::DirectoryId;
+use dohle_log::{CheckpointKind, Refused, is_disk_full, is_process_limit};
+
+const PIECE_BYTES: usize = 1 << 20;
+/// After what passes: a full disk, a controller that is away.
+const BACKOFF: Duration = Duration::from_secs(1);
+/// A flush takes about so long.
+const IN_USE_WAIT: Duration = Duration::from_millis(1);
+
+#[derive(Debug)]
+struct Move {
+    partition: Arc<Partition>,
+    due: Instant,
+    /// The controller knows where the log will be.
+    assigned: bool,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    moves: VecDeque<Move>,
+    stopping: bool,
+    /// When the bytes that were copied are paid for.
+    paid: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+pub struct ReplicaMover {
+    queue: Mutex<Queue>,
+    changed: Condvar,
+}
+
+/// What a step needs of the node.
+pub struct MoveContext<'a> {
+    pub partitions: &'a Partitions,
+    pub now: TimestampMs,
+    pub bytes_per_second: i64,
+    pub assign: &'a dyn Fn(DirectoryAssignment) -> Result<(), NotAssigned>,
+}
+
+/// What comes after a step.
+#[derive(Debug, PartialEq, Eq)]
+enum Next {
+    Again(Duration),
+    Over,
+}
+
+impl ReplicaMover {
+    pub fn add(&self, partition: Arc<Partition>) {
+        self.queue.lock().moves.push_back(Move {
+            partition,
+            due: Instant::now(),
+            assigned: false,
+        });
+        self.changed.notify_one();
+    }
+
+    pub fn stop(&self) {
+        self.queue.lock().stopping = true;
+        self.changed.notify_all();
+    }
+
+    /// A thread's life.
+    pub fn run(&self, node: &Node, runtime: &tokio::runtime::Handle) {
+        let assign =
+            |assignment| runtime.block_on(directory_assignments::assign(node, vec![assignment]));
+        while let Some(next) = self.take_next() {
+            let context = MoveContext {
+                partitions: &node.partitions,
+                now: node.now(),
+                bytes_per_second: node.config().replica_alter_log_dirs_io_max_bytes_per_second,
+                assign: &assign,
+            };
+            self.step(next, &context);
+        }
+    }
+
+    /// A step of the next one, whenever that is due.
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub fn step_next(&self, context: &MoveContext<'_>) {
+        let next = self.queue.lock().moves.pop_front();
+        if let Some(next) = next {
+            self.step(next, context);
+        }
+    }
+
+    fn take_next(&self) -> Option<Move> {
+        let mut queue = self.queue.lock();
+        loop {
+            if queue.stopping {
+                return None;
+            }
+            let now = Instant::now();
+            if let Some(at) = queue.moves.iter().position(|next| next.due <= now) {
+                return queue.moves.remove(at);
+            }
+            match queue.moves.iter().map(|next| next.due).min() {
+                Some(due) => {
+                    self.changed.wait_until(&mut queue, due);
+                }
+                None => self.changed.wait(&mut queue),
+            }
+        }
+    }
+
+    fn step(&self, mut next: Move, context: &MoveContext<'_>) {
+        let wait = match self.try_step(&mut next, context) {
+            Ok(Next::Over) => return,
+            Err(MoveError::Over) => {
+                context.partitions.note_where_it_is(&next.partition);
+                return;
+            }
+            Ok(Next::Again(wait)) => wait,
+            Err(MoveError::Io(error)) if is_disk_full(&error) || is_process_limit(&error) => {
+                BACKOFF
+            }
+            Err(MoveError::Io(error)) => {
+                // A directory that has failed in it says so itself.
+                dohle_base::error!(partition = %next.partition, %error, "failed to move replica to another log directory");
+                next.partition.cancel_move();
+                context.partitions.note_where_it_is(&next.partition);
+                return;
+            }
+        };
+        next.due = Instant::now() + wait;
+        self.queue.lock().moves.push_back(next);
+        self.changed.notify_one();
+    }
+
+    fn try_step(&self, next: &mut Move, context: &MoveContext<'_>) -> Result<Next, MoveError> {
+        let partition = &next.partition;
+        let Some(dir) = partition.future_dir() else {
+            return Err(MoveError::Over);
+        };
+        if dir.space().refused() > Refused::Nobody {
+            return Ok(Next::Again(BACKOFF));
+        }
+        let copied = partition.copy_to_future(PIECE_BYTES, context.now)?;
+        if copied > 0 {
+            return Ok(Next::Again(self.pay(copied, context.bytes_per_second)));
+        }
+        partition.flush_future()?;
+        if !next.assigned {
+            let Some(directory) = dir.id() else {
+                return Err(MoveError::Over);
+            };
+            let assignment = DirectoryAssignment {
+                topic_id: partition.topic_id,
+                partition: partition.index,
+                directory: DirectoryId(directory.0),
+            };
+            if let Err(error) = (context.assign)(assignment) {
+                dohle_base::warn!(%partition, %error, "failed to report a replica's new log directory to the controller");
+                return Ok(Next::Again(BACKOFF));
+            }
+            next.assigned = true;
+        }
+        match partition.swap_with_future(context.partitions.logs(), context.now)? {
+            Swap::Done => {
+                // A copy is read again after a crash, the log that it is now from its recovery point on.
+                for kind in CheckpointKind::ALL {
+                    context.partitions.checkpoint_dir(kind, dir.path());
+                }
+                dohle_base::info!(%partition, dir = %dir.path().display(), "moved replica to another log directory");
+                Ok(Next::Over)
+            }
+            Swap::InUse => Ok(Next::Again(IN_USE_WAIT)),
+            Swap::Behind => Ok(Next::Again(Duration::ZERO)),
+        }
+    }
+
+    /// How long to wait for so many bytes to have been copied no faster than allowed.
+    fn pay(&self, bytes: u64, bytes_per_second: i64) -> Duration {
+        let Some(rate) = u64::try_from(bytes_per_second)
+            .ok()
+            .filter(|rate| *rate > 0)
+        else {
+            return Duration::ZERO;
+        };
+        let cost = Duration::from_secs_f64(bytes as f64 / rate as f64);
+        let now = Instant::now();
+        let mut queue = self.queue.lock();
+        let from = queue.paid.map_or(now, |paid| paid.max(now));
+        let paid = from.checked_add(cost).unwrap_or(from);
+        queue.paid = Some(paid);
+        paid - now
+    }
+}
+
+#[cfg(test)]
+mod tests;

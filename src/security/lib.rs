@@ -1,0 +1,38 @@
+//! Authentication and authorization. This module only makes decisions; socket and file I/O are in `net`.
+
+pub mod acl;
+pub mod authorizer;
+pub mod certificate;
+pub mod certification_path;
+pub mod delegation_token;
+pub mod der;
+pub mod first_users;
+#[cfg(any(test, fuzzing, feature = "test-hooks"))]
+pub mod fuzz;
+pub mod http_login;
+pub mod jaas;
+pub mod java_regex;
+pub mod jwt;
+pub mod key_schedule;
+pub mod names;
+pub mod oauth;
+pub mod peer_login;
+mod principal;
+pub mod principal_mapping;
+pub mod quota;
+pub mod sasl;
+pub mod scram;
+pub mod scram_client;
+pub mod server_certificate;
+pub mod signature;
+pub mod subject;
+pub mod token_bucket;
+
+pub use authorizer::{Authorizer, Operation, ResourceType};
+pub use principal::{Principal, USER};
+
+/// Whether two secrets are the same, in a time that does not tell how far they are.
+pub fn is_same(one: &[u8], other: &[u8]) -> bool {
+    let differences = one.iter().zip(other).fold(0, |all, (a, b)| all | (a ^ b));
+    one.len() == other.len() && std::hint::black_box(differences) == 0
+}

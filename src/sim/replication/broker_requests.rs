@@ -1,0 +1,118 @@
+//! What one broker asks of the one that leads the partition, as a transaction's marker is: one request at a time.
+//!
+//! Who stands still answers when it goes on, and a machine without power never does. Nobody waits for a server that it knows to be replaced,
+//! and nobody gives up on one that is there.
+
+use super::cluster::Cluster;
+use super::mutation::Mutation;
+use crate::chance::Chance;
+use dohle_base::types::NodeId;
+use dohle_controller::request_target::{Addressee, LOOK_EVERY_MS};
+
+/// `request.timeout.ms`
+const TIMEOUT_MS: u64 = 30_000;
+/// A client waits no longer than this for a broker that knows of the next leader.
+const TOLERATED_MS: u64 = 250;
+
+/// A node, and how often it had died.
+type Process = (usize, u64);
+
+#[derive(Debug)]
+struct Errand {
+    from: Process,
+    to: Process,
+    addressee: Addressee,
+    /// How much of the metadata was known when it was sent, and when that was.
+    sent: (usize, u64),
+    next_look: u64,
+    /// Since when its sender has known that nobody will answer.
+    in_vain_since: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(super) struct Errands {
+    /// Of their own: they change nothing in the cluster.
+    chance: Chance,
+    under_way: Option<Errand>,
+    /// How many were given up for the next leader.
+    pub(super) redirected: u64,
+}
+
+impl Errands {
+    pub(super) fn new(cluster: &Cluster) -> Self {
+        Self {
+            chance: Chance::new(cluster.chance.clone().next()),
+            under_way: None,
+            redirected: 0,
+        }
+    }
+
+    pub(super) fn step(&mut self, cluster: &Cluster) -> Result<(), String> {
+        let Some(mut errand) = self.under_way.take() else {
+            self.under_way = self.send(cluster);
+            return Ok(());
+        };
+        let lives = |(at, deaths): Process| {
+            cluster.nodes[at].is_running && cluster.nodes[at].deaths == deaths
+        };
+        let answers = lives(errand.to) && !cluster.is_paused(errand.to.0);
+        if !lives(errand.from) || answers && self.chance.permille(20) {
+            return Ok(());
+        }
+        if cluster.is_paused(errand.from.0) {
+            errand.in_vain_since = None;
+        } else if !errand.waits_on(cluster)? {
+            self.redirected += 1;
+            return Ok(());
+        }
+        self.under_way = Some(errand);
+        Ok(())
+    }
+
+    fn send(&mut self, cluster: &Cluster) -> Option<Errand> {
+        let from = self.chance.below(cluster.nodes.len() as u64) as usize;
+        let sender = &cluster.nodes[from];
+        let known = &cluster.versions[sender.applied];
+        let leader = known.state.leader;
+        if !sender.is_running || [NodeId::NONE, NodeId(sender.id)].contains(&leader) {
+            return None;
+        }
+        let to = leader.0 as usize - 1;
+        Some(Errand {
+            from: (from, sender.deaths),
+            to: (to, cluster.nodes[to].deaths),
+            addressee: Addressee::of(&known.image, leader),
+            sent: (sender.applied, cluster.now),
+            next_look: cluster.now + LOOK_EVERY_MS,
+            in_vain_since: None,
+        })
+    }
+}
+
+impl Errand {
+    /// Whether its sender goes on waiting.
+    fn waits_on(&mut self, cluster: &Cluster) -> Result<bool, String> {
+        let (now, (from, _), (to, _)) = (cluster.now, self.from, self.to);
+        let (sender, asked) = (cluster.nodes[from].id, cluster.nodes[to].id);
+        let known = &cluster.versions[cluster.nodes[from].applied].image;
+        let images = [&cluster.versions[self.sent.0].image, known];
+        let [then, by_now] = images.map(|image| image.broker(NodeId(asked)).unwrap());
+        let is_replaced = then.fenced || by_now.fenced || by_now.incarnation != then.incarnation;
+        if now >= self.next_look {
+            self.next_look = now + LOOK_EVERY_MS;
+            if cluster.mutation != Mutation::WaitForTheReplaced && !self.addressee.is_there(known) {
+                return match is_replaced {
+                    true => Ok(false),
+                    false => Err(format!("node {sender} gives up on {asked}, which is there")),
+                };
+            }
+        }
+        self.in_vain_since = is_replaced.then(|| self.in_vain_since.unwrap_or(now));
+        match self.in_vain_since {
+            Some(since) if now > since + TOLERATED_MS => Err(format!(
+                "node {sender} still waits for node {asked}, and has known since {since} that it was replaced"
+            )),
+            _ => Ok(now < self.sent.1 + TIMEOUT_MS),
+        }
+    }
+}

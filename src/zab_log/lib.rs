@@ -1,0 +1,371 @@
+//! A ZAB peer's durable state: the segmented proposal log, snapshots, and the files `acceptedEpoch` and `currentEpoch`. All are in the
+//! `zab` subdirectory of the first log directory. This module does not know which proposals are committed.
+//!
+//! Every `persist` is durable when it returns. A batch of proposals takes one write and one `fdatasync`. The write bypasses the page cache
+//! and goes to space that was zeroed or used by an earlier segment, because a flush that does not grow the file is cheaper. After an error,
+//! all further writes are rejected: a failed flush is never retried.
+//!
+//! A crash leaves the history as it was before or after a write, except that an interrupted truncation may be only partly applied.
+//!
+//! At startup, `inspection` and `repair` handle any damage. The node then opens the log and tracks its `extent`.
+
+mod epoch_files;
+mod extent;
+mod file_names;
+pub mod inspection;
+mod read_only;
+pub mod recovery;
+pub mod repair;
+mod rewrite;
+pub mod segment;
+pub mod snapshot;
+mod spares;
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use dohle_base::disk::block_writer::BlockWriter;
+use dohle_base::disk::storage::{Lock, OpenMode, Storage, write_privately};
+use dohle_base::types::Zxid;
+use dohle_zab::checksums::Digest;
+use dohle_zab::{Proposal, Write};
+use extent::ExtentFile;
+use file_names::Place;
+use segment::Stamp;
+use spares::Spares;
+
+pub use read_only::newest_voters;
+pub use recovery::{Opened, ZabLogError};
+pub use snapshot::SnapshotWriter;
+
+const ACCEPTED_EPOCH: &str = "acceptedEpoch";
+const CURRENT_EPOCH: &str = "currentEpoch";
+/// Node and epoch of a `Rival`; most disks never have one.
+const RIVAL: &str = "rival";
+const LOCK: &str = ".lock";
+const LOG_PREFIX: &str = "log.";
+/// A segment that is longer is followed by another.
+const SEGMENT_BYTES: u64 = 16 << 20;
+/// One flush in this many bytes makes a file grow; in a long file it is so much of its length, but no more than so
+/// many times as much, for whoever waits for that flush.
+const PREALLOCATED_BYTES: usize = 64 << 10;
+const PREALLOCATED_SHARE: u64 = 4;
+const PREALLOCATED_MOST: usize = 8;
+/// An older snapshot stays, with the log behind it, in case the newest cannot be read.
+const KEPT_SNAPSHOTS: usize = 2;
+
+#[derive(Debug)]
+pub struct ZabLog {
+    storage: Arc<dyn Storage>,
+    dir: PathBuf,
+    salt: u32,
+    /// Of all files that count.
+    generation: u32,
+    /// Oldest first; the last one is written to.
+    segments: VecDeque<SegmentInfo>,
+    open: Option<OpenSegment>,
+    /// Oldest first.
+    snapshots: VecDeque<Zxid>,
+    spares: Spares,
+    /// Of the snapshot that is being taken.
+    taking: Option<u32>,
+    bytes_since_snapshot: u64,
+    /// How much is written ahead with zeroes.
+    preallocated: usize,
+    failed: bool,
+    /// `None` until `track_extent`.
+    extent: Option<ExtentFile>,
+    /// Of the proposals up to the snapshot that were still in the log when it was opened.
+    earlier_digests: Vec<Digest>,
+    /// Against another process.
+    _lock: Lock,
+}
+
+#[derive(Debug, Clone)]
+struct SegmentInfo {
+    path: PathBuf,
+    first: Zxid,
+    last: Zxid,
+    bytes: u64,
+}
+
+#[derive(Debug)]
+struct OpenSegment {
+    writer: BlockWriter,
+    stamp: Stamp,
+    /// Up to where the file was written, with batches or zeroes.
+    written: u64,
+}
+
+impl ZabLog {
+    /// All of it, in order; durable when it returns.
+    pub fn persist(&mut self, writes: &[Write]) -> Result<(), ZabLogError> {
+        if self.failed {
+            return Err(ZabLogError::Failed);
+        }
+        let written = writes.iter().try_for_each(|write| {
+            self.lower_extent(write)?;
+            self.persist_one(write)?;
+            self.raise_extent(write)
+        });
+        self.failed = written.is_err();
+        written
+    }
+
+    fn persist_one(&mut self, write: &Write) -> Result<(), ZabLogError> {
+        match write {
+            Write::AcceptedEpoch(epoch) => self.write_line(ACCEPTED_EPOCH, &epoch.to_string()),
+            Write::CurrentEpoch(epoch) => self.write_line(CURRENT_EPOCH, &epoch.to_string()),
+            Write::Rival(rival) => self.write_line(RIVAL, &epoch_files::encode_rival(*rival)),
+            Write::Append(proposals) => self.append(proposals),
+            Write::Truncate(zxid) => self.truncate(*zxid),
+            Write::Install(snapshot) => self.install(snapshot),
+        }
+    }
+
+    fn write_line(&self, name: &str, value: &str) -> Result<(), ZabLogError> {
+        let path = self.dir.join(name);
+        write_privately(&*self.storage, &path, epoch_files::encode(value).as_bytes())
+            .map_err(|error| ZabLogError::io(&path, error))
+    }
+
+    fn append(&mut self, proposals: &[Proposal]) -> Result<(), ZabLogError> {
+        let (Some(first), Some(last)) = (proposals.first(), proposals.last()) else {
+            return Ok(());
+        };
+        let size: usize = proposals.iter().map(|p| p.payload.len() + 12).sum();
+        if size > segment::MAX_BODY_LEN {
+            return Err(ZabLogError::TooLarge(size));
+        }
+        if self.open.as_ref().is_none_or(OpenSegment::is_full) {
+            self.roll(first.zxid)?;
+        }
+        let (Some(open), Some(info)) = (self.open.as_mut(), self.segments.back_mut()) else {
+            return Err(ZabLogError::Failed);
+        };
+        let before = open.position();
+        open.append(proposals, self.preallocated)
+            .map_err(|error| ZabLogError::io(&info.path, error))?;
+        self.bytes_since_snapshot += open.position() - before;
+        info.bytes = open.position();
+        info.last = last.zxid;
+        Ok(())
+    }
+
+    /// Begins the segment that starts with `first`. Its header is durable before a batch is in it.
+    fn roll(&mut self, first: Zxid) -> Result<(), ZabLogError> {
+        let place = Place {
+            generation: self.generation,
+            zxid: first,
+        };
+        let path = self.dir.join(place.name(LOG_PREFIX));
+        let of_its_own = [
+            first.0.to_le_bytes(),
+            u64::from(self.generation).to_le_bytes(),
+        ];
+        let salt = segment::crc_of(&[&self.salt.to_le_bytes(), &of_its_own.concat()]);
+        let header = segment::Header {
+            stamp: Stamp::new(salt),
+            first,
+            generation: self.generation,
+        };
+        self.finish_last()?;
+        let open = self
+            .create(&path, header)
+            .map_err(|error| ZabLogError::io(&path, error))?;
+        self.open = Some(open);
+        self.segments.push_back(SegmentInfo {
+            path,
+            first,
+            last: Zxid::ZERO,
+            bytes: 0,
+        });
+        Ok(())
+    }
+
+    /// A segment that is followed by another ends with its last batch: whatever else a start finds there is damage.
+    fn finish_last(&self) -> Result<(), ZabLogError> {
+        // The next snapshot makes up for a file that was deleted, and until then a restart notices the gap.
+        let Some(last) = self
+            .segments
+            .back()
+            .filter(|last| self.storage.exists(&last.path))
+        else {
+            return Ok(());
+        };
+        let finish = || {
+            let file = self.storage.open(&last.path, OpenMode::Write)?;
+            if file.len()? > last.bytes {
+                file.truncate(last.bytes)?;
+                file.sync_data()?;
+            }
+            Ok(())
+        };
+        finish().map_err(|error| ZabLogError::io(&last.path, error))
+    }
+
+    fn create(&mut self, path: &Path, header: segment::Header) -> io::Result<OpenSegment> {
+        let bytes = header.encode();
+        let written = match self.spares.take(&*self.storage, path, &bytes)? {
+            Some(written) => written,
+            None => {
+                let file = self.storage.create_private(path)?;
+                let zeroes = vec![0; self.preallocated.saturating_sub(bytes.len())];
+                file.truncate(0)?;
+                file.write_at(&mut [IoSlice::new(&bytes), IoSlice::new(&zeroes)], 0)?;
+                file.sync_data()?;
+                (bytes.len() + zeroes.len()) as u64
+            }
+        };
+        self.storage.sync_dir(&self.dir)?;
+        OpenSegment::open(&*self.storage, path, header.stamp, &bytes, written)
+    }
+
+    /// For `Peer::enable_checks`.
+    pub fn take_earlier_digests(&mut self) -> Vec<Digest> {
+        std::mem::take(&mut self.earlier_digests)
+    }
+
+    /// The log that a restart would replay, in bytes.
+    pub fn bytes_since_snapshot(&self) -> u64 {
+        self.bytes_since_snapshot
+    }
+
+    /// How much is written ahead with zeroes.
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub fn preallocate(&mut self, bytes: usize) {
+        self.preallocated = bytes;
+    }
+
+    pub fn snapshot_writer(&self) -> SnapshotWriter {
+        SnapshotWriter::new(self.storage.clone(), self.dir.clone(), self.generation)
+    }
+
+    /// A snapshot is about to be taken: what comes now goes to a segment of its own, so that those
+    /// before can go once the snapshot is there.
+    pub fn before_snapshot(&mut self) {
+        self.open = None;
+        self.bytes_since_snapshot = 0;
+        self.taking = Some(self.generation);
+    }
+
+    /// The snapshot is durable: removes what no restart needs any more.
+    pub fn after_snapshot(&mut self, zxid: Zxid) -> Result<(), ZabLogError> {
+        let generation = self.taking.take().unwrap_or(self.generation);
+        if generation != self.generation {
+            // A leader's was installed meanwhile: this one is of a history that is over, and gone if one was at its place before.
+            return self.remove_snapshot(Place { generation, zxid });
+        }
+        if self.snapshots.back() != Some(&zxid) {
+            // One at the same place has replaced the one before.
+            self.snapshots.push_back(zxid);
+        }
+        while self.snapshots.len() > KEPT_SNAPSHOTS {
+            if let Some(zxid) = self.snapshots.pop_front() {
+                self.remove_snapshot(Place { generation, zxid })?;
+            }
+        }
+        let Some(oldest) = self.snapshots.front().copied() else {
+            return Ok(());
+        };
+        if self.snapshots.len() < KEPT_SNAPSHOTS {
+            // The only one there is: the log is the spare.
+            return Ok(());
+        }
+        while self.segments.len() > 1
+            && let Some(segment) = self.segments.pop_front_if(|segment| segment.last <= oldest)
+        {
+            self.retire(&segment)?;
+        }
+        // Before anything is written over them they must not come back by their old names.
+        self.sync_dir()
+    }
+
+    /// No restart needs it.
+    fn retire(&mut self, segment: &SegmentInfo) -> Result<(), ZabLogError> {
+        if !self.spares.has_room() || !self.storage.exists(&segment.path) {
+            return self.remove(&segment.path);
+        }
+        let place = Place {
+            generation: self.generation,
+            zxid: segment.first,
+        };
+        let spare = self.dir.join(place.name(spares::PREFIX));
+        self.spares
+            .put(&*self.storage, &segment.path, spare)
+            .map_err(|error| ZabLogError::io(&segment.path, error))
+    }
+
+    fn remove_snapshot(&self, place: Place) -> Result<(), ZabLogError> {
+        self.remove(&self.dir.join(place.name(snapshot::PREFIX)))
+    }
+
+    fn snapshot_path(&self, zxid: Zxid) -> PathBuf {
+        let generation = self.generation;
+        self.dir
+            .join(Place { generation, zxid }.name(snapshot::PREFIX))
+    }
+
+    /// A file that is already missing is no error.
+    fn remove(&self, path: &Path) -> Result<(), ZabLogError> {
+        match self.storage.remove_file(path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(ZabLogError::io(path, error)),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl OpenSegment {
+    /// `so_far` is all that counts in the file, which is `written` bytes long.
+    fn open(
+        storage: &dyn Storage,
+        path: &Path,
+        stamp: Stamp,
+        so_far: &[u8],
+        written: u64,
+    ) -> io::Result<Self> {
+        let file = storage.open(path, OpenMode::Unbuffered)?;
+        Ok(Self {
+            writer: BlockWriter::behind(file, so_far),
+            stamp,
+            written,
+        })
+    }
+
+    /// Where the next batch goes.
+    fn position(&self) -> u64 {
+        self.writer.position()
+    }
+
+    fn is_full(&self) -> bool {
+        self.position() >= SEGMENT_BYTES
+    }
+
+    fn append(&mut self, proposals: &[Proposal], preallocated: usize) -> io::Result<()> {
+        let mut batch = Vec::new();
+        segment::encode_batch(self.stamp, proposals, &mut batch);
+        self.writer.push(&batch);
+        let end = self.position() + batch.len() as u64;
+        let zeroes = if end > self.written {
+            // The file grows: by more than this batch, so that the next ones find it written, if there will be any.
+            let most = usize::try_from(SEGMENT_BYTES.saturating_sub(end)).unwrap_or(0);
+            written_ahead(self.position(), preallocated).min(most)
+        } else {
+            0
+        };
+        let written_to = self.writer.write(zeroes)?;
+        self.written = self.written.max(written_to);
+        self.writer.file().sync_data()
+    }
+}
+
+/// The more there is, the more will come: a long segment grows in as few steps as a short one.
+fn written_ahead(position: u64, least: usize) -> usize {
+    let share = usize::try_from(position / PREALLOCATED_SHARE).unwrap_or(least);
+    share.clamp(least, least * PREALLOCATED_MOST)
+}
+
+#[cfg(test)]
+mod tests;
