@@ -54,6 +54,8 @@ fn pages() -> Result<Vec<(String, String)>> {
     for entry in fs::read_dir(root().join("docs"))? {
         files.push(entry?.path());
     }
+    // The directory also holds images.
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "md"));
     files.sort();
     let pages = files.into_iter().map(|file| {
         let name = file.strip_prefix(root())?.display().to_string();
