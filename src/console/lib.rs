@@ -516,10 +516,10 @@ async fn produce_json(
 
 /// The routes of the console, for the HTTP server that has this state.
 pub fn routes_for(http: &dohle_net::http::HttpState) -> Router<dohle_net::http::HttpState> {
-    let ensemble = (std::sync::Arc::clone(&http.ensemble), http.spreads);
+    let ensemble = (Arc::clone(&http.ensemble), http.spreads);
     routes(ConsoleState::new(
-        std::sync::Arc::clone(&http.access),
-        std::sync::Arc::clone(&http.node),
+        Arc::clone(&http.access),
+        Arc::clone(&http.node),
         ensemble,
     ))
 }

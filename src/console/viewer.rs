@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
 use super::{ConsoleState, NoPage};
-use dohle_controller::image::MetadataImage;
 use dohle_net::http::Peer;
 use dohle_net::http_access::{Access, Visitor};
 use dohle_net::same_site::{is_of_own_page, is_own_name};
@@ -140,6 +139,7 @@ pub(crate) async fn admit(
 
 #[cfg(test)]
 mod tests {
+    use axum::http::HeaderMap;
     use axum::http::HeaderValue;
 
     use super::*;

@@ -1,4 +1,4 @@
-//! Validates the configs of client metrics subscriptions (KIP-714). `runtime/client_metrics.rs` handles the metrics that clients push.
+//! Validates the configs of client metrics subscriptions (KIP-714). `runtime/clients/client_metrics.rs` handles the metrics that clients push.
 //!
 //! The patterns in `match` use Java's regular expression syntax.
 

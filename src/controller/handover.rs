@@ -1,4 +1,4 @@
-//! Which running leaders a planned command would replace. They are drained before the command is submitted (`runtime/handover.rs`).
+//! Which running leaders a planned command would replace. They are drained before the command is submitted (`runtime/replicas/handover.rs`).
 //!
 //! The command is decided against the submitter's image, and the records are discarded. Failovers are not planned: nothing waits for them.
 

@@ -3,7 +3,7 @@
 //!
 //! A replica that leaves an ISR smaller than `min.insync.replicas` stays eligible: nothing is committed in that state, so the replica has
 //! every committed record. A restarted broker keeps its ISR or ELR membership only if everything it acknowledged is still on its disk
-//! (`promises.rs`). If no replica is eligible, the last known leader may be elected uncleanly.
+//! (`durability.rs`). If no replica is eligible, the last known leader may be elected uncleanly.
 
 use crate::decide::Settings;
 use crate::disk_health::{self, DiskHealth};

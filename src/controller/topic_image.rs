@@ -35,7 +35,7 @@ pub struct PartitionState {
     pub partition_epoch: i32,
     /// Elected uncleanly and not yet recovered.
     pub recovering: bool,
-    /// What its replicas have acknowledged may be in memory only, though `durable.acks` is on by now (`promises.rs`).
+    /// What its replicas have acknowledged may be in memory only, though `durable.acks` is on by now (`durability.rs`).
     pub volatile: bool,
     /// For how many epochs its leader has reigned before this one.
     past_epochs: u16,

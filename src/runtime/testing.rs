@@ -8,10 +8,9 @@
     reason = "test code"
 )]
 
-use crate::clients::client_activity::Activity;
 use crate::coordinators::group_coordinator::GroupCoordinators;
 use crate::coordinators::share_coordinator::ShareCoordinators;
-use crate::coordinators::share_partitions::{ShareConnection, SharePartitions};
+use crate::coordinators::share_partitions::SharePartitions;
 use crate::coordinators::txn_coordinator::TxnCoordinators;
 use crate::coordinators::txn_markers;
 use crate::ensemble::zab_peer::{self, OpenLimits, ZabPeerOptions};
@@ -26,15 +25,12 @@ use dohle_base::disk::memory::MemStorage;
 use dohle_base::logging::LogLevels;
 use dohle_base::metrics::Metrics;
 use dohle_base::types::NodeId;
-use dohle_controller::command::{CreatableTopic, CreateTopics};
 use dohle_controller::schema::OptionsTables;
 use dohle_controller::testing::registration;
 use dohle_controller::{Command, MetadataDelta, MetadataImage, Reply, Settings};
 use dohle_log::LogManager;
 use dohle_log::storage::Storage;
-use dohle_security::Principal;
 use dohle_zab::{self as zab, Voters};
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

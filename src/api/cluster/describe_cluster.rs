@@ -2,7 +2,7 @@
 //!
 //! v1 can ask for either brokers or controllers (KIP-919). Unlike in Kafka, every broker accepts controller requests, so tools can use
 //! a broker as `--bootstrap-controller`. The ensemble port lists the voters. v2 can include fenced brokers (KIP-1073). Two tagged
-//! fields are specific to dohle: one requests diagnostics (`inside`), and the other drains a leader (`runtime::handover`). Otherwise
+//! fields are specific to dohle: one requests diagnostics (`inside`), and the other drains a leader (`runtime::replicas::handover`). Otherwise
 //! matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;

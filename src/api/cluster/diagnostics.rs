@@ -1,4 +1,4 @@
-//! dohle's diagnostics on clients and groups, returned on request in a tagged field of DescribeCluster (`explain/inside.rs`).
+//! dohle's diagnostics on clients and groups, returned on request in a tagged field of DescribeCluster (`explain/diagnostics.rs`).
 //!
 //! Clients and their addresses require Describe on the cluster. A group or topic requires Describe on that group or topic.
 

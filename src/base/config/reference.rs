@@ -1,4 +1,4 @@
-//! Generates the reference file under `config/` and the output of `dohle config` from the option tables.
+//! Generates the reference file under `base/config/` and the output of `dohle config` from the option tables.
 
 use std::fmt::Write as _;
 

@@ -1,5 +1,5 @@
 //! Warnings about single values that are probably mistakes. Like Kafka, dohle takes these values literally, so they do not mean what
-//! they appear to. `broker/doubts.rs` checks combinations of options.
+//! they appear to. `broker/access_warnings.rs` checks combinations of options.
 
 use super::broker_options::BROKER_OPTIONS;
 use super::security::own_option;

@@ -162,7 +162,7 @@ pub const LATENCY_BUCKETS: &[f64] = &[
     1.0, 2.5, 5.0, 10.0, 30.0,
 ];
 
-/// The reference list under `config/`.
+/// The reference list under `base/config/`.
 pub fn reference() -> String {
     use std::fmt::Write as _;
     let mut text = String::from(

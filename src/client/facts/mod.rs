@@ -1,6 +1,6 @@
 //! Collects the facts that `explain` analyzes, using a Kafka client. It works with any Kafka cluster; dohle brokers report more.
 //!
-//! This module draws no conclusions. Facts that only dohle brokers report (`explain/inside.rs`) are omitted when unavailable.
+//! This module draws no conclusions. Facts that only dohle brokers report (`explain/diagnostics.rs`) are omitted when unavailable.
 
 mod broker;
 mod damage;

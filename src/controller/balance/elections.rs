@@ -1,4 +1,4 @@
-//! Schedules the controller's periodic leader elections. Pure: `runtime/balancer.rs` owns the clock.
+//! Schedules the controller's periodic leader elections. Pure: `runtime/ensemble/balancer.rs` owns the clock.
 //!
 //! Preferred leaders are restored by one command after another until a command has no effect, which means that the remaining ones cannot
 //! lead yet. The check for partitions without a leader runs even if preferred leader election is disabled.

@@ -1,4 +1,4 @@
-//! Logs cluster events, which `controller::story` derives by comparing metadata images taken one second apart.
+//! Logs cluster events, which `controller::cluster_events` derives by comparing metadata images taken one second apart.
 //!
 //! All nodes have the same metadata, so only the ensemble leader logs these events. Each node logs its local events, such as losing the
 //! quorum or truncating a log, elsewhere.

@@ -1,7 +1,7 @@
 //! Copies the offsets of local groups back to the source cluster, and ends the reverse link once everything has been copied (`dohle link
 //! reverse --finish`). Runs on one node.
 //!
-//! `replication::returning` translates the offsets. A group that still consumes from the source cluster is left to the forward link.
+//! `replication::reverse_link` translates the offsets. A group that still consumes from the source cluster is left to the forward link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

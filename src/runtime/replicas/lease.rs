@@ -28,7 +28,7 @@ pub struct HeldLease {
     given_up: AtomicU64,
     /// Later than `until` while this node's disk lags behind the ensemble.
     heard_until: AtomicU64,
-    /// See `zab_peer/preview.rs`.
+    /// See `ensemble/zab_peer/preview.rs`.
     preview: ArcSwapOption<MetadataImage>,
 }
 

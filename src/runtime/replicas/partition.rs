@@ -402,7 +402,7 @@ impl Partition {
         self.with_certain_log(current_leader_epoch, None, look)
     }
 
-    /// The same where those who could lead instead may have said that they do not (`runtime::heirs`): `certain` is the epoch for which they have.
+    /// The same where those who could lead instead may have said that they do not (`runtime::replicas::leadership_check`): `certain` is the epoch for which they have.
     pub fn with_certain_log<T>(
         &self,
         current_leader_epoch: LeaderEpoch,

@@ -1,6 +1,6 @@
 //! The share coordinator on whichever node leads its partition, and the way to it.
 //!
-//! A request that is on its way does not know that its sender has given up, or is dead. Who asks does as `runtime/share_state.rs` does: it asks
+//! A request that is on its way does not know that its sender has given up, or is dead. Who asks does as `runtime/coordinators/share_state.rs` does: it asks
 //! again for a while, wherever it knows the coordinator to be.
 
 use std::sync::Arc;

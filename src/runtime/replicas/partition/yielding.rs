@@ -1,6 +1,6 @@
-//! A leader that may lack committed records gives way to a replica that has them. `replication::trust` decides.
+//! A leader that may lack committed records gives up leadership to a replica that has them. `dohle_replication::trust` decides.
 //!
-//! Owned by the partition, under its lock. While it yields it serves nobody: no follower cuts its log for it.
+//! Runs under the partition's lock. Meanwhile the leader serves no request, so no follower truncates its log to match.
 
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ impl Partition {
             if state.trust.yields().is_some() {
                 dohle_base::warn!(
                     partition = %self, end = inherited.1.0, follower = follower.0, its_end = theirs.1.0,
-                    "another replica has more than this one had at its start: that one is to lead"
+                    "a follower has records that this restarted leader lacks; giving up leadership"
                 );
                 self.ask_to_yield(&state);
             }
