@@ -553,7 +553,7 @@ fn much_from_the_beginning() {
     check(false, left, 20_000).assert_no_discovery(PAPER);
 }
 
-/// `DOHLE_SIM_STATES=20000000 cargo test --release --lib sim::model::as_much -- --ignored --nocapture`
+/// `DOHLE_SIM_STATES=20000000 cargo test --release -p dohle-sim model::as_much -- --ignored --nocapture`
 #[test]
 #[ignore = "takes as long as DOHLE_SIM_STATES says"]
 fn as_much_as_there_is_time_for() {

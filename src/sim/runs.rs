@@ -117,7 +117,7 @@ fn replay() {
     println!("{}", run.explain());
 }
 
-/// `DOHLE_SIM_SECONDS=3600 cargo test --release --lib sim::runs::soak -- --ignored --nocapture`
+/// `DOHLE_SIM_SECONDS=3600 cargo test --release -p dohle-sim runs::soak -- --ignored --nocapture`
 #[test]
 #[ignore = "runs for DOHLE_SIM_SECONDS"]
 fn soak() {

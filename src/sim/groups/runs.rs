@@ -46,7 +46,7 @@ fn expressions_that_are_read_in_another_dialect_are_found() {
     soak::find(Mutation::ReadAnotherDialect, 1, "the pattern", play);
 }
 
-/// `DOHLE_SIM_SEED=7 cargo test --lib sim::groups::runs::replay -- --ignored --nocapture`
+/// `DOHLE_SIM_SEED=7 cargo test -p dohle-sim groups::runs::replay -- --ignored --nocapture`
 #[test]
 #[ignore = "runs the seed of DOHLE_SIM_SEED"]
 fn replay() {
@@ -56,7 +56,7 @@ fn replay() {
     assert_eq!(result, Ok(()));
 }
 
-/// `DOHLE_SIM_SECONDS=3600 cargo test --release --lib sim::groups::runs::soak -- --ignored --nocapture`
+/// `DOHLE_SIM_SECONDS=3600 cargo test --release -p dohle-sim groups::runs::soak -- --ignored --nocapture`
 #[test]
 #[ignore = "runs for DOHLE_SIM_SECONDS"]
 fn soak() {

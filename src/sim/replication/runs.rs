@@ -107,7 +107,7 @@ fn replay() {
     assert_eq!(result, Ok(()));
 }
 
-/// `DOHLE_SIM_SECONDS=3600 cargo test --release --lib sim::replication::runs::soak -- --ignored --nocapture`
+/// `DOHLE_SIM_SECONDS=3600 cargo test --release -p dohle-sim replication::runs::soak -- --ignored --nocapture`
 #[test]
 #[ignore = "runs for DOHLE_SIM_SECONDS"]
 fn soak() {

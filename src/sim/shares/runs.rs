@@ -61,7 +61,7 @@ fn known_mistakes_are_found() {
     }
 }
 
-/// `DOHLE_SIM_SEED=7 cargo test --lib sim::shares::runs::replay -- --ignored --nocapture`
+/// `DOHLE_SIM_SEED=7 cargo test -p dohle-sim shares::runs::replay -- --ignored --nocapture`
 #[test]
 #[ignore = "runs the seed of DOHLE_SIM_SEED"]
 fn replay() {
@@ -73,7 +73,7 @@ fn replay() {
     assert_eq!(result, Ok(()));
 }
 
-/// `DOHLE_SIM_SECONDS=3600 cargo test --release --lib sim::shares::runs::soak -- --ignored --nocapture`
+/// `DOHLE_SIM_SECONDS=3600 cargo test --release -p dohle-sim shares::runs::soak -- --ignored --nocapture`
 #[test]
 #[ignore = "runs for DOHLE_SIM_SECONDS"]
 fn soak() {

@@ -101,7 +101,7 @@ fn replicas_that_are_all_damaged_in_different_places_lose_nothing() {
     }
 }
 
-/// `DOHLE_SIM_SEED=7 cargo test --lib sim::replication::damage::runs::replay -- --ignored --nocapture`
+/// `DOHLE_SIM_SEED=7 cargo test -p dohle-sim replication::damage::runs::replay -- --ignored --nocapture`
 #[test]
 #[ignore = "runs the seed of DOHLE_SIM_SEED"]
 fn replay() {
@@ -113,7 +113,7 @@ fn replay() {
     assert_eq!(result, Ok(()));
 }
 
-/// `DOHLE_SIM_SECONDS=3600 cargo test --release --lib sim::replication::damage::runs::soak -- --ignored --nocapture`
+/// `DOHLE_SIM_SECONDS=3600 cargo test --release -p dohle-sim replication::damage::runs::soak -- --ignored --nocapture`
 #[test]
 #[ignore = "runs for DOHLE_SIM_SECONDS"]
 fn soak() {

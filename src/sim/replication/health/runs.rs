@@ -371,7 +371,7 @@ fn bad_disks_lose_no_record_together_with_other_faults() {
     assert!(reports > 50, "only {reports} reports");
 }
 
-/// `DOHLE_SIM_SECONDS=3600 cargo test --release --lib sim::replication::health::runs::soak -- --ignored --nocapture`
+/// `DOHLE_SIM_SECONDS=3600 cargo test --release -p dohle-sim replication::health::runs::soak -- --ignored --nocapture`
 #[test]
 #[ignore = "runs for DOHLE_SIM_SECONDS"]
 fn soak() {
