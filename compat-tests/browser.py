@@ -221,12 +221,12 @@ def walk(cluster, browser, group):
     browser.open("/console/topics/birds?value=2998")
     browser.run("document.querySelector('[data-search-all]').click()")
     until("the search is done", lambda: "Done." in browser.text())
-    check("it has found one of 3003", "1 found in 3,003 of 3,003" in browser.text())
+    check("it has found one of 3003", "1 found; searched 3,003 of 3,003 records" in browser.text())
     browser.picture("search")
     browser.run("document.querySelector('input[name=value]').value = 'jackdaw'; document.querySelector('[data-search-all]').click()")
-    until("it says that it has stopped", lambda: "these are the first ones" in browser.text())
+    until("it says that it has stopped", lambda: "Stopped at the result limit" in browser.text())
     browser.run("document.querySelector('[data-search-all]').click(); document.querySelector('.search-state button').click()")
-    until("it is cancelled", lambda: "Cancelled." in browser.text())
+    until("it is cancelled", lambda: "Canceled." in browser.text())
 
     # A spreadsheet gets text.
     browser.run("document.querySelector('input[name=value]').value = 'SUM'; document.querySelector('button[formaction]').click()")
@@ -252,9 +252,9 @@ def walk(cluster, browser, group):
     # A group whose lag changes while somebody looks.
     browser.open("/console/groups")
     browser.run("document.querySelector('tbody a').click()")
-    until("the group is shown", lambda: "records to read" in browser.text())
+    until("the group is shown", lambda: "lag (records)" in browser.text())
     check("it has all to read", "3,003" in browser.text())
-    until("the page says why", lambda: f"{group} has a lag of 3003 since nobody reads" in browser.text())
+    until("the page says why", lambda: f"{group} has a lag of 3003 because it has no members" in browser.text())
     browser.picture("group-lagging")
     cluster.dohle("groups", "reset", group, "--topic", "birds", "--to", "end", "--yes")
     until("the page follows", lambda: browser.run("return document.querySelector('[data-field=lag]').textContent") == "0")
@@ -267,7 +267,7 @@ def walk(cluster, browser, group):
                  "/console/explain", "/console/explain/partition/secrets"):
         browser.open(path, user="guest")
         text = browser.text()
-        check(f"a guest is told nothing by {path}", "or you may not see it" in text or "you need" in text or "that you may see" in text)
+        check(f"a guest is told nothing by {path}", "not authorized to see it" in text or "you need" in text or "No groups found" in text)
     browser.open("/console/topics/birds/produce", user="guest")
     check("a guest writes nothing", "you need Write" in browser.text())
     browser.picture("refused")
@@ -285,7 +285,7 @@ def walk(cluster, browser, group):
     # Without scripts the same can be read.
     browser.ask("POST", "/goog/cdp/execute", {"cmd": "Emulation.setScriptExecutionDisabled", "params": {"value": True}})
     browser.open("/console")
-    check("findings need no script", "broker 1 is down" in browser.text() and "Look for what is wrong" in browser.text())
+    check("findings need no script", "broker 1 is down" in browser.text() and "Check the cluster for problems" in browser.text())
 
     errors = [entry["message"] for entry in browser.ask("POST", "/se/log", {"type": "browser"}) if entry["level"] == "SEVERE"]
     unexpected = [error for error in errors if "status of 40" not in error]

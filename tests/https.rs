@@ -83,7 +83,10 @@ async fn a_secret_goes_to_the_node_of_the_known_certificate_alone() {
     let (is_paused, told) = ask(&pause, true, &own);
     assert!(is_paused, "{told}");
     let (is_paused, told) = ask(&pause, true, &other);
-    assert!(!is_paused && told.contains("is not believed"), "{told}");
+    assert!(
+        !is_paused && told.contains("server certificate rejected"),
+        "{told}"
+    );
     broker.stop().await;
 }
 
@@ -130,13 +133,19 @@ async fn who_changes_something_owns_the_data_or_may_alter_the_cluster() {
     };
     let elsewhere = dir.path().join("elsewhere").display().to_string();
     let told = pause(&elsewhere, None);
-    assert!(told.contains("this needs http.token"), "{told}");
+    assert!(
+        told.contains("authentication required: use http.token"),
+        "{told}"
+    );
     assert_eq!(pause(&data, None), "paused");
     assert_eq!(pause(&elsewhere, Some(("admin", "a"))), "paused");
     let told = pause(&elsewhere, Some(("admin", "b")));
-    assert!(told.contains("or the password is wrong"), "{told}");
+    assert!(told.contains("invalid user name or password"), "{told}");
     let told = pause(&elsewhere, Some(("eve", "e")));
-    assert!(told.contains("may not alter the cluster"), "{told}");
+    assert!(
+        told.contains("not authorized to alter the cluster"),
+        "{told}"
+    );
     // What lets the owner in is the owner's alone, as are all credentials.
     let secrets = Path::new(&data).join("zab");
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;

@@ -71,7 +71,7 @@ fn nor_is_one_that_is_wrong() {
             format!("scram.first.users=SCRAM-SHA-256=[name=a,salt={SECRET},password=b]"),
         ),
         (
-            "holds no key",
+            "contains no private key",
             format!(
                 "listeners=SSL://127.0.0.1:0\nssl.keystore.type=PEM\nssl.keystore.key={SECRET}"
             ),

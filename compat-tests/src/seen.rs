@@ -41,7 +41,7 @@ fn rows(log: &str) -> BTreeSet<Row> {
         let fields = &line["fields"];
         let text = |name: &str| fields[name].as_str().unwrap_or_default().to_owned();
         match text("message").as_str() {
-            "the client's software" => {
+            "client reported its software name and version" => {
                 software.insert(text("client"), text("name"));
             }
             "answered" => {
@@ -82,7 +82,7 @@ mod tests {
     fn a_request_belongs_to_the_software_of_its_connection() {
         let log = r#"
 {"level":"DEBUG","fields":{"message":"answered","client":"[::1]:7","api":"Metadata","version":1}}
-{"level":"DEBUG","fields":{"message":"the client's software","client":"127.0.0.1:5","name":"librdkafka","version":"2.1"}}
+{"level":"DEBUG","fields":{"message":"client reported its software name and version","client":"127.0.0.1:5","name":"librdkafka","version":"2.1"}}
 {"level":"DEBUG","fields":{"message":"answered","client":"127.0.0.1:5","api":"ApiVersions","version":3,"micros":9}}
 not JSON
 {"level":"INFO","fields":{"message":"another"}}

@@ -240,7 +240,7 @@ impl Victim {
             String::from_utf8_lossy(log.get(self.log_read..).unwrap_or_default()).into_owned();
         self.log_read = log.len();
         let restored = new
-            .matches("the end of a log comes from the journal")
+            .matches("recovered the end of the log from the journal")
             .count();
         self.summary.partitions_from_journal += u32::try_from(restored)?;
         self.summary.recoveries_from_journal += u32::from(restored > 0);

@@ -107,7 +107,10 @@ fn command_line() -> Result<()> {
     let (admin, alice) = (person("admin", "admins")?, person("alice", "alices")?);
     records(&admin)?;
 
-    alice.hears("topics list", "alice by SCRAM-SHA-256 is not let in")?;
+    alice.hears(
+        "topics list",
+        "authentication failed for alice (SCRAM-SHA-256)",
+    )?;
     admin.gets("users set alice", "")?;
     ensure!(admin.gets("users list", "")?.contains("alice"), "no alice");
     let topics = alice.gets("topics list --json", "")?;

@@ -107,7 +107,7 @@ fn at_its_port(_shared: &str) -> Result<()> {
     }
     let refused = ours("kafka-configs", one, "--entity-type topics --describe").err();
     ensure!(
-        format!("{refused:?}").contains("name a broker"),
+        format!("{refused:?}").contains("connect to a broker"),
         "{refused:?}"
     );
     ensure!(

@@ -38,7 +38,7 @@ pub fn listed() -> Vec<Test> {
 }
 
 /// What there is to say of a cluster without trouble.
-const WELL: &str = "nothing is wrong";
+const WELL: &str = "no problems found";
 const DAY_MS: i64 = 86_400_000;
 
 pub(super) struct Asker {
@@ -141,7 +141,7 @@ fn causes() -> Result<()> {
         (
             "logs-0",
             "/partition/logs-0",
-            "logs-0 lacks the replica of broker 3",
+            "logs-0 is under-replicated: no replica is available on broker 3",
         ),
         ("alone", "/partition/alone", leaderless),
         ("", "", "broker 3 is down"),
@@ -189,7 +189,7 @@ fn slow_replica(cluster: &Cluster, asker: &Asker) -> Result<()> {
     asker.hears_after(
         wait,
         &format!("broker {leader}"),
-        "a produce takes…for replicas that are slow",
+        "produce requests take…waiting for slow replicas",
     )
 }
 
@@ -208,8 +208,8 @@ fn copying(asker: &Asker) -> Result<()> {
         &format!("{}\n", "x".repeat(100_000)).repeat(40),
     )?;
     asker.types("reassign move large --to 1,2")?;
-    asker.hears("large", "large-0 is behind on broker 2")?;
-    asker.hears("broker 2", "broker 2 is behind with 1 of")
+    asker.hears("large", "large-0 is lagging on broker 2")?;
+    asker.hears("broker 2", "broker 2 is lagging on 1 of")
 }
 
 /// A line for `dohle produce --json`, dated so long ago.
@@ -235,12 +235,12 @@ fn write_dated(asker: &Asker, topic: &str, ages: &[i64]) -> Result<()> {
 
 fn retention(asker: &Asker) -> Result<()> {
     write_dated(asker, "fresh", &[0])?;
-    asker.hears("retention fresh", "fresh has no record that is older")?;
+    asker.hears("retention fresh", "fresh has no records older")?;
     write_dated(asker, "future", &[0, -400, 0])?;
-    let cause = "the record at offset 1 of future-0 keeps retention from deleting";
+    let cause = "the record at offset 1 of future-0 blocks retention";
     asker.hears("retention future", cause)?;
     write_dated(asker, "mixed", &[3, 2, 0])?;
-    let cause = "old records of mixed-0 stay until their whole segment is old: the one at offset 2";
+    let cause = "expired records in mixed-0 are retained until their whole segment expires: the record at offset 2";
     asker.hears("retention mixed", cause)
 }
 
@@ -263,16 +263,18 @@ fn disk() -> Result<()> {
     };
     let (other, room) = (mount.0.join("other"), room()?);
     std::fs::write(&other, vec![1; room])?;
-    asker.hears("disk", "the disk of…% full…is no log of Kafka's")?;
+    asker.hears(
+        "disk",
+        "the disk of…% full…is used by files other than partition logs",
+    )?;
     std::fs::remove_file(other)?;
     asker.types("topics create large --partitions 1")?;
     let line = dated(&"x".repeat(100_000), 5 * DAY_MS)?;
     asker.types_with("produce large --json", &line.repeat(room / 100_000))?;
-    asker.hears("", "the disk of…% full: large takes the most")?;
+    asker.hears("", "the disk of…% full: the largest topic is large")?;
     let told = broker.http_get("/explain/disk")?;
     ensure!(
-        told.contains("dohle configs set topic/large retention.ms=")
-            && told.contains("frees about"),
+        told.contains("dohle configs set topic/large retention.ms=") && told.contains("free about"),
         "{told}"
     );
     Ok(())

@@ -162,7 +162,7 @@ fn healthy(group: &Group<'_>) -> Result<()> {
 
 fn unread(group: &Group<'_>) -> Result<()> {
     group.backlog(1)?;
-    group.hears("unread has a lag of 300 since nobody reads")
+    group.hears("unread has a lag of 300 because it has no members")
 }
 
 fn slow(group: &Group<'_>) -> Result<()> {
@@ -174,7 +174,7 @@ fn slow(group: &Group<'_>) -> Result<()> {
         read_one(&member)
     };
     meanwhile(step, || {
-        group.hears("slow-1 on 127.0.0.1…reads more slowly than records are written")
+        group.hears("slow-1 on 127.0.0.1…consumes records more slowly than they are produced")
     })
 }
 
@@ -187,7 +187,7 @@ fn skewed(group: &Group<'_>) -> Result<()> {
         members.iter().try_for_each(read_one)
     };
     meanwhile(step, || {
-        group.hears("most records go to skewed-0…the keys are uneven")
+        group.hears("most records go to skewed-0…the keys are skewed")
     })
 }
 
@@ -197,7 +197,7 @@ fn paused(group: &Group<'_>) -> Result<()> {
     group.backlog(1)?;
     meanwhile(
         || read_one(&member),
-        || group.hears("paused-1 on 127.0.0.1…reads nothing: it is paused"),
+        || group.hears("paused-1 on 127.0.0.1…is not fetching: it is paused"),
     )
 }
 
@@ -210,10 +210,10 @@ fn throttled(group: &Group<'_>) -> Result<()> {
     meanwhile(
         || read_one(&member),
         || {
-            group.hears("throttled-1 on 127.0.0.1…is held back by a quota")?;
+            group.hears("throttled-1 on 127.0.0.1…is throttled by a quota")?;
             group
                 .asker
-                .hears("client throttled-1", "throttled-1 is held back by a quota")
+                .hears("client throttled-1", "throttled-1 is throttled by a quota")
         },
     )
 }
@@ -226,9 +226,9 @@ fn rebalancing(group: &Group<'_>) -> Result<()> {
     meanwhile(
         || read_one(&second),
         || {
-            group.hears("since it is rebalancing: rebalancing-2 on 127.0.0.1 joined, … ago")?;
+            group.hears("because it is rebalancing: rebalancing-2 on 127.0.0.1 joined, … ago")?;
             let told = group.asker.types("explain group rebalancing")?;
-            ensure!(told.contains("it waits for rebalancing-1 on"), "{told}");
+            ensure!(told.contains("waiting for rebalancing-1 on"), "{told}");
             Ok(())
         },
     )
@@ -247,7 +247,7 @@ fn held(group: &Group<'_>) -> Result<()> {
         .map_err(|(error, _)| error)?;
     producer.flush(wait::SOON)?;
     group.backlog(1)?;
-    let cause = "held has read all that it may: the open transaction of payments-7 holds back";
+    let cause = "held is blocked by the open transaction of payments-7: later records";
     meanwhile(|| read_one(&member), || group.hears(cause))
 }
 
@@ -259,14 +259,17 @@ fn held_producer(broker: &Broker, asker: &Asker) -> Result<()> {
     let value = vec![0_u8; 900_000];
     let record = BaseRecord::<(), _>::to("greedy").payload(&value);
     producer.send(record).map_err(|(error, _)| error)?;
-    asker.hears("broker 1", "a produce takes…for quotas of the producers")?;
+    asker.hears(
+        "broker 1",
+        "produce requests take…throttled by producer quotas",
+    )?;
     asker.hears(
         "client greedy-writer",
-        "greedy-writer is held back by a quota",
+        "greedy-writer is throttled by a quota",
     )?;
     let page = broker.http_get("/console/clients")?;
     ensure!(
-        page.contains("greedy-writer is held back by a quota"),
+        page.contains("greedy-writer is throttled by a quota"),
         "{page}"
     );
     Ok(())

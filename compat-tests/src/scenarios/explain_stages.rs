@@ -90,9 +90,9 @@ fn produce(address: &str, acks: &[i16]) -> Result<()> {
 pub(super) fn causes() -> Result<()> {
     let disk = Disk::new()?;
     let causes: [(PathBuf, &[i16], &str); 3] = [
-        (disk.outer(), &[-1], "for the disk: a flush takes long"),
-        (disk.inner(), &[1], "writing them to the log"),
-        (disk.outer(), &[-1, 1, 1, 1], "answers to earlier requests"),
+        (disk.outer(), &[-1], "waiting for disk flushes"),
+        (disk.inner(), &[1], "appending them to the log"),
+        (disk.outer(), &[-1, 1, 1, 1], "behind earlier responses"),
     ];
     // A broker for each: one remembers the last twenty seconds.
     for (number, (frozen, acks, cause)) in causes.into_iter().enumerate() {
@@ -106,7 +106,7 @@ pub(super) fn causes() -> Result<()> {
         spoken::create(&address, "t", &[1], &[])?;
         spoken::write(&address, "t", -1, &["first".into()])?;
         let slow = || while_frozen(&frozen, || produce(&broker.address, acks));
-        let cause = format!("a produce takes…{cause}");
+        let cause = format!("produce requests take…{cause}");
         Asker { address }.hears_after(slow, "broker 1", &cause)?;
     }
     Ok(())

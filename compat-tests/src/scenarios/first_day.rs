@@ -57,7 +57,7 @@ fn second_ctrl_c(_shared: &str) -> Result<()> {
             broker.exited()
         })?;
         broker.end_anyhow(Signal::KILL)?;
-        if fs::read_to_string(broker.log())?.contains("ended at once") {
+        if fs::read_to_string(broker.log())?.contains("shutdown interrupted") {
             ensure!(status.code() == Some(1), "{status}");
             return broker.launch();
         }
@@ -72,7 +72,9 @@ fn wrong_address(_shared: &str) -> Result<()> {
     ensure!(!answers(&ensemble), "the ensemble's port serves clients");
     wait::until("the log explains it", wait::SOON, || {
         let log = fs::read_to_string(broker.log())?;
-        Ok(log.contains("it looks like a Kafka client").then_some(()))
+        Ok(log
+            .contains("the peer looks like a Kafka client")
+            .then_some(()))
     })?;
     broker.end(Signal::TERM)?;
     let Err(told) = broker.command(&["status"]) else {
@@ -80,7 +82,7 @@ fn wrong_address(_shared: &str) -> Result<()> {
     };
     ensure!(
         told.to_string()
-            .contains("no broker answers there. Start one"),
+            .contains("connection refused. Start the broker"),
         "{told}"
     );
     Ok(())
@@ -142,7 +144,7 @@ fn announced(_shared: &str) -> Result<()> {
         Ok(lines.iter().all(|line| log.contains(line)).then_some(log))
     })?;
     ensure!(
-        !log.contains("dohle starts"),
+        !log.contains("starting dohle"),
         "the level has no effect: {log}"
     );
     Ok(())

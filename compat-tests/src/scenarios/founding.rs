@@ -50,8 +50,8 @@ fn only_controller_emptied(_shared: &str) -> Result<()> {
     for node in [1, 2] {
         let refused = wait::until("it says why it stays away", wait::SOON, || {
             let log = cluster.log_tail(node);
-            ensure!(!log.contains("broke the protocol"), "{log}");
-            Ok(log.contains("founded on empty disks").then_some(()))
+            ensure!(!log.contains("violated the ensemble protocol"), "{log}");
+            Ok(log.contains("bootstrapped on empty disks").then_some(()))
         });
         refused.with_context(|| cluster.state())?;
     }
@@ -156,7 +156,7 @@ fn two_emptied(_shared: &str) -> Result<()> {
     };
     let told = stand_alone(&[])?;
     ensure!(
-        !told.status.success() && String::from_utf8_lossy(&told.stdout).contains("This may lose"),
+        !told.status.success() && String::from_utf8_lossy(&told.stdout).contains("You may lose"),
         "{told:?}"
     );
     let done = stand_alone(&["--yes"])?;

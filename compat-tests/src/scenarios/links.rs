@@ -207,7 +207,7 @@ fn by_link((version, count): Case, is_long: bool) -> Result<(KafkaRelease, Clien
     clients.start(early, &new)?;
     clients.stop(others)?;
     let promoted = link(&ours, &["promote", "old"])?;
-    ensure!(promoted.contains("nobody could write for"), "{promoted}");
+    ensure!(promoted.contains("writes were blocked for"), "{promoted}");
     clients.tell(&["remember", &old])?;
     clients.tell(&["same", &new])?;
 

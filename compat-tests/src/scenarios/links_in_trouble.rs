@@ -86,12 +86,12 @@ fn hasty() -> Result<()> {
     // A client that came early has made it.
     typed(&new, "topics create b")?;
     link(&new, &format!("create old --from {}", old.address))?;
-    refused(&new, "promote old", "b is not copied")?;
+    refused(&new, "promote old", "topic b is not mirrored")?;
     refused(&new, "promote old --group nobody", "group nobody")?;
     typed(&new, "topics delete b")?;
     typed(&old, "groups reset readers --topic a --to 2 --yes")?;
     let promoted = link(&new, "promote old")?;
-    ensure!(promoted.contains("b is this cluster's own"), "{promoted}");
+    ensure!(promoted.contains("b is promoted"), "{promoted}");
     ensure!(values(&new, "a")? == "0 1 2 3 4");
     // It shows where the group was before. Here first: the link follows what moves there.
     let position = |broker| typed(broker, "groups reset readers --to end --json --yes");
@@ -110,16 +110,19 @@ fn foreign_record() -> Result<()> {
     typed(&new, "produce a 5")?;
     link(&new, "reverse old --finish")?;
     typed(&old, "produce a stray")?;
-    shows(&new, "a-0: the other cluster has records from offset 6 on")?;
+    shows(
+        &new,
+        "a-0: the source cluster has records from offset 6 onward",
+    )?;
     typed(&new, "produce a 6 7")?;
     typed(&new, "produce b 0")?;
     link(&new, "reverse old")?;
     wait::until("one is named, and the other goes on", wait::SOON, || {
-        let is_named = link(&new, "status")?.contains("a-0 is not written back");
+        let is_named = link(&new, "status")?.contains("cannot copy a-0 back");
         Ok((is_named && values(&old, "b")? == "0").then_some(()))
     })?;
     ensure!(values(&old, "a")? == "0 1 2 3 4 5 stray");
-    refused(&new, "delete old", "still writes back")
+    refused(&new, "delete old", "still has an active reverse link")
 }
 
 pub(super) fn shows(broker: &Broker, what: &str) -> Result<()> {
@@ -180,7 +183,7 @@ fn behind_a_stray() -> Result<()> {
     ensure!(found == "0 stray 1 2 stray 3", "{found}");
     shows(
         &new,
-        "c-0: from offset 1 on the other cluster may have records",
+        "c-0: starting at offset 1, the source cluster may have records",
     )?;
     // Offset 3 is the record 2 there, and behind it here.
     spoken::commit(&old.address, "late", "c", 3)?;
@@ -351,12 +354,12 @@ fn secured() -> Result<()> {
         file.display()
     );
     let mut said = link(&new, &create)?;
-    ensure!(said.contains("is not let in"), "{said}");
+    ensure!(said.contains("authentication failed for"), "{said}");
     keep(PASSWORD)?;
     comes("it is copied", &3, || spoken::end(&new.address, "a"))?;
     comes("the group comes", &2, || committed(&new, "readers", "a"))?;
     comes("every part is in", &false, || {
-        Ok(link(&new, "status")?.contains("is not let in"))
+        Ok(link(&new, "status")?.contains("authentication failed for"))
     })?;
     let began = Instant::now();
     wait::until("all logins have run out once", wait::SOON, || {
@@ -373,13 +376,16 @@ fn secured() -> Result<()> {
     typed(&old, "topics create b")?;
     comes("a new topic comes", &0, || spoken::end(&new.address, "b"))?;
     typed(&old, "acls deny User:mover read topic/b")?;
-    shows(&new, "b is not copied")?;
+    shows(&new, "cannot mirror b:")?;
     typed(&old, "produce b 0 1")?;
     comes("a metric has the lag", &true, || {
         let metrics = new.http_get("/metrics")?;
         Ok(metrics.contains("dohle_link_lag{link=\"old\",topic=\"b\",partition=\"0\"} 2"))
     })?;
-    for wanted in ["set mover --mechanism SCRAM-SHA-512", "only here, not at"] {
+    for wanted in [
+        "set mover --mechanism SCRAM-SHA-512",
+        "exists on this cluster but not on",
+    ] {
         ensure!(said.contains(wanted), "{said}");
     }
     said += &(new.http_get("/links")? + &fs::read_to_string(new.log())?);
@@ -396,7 +402,7 @@ fn own_source() -> Result<()> {
     // It was started with the file of the old one.
     let hidden = Broker::start(&[&format!("advertised.listeners=PLAINTEXT://{}", old.address)])?;
     let create = format!("create old --from {}", old.address);
-    refused(&hidden, &create, "set advertised.listeners")?;
+    refused(&hidden, &create, "change advertised.listeners")?;
     link(&new, &format!("create old --from {}", old.address))?;
     link(&new, "promote old")?;
     old.end(Signal::KILL)?;

@@ -62,17 +62,17 @@ fn changing_leaders(_shared: &str) -> Result<()> {
 
     source.kill(2)?;
     source.restart(1)?;
-    shows(&ours, "t-0 has no leader at the other cluster")?;
+    shows(&ours, "t-0 has no leader on the source cluster")?;
     ours.end(Signal::TERM)?;
     let allow = ("unclean.leader.election.enable", "true");
     crate::requests::set_topic_config(&first, "t", allow.0, allow.1, wait::SOON)?;
     shown(&first, "t", |t| t.leader == Some(1))?;
     write(&first, "t", -1, &values("third", 5))?;
     ours.launch()?;
-    shows(&ours, "the source has lost offsets 3 to 5")?;
+    shows(&ours, "the source cluster lost offsets 3 to 5")?;
     shows(&ours, "stopped")?;
     is_failing(&ours)?;
-    refused(&ours, "promote old", "t-0 lacks records")?;
+    refused(&ours, "promote old", "Mirroring of t-0 has stopped")?;
     ensure!(read(&ours.address, "t")? == copied);
     Ok(())
 }
@@ -91,7 +91,7 @@ fn behind(_shared: &str) -> Result<()> {
     write(&first, "t", 1, &values("hidden", 2))?;
     thread::scope(|scope| {
         let promotion = scope.spawn(|| link(&ours, "promote old"));
-        let waits = shows(&ours, "not committed at the other cluster");
+        let waits = shows(&ours, "uncommitted records on the source cluster");
         source.restart(2)?;
         let promoted = promotion.join().ok().context("no promotion")?;
         waits.and(promoted)

@@ -223,7 +223,7 @@ fn full_disk(_shared: &str) -> Result<()> {
     check(&mut run, &topic, &acks, 0, deleted)?;
     let log = fs::read_to_string(broker.log())?;
     ensure!(
-        log.contains("a log directory is too full") && log.contains("has room again"),
+        log.contains("log directory is too full:") && log.contains("has enough free space again"),
         "the log says nothing of it"
     );
     ensure!(broker.end(Signal::TERM)?.success(), "no clean stop");

@@ -71,11 +71,11 @@ fn trouble() -> Result<()> {
         measures(&cluster, &[1, 2, 3], &lag)?;
     }
     cluster.signal(1, Signal::HUP)?;
-    logs(&cluster, "SIGHUP changes nothing")?;
+    logs(&cluster, "ignoring SIGHUP")?;
 
     cluster.kill(3)?;
-    logs(&cluster, "broker 3 is gone")?;
-    logs(&cluster, "nobody leads alone")?;
+    logs(&cluster, "broker 3 is down")?;
+    logs(&cluster, "no leader for alone")?;
     // Clients are still told of the broker that has crashed.
     for words in ["groups list", "transactions list", "log dirs", "explain"] {
         asker.types(words)?;
@@ -90,7 +90,7 @@ fn trouble() -> Result<()> {
     ensure!(succeed(&cluster)? == [true; 2], "two servers are enough");
 
     cluster.kill(2)?;
-    logs(&cluster, "this server has lost the quorum")?;
+    logs(&cluster, "this node has lost the quorum")?;
     measures(&cluster, &[1], "dohle_ready 0")?;
     ensure!(succeed(&cluster)? == [false; 2], "one server is not");
     let ready = cluster.http_get(1, "/health/ready");
@@ -98,7 +98,7 @@ fn trouble() -> Result<()> {
     cluster.http_get(1, "/health/reads")?;
 
     cluster.tell(&["restart", "2", "3"])?;
-    logs(&cluster, "this server has a quorum again")?;
+    logs(&cluster, "this node has regained the quorum")?;
     measures(&cluster, &[1], "dohle_ready 1")?;
     is_json(&log(&cluster)?)
 }

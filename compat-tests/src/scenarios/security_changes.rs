@@ -154,7 +154,10 @@ fn certificates() -> Result<()> {
     })?;
     each(all(), |name, ()| log_in(name).map(drop))?;
     let expired = known.store(file("expired.pem"), "127.0.0.1", 2021)?;
-    for (store, why) in [(expired, "has ended"), (file("missing.pem"), "missing.pem")] {
+    for (store, why) in [
+        (expired, "has expired"),
+        (file("missing.pem"), "missing.pem"),
+    ] {
         let taken = show(&store).err().context("it was taken")?;
         let told = format!("{taken:#}");
         anyhow::ensure!(told.contains(why), "{told}");

@@ -95,7 +95,7 @@ fn dohle(cluster: &Cluster, words: &[&str]) -> Result<String> {
 fn settled(cluster: &Cluster) -> Result<Vec<u32>> {
     let look = || {
         let said = dohle(cluster, &["balance"])?;
-        if !said.contains("\n0 partitions are moving, 0 to come") {
+        if !said.contains("\npartitions moving: 0, pending: 0,") {
             return Ok(None);
         }
         let rows = said.lines().skip(1).filter(|line| line.contains("  -  "));
@@ -153,8 +153,7 @@ fn move_about(cluster: &Cluster) -> Result<()> {
     let refused = dohle(cluster, &["drain", "4"])
         .err()
         .context("there is room")?;
-    let why =
-        "replicas of node 4 have nowhere to go, since every other node has one or takes none: ";
+    let why = "replicas of node 4 cannot be moved, because every other node already has a replica or accepts no new ones: ";
     ensure!(format!("{refused:#}").contains(why), "{refused:#}");
     // It is used again, so that the fourth may go.
     dohle(cluster, &["drain", "2", "--cancel"])?;

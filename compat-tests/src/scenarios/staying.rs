@@ -304,7 +304,9 @@ fn follower_stops(_shared: &str) -> Result<()> {
     write(&first, "t", -1, &values("v", 20))?;
     wait::until("it has asked the controller", wait::SOON, || {
         let said = fs::read_to_string(cluster.node_dir(2).join("log"))?;
-        Ok(said.contains("others lead now").then_some(()))
+        Ok(said
+            .contains("leadership handover is complete")
+            .then_some(()))
     })?;
     shown(&first, "t", |t| t.in_sync == 1).map(drop)
 }

@@ -187,7 +187,10 @@ fn promotion(_shared: &str) -> Result<()> {
     let is_refused = || -> Result<()> {
         let promoted = ours.command(&["link", "promote", "old"]);
         let refused = promoted.err().context("it is promoted")?.to_string();
-        ensure!(refused.contains("t was deleted at the other"), "{refused}");
+        ensure!(
+            refused.contains("t was deleted on the source cluster"),
+            "{refused}"
+        );
         Ok(())
     };
     is_refused()?;
