@@ -174,6 +174,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, limit: "max.connections", instance: "kafka-1:9404"}
             exp_annotations: {summary: "kafka-1:9404 is refusing connections because of the limit max.connections"}
+  - name: MetadataDamaged
+    interval: 1m
+    input_series:
+      - {series: 'dohle_metadata_damage_total{instance="kafka-1:9404",kind="files"}', values: '0x5 1x20'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: MetadataDamaged}
+      - eval_time: 6m
+        alertname: MetadataDamaged
+        exp_alerts:
+          - exp_labels: {severity: ticket, kind: "files", instance: "kafka-1:9404"}
+            exp_annotations: {summary: "kafka-1:9404 has found damaged metadata (files) since startup: read its log and check its disk"}
   - name: LogDamageNotRepaired
     interval: 1m
     input_series:

@@ -17,7 +17,7 @@ if ! podman image exists $image; then
     tar -C "$work/system" -c . | podman import - $image
 fi
 export DPKG_DEB_COMPRESSOR_TYPE=none GZIP=-1
-for version in 0.1.0 0.1.1 0.1.2; do
+for version in 0.2.0 0.2.1 0.2.2; do
     DOHLE_VERSION=$version packages/build.sh "$binary" >"$work/build.log" 2>&1 || { cat "$work/build.log"; exit 1; }
     cp target/packages/*.deb "$work"
 done
@@ -38,7 +38,7 @@ die() {
 }
 for _ in $(seq 100); do ! inside systemctl is-system-running --wait &>/dev/null || break; sleep 0.2; done
 
-install_version 0.1.0
+install_version 0.2.0
 inside systemctl is-active --quiet dohle || die "it does not run"
 inside systemctl is-enabled --quiet dohle || die "it would not run after a start of the system"
 [ "$(inside stat -c %U /var/lib/dohle/meta.properties)" = dohle ] || die "its data is not its own"
@@ -50,7 +50,7 @@ echo "installed: $(inside systemctl show --property StatusText --value dohle)"
 first=$(pid)
 inside sh -c 'cp /etc/dohle/dohle.toml /tmp && echo "num.partition = 3" >>/etc/dohle/dohle.toml'
 ! inside systemctl reload dohle 2>/dev/null || die "a mistake in the file was taken"
-install_version 0.1.1
+install_version 0.2.1
 [ "$(pid)" = "$first" ] || die "a mistake in the file ended it"
 inside cp /tmp/dohle.toml /etc/dohle/dohle.toml
 inside systemctl reload dohle
@@ -58,7 +58,7 @@ until [ "$(pid)" != "$first" ] && inside systemctl is-active --quiet dohle; do s
 echo "a file with a mistake in it left it running"
 
 first=$(pid)
-install_version 0.1.2
+install_version 0.2.2
 [ "$(pid)" != "$first" ] || die "the old version still runs"
 [ "$(records -C -e -q)" = "before the upgrade" ] || die "the record is gone"
 echo "upgraded"
@@ -66,7 +66,7 @@ echo "upgraded"
 inside dpkg --remove dohle
 ! inside systemctl is-active --quiet dohle || die "it still runs"
 ! inside test -e /usr/bin/dohle || die "it is still there"
-install_version 0.1.2
+install_version 0.2.2
 [ "$(records -C -e -q)" = "before the upgrade" ] || die "the record is gone"
 inside dpkg --purge dohle
 ! inside test -e /etc/dohle || die "its options are still there"

@@ -59,37 +59,42 @@ fn pages() -> Result<Vec<(String, String)>> {
     files.sort();
     let pages = files.into_iter().map(|file| {
         let name = file.strip_prefix(root())?.display().to_string();
-        Ok((name, fs::read_to_string(file)?))
+        let text = fs::read_to_string(file).with_context(|| format!("cannot read {name}"))?;
+        Ok((name, text))
     });
     pages.collect()
 }
 
 /// A test for each page on which somebody types something.
 pub fn listed() -> Vec<Test> {
-    let tests = pages()
-        .unwrap_or_default()
-        .into_iter()
-        .filter_map(|(name, text)| {
-            // What cannot be read fails as a test.
-            let typed = blocks(&text).map_or_else(|_| text.clone(), |blocks| typed(&blocks));
-            if typed.is_empty() {
-                return None;
-            }
-            let mut needed: Vec<&str> = PROGRAMS.to_vec();
-            needed.retain(|program| typed.contains(&format!("{program} ")));
-            if calls_scripts(&typed) {
-                needed.extend(tools::NEEDS);
-            }
-            needed.push("ip");
-            let title = format!("manual::{}", name.trim_end_matches(".md"));
-            let mut test = Test::new(title, move |_| read(&name, &text))
-                .needs(&needed)
-                .ours_only();
-            if test.missing.is_none() {
-                test.forbidden = netns::forbidden();
-            }
-            Some(test)
-        });
+    let pages = match pages() {
+        Ok(pages) => pages,
+        // An empty list would let the suite pass without testing the manual.
+        Err(error) => {
+            return vec![Test::new("manual::pages_are_readable", move |_| Err(error)).ours_only()];
+        }
+    };
+    let tests = pages.into_iter().filter_map(|(name, text)| {
+        // What cannot be read fails as a test.
+        let typed = blocks(&text).map_or_else(|_| text.clone(), |blocks| typed(&blocks));
+        if typed.is_empty() {
+            return None;
+        }
+        let mut needed: Vec<&str> = PROGRAMS.to_vec();
+        needed.retain(|program| typed.contains(&format!("{program} ")));
+        if calls_scripts(&typed) {
+            needed.extend(tools::NEEDS);
+        }
+        needed.push("ip");
+        let title = format!("manual::{}", name.trim_end_matches(".md"));
+        let mut test = Test::new(title, move |_| read(&name, &text))
+            .needs(&needed)
+            .ours_only();
+        if test.missing.is_none() {
+            test.forbidden = netns::forbidden();
+        }
+        Some(test)
+    });
     tests.collect()
 }
 
