@@ -1,9 +1,9 @@
-//! What a request costs inside the broker: from the frame to the append, from the fetch to the socket, a look-up in the
-//! indexes, the guard, what ACLs allow, and Metadata of 10,000 partitions. The broker runs in this process, with its own threads.
+//! Microbenchmarks of the broker's request path: Produce from frame to append, Fetch from request to socket, index lookups, request
+//! validation, ACL checks, and Metadata for 10,000 partitions. The broker runs in this process, on its own threads.
 //!
 //! ```text
-//! cargo bench --bench hot_path                # times
-//! python3 benches/instructions.py             # instructions of each, under callgrind: steadier than time
+//! cargo bench --bench hot_path                # timings
+//! python3 benches/instructions.py             # instruction counts under callgrind, which vary less than timings
 //! ```
 
 #![allow(

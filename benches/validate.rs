@@ -1,5 +1,5 @@
-//! What it costs to look at a batch before it is appended: about a mebibyte of records of 100 B and of 1 KiB, in each
-//! compression, against the CRC alone, and against decompressing the whole. A throughput in records tells ns a record.
+//! Measures the cost of validating a batch before it is appended: about 1 MiB of 100 B or 1 KiB records, with each codec. The baselines
+//! are the CRC check alone and full decompression. Throughput is reported in records, so it converts to nanoseconds per record.
 //!
 //! `cargo bench --bench validate`
 

@@ -1,4 +1,4 @@
-//! Over HTTP nobody sees or changes more than as a client.
+//! The HTTP routes let a user see and change no more than the Kafka protocol does.
 
 #![allow(
     clippy::unwrap_used,

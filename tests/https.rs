@@ -1,4 +1,4 @@
-//! The pages under TLS, as the command asks for them.
+//! Tests the `dohle` commands against an HTTP port that requires TLS or authentication.
 
 #![allow(
     clippy::unwrap_used,

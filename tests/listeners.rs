@@ -1,4 +1,4 @@
-//! Listeners that are added, given other keys and removed while a node runs, and what the next start makes of it.
+//! Adds listeners, changes their keys and removes them while a node is running, and checks the result after a restart.
 
 #![allow(
     clippy::unwrap_used,

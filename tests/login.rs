@@ -1,4 +1,4 @@
-//! What is heard of a client before its login, and what becomes of one that is not who it says.
+//! Tests which requests a client can send before it authenticates, and how failed authentication is handled.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! What clients with a quota notice of it on their connections.
+//! Tests how quotas affect client connections.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! What is a secret is in nothing that the command prints, right or wrong.
+//! The `dohle` command never prints the value of a secret option, whether the value is valid or not.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,4 +1,5 @@
-//! A share group at a whole node, request by request: dead letters, rests, logs that lose records, and what the metrics show.
+//! Tests share groups on a complete node, one request at a time: dead letter queues, redelivery delays, logs that lose records, and
+//! metrics.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! A whole node, spoken to in bytes: the order of replies, what a connection survives, what ends it.
+//! Tests a complete node with raw protocol bytes: the order of responses, and which errors close a connection.
 
 #![allow(
     clippy::unwrap_used,

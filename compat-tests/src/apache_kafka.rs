@@ -1,4 +1,4 @@
-//! Apache Kafka beside dohle: what dohle exchanges records with.
+//! Runs an Apache Kafka broker for tests that exchange records between Kafka and dohle.
 
 use std::fs;
 use std::path::PathBuf;

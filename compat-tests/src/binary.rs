@@ -1,4 +1,4 @@
-//! The `dohle` binary under test: the one that belongs to this profile, built if it is missing or stale.
+//! Locates the `dohle` binary for the current build profile, and builds it if it is missing or stale.
 
 use std::path::PathBuf;
 use std::process::Command;

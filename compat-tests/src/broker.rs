@@ -1,4 +1,4 @@
-//! A broker under test: a `dohle` process of our own, or one that already runs (`DOHLE_COMPAT_TARGET=host:port`).
+//! The broker under test: a `dohle` process started by the test, or an existing broker (`DOHLE_COMPAT_TARGET=host:port`).
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};

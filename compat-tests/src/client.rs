@@ -1,4 +1,4 @@
-//! The table of clients that speak through a driver: what each knows, what it needs, how it is started.
+//! The table of clients that have a driver: their features, their required toolchains, and how to start them.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Real input at size: the text that a Debian machine has on disk, through the console producer and a group of three.
+//! A large test with real input. Text files from the local Debian system are written with the console producer and read back by a group
+//! of three consumers.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

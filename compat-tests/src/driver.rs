@@ -1,4 +1,4 @@
-//! One driver process: asked one operation a line, answering one line each.
+//! A driver process, which reads one request per line and writes one response per line.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -1,5 +1,5 @@
-//! Clusters of real processes: what tests do with the nodes of one, wherever they run (`Nodes`), and one on loopback,
-//! started and disturbed by `dohle cluster` itself. One with a network that can fail is in `netns`.
+//! Clusters of real `dohle` processes. `Nodes` is the interface that tests use to control any cluster. `Cluster` implements it on
+//! loopback, using `dohle cluster` to start and kill nodes. See `netns` for a cluster with network faults.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};

@@ -1,4 +1,4 @@
-//! Apache Kafka's own log code on partition directories: `clients/kafka-log`, asked over its standard input.
+//! Runs Apache Kafka's log implementation on partition directories, by sending commands to `clients/kafka-log` over standard input.
 
 use std::path::Path;
 

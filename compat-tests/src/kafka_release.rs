@@ -1,4 +1,5 @@
-//! A cluster of one release of Apache Kafka, which somebody moves away from: with KRaft, or with ZooKeeper where it is older than 3.0.
+//! An Apache Kafka cluster of a given release, used as the source in migration tests. Releases before 3.0 run with ZooKeeper, and later
+//! ones with KRaft.
 
 use std::fs::{self, File};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! kcat (Debian's, on its older librdkafka), run as a person runs it.
+//! Runs Debian's kcat, which uses an older librdkafka, from the command line.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read, Write as _};

@@ -1,7 +1,7 @@
-//! Real Kafka clients against a real broker: the harness behind `tests/compat.rs`.
+//! The harness behind `tests/compat.rs`, which runs real Kafka clients against a real broker.
 //!
-//! The scenarios are written once, here; a client takes part through a driver in its own language under `clients/`
-//! that answers the operations of README.md. What a scenario means is in README.md too.
+//! Each scenario is written once, in this crate. A client takes part through a driver under `clients/`, written in the client's
+//! language. README.md describes the driver protocol and how to run the suite.
 
 pub mod apache_kafka;
 pub mod binary;

@@ -1,13 +1,11 @@
-//! A cluster whose nodes have a network between them that can fail: each is a process in a network namespace of its own,
-//! and everything it sends to the others and to the clients goes through a `Switch`. Needs root, iproute2 and
-//! `/dev/net/tun`.
+//! A cluster with a network that can fail. Each node runs in its own network namespace, and all of its traffic to other nodes and to
+//! clients passes through a `Switch`. Requires root, iproute2 and `/dev/net/tun`.
 //!
-//! Node N is the switch's port N. Port 0 is an interface of this machine itself, where the clients are. Addresses are of
-//! 198.18.0.0/15, which is nobody's (RFC 2544). Neighbours are told to each interface for good, so a cut is nothing but
-//! silence.
+//! Node N is on switch port N. Port 0 is an interface of the host, where the clients run. Addresses come from 198.18.0.0/15, which RFC
+//! 2544 reserves for testing. Neighbor entries are static, so a cut link drops packets without causing errors.
 //!
-//! Namespaces carry the id of the process that made them. They go with their `Network`; those of a process that did not
-//! come to that, with what still runs in them, are removed by the next one.
+//! Namespace names contain the id of the process that created them. Dropping a `Network` removes its namespaces. If a process exits
+//! without doing so, the next run removes them and kills any processes still running in them.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

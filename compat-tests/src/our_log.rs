@@ -1,4 +1,5 @@
-//! dohle's log code on partition directories, in the words of `clients/kafka-log`: what one says of a log the other must say, too.
+//! Runs dohle's log implementation on partition directories. Results have the same format as those of `clients/kafka-log`, so that the
+//! two can be compared.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Where things are: the sources of the clients, and what is fetched and built for them.
+//! Paths of the clients' sources, downloads and build output.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -1,6 +1,6 @@
-//! Fetches what a client needs from its own registry and builds its driver, into `target/compat/<client>`.
+//! Downloads a client's dependencies from its package registry and builds its driver in `target/compat/<client>`.
 //!
-//! Done once: a stamp with the fingerprint of the client's sources says that it is done.
+//! A stamp file with a fingerprint of the client's sources prevents unnecessary rebuilds.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

@@ -1,7 +1,7 @@
-//! A few requests by hand, each on a connection of its own, to the one node that is named: client libraries go to
-//! whichever node they like, and try again by themselves.
+//! Hand-built requests, each sent to a specific node on a new connection. Client libraries are unsuitable for this because they choose
+//! the node and retry automatically.
 //!
-//! An error says that nobody answered, so nobody knows what became of it; an answer is one of Kafka's error codes.
+//! An `Err` means that no response arrived, so the outcome is unknown. A response is returned as a Kafka error code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};

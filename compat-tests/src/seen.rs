@@ -1,7 +1,7 @@
-//! Which client asks for which API in which version: taken from the logs of the brokers under test.
+//! Collects the API versions that each client uses, from the logs of the brokers under test.
 //!
-//! `DOHLE_COMPAT_SEEN=file` makes them log each request, and adds what is new to the file: lines of API, version and the
-//! software that the client says it is (KIP-511). `conformance/MATRIX.md` shows them.
+//! With `DOHLE_COMPAT_SEEN=file`, the brokers log every request, and new combinations of API, version and client software name
+//! (KIP-511) are added to the file. `conformance/MATRIX.md` presents them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

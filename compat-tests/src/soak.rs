@@ -1,4 +1,4 @@
-//! A command that goes on until something is found: what it is told, and how it ends.
+//! Argument parsing and result reporting for the long-running test commands.
 
 use std::process::ExitCode;
 

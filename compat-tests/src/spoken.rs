@@ -1,4 +1,5 @@
-//! Requests to the one node that is named, in the JSON of the conformance scripts. Nothing is sent twice unless it says so: a test sees every refusal.
+//! Sends requests to a specific node, in the JSON format of the conformance scripts. Requests are not retried unless a function says
+//! so, which lets tests see every error.
 
 use anyhow::{Context as _, Result, ensure};
 use conformance::script::Line;

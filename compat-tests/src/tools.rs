@@ -1,4 +1,4 @@
-//! Kafka's command line tools: many runs in one JVM by their main methods, and real starts of their own.
+//! Runs Kafka's command-line tools, either by calling their main methods in one shared JVM or by starting a new JVM.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! Waiting for a condition with a deadline: the only way in which this suite waits.
+//! Polls a condition until a deadline. Tests use this to wait for an event.
 
 use std::time::{Duration, Instant};
 

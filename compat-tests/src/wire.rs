@@ -1,6 +1,6 @@
-//! What travels between the harness and the drivers: records and small tuples as JSON, bytes as base64.
+//! The data exchanged between the harness and the drivers: records and small tuples as JSON, and bytes as base64.
 //!
-//! The driver of librdkafka and the harness share these types; the other drivers have their own in their language.
+//! The librdkafka driver shares these types with the harness. The other drivers define equivalents in their own languages.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,7 +1,7 @@
-//! Members of a group in this process, each a thread with a librdkafka consumer, and one history for all of them: what was
-//! delivered, what was committed, and what came again although it had been.
+//! Group members that run in this process, each a thread with a librdkafka consumer. They share one history of the records that were
+//! delivered, committed, or redelivered after a commit.
 //!
-//! A member commits what it has read every few hundred records, when it is to give a partition back, and when it goes.
+//! A member commits every few hundred records, before it gives up a partition, and when it leaves.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,7 +1,7 @@
-//! Lists the scenarios at run time, one test for each pair of client and scenario, and runs them.
+//! Builds the list of tests at run time, with one test for each pair of client and scenario, and runs them.
 //!
-//! `DOHLE_COMPAT_TARGET=host:port` runs them against a broker that is already there (Apache Kafka's own, to show that the
-//! scenarios are right); `DOHLE_REQUIRE_ALL_CLIENTS=1` fails what could only be ignored for want of a toolchain.
+//! `DOHLE_COMPAT_TARGET=host:port` runs them against an existing broker, such as Apache Kafka, to validate the scenarios themselves.
+//! `DOHLE_REQUIRE_ALL_CLIENTS=1` fails the tests that would otherwise be ignored because a toolchain is missing.
 
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! Makes the logs of `conformance::cleaner` for Kafka's cleaner, and collects what that left; see there.
+//! Generates the input logs for Kafka's cleaner, and collects its output. See `conformance::cleaner`.
 
 #![expect(clippy::print_stderr, reason = "a tool says how it is used")]
 

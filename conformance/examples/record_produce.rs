@@ -1,4 +1,4 @@
-//! Writes what a broker answers to the cases of `conformance::produce`; see there.
+//! Records a broker's responses to the cases in `conformance::produce`.
 
 #![expect(clippy::print_stderr, reason = "a tool says how it is used")]
 

@@ -1,11 +1,11 @@
-//! Writes what Apache Kafka answers into the scripts of `conformance/scripts`:
+//! Records Apache Kafka's responses in the scripts of `conformance/scripts`:
 //!
 //! ```text
 //! mvn -q -f conformance/recorder/pom.xml package dependency:copy-dependencies
-//! cargo run -p conformance --example record_scripts            # all of them; or the names of some
+//! cargo run -p conformance --example record_scripts            # all scripts, or those named as arguments
 //! ```
 //!
-//! Each script gets a broker of its own, started from the recorder's jars. What dohle answers instead is left as it is.
+//! Each script gets its own broker, started from the recorder's jars. Responses recorded for dohle (`~<`) are left unchanged.
 
 #![expect(clippy::print_stderr, reason = "a tool says what it does")]
 

@@ -1,4 +1,4 @@
-//! Apache Kafka itself: one server of a cluster of its own, which ends with the value.
+//! A single-node Apache Kafka cluster that stops when it is dropped.
 
 use std::fs::{self, File};
 use std::io::{Error, Result};

@@ -1,4 +1,4 @@
-//! A dohle of this process, on a port of its own and an empty directory.
+//! An in-process dohle broker with its own port and an empty log directory.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

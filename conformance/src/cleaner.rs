@@ -1,8 +1,8 @@
-//! What compaction leaves of a log: asked of Apache Kafka's own cleaner once, of dohle in every test.
+//! Compaction test cases. The output of Apache Kafka's cleaner is recorded once, and every test run compares dohle's output with it.
 //!
-//! Each case is a log made from a seed: keys, tombstones, transactions, producers, every codec, holes of an earlier
-//! cleaning. It is cleaned twice, the second time when delete horizons are over. `golden/cleaner-4.4.0.tsv.gz` holds
-//! the segments and transaction indexes that Kafka left. With Kafka's jars on a class path it is written by
+//! Each case is a log generated from a seed, with keys, tombstones, transactions, producers, every codec, and offset gaps from earlier
+//! compaction. The log is compacted twice, the second time after its delete horizons have passed. `golden/cleaner-4.4.0.tsv.gz` holds
+//! the resulting segments and transaction indexes. To record it, with Kafka's jars on the class path:
 //!
 //! ```text
 //! cargo run -p conformance --example record_cleaner make DIR

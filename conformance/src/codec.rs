@@ -1,4 +1,4 @@
-//! Every API's types by key, so that bytes can be put through them.
+//! Maps each API key to its request and response types, so that tests can decode and re-encode any message.
 
 use bytes::{Bytes, BytesMut};
 use dohle::protocol::frame::encode_response;

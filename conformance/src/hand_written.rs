@@ -1,6 +1,6 @@
-//! The codec crate's Produce and Fetch messages as dohle's hand-written ones, to compare the two.
+//! Converts the codec crate's Produce and Fetch messages to dohle's hand-written types, so that the two can be compared.
 //!
-//! Unknown tagged fields are left behind: the hand-written paths pass over them.
+//! Unknown tagged fields are dropped, because the hand-written decoders skip them.
 
 use bytes::Bytes;
 use dohle::error::ErrorCode;

@@ -1,7 +1,9 @@
-//! What Apache Kafka 4.4.0's own classes write, kept as bytes, and what a broker of it answers, kept as transcripts
-//! (`script`); dohle held to both, and `MATRIX.md` made of them (`matrix`).
+//! Checks dohle against recordings of Apache Kafka 4.4.0: the bytes that Kafka's classes write, and transcripts of a broker's responses
+//! (`script`). `matrix` generates `MATRIX.md` from both.
 //!
-//! `golden/kafka-4.4.0.tsv.gz` is written by `recorder` (Java, on `kafka-clients` 4.4.0), from the project's root:
+//! `golden/kafka-4.4.0.tsv.gz` contains every request and response of every broker API, in every version and in four variants: all
+//! fields set, all nullable fields null, all defaults, and with unknown tagged fields. It also contains record batches with each codec.
+//! The Java program in `recorder`, built on `kafka-clients` 4.4.0, writes it. Run this from the repository root:
 //!
 //! ```text
 //! mvn -q -f conformance/recorder/pom.xml package dependency:copy-dependencies
@@ -9,13 +11,15 @@
 //!     dohle.conformance.Recorder conformance/golden/kafka-4.4.0.tsv.gz
 //! ```
 //!
-//! `golden/configs-4.4.0.tsv.gz`, what Kafka says to a value of an option, by `dohle.conformance.ConfigRecorder` in the
-//! same way (`tests/configs.rs` reads it). `certificates-4.4.0.tsv.gz`, `key-stores-4.4.0.tsv.gz` and `tokens-4.4.0.tsv.gz`, whom a broker
-//! lets in and which key it shows, by `CertificateRecorder`, `KeyStoreRecorder` and `TokenRecorder`; dohle's own tests read them.
-//! `identity-4.4.0.jsonl.gz`, who somebody is by a certificate, a mapping rule or a JAAS text, by `IdentityRecorder` (`tests/identity.rs`).
+//! Other classes in `dohle.conformance` write these files in `golden/` in the same way:
 //!
-//! Each request and response of each API a broker serves, in each version: every field set, null wherever null may be,
-//! all defaults, and with tagged fields nobody knows; and record batches in each compression.
+//! | file | class | contents | read by |
+//! | --- | --- | --- | --- |
+//! | `configs-4.4.0.tsv.gz` | `ConfigRecorder` | Kafka's validation of option values | `tests/configs.rs` |
+//! | `certificates-4.4.0.tsv.gz` | `CertificateRecorder` | the client certificates that a broker accepts | dohle's unit tests |
+//! | `key-stores-4.4.0.tsv.gz` | `KeyStoreRecorder` | the key that a broker presents | dohle's unit tests |
+//! | `tokens-4.4.0.tsv.gz` | `TokenRecorder` | the tokens that a broker accepts | dohle's unit tests |
+//! | `identity-4.4.0.jsonl.gz` | `IdentityRecorder` | users from certificates, mapping rules and JAAS | `tests/identity.rs` |
 
 pub mod apache_kafka;
 pub mod broker;

@@ -1,6 +1,7 @@
-//! What backs each API and version that dohle serves, and where it differs from Kafka on purpose: `MATRIX.md`.
+//! Generates `MATRIX.md`, which lists the test coverage of each API version that dohle supports, and the intentional differences from
+//! Kafka.
 //!
-//! `golden/clients.tsv` is what the clients of the compatibility suite asked for; it is written by
+//! `golden/clients.tsv` lists the API versions that the clients in the compatibility suite use. To record it:
 //!
 //! ```text
 //! DOHLE_COMPAT_SEEN=$PWD/conformance/golden/clients.tsv cargo test -p compat-tests --test compat

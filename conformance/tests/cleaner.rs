@@ -1,5 +1,4 @@
-//! dohle's cleaner leaves what Apache Kafka's leaves: the same bytes, but for what two compressors make of the same
-//! records.
+//! dohle's cleaner produces the same bytes as Apache Kafka's, except where two compressors encode the same records differently.
 
 #![expect(clippy::unwrap_used, reason = "a test says what is wrong by failing")]
 

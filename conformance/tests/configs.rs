@@ -1,5 +1,5 @@
-//! dohle takes the option values that Apache Kafka 4.4.0 takes, refuses the others in its words, and shows what it
-//! took as Kafka does: of topics, of groups, and of brokers while they run.
+//! dohle validates topic, group and dynamic broker configs like Apache Kafka 4.4.0. It accepts the same values, rejects the others with
+//! the same messages, and reports accepted values in the same format.
 
 #![expect(clippy::unwrap_used, reason = "a test says what is wrong by failing")]
 

@@ -1,4 +1,4 @@
-//! dohle reads what Apache Kafka 4.4.0 writes, and writes the same bytes.
+//! dohle decodes the messages that Apache Kafka 4.4.0 writes, and encodes them to the same bytes.
 
 #![expect(clippy::unwrap_used, reason = "a test says what is wrong by failing")]
 

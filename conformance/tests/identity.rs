@@ -1,5 +1,5 @@
-//! Who somebody is, as Apache Kafka 4.4.0 on Java 17 has it: names of certificates, users of mapping rules, users of PLAIN by their
-//! JAAS text, first users of SCRAM. `dohle.conformance.IdentityRecorder` wrote the table.
+//! dohle derives the same user identities as Apache Kafka 4.4.0 on Java 17: certificate names, principal mapping rules, PLAIN users in
+//! JAAS configurations, and initial SCRAM users. `dohle.conformance.IdentityRecorder` recorded the expected values.
 
 #![allow(
     clippy::unwrap_used,

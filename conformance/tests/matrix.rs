@@ -1,4 +1,4 @@
-//! `MATRIX.md` says what backs each API and version, and nothing is served that is not backed.
+//! Checks that `MATRIX.md` is up to date, and that every supported API version has test coverage.
 
 use std::path::Path;
 

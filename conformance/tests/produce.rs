@@ -1,5 +1,5 @@
-//! dohle answers Produce requests as Apache Kafka 4.4.0 answered them, and stores what Kafka stored: 659 batches, most of
-//! them broken in one way each, in each compression and under the options that change what is asked of them.
+//! dohle returns the same Produce responses as Apache Kafka 4.4.0 and stores the same bytes. The 659 batches, most with one defect
+//! each, cover every codec and the topic options that affect validation.
 
 #![expect(clippy::unwrap_used, reason = "a test says what is wrong by failing")]
 

@@ -1,7 +1,7 @@
-//! dohle answers the scripts as Apache Kafka 4.4.0 answered them, but where a script says why not.
+//! dohle responds to the scripts as Apache Kafka 4.4.0 did, except where a script documents a difference.
 //!
-//! `DOHLE_SCRIPT=name` runs one. `DOHLE_BLESS=1` writes dohle's answers where a script says why they differ,
-//! and takes away what no longer does.
+//! `DOHLE_SCRIPT=name` runs one script. `DOHLE_BLESS=1` records dohle's responses for the documented differences, and removes the
+//! differences that no longer exist.
 
 #![expect(clippy::unwrap_used, reason = "a test says what is wrong by failing")]
 

@@ -1,5 +1,5 @@
-//! Kills and stops the nodes of a cluster, and with `--network` breaks what is between them, until something is lost: see
-//! `compat_tests::ensemble_loop`. Prints a summary as JSON; fails if anything was found.
+//! Repeatedly kills and pauses the nodes of a cluster and, with `--network`, injects network faults. See `compat_tests::ensemble_loop`.
+//! Prints a JSON summary, and fails if any check failed.
 
 use std::process::ExitCode;
 

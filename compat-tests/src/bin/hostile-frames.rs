@@ -1,5 +1,5 @@
-//! Spoiled frames of every request in every version at a live broker: see `compat_tests::hostile_frames`. Prints a summary
-//! as JSON; fails if anything was found.
+//! Sends corrupted requests of every API and version to a running broker. See `compat_tests::hostile_frames`. Prints a JSON summary,
+//! and fails if any check failed.
 
 use std::process::ExitCode;
 

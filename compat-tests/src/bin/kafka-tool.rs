@@ -1,5 +1,5 @@
-//! Stands for Kafka's scripts while the manual is tried: `kafka-tool SOCKET SCRIPT ARGUMENT…` has the JVM behind the socket do what the
-//! script would do.
+//! Replaces Kafka's shell scripts in the manual tests. `kafka-tool SOCKET SCRIPT ARGUMENT…` runs the script's tool in the shared JVM
+//! that listens on the socket.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;

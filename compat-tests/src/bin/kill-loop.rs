@@ -1,5 +1,5 @@
-//! `kill -9` until something is lost or repeated: see `compat_tests::kill_loop`. Prints a summary as JSON; fails if
-//! anything was found.
+//! Repeatedly kills a broker with `kill -9`, and checks for lost or duplicated records. See `compat_tests::kill_loop`. Prints a JSON
+//! summary, and fails if any check failed.
 
 use std::process::ExitCode;
 

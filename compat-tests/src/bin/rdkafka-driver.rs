@@ -1,5 +1,4 @@
-//! Answers the operations of compat-tests/README.md with librdkafka through the `rdkafka` crate:
-//! one JSON request a line in, one JSON answer a line out.
+//! The driver for librdkafka, through the `rdkafka` crate. It implements the JSON line protocol described in compat-tests/README.md.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, Write as _};

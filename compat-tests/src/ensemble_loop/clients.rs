@@ -1,8 +1,8 @@
-//! What clients ask for meanwhile, and what they were promised.
+//! The admin clients that run during the faults, and the record of their acknowledged changes.
 //!
-//! Each client has topics of its own, and asks for one change after the other, so there is no doubt about what comes
-//! after what: a topic is made, its `retention.ms` counts upwards, it is deleted, and its name is never used again. Of what
-//! has no answer nobody knows whether and when it is done, so that topic, or that option, is left alone from then on.
+//! Each client has its own topics and makes one change at a time, so the order of changes is unambiguous. It creates a topic,
+//! increments the topic's `retention.ms`, deletes the topic, and never reuses the name. A request without a response may take effect at
+//! any later time, so the client stops using that topic or option.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,5 +1,5 @@
-//! What is done to a cluster: drawn from a seed, and then played against it. Drawing is pure; a fault is a list of steps
-//! that ends with everything as it was.
+//! Generates faults from a seed and applies them to a cluster. Generation is deterministic. A fault is a list of steps that ends by
+//! restoring the cluster.
 
 use std::thread;
 use std::time::{Duration, Instant};

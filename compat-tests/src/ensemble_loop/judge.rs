@@ -1,4 +1,4 @@
-//! Holds what every node has against what was promised, while the clients wait.
+//! Compares each node's metadata with the acknowledged changes, while the clients are paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 

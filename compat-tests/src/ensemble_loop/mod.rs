@@ -1,7 +1,8 @@
-//! Nodes of a cluster are killed and stopped in their tracks, and what is between them is cut, slowed and made to lose
-//! frames, over and over, while clients make, alter and delete topics through any of them. Every node must come back to
-//! where the others are after each fault; every so often, and at the end, each must have what was promised and nothing that was
-//! promised to be gone.
+//! A fault injection loop for clusters. It kills and pauses nodes, and makes the network cut, delay and drop frames, while clients
+//! create, alter and delete topics through any node.
+//!
+//! After each fault, every node must catch up with the others. Periodically, and at the end, every node must reflect all acknowledged
+//! changes, including deletions.
 
 pub mod clients;
 pub mod faults;

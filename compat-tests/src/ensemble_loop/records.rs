@@ -1,4 +1,4 @@
-//! Topics with three replicas, written and read meanwhile (`history`), and what is done to the disks that they are on.
+//! Produces to and consumes from topics with three replicas during the faults (see `history`), and injects disk faults.
 
 use std::fs;
 use std::path::{Path, PathBuf};

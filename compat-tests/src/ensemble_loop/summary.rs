@@ -1,4 +1,4 @@
-//! What a run came to: counts, times, and everything that is wrong.
+//! The result of a run: counts, timings and failed checks.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

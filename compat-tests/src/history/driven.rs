@@ -1,5 +1,5 @@
-//! A producer of another language, by its driver: it writes one helping after the other, and waits for each. An error leaves nobody
-//! knowing what became of a helping, and is a finding.
+//! A producer that runs in another language's driver. It sends a few records at a time and waits for their acknowledgment. Any error
+//! fails the run, because the outcome of those records is unknown.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! Compares what was promised about a partition with what is in it.
+//! Compares a partition's contents with the acknowledgments that producers received.
 
 use std::collections::{BTreeMap, BTreeSet};
 

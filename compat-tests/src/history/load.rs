@@ -1,4 +1,4 @@
-//! The producers: idempotent, never giving up, going on while the broker is killed under them.
+//! Idempotent producers that retry indefinitely and keep running while the broker is killed.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,9 +1,8 @@
-//! What producers were promised and consumers saw while a broker, or a cluster, is disturbed, and what is there at the end.
+//! Tracks acknowledged and consumed records while faults are injected into a broker or cluster, and checks them against the final logs.
 //!
-//! Several idempotent producers write without a pause and never give up. A consumer reads along, reads its last records
-//! again after each disturbance, and commits its positions. At the end each acknowledged record must be there once, where
-//! it was acknowledged, in the order of its producer; nothing may be there that was not sent, and what the consumer has
-//! seen must be unchanged.
+//! Several idempotent producers write continuously and retry indefinitely. A consumer follows them, rereads its latest records after
+//! each fault, and commits its offsets. At the end, each acknowledged record must exist exactly once, at its acknowledged offset and in
+//! its producer's order. The logs must contain no record that was not sent, and the records that the consumer read must be unchanged.
 
 mod driven;
 pub mod judge;

@@ -1,5 +1,5 @@
-//! A consumer that runs along: what it has seen must stay. After each crash it reads its last records
-//! again, and now and then it commits its positions, which must stay as well.
+//! A consumer that checks that records never change once it has read them. It rereads its latest records after each crash. It also
+//! commits offsets periodically, and checks that they survive.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -1,4 +1,4 @@
-//! What a record of the load says of itself, so that whoever finds it knows whether it belongs there.
+//! Self-describing test records, so that a reader can check whether a record belongs where it was found.
 
 use anyhow::{Context as _, Result, ensure};
 use rdkafka::Message;

@@ -1,9 +1,8 @@
-//! Spoiled frames at a live broker: what Kafka's own serializer writes of every request in every version, cut and
-//! changed at random. Each is answered, or its connection is closed; the broker neither ends, nor panics, nor keeps
-//! memory or connections.
+//! Fuzzes a running broker with requests of every API and version, written by Kafka's serializer and then truncated or mutated at
+//! random. The broker must respond or close the connection. It must not exit, panic, or leak memory or connections.
 //!
-//! What is valid all the same is done: topics are made, groups are joined. So that this does not look like a leak, a fresh
-//! broker takes over every so many frames.
+//! Mutated requests that are still valid take effect, for example by creating topics or joining groups. That state would look like a
+//! leak, so the broker is replaced by a fresh one after a fixed number of frames.
 
 pub mod mutation;
 

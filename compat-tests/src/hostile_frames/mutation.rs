@@ -1,4 +1,4 @@
-//! What Kafka writes, spoiled. Pure: the same seed and number give the same frame.
+//! Mutates valid request frames. The same seed and frame number always produce the same frame.
 
 use conformance::Message;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};

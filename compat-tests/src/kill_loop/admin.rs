@@ -1,4 +1,4 @@
-//! Administration under crashes: records are deleted, topics come and go. What was answered with yes must hold.
+//! Deletes records, and creates and deletes topics, while the broker is being killed. Every acknowledged change must survive.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,6 +1,5 @@
-//! A file system that loses power: an image on a loop device, shut down without its journal being flushed, so that
-//! what was never synced is gone when it is mounted again. Needs root; run it as `unshare -m …`, so that
-//! nobody else sees the mount.
+//! Simulates a power failure. A file system on a loop device is shut down without flushing its journal, so unsynced data is lost when
+//! it is mounted again. Requires root. Run under `unshare -m …` to keep the mount private.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

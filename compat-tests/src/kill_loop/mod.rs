@@ -1,8 +1,8 @@
-//! `kill -9` in a loop: a real broker on a real disk under idempotent producers that go on through it all, with a
-//! consumer and an administrator beside them. At the end everything is read and compared with what was promised.
+//! Kills a real broker with `kill -9` in a loop, while idempotent producers, a consumer and an admin client keep running. At the end,
+//! all records are read and compared with the acknowledgments.
 //!
-//! The broker is killed while it serves, while it recovers from the kill before, and halfway through a clean stop;
-//! when is drawn from a seed. With `power_cut` the file system loses at each kill what was never synced.
+//! The broker is killed while serving, while recovering from the previous kill, and during a clean shutdown. A seed determines the
+//! timing. With `power_cut`, each kill also discards the data that was not synced to disk.
 
 pub mod admin;
 pub mod disk;

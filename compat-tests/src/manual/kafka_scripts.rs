@@ -1,5 +1,5 @@
-//! Kafka's scripts as a page calls them. Each would start a JVM of its own and take seconds; here one JVM on the page's first machine
-//! does what all of them ask for.
+//! Provides the Kafka scripts that the manual's pages call. Starting a JVM for each call would take seconds, so all calls run in one
+//! JVM on the page's first machine.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};

@@ -1,5 +1,5 @@
-//! The machines of a page, each with a network, a folder and terminals of its own. Nobody else listens there, so that everything has the
-//! ports that the page says.
+//! Simulates the machines of a manual page. Each has its own network namespace, directory and terminals, so commands can use the exact
+//! ports that the page shows.
 
 use std::fs;
 use std::io::{Read as _, Write as _};

@@ -1,5 +1,5 @@
-//! The manual, tried: what the README and the pages of `docs/` have their reader type is typed, in that order, on machines of its own,
-//! and what they show has to be what is printed.
+//! Tests the manual. The commands in the README and in each page of `docs/` run in order on simulated machines, and must print the
+//! output that the page shows.
 
 pub mod kafka_scripts;
 mod machines;

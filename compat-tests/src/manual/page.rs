@@ -1,12 +1,12 @@
-//! A page of the manual as its reader meets it: what they type, on which machine, and what they are told to see.
+//! Parses a page of the manual into commands, the machines that run them, and their expected output.
 //!
-//! | fence | what it holds |
+//! | fence | contents |
 //! | --- | --- |
-//! | `sh` | commands, typed one after the other |
-//! | `sh on a b` | the same on the machines `a` and `b`, which know each other by these names |
-//! | `sh docker` | commands that need a whole other program, and are not tried here: see `ELSEWHERE` |
-//! | `text` | what the last command printed; `…` stands for anything |
-//! | `toml`, `properties` | options, whose names and values are checked |
+//! | `sh` | commands, which run in order |
+//! | `sh on a b` | commands that run on the machines `a` and `b`, which can reach each other by these names |
+//! | `sh docker` | commands that require external software and are not run; see `ELSEWHERE` |
+//! | `text` | the output of the previous command; `…` matches any text |
+//! | `toml`, `properties` | options, whose names and values are validated |
 //!
 //! The line `<!-- repeat cluster.md on a b -->` runs the first `sh` block of `docs/cluster.md` on the machines `a` and `b`. A page can
 //! thus refer to a file that another page creates, instead of showing the file again.

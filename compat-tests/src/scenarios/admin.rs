@@ -1,4 +1,4 @@
-//! Topics, configs, records and groups through a client's admin operations.
+//! Tests each client's admin operations on topics, configs, records and groups.
 
 use std::collections::BTreeMap;
 

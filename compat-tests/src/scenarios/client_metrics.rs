@@ -1,4 +1,4 @@
-//! Clients push their own metrics when a subscription asks for them (KIP-714), and `/metrics` shows them.
+//! Clients push their metrics when a subscription requests them (KIP-714), and `/metrics` exposes them.
 
 use anyhow::{Result, ensure};
 use serde_json::json;

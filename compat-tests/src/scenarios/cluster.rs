@@ -1,4 +1,4 @@
-//! Several nodes, as processes of their own: what one is told all know, and no one of them is needed.
+//! Multi-node clusters: a change made through one node reaches all nodes, and the cluster survives the loss of any one node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,4 +1,4 @@
-//! The commands of `dohle` and its console on a cluster with TLS, logins and ACLs, as people type them.
+//! The `dohle` commands and the console, on a cluster with TLS, authentication and ACLs.
 
 use std::fs;
 use std::io::Write as _;

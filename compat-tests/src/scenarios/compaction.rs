@@ -1,5 +1,5 @@
-//! Compacted topics, as clients see them: the last record of every key, tombstones that go, `__consumer_offsets` that
-//! does not grow, all of it also after a kill -9.
+//! Compaction as clients see it, before and after `kill -9`: each key keeps its latest record, tombstones are removed, and
+//! `__consumer_offsets` does not grow.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Kafka Connect with exactly-once sources, killed in the middle: lines of a file through a distributed worker, and a topic with its
-//! group's offsets through MirrorMaker 2 from one broker to another, either of which may be Apache Kafka.
+//! Kills Kafka Connect while it runs exactly-once sources. A distributed worker copies the lines of a file. MirrorMaker 2 copies a
+//! topic and a group's offsets between two brokers, either of which may be Apache Kafka.
 
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};

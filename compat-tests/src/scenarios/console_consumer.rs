@@ -1,4 +1,4 @@
-//! Our `kafka-console-consumer` is a member of its group like any other: it shares the partitions with one of librdkafka, whichever of them leads.
+//! dohle's `kafka-console-consumer` shares a group's partitions with a librdkafka consumer, whichever of them is the group leader.
 
 use std::fs::{self, File};
 use std::process::{Child, Command};

@@ -1,4 +1,4 @@
-//! Groups that are disturbed while they read: by a change of their protocol, and by the death of their coordinator.
+//! Consumer groups keep reading while they change their protocol or their coordinator is killed.
 
 use std::time::Duration;
 

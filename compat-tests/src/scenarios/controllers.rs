@@ -1,5 +1,4 @@
-//! Controllers on servers of their own, as most production clusters of Kafka have them: brokers never vote, and the ensemble's leader is
-//! nobody that a client could reach.
+//! Dedicated controllers, as in most production Kafka clusters: brokers never vote, and the ensemble leader has no client listener.
 
 use std::os::unix::fs::symlink;
 use std::process::Command;

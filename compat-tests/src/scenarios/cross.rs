@@ -1,4 +1,4 @@
-//! What one client writes, in every compression, every other client reads.
+//! Every client can read the records that every other client writes, with every codec.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};

@@ -1,4 +1,4 @@
-//! What is ours to show: restarts, crashes, metrics, the files on disk, errors at start.
+//! Tests that need a dohle process of their own: restarts, crashes, metrics, files on disk, and startup errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,4 +1,5 @@
-//! Consume, transform, produce: three workers that are killed while brokers are, and every input once in the output.
+//! A consume-transform-produce loop with three workers. Workers and brokers are killed, and each input must appear exactly once in the
+//! output.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

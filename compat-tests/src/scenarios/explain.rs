@@ -1,4 +1,5 @@
-//! `dohle explain`: each cause is made on a real cluster, and the first sentence names it. Where nothing is wrong there is nothing to say.
+//! Tests `dohle explain`. Each problem is reproduced on a real cluster, and the first line of the output must name its cause. A healthy
+//! cluster must produce no findings.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};

@@ -1,4 +1,5 @@
-//! Why a group lags: consumers of librdkafka, each with its own trouble, side by side on one broker. Each group reads the topic of its name.
+//! Tests how `dohle explain` diagnoses consumer lag. Several librdkafka groups run concurrently on one broker, each with a different
+//! problem. Each group reads the topic with the same name.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;

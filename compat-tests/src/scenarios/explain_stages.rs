@@ -1,4 +1,5 @@
-//! Why a produce is slow: the disk, the log, or answers before its own. Each is made on a file system that stands still for a second.
+//! Tests how `dohle explain` attributes slow produce requests to flushes, appends or earlier responses. Each case freezes a file system
+//! for one second.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

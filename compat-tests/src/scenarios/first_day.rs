@@ -1,4 +1,4 @@
-//! What new users and containers rely on, as far as it can be tried without a container. `containers.sh` tries the image itself.
+//! Behavior that new users and containers rely on and that can be tested without a container. `containers.sh` tests the image itself.
 
 use std::fs;
 use std::io::Write as _;

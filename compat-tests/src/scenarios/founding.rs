@@ -1,4 +1,4 @@
-//! There is one cluster: servers that come in any order, and with any disk, found none beside it.
+//! Cluster bootstrap: nodes that start in any order, with original or empty disks, never form a second cluster.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! Three members share six partitions; they commit, go, come back and go on where they were.
+//! Three group members share six partitions. They commit, leave, rejoin, and resume from their committed offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

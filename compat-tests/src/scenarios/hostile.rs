@@ -1,4 +1,4 @@
-//! What no client sends: the broker answers in Kafka's words or closes the connection, and goes on.
+//! Malformed input: the broker returns a Kafka error or closes the connection, and keeps running.
 
 use std::fs;
 use std::io::{Read as _, Write as _};

@@ -1,4 +1,4 @@
-//! What only Java's Admin and Consumer have.
+//! Features that only the Java admin client and consumer have.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! kcat: producing, consuming, offsets, a group of three; and Java's records read by its old librdkafka.
+//! Tests with kcat: producing, consuming, offsets, a group of three, and reading the Java client's records with kcat's older
+//! librdkafka.
 
 use std::collections::{BTreeMap, BTreeSet};
 

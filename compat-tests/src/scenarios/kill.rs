@@ -1,4 +1,4 @@
-//! The short form of the `kill-loop` command.
+//! A short run of the `kill-loop` command.
 
 use anyhow::Result;
 

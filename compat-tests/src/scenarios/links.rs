@@ -1,5 +1,7 @@
-//! The three ways from Apache Kafka that the manual has, and the way back. `clients/move` is the applications: a producer, a transactional copier, a classic group and one of KIP-848.
-//! They only ever change their address, and know what they were promised.
+//! The three ways to migrate from Apache Kafka that the manual describes, and failback.
+//!
+//! `clients/move` provides the applications: a producer, a transactional copier, a classic group and a KIP-848 group. They change only
+//! their bootstrap address during the migration, and they track which records were acknowledged.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! What a hasty or unlucky move must not lose without a word. The other cluster is a dohle here, and everything is typed as in the manual.
+//! A rushed or failing migration must never lose data silently. The source cluster is another dohle, and the commands are those in the
+//! manual.
 
 use std::fs;
 use std::time::{Duration, Instant};

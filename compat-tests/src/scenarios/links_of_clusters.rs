@@ -1,4 +1,5 @@
-//! Links where either side has several servers, whose leaders change, fall behind, or go on after they were replaced. The other cluster is a dohle here.
+//! Cluster links with several brokers on either side, where leaders change, replicas lag, or a replaced leader's write arrives late.
+//! The source cluster is another dohle.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! A librdkafka producer that goes on while its cluster is disturbed, and remembers where each record was acknowledged.
+//! A librdkafka producer that keeps running during faults and records the offset of each acknowledged record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

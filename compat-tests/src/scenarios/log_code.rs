@@ -1,6 +1,7 @@
-//! Kafka's log code and ours on the same directories: whatever state they are in, both must make the same log of them.
+//! Opens the same directories with Kafka's log implementation and with dohle's. Both must recover the same log, whatever state the
+//! files are in.
 //!
-//! The exception is damage that is not an unfinished write. Kafka truncates the log there; dohle keeps it for a repair.
+//! The exception is damage other than an unfinished write. Kafka truncates the log at the damage, while dohle keeps the log for repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,4 +1,4 @@
-//! Log directories that fill up, go away, and give their logs to one another.
+//! Log directories that fill up or disappear, and replica moves between log directories.
 
 use std::fs;
 use std::path::{Path, PathBuf};

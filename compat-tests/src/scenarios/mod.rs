@@ -1,4 +1,4 @@
-//! The scenarios. `listed` gives every (client, scenario) pair; what each shows is written in README.md.
+//! The test scenarios. `listed` returns all tests, including one for each pair of client and scenario. README.md has an overview.
 
 pub mod admin;
 mod client_metrics;

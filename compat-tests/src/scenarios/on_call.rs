@@ -1,4 +1,4 @@
-//! What the person on call sees while three servers lose one, and then their quorum: probes, commands, metrics and the log.
+//! Checks the health probes, commands, metrics and log messages of a three-node cluster as it loses one node and then its quorum.
 
 use std::collections::BTreeMap;
 use std::fs;

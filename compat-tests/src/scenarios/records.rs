@@ -1,4 +1,4 @@
-//! Records go in and come out again: every compression, null and empty keys and values, headers, timestamps, sizes.
+//! Produce and consume round trips: every codec, null and empty keys and values, headers, timestamps and record sizes.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;

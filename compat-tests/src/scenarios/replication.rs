@@ -1,4 +1,4 @@
-//! Topics with several replicas: what was acknowledged outlives the node that took it, and all replicas are the same.
+//! Replicated topics: acknowledged records survive the loss of their leader, and all replicas are identical.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Every node restarted in turn under a producer: of the same release, and from an older release to this one.
+//! Rolling restarts, and rolling upgrades from an older release, under a producer's load.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! Clients of four languages log in over TLS, and are told what Kafka tells them where they may not.
+//! Clients in four languages authenticate over TLS, and get the same errors as from Kafka when they are denied access.
 
 use std::fs;
 use std::path::{Path, PathBuf};

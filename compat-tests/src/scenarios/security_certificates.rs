@@ -1,4 +1,4 @@
-//! Clients that are known by their certificates (`ssl.client.auth`).
+//! Authentication with client certificates (`ssl.client.auth`).
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! What clients notice when certificates, users and ACLs change under them: the server's key is changed by `kafka-configs` while it
-//! runs, to some that no client may believe.
+//! Changes certificates, users and ACLs while clients are connected. For example, `kafka-configs` gives a running broker certificates
+//! that clients must reject.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Quotas, as `kafka-configs` sets them and clients feel them.
+//! Sets quotas with `kafka-configs`, and checks that clients are throttled.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Tokens of both kinds: delegation tokens, as `kafka-delegation-tokens` makes and ends them, and JSON Web Tokens.
+//! Authentication with JSON Web Tokens, and with delegation tokens that `kafka-delegation-tokens` creates and expires.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Reading from an offset and from a timestamp, over batches of every compression.
+//! Seeking by offset and by timestamp, in batches of every codec.
 
 use anyhow::{Result, ensure};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! Members of a share group are killed with records in their hands: what one has nobody else gets, until it is dead; then the others do.
+//! Kills share group members while they hold records. Other members receive those records only after the holder is dead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! A share group works off 100,000 records on three brokers, while its members and the brokers are killed.
+//! A share group processes 100,000 records on three brokers, while its members and the brokers are killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

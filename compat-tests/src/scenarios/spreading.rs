@@ -1,5 +1,5 @@
-//! Replicas find their places by themselves: a node that joins is filled, one that is drained ends empty, and whoever produces
-//! and consumes meanwhile notices nothing.
+//! Automatic replica rebalancing: a new node receives replicas, a drained node ends up empty, and producers and consumers are
+//! unaffected.
 
 use anyhow::{Context as _, Result, ensure};
 use futures_executor::block_on;

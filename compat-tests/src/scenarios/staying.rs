@@ -1,4 +1,5 @@
-//! What was acknowledged stays, once, and is served: each scenario is a chain of events by which a release of dohle once failed in that.
+//! Regression tests for durability: acknowledged records are kept exactly once and remain readable. Each scenario reproduces a sequence
+//! of events that broke this guarantee in an earlier version of dohle.
 
 use std::fs::{self, File};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,5 @@
-//! What a link has copied stays, and is not taken for another topic of the same name. The other cluster is a dohle here.
+//! Durability of mirror topics: mirrored records are kept, and a topic is never confused with a recreated topic of the same name. The
+//! source cluster is another dohle.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;

@@ -1,4 +1,4 @@
-//! What a share group has acknowledged stays acknowledged, and nothing else counts as that.
+//! Durability of share groups: acknowledgments are never lost, and no other record is treated as acknowledged.
 
 use std::thread;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Kafka Streams with `exactly_once_v2`: a word count and a join, killed in the middle. Each life begins without the state of
-//! the one before and restores it from the changelogs. In a streams group the same application is scaled out and in, too.
+//! Kills Kafka Streams while it runs a word count and a join with `exactly_once_v2`. Each restart begins without local state and
+//! restores it from the changelogs. With a streams group, the application is also scaled out and in.
 
 use std::collections::BTreeMap;
 use std::fs::File;

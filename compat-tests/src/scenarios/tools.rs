@@ -1,4 +1,4 @@
-//! Kafka's tools against the broker: what a person types, and what they see.
+//! Runs Kafka's command-line tools against the broker, and checks their output.
 
 use std::io::Write as _;
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! Kafka's tools that are for several brokers, on three nodes: reassignments, elections, what is short of replicas.
+//! Runs Kafka's tools on a three-node cluster: reassignments, leader elections, and reports of under-replicated partitions.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! Kafka's tools for what can be set: kafka-configs and kafka-features.
+//! Tests with `kafka-configs` and `kafka-features`.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;

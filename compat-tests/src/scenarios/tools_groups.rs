@@ -1,4 +1,4 @@
-//! Kafka's tools for consumer groups: kafka-consumer-groups, beside members that stay.
+//! Tests with `kafka-consumer-groups`, including groups with active members.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! kafka-reassign-partitions while there is much to copy: throttled, looked at, cancelled, changed on its way.
+//! Tests with `kafka-reassign-partitions` on large partitions: throttling, listing, canceling and changing a reassignment in progress.
 
 use std::fmt::Display;
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-//! kafka-transactions: who has what open, and what an operator does about it.
+//! Tests with `kafka-transactions`: finding open transactions and ending them.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;

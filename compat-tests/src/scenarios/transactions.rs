@@ -1,4 +1,4 @@
-//! Transactions, as clients make them: committed, aborted, left alone, fenced, and the broker killed in the middle.
+//! Client transactions that are committed, aborted, abandoned or fenced, or interrupted by killing the broker.
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;

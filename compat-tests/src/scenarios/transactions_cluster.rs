@@ -1,4 +1,4 @@
-//! Transactions whose coordinator is one of three nodes: what it has decided is carried out by whoever follows it.
+//! Transactions on a three-node cluster: a new coordinator completes the transactions that its predecessor had decided.
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;

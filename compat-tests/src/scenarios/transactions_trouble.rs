@@ -1,5 +1,5 @@
-//! What has gone wrong with transactions elsewhere: millions of aborted records before a committed one, a transaction whose only
-//! record was refused, and a changelog whose end compaction has taken.
+//! Transaction edge cases that have caused bugs in other systems: millions of aborted records before a committed one, a transaction
+//! whose only record was rejected, and a changelog whose end was removed by compaction.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

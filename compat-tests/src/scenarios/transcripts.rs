@@ -1,10 +1,12 @@
-//! The same commands by Apache Kafka's tools and by ours: equal columns, values and exit status.
+//! Runs the same commands with Apache Kafka's tools and with dohle's, and compares columns, values and exit status.
 //!
-//! `transcripts/*.txt` holds the commands, each behind a `$`, with what Kafka's tools answer on a cluster of ours: the output, the errors behind a `!`, and
-//! behind a `=` how it ended unless that was 0. Ours have to answer the same, in any order of the lines. Where they do not, `transcripts/differences` says why,
-//! and what they answer. `DOHLE_BLESS=1` runs Kafka's tools and writes their answers anew.
+//! In `transcripts/*.txt`, each command follows a `$`. Below it is the result of Kafka's tool on a dohle cluster: standard output,
+//! standard error after `!`, and a nonzero exit status after `=`. dohle's tools must print the same lines, in any order.
+//! `transcripts/differences` lists the exceptions, with the reason and dohle's output. `DOHLE_BLESS=1` runs Kafka's tools and records
+//! their output again.
 //!
-//! With `DOHLE_COMPAT_LONG=1` both sets of tools type the same commands on a fresh server of Apache Kafka each, and are compared with each other.
+//! With `DOHLE_COMPAT_LONG=1`, each set of tools also runs the commands on its own fresh Apache Kafka broker, and the results are
+//! compared.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,11 +1,12 @@
-//! Which frame goes where and when. Pure: time and chance come from outside, so a test says what becomes of each frame.
+//! Decides where and when each frame is delivered. The caller supplies time and randomness, so tests can determine the fate of every
+//! frame.
 //!
-//! * Every port has a link to every other one, each with a `Policy` of its own: one direction can be cut and the other not.
-//! * The frames of a link stay in order, however they are delayed, but for those that its policy lets overtake.
-//! * Who has a new policy loses what is on its way: a cut takes effect at once, and so does its end.
+//! * Each ordered pair of ports has a link with its own `Policy`, so one direction can be cut while the other works.
+//! * A link keeps its frames in order whatever their delay, unless its policy allows reordering.
+//! * Changing a link's policy drops its frames in flight, so cutting or restoring a link takes effect immediately.
 //!
-//! A port's hardware address says its number; nothing is learned, and what is for several ports (ARP, IPv6) goes nowhere:
-//! the ports know each other's addresses.
+//! A port's hardware address encodes its number, so the switch does no address learning. Broadcast and multicast frames (ARP, IPv6) are
+//! dropped, because the ports already know each other's addresses.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

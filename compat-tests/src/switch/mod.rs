@@ -1,7 +1,7 @@
-//! A switch in user space between TAP devices, whose links can be cut, slow and lossy: `fabric` decides, the thread here
-//! moves the frames.
+//! A user-space switch between TAP devices, with links that can be cut, slow or lossy. `fabric` makes the decisions, and a thread in
+//! this module forwards the frames.
 //!
-//! The devices may lie in other network namespaces; the switch only has their files.
+//! The devices can be in other network namespaces, because the switch needs only their file descriptors.
 
 pub mod fabric;
 

@@ -1,6 +1,6 @@
-//! The cases: batches that are broken in one way each, and good ones that a topic changes.
+//! The Produce test cases: batches with one defect each, and valid batches that a topic's options cause the broker to rewrite.
 //!
-//! Only the recorder runs this; tests take the bytes from the golden file.
+//! Only the recorder runs this code. Tests read the bytes from the golden file.
 
 #![expect(
     clippy::indexing_slicing,

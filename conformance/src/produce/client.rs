@@ -1,4 +1,4 @@
-//! As much of a client as sends a case and reads the answer.
+//! A minimal client that sends a case and reads the response.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;

@@ -1,13 +1,14 @@
-//! What a broker says to one Produce request, and what it then stores: asked of Apache Kafka once, of dohle in every test.
+//! Produce test cases, each with the broker's response and the bytes that it stores. Apache Kafka's results are recorded once, and
+//! every test run compares dohle's results with them.
 //!
-//! `golden/produce-4.4.0.tsv.gz` holds each case with Kafka's answer. With a broker of 4.4.0 on an address, it is written by
+//! `golden/produce-4.4.0.tsv.gz` holds the cases and Kafka's results. To record it from a running Kafka 4.4.0 broker:
 //!
 //! ```text
 //! cargo run -p conformance --example record_produce 127.0.0.1:9092 conformance/golden/produce-4.4.0.tsv.gz
 //! ```
 //!
-//! Every case has a topic of its own, which holds one good record before. Times of the broker's clock are replaced
-//! by words, so that answers of different days compare.
+//! Each case has its own topic, which already contains one valid record. Timestamps from the broker's clock are replaced with
+//! placeholders, so that results from different runs can be compared.
 
 pub mod cases;
 pub mod client;

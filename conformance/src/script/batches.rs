@@ -1,4 +1,4 @@
-//! Record batches as JSON: `{"records": ["value", …], …}`, one object for each batch.
+//! Record batches as JSON, with one object per batch: `{"records": ["value", …], …}`.
 
 use dohle::protocol::compression::Compression;
 use dohle::protocol::record_batch::{BatchBuilder, BatchHeader, Batches, Header, Record, Records};

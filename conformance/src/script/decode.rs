@@ -1,4 +1,5 @@
-//! An answer as JSON, by the schema table: without what is as by default, and with words for what differs from run to run.
+//! Decodes a response to JSON using the schema table. Fields with default values are omitted, and values that vary between runs are
+//! replaced with placeholders.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! A request of a script as bytes, by the schema table.
+//! Encodes a script's request using the schema table.
 
 use dohle::error::ErrorCode;
 use dohle::protocol::schema::{Field, Kind, Message, Struct};

@@ -1,4 +1,4 @@
-//! A script as text, and as what the text says.
+//! Parses and prints script files.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

@@ -1,6 +1,6 @@
-//! A connection to one broker for tests that go from node to node: requests and answers are the JSON of scripts.
+//! A connection to one broker, for tests that address specific nodes. Requests and responses use the JSON format of scripts.
 //!
-//! Words such as `uuid#1` mean the same on all lines of a process.
+//! Placeholders such as `uuid#1` have the same value on all connections in a process.
 
 use std::collections::VecDeque;
 use std::io;

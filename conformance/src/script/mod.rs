@@ -1,34 +1,35 @@
-//! Scripts of requests, with what Apache Kafka answered: transcripts that are recorded once and that dohle is held to.
+//! Scripts of requests with Apache Kafka's responses. They are recorded once, and dohle must respond in the same way.
 //!
-//! A script (`conformance/scripts/*.txt`) reads like a conversation. Messages are JSON by the names of the schema table; in
-//! answers, fields that have their default are left out, except error codes.
+//! A script (`conformance/scripts/*.txt`) reads like a conversation. Messages are JSON, with the field names of the schema table.
+//! Responses omit fields that have their default value, except for error codes.
 //!
 //! ```text
-//! # Says why.
-//! broker num.partitions=2                 an option of the broker it is for; each script has one of its own
-//! hide throttle_time_ms                   fields that are left out of all answers
-//! ordered                                 arrays of structs are kept in their order; else they are sorted
+//! # A comment.
+//! broker num.partitions=2                 a broker option; each script gets its own broker
+//! hide throttle_time_ms                   fields to omit from all responses
+//! ordered                                 keep arrays of structs in order instead of sorting them
 //!
-//! > Metadata v1..3 {"topics": null}       a request, in one version, in several, or in all: `v*`
-//! < v1: {"brokers": …}                    what Kafka answered
-//! < v2..3: closed                         it closed the connection; `nothing`: no answer
+//! > Metadata v1..3 {"topics": null}       a request, in one version, a range of versions, or all versions (`v*`)
+//! < v1: {"brokers": …}                    Kafka's response
+//! < v2..3: closed                         Kafka closed the connection; `nothing` means no response
 //! ~ Why dohle differs here.
-//! ~< v1..3: {"brokers": …}                what dohle answers instead
+//! ~< v1..3: {"brokers": …}                dohle's response
 //!
-//! a> later JoinGroup v4 {…}               on another connection; the answer is read further down,
-//! a<                                      here
-//! > until NOT_COORDINATOR Heartbeat v4 {…}   asked again until the word is in its answer
-//! > settled Fetch v4 {…}                  asked again while its answer has an error that passes by itself
-//! > silent Produce v3 {…}                 no answer is read
-//! > Metadata v4 0x00ff                    a body as it is
-//! > bytes 0x0000                          sent as it is, without length and header
-//! > close                                 the client goes
+//! a> later JoinGroup v4 {…}               send on connection `a` without waiting for the response
+//! a<                                      read that response
+//! > until NOT_COORDINATOR Heartbeat v4 {…}   retry until the response contains the word
+//! > settled Fetch v4 {…}                  retry while the response has a transient error
+//! > silent Produce v3 {…}                 do not read a response
+//! > Metadata v4 0x00ff                    a raw request body
+//! > bytes 0x0000                          raw bytes, without a length or header
+//! > close                                 close the connection
 //! ```
 //!
-//! What differs from run to run is replaced by words, which requests may say, too: `uuid#1` (the first seen, in member ids
-//! as well), `producer#1`, `session#1` (of Fetch), `token#1` and `hmac#1` (a delegation token's id and password), `cluster`, `port`,
-//! `now`. `$v` in a request's text is its version.
-//! Records are batches: `{"records": ["value", {"key": "k", "value": null, "timestamp": 5}], "producer_id": 3, …}`.
+//! Values that vary between runs are replaced with placeholders, which requests can also use: `uuid#1` (the first UUID seen, also
+//! inside member ids), `producer#1`, `session#1` (a fetch session), `token#1` and `hmac#1` (a delegation token's id and password),
+//! `cluster`, `port` and `now`. In a request, `$v` stands for the request's version.
+//!
+//! Records are written as batches: `{"records": ["value", {"key": "k", "value": null, "timestamp": 5}], "producer_id": 3, …}`.
 
 mod batches;
 mod decode;

@@ -1,4 +1,5 @@
-//! What differs from run to run, replaced by words: in answers a word for the value, in requests the value for the word.
+//! Placeholders for values that vary between runs. Responses have their values replaced with placeholders, and requests have their
+//! placeholders replaced with values.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

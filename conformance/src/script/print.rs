@@ -1,4 +1,4 @@
-//! JSON as a person writes it: on one line while that fits, else a line for each part.
+//! Prints JSON on one line if it fits, and otherwise with one line per field or element.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Runs a script against a broker: what it answered to each step.
+//! Runs a script against a broker and collects the response to each step.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind, Read, Write};

@@ -1,8 +1,8 @@
-//! The librdkafka side of the benchmark: bulk produce and bulk consume on partition 0 of one topic.
+//! The librdkafka load generator for the benchmarks: bulk produce and bulk consume on partition 0 of one topic.
 //!
-//! `librdkafka-load produce|consume BOOTSTRAP TOPIC RECORDS SIZE` prints one JSON object of numbers on one line. It
-//! judges nothing: the runner (`benches/versus`) measures the broker and makes the table. Options are librdkafka's
-//! defaults (acks=all, no compression, linger 5 ms) but for what stands below.
+//! `librdkafka-load produce|consume BOOTSTRAP TOPIC RECORDS SIZE` prints its measurements as one line of JSON. The runner
+//! (`benches/versus.py`) measures the broker and builds the table. The client uses librdkafka's defaults (acks=all, no compression,
+//! linger 5 ms), except for the options set below.
 
 use std::error::Error;
 use std::ffi::CString;

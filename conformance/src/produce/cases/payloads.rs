@@ -1,4 +1,4 @@
-//! What is compressed anew, and payloads that are not what the codec writes.
+//! Cases for recompression and for malformed compressed payloads.
 
 use dohle::protocol::compression::Compression;
 use dohle::protocol::varint;

@@ -1,4 +1,4 @@
-//! What is wrong inside of records, and between them and their batch.
+//! Cases for malformed records, and for records that are inconsistent with their batch header.
 
 use dohle::protocol::compression::Compression;
 use dohle::protocol::varint;

@@ -1,4 +1,4 @@
-//! What a topic's options refuse, or have the broker write anew: times, keys, sizes.
+//! Cases in which a topic's options make the broker reject or rewrite a batch: timestamps, keys and sizes.
 
 use dohle::protocol::compression::Compression;
 use dohle::protocol::varint;
