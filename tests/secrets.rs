@@ -1,4 +1,4 @@
-//! What is a secret is in nothing that the command prints, right or wrong.
+//! The `dohle` command never prints the value of a secret option, whether the value is valid or not.
 
 #![allow(
     clippy::unwrap_used,
@@ -71,7 +71,7 @@ fn nor_is_one_that_is_wrong() {
             format!("scram.first.users=SCRAM-SHA-256=[name=a,salt={SECRET},password=b]"),
         ),
         (
-            "holds no key",
+            "contains no private key",
             format!(
                 "listeners=SSL://127.0.0.1:0\nssl.keystore.type=PEM\nssl.keystore.key={SECRET}"
             ),

@@ -1,4 +1,4 @@
-//! The commands of `dohle` and its console on a cluster with TLS, logins and ACLs, as people type them.
+//! The `dohle` commands and the console, on a cluster with TLS, authentication and ACLs.
 
 use std::fs;
 use std::io::Write as _;
@@ -107,7 +107,10 @@ fn command_line() -> Result<()> {
     let (admin, alice) = (person("admin", "admins")?, person("alice", "alices")?);
     records(&admin)?;
 
-    alice.hears("topics list", "alice by SCRAM-SHA-256 is not let in")?;
+    alice.hears(
+        "topics list",
+        "authentication failed for alice (SCRAM-SHA-256)",
+    )?;
     admin.gets("users set alice", "")?;
     ensure!(admin.gets("users list", "")?.contains("alice"), "no alice");
     let topics = alice.gets("topics list --json", "")?;

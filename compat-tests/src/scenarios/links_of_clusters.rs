@@ -1,4 +1,5 @@
-//! Links where either side has several servers, whose leaders change, fall behind, or go on after they were replaced. The other cluster is a dohle here.
+//! Cluster links with several brokers on either side, where leaders change, replicas lag, or a replaced leader's write arrives late.
+//! The source cluster is another dohle.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -62,17 +63,17 @@ fn changing_leaders(_shared: &str) -> Result<()> {
 
     source.kill(2)?;
     source.restart(1)?;
-    shows(&ours, "t-0 has no leader at the other cluster")?;
+    shows(&ours, "t-0 has no leader on the source cluster")?;
     ours.end(Signal::TERM)?;
     let allow = ("unclean.leader.election.enable", "true");
     crate::requests::set_topic_config(&first, "t", allow.0, allow.1, wait::SOON)?;
     shown(&first, "t", |t| t.leader == Some(1))?;
     write(&first, "t", -1, &values("third", 5))?;
     ours.launch()?;
-    shows(&ours, "the source has lost offsets 3 to 5")?;
+    shows(&ours, "the source cluster lost offsets 3 to 5")?;
     shows(&ours, "stopped")?;
     is_failing(&ours)?;
-    refused(&ours, "promote old", "t-0 lacks records")?;
+    refused(&ours, "promote old", "Mirroring of t-0 has stopped")?;
     ensure!(read(&ours.address, "t")? == copied);
     Ok(())
 }
@@ -91,7 +92,7 @@ fn behind(_shared: &str) -> Result<()> {
     write(&first, "t", 1, &values("hidden", 2))?;
     thread::scope(|scope| {
         let promotion = scope.spawn(|| link(&ours, "promote old"));
-        let waits = shows(&ours, "not committed at the other cluster");
+        let waits = shows(&ours, "uncommitted records on the source cluster");
         source.restart(2)?;
         let promoted = promotion.join().ok().context("no promotion")?;
         waits.and(promoted)

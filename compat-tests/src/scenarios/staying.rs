@@ -1,4 +1,5 @@
-//! What was acknowledged stays, once, and is served: each scenario is a chain of events by which a release of dohle once failed in that.
+//! Regression tests for durability: acknowledged records are kept exactly once and remain readable. Each scenario reproduces a sequence
+//! of events that broke this guarantee in an earlier version of dohle.
 
 use std::fs::{self, File};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -304,7 +305,9 @@ fn follower_stops(_shared: &str) -> Result<()> {
     write(&first, "t", -1, &values("v", 20))?;
     wait::until("it has asked the controller", wait::SOON, || {
         let said = fs::read_to_string(cluster.node_dir(2).join("log"))?;
-        Ok(said.contains("others lead now").then_some(()))
+        Ok(said
+            .contains("leadership handover is complete")
+            .then_some(()))
     })?;
     shown(&first, "t", |t| t.in_sync == 1).map(drop)
 }

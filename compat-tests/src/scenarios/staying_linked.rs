@@ -1,4 +1,5 @@
-//! What a link has copied stays, and is not taken for another topic of the same name. The other cluster is a dohle here.
+//! Durability of mirror topics: mirrored records are kept, and a topic is never confused with a recreated topic of the same name. The
+//! source cluster is another dohle.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
@@ -187,7 +188,10 @@ fn promotion(_shared: &str) -> Result<()> {
     let is_refused = || -> Result<()> {
         let promoted = ours.command(&["link", "promote", "old"]);
         let refused = promoted.err().context("it is promoted")?.to_string();
-        ensure!(refused.contains("t was deleted at the other"), "{refused}");
+        ensure!(
+            refused.contains("t was deleted on the source cluster"),
+            "{refused}"
+        );
         Ok(())
     };
     is_refused()?;
