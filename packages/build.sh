@@ -37,10 +37,10 @@ sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" \
 dpkg-deb --root-owner-group --build "$root" "$out/dohle_${version}_$architecture.deb"
 rm -rf "$root"
 
-# The crate has the version of its own file.
+# The sources have the version in their own Cargo.toml. The crates of the workspace build only together, so they share one archive.
 if [ -z "${DOHLE_VERSION-}" ]; then
-    cargo package --quiet --package dohle --no-verify --allow-dirty
-    cp "target/package/dohle-$version.crate" "$out"
+    tar --create --gzip --file "$out/dohle-$version-source.tar.gz" --exclude-vcs-ignores --transform "s,^,dohle-$version/,S" \
+        Cargo.toml Cargo.lock LICENSE README.md benches compat-tests config conformance docs src tests
 fi
 cd "$out"
 sha256sum -- * >SHA256SUMS

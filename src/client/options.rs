@@ -279,10 +279,10 @@ mod tests {
     #[test]
     fn a_login_is_what_the_options_make_up() {
         let table = [
-            (format!("security.protocol=SASL_PLAINTEXT|sasl.mechanism=PLAIN|sasl.jaas.config={PLAIN} username=\"a\" password=\"b\";"), "a by PLAIN"),
-            (format!("security.protocol=sasl_ssl|sasl.jaas.config={SCRAM} username=\"a\" password=\"b\";"), "a by SCRAM-SHA-256"),
-            (format!("security.protocol=SASL_SSL|sasl.mechanism=SCRAM-SHA-512|sasl.jaas.config={SCRAM} username=\"a\" password=\"b\" tokenauth=true;"), "a by SCRAM-SHA-512"),
-            ("security.protocol=SASL_SSL|sasl.mechanisms=PLAIN|sasl.username=a|sasl.password=b".to_owned(), "a by PLAIN"),
+            (format!("security.protocol=SASL_PLAINTEXT|sasl.mechanism=PLAIN|sasl.jaas.config={PLAIN} username=\"a\" password=\"b\";"), "a (PLAIN)"),
+            (format!("security.protocol=sasl_ssl|sasl.jaas.config={SCRAM} username=\"a\" password=\"b\";"), "a (SCRAM-SHA-256)"),
+            (format!("security.protocol=SASL_SSL|sasl.mechanism=SCRAM-SHA-512|sasl.jaas.config={SCRAM} username=\"a\" password=\"b\" tokenauth=true;"), "a (SCRAM-SHA-512)"),
+            ("security.protocol=SASL_SSL|sasl.mechanisms=PLAIN|sasl.username=a|sasl.password=b".to_owned(), "a (PLAIN)"),
             ("security.protocol=SASL_SSL|sasl.mechanism=OAUTHBEARER|sasl.oauthbearer.token.endpoint.url=file:///tmp/t".to_owned(), "the token in /tmp/t"),
         ];
         for (text, expected) in table {

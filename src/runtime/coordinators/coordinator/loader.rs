@@ -226,7 +226,7 @@ mod tests {
         let error = GroupLoader::default().load(&builder.build(), Offset(0));
         assert_eq!(
             error.unwrap_err().to_string(),
-            "the record at offset 3: offset commit record has unknown version 9"
+            "invalid record at offset 3: offset commit record has unknown version 9"
         );
     }
 }

@@ -79,7 +79,7 @@ fn below_the_floor_producers_are_refused_and_then_coordinators_and_above_it_all_
     assert_eq!(refused.code(), ErrorCode::KafkaStorageError);
     assert_eq!(
         refused.to_string(),
-        "The log directory of this partition is too full: 999 bytes are free, and 1000 are kept free."
+        "The log directory of this partition is too full: 999 bytes are free, and the required minimum is 1000."
     );
     assert_eq!(node.append(coordinator).unwrap(), Offset(1));
     assert!(node.partitions.log_dirs().refuse_creation().is_none());
