@@ -54,7 +54,7 @@ use dohle_runtime::monitoring::readiness::{Phase, Readiness};
 use dohle_runtime::replicas::partitions::{Partitions, TopicConfigs};
 use dohle_runtime::replicas::replica_fetcher::{FetcherParts, ReplicaFetchers};
 use dohle_runtime::replicas::replication_quotas::ReplicationQuotas;
-use dohle_runtime::replicas::{isolation, isr_changes};
+use dohle_runtime::replicas::{handover, isolation, isr_changes};
 use dohle_runtime::storage::descriptor_budget::FileShares;
 use dohle_runtime::storage::log_cleaner::LogCleaner;
 use dohle_runtime::storage::maintenance::{self, MaintenanceStop};
@@ -413,6 +413,7 @@ async fn start_node(
     tokio::spawn(rates::run(Arc::clone(&node), shutdown.subscribe()));
     tokio::spawn(isr_changes::run(Arc::clone(&node), shutdown.subscribe()));
     tokio::spawn(isolation::run(Arc::clone(&node), shutdown.subscribe()));
+    tokio::spawn(handover::run(Arc::clone(&node), shutdown.subscribe()));
     tokio::spawn(links::run(Arc::clone(&node), shutdown.subscribe()));
     tokio::spawn(txn_markers::run(Arc::clone(&node), shutdown.subscribe()));
     let accepting = Listeners::new(

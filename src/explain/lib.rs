@@ -11,6 +11,7 @@ pub mod damage;
 pub mod diagnostics;
 pub mod disk;
 pub mod group;
+pub mod low_space;
 pub mod partition;
 pub mod retention;
 pub mod stalled_disk;

@@ -1,9 +1,8 @@
 //! DescribeCluster (60), versions 0–2 (KIP-700): the cluster id and the brokers.
 //!
 //! v1 can ask for either brokers or controllers (KIP-919). Unlike in Kafka, every broker accepts controller requests, so tools can use
-//! a broker as `--bootstrap-controller`. The ensemble port lists the voters. v2 can include fenced brokers (KIP-1073). Two tagged
-//! fields are specific to dohle: one requests diagnostics (`inside`), and the other drains a leader (`runtime::replicas::handover`). Otherwise
-//! matches Apache Kafka 4.4.0.
+//! a broker as `--bootstrap-controller`. The ensemble port lists the voters. v2 can include fenced brokers (KIP-1073). A tagged
+//! field that is specific to dohle requests diagnostics (`diagnostics`). Otherwise matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{BrokerId, DescribeClusterRequest, DescribeClusterResponse};
@@ -16,7 +15,6 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
-use dohle_runtime::replicas::handover;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 use dohle_zab::{Voter, Voters};
@@ -38,12 +36,6 @@ pub(crate) async fn handle(
         return DescribeClusterResponse::default()
             .with_error_code(denied.error.code())
             .with_error_message(crate::submit::message(denied));
-    }
-    if let Some(field) = request.unknown_tagged_fields.get(&handover::TAG)
-        && ctx.authorize_cluster(Operation::ClusterAction).is_ok()
-        && let Ok(handover) = minicbor::decode(field)
-    {
-        ctx.node.serve_handover(handover).await;
     }
     let image = ctx.node.metadata();
     let reached = (&*ctx.listener, &ctx.broker_hosts);

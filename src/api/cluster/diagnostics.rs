@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::RequestContext;
 use dohle_explain::damage;
 use dohle_explain::diagnostics::{Question, TAG};
-use dohle_explain::stalled_disk;
+use dohle_explain::{low_space, stalled_disk};
 use dohle_runtime::storage::disk_monitor;
 use dohle_runtime::storage::repairs::status::damaged_replicas;
 use dohle_security::authorizer::CLUSTER;
@@ -28,6 +28,12 @@ pub fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTreeMap<i3
     {
         let disks = json(disk_monitor::stalled_disks(&ctx.node));
         fields.extend(disks.map(|disks| (stalled_disk::TAG, disks.into())));
+    }
+    if asked.contains_key(&low_space::TAG)
+        && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
+    {
+        let dirs = json(disk_monitor::low_space(&ctx.node));
+        fields.extend(dirs.map(|dirs| (low_space::TAG, dirs.into())));
     }
     if asked.contains_key(&damage::TAG) {
         fields.extend(damaged(ctx).map(|replicas| (damage::TAG, replicas.into())));

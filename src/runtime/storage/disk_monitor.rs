@@ -20,6 +20,7 @@ use dohle_base::disk::storage::{File, OpenMode};
 use dohle_base::state_machine::Tick;
 use dohle_controller::disk_health::{self, DiskHealth, Room, Speed};
 use dohle_controller::records::DirectoryId;
+use dohle_explain::low_space::LowSpace;
 use dohle_explain::stalled_disk::StalledDisk;
 use dohle_log::{LogDir, Refused, is_disk_full};
 use dohle_replication::stall_detector::{InProgress, StallDetector};
@@ -329,6 +330,23 @@ pub fn stalled_disks(node: &Node) -> Vec<StalledDisk> {
         })
     });
     stalled.collect()
+}
+
+/// For `dohle explain`.
+pub fn low_space(node: &Node) -> Vec<LowSpace> {
+    let dirs = node
+        .partitions
+        .log_dirs()
+        .places()
+        .iter()
+        .map(|place| &place.dir);
+    let low = dirs.filter(|dir| dir.is_online() && dir.space().refused() != Refused::Nobody);
+    let low = low.map(|dir| LowSpace {
+        path: dir.path().display().to_string(),
+        free_bytes: dir.space().usable(),
+        min_free_bytes: dir.space().floor(),
+    });
+    low.collect()
 }
 
 pub(crate) fn any_slow(node: &Node) -> bool {

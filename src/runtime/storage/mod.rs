@@ -12,6 +12,7 @@ pub mod log_creator;
 pub mod log_dirs;
 pub(crate) mod log_shutdown;
 pub mod maintenance;
+pub(crate) mod repair_guard;
 pub mod repairs;
 pub mod replica_mover;
 pub mod space_watch;

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::decisions::{Scratch, encode_request};
 use super::disconnected::LostServers;
-use super::leader_requests::Answered;
+use super::leader_requests::{Answered, Relayed};
 use super::log_writer::{LogWriter, Written};
 use super::outage::Outage;
 use super::requests::Requests;
@@ -60,6 +60,7 @@ pub(super) struct Driver {
     pub(super) outbound: BTreeMap<NodeId, Outbound>,
     pub(super) lost: Arc<LostServers>,
     pub(super) tools: mpsc::Sender<std::net::TcpStream>,
+    pub(super) handovers: mpsc::Sender<Relayed>,
     pub(super) started: Instant,
     pub(super) committed: MetadataImage,
     /// Of a leader: with everything it proposed.
@@ -371,7 +372,7 @@ impl Driver {
         }
         for answer in ready.answers {
             match minicbor::decode(&answer.payload) {
-                Ok(reply) => self.requests.on_answer(answer.seq, answer.after, reply),
+                Ok(reply) => self.on_answer(answer.seq, answer.after, reply),
                 Err(error) => {
                     dohle_base::warn!("cannot decode a response from the ensemble leader: {error}")
                 }

@@ -13,6 +13,7 @@ pub mod balance_status;
 mod decisions;
 mod disconnected;
 mod driver;
+mod handovers;
 mod leader_requests;
 mod log_writer;
 mod outage;
@@ -38,7 +39,7 @@ use uuid::Uuid;
 use self::disconnected::LostServers;
 use self::driver::{Driver, Told};
 pub use self::leader_requests::{AddVoter, Quorum, QuorumMember, RemoveVoter};
-use self::leader_requests::{Answered, Asked};
+use self::leader_requests::{Answered, Asked, Relayed};
 use self::log_writer::{LogWriter, Written};
 use self::outage::Outage;
 use self::requests::Requests;
@@ -204,6 +205,7 @@ pub struct MetadataHandle {
     waiting: Arc<ArcSwapOption<Waiting>>,
     lost: Arc<LostServers>,
     tools: Arc<tokio::sync::Mutex<mpsc::Receiver<std::net::TcpStream>>>,
+    handovers: Arc<tokio::sync::Mutex<mpsc::Receiver<Relayed>>>,
     lease: Arc<HeldLease>,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
     incarnation: Uuid,
@@ -349,7 +351,7 @@ impl MetadataHandle {
         if let Some(node) = self.image().too_old_for(&command) {
             return Err(SubmitError::TooOld(node));
         }
-        match self.ask_leader(Asked::Command(command)).await? {
+        match self.ask_leader(Asked::Command(command, None)).await? {
             Answered::Reply(reply) => Ok(reply),
             _ => Err(SubmitError::Misunderstood),
         }
@@ -524,6 +526,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
     let (shown_sender, shown) = watch::channel(Shown::default());
     let lost = Arc::new(LostServers::default());
     let (tools_sender, tools) = mpsc::channel(QUEUED_TOOLS);
+    let (handovers_sender, handovers) = mpsc::channel(handovers::QUEUED_HANDOVERS);
     let lease = Arc::new(match &options.links {
         Some(_) => HeldLease::none(),
         None => HeldLease::default(),
@@ -568,6 +571,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         shown: shown_sender,
         lost: Arc::clone(&lost),
         tools: tools_sender,
+        handovers: handovers_sender,
         listener: None,
         looking_since: Some(Instant::now()),
         outage: Outage::default(),
@@ -644,6 +648,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         waiting,
         lost,
         tools: Arc::new(tokio::sync::Mutex::new(tools)),
+        handovers: Arc::new(tokio::sync::Mutex::new(handovers)),
         lease,
         thread: Arc::new(Mutex::new(Some(thread))),
         incarnation,

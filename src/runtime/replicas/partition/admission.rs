@@ -14,7 +14,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId};
 use dohle_log::{AppendOrigin, Refused};
-use dohle_replication::admission::{Isolated, Standing};
+use dohle_replication::admission::{HandoverId, Isolated, Standing};
 
 /// How long the isolation check waits for a partition's lock.
 const LOCK_WITHIN: Duration = Duration::from_millis(20);
@@ -61,13 +61,16 @@ impl Partition {
     pub fn pause_appends(
         &self,
         reign: LeaderEpoch,
+        handover: HandoverId,
         until: Tick,
     ) -> Option<oneshot::Receiver<CommitOutcome>> {
         let mut state = self.state.lock();
         if !state.leads_since(reign) {
             return None;
         }
-        state.replicated.as_mut()?.admission.pause(until);
+        // An only replica is paused, too: its produces wait for the disk.
+        state.be_observed();
+        state.replicated.as_mut()?.admission.pause(handover, until);
         let end = state.log.log_end_offset();
         // Below min.insync.replicas the high watermark stands still.
         (state.high_watermark < end && !state.is_under_min_isr()).then(|| {
@@ -78,12 +81,12 @@ impl Partition {
     }
 
     /// The handover did not take place.
-    pub fn resume_appends(&self, reign: LeaderEpoch) {
+    pub fn resume_appends(&self, reign: LeaderEpoch, handover: HandoverId) {
         let mut state = self.state.lock();
         if state.reign == reign
             && let Some(leading) = &mut state.replicated
         {
-            leading.admission.resume();
+            leading.admission.resume(handover);
         }
     }
 
