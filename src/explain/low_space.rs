@@ -13,7 +13,7 @@ pub const TAG: i32 = 9420;
 pub struct LowSpace {
     pub path: String,
     pub free_bytes: u64,
-    pub(crate) min_free_bytes: u64,
+    pub min_free_bytes: u64,
 }
 
 pub fn explain(broker: i32, dir: &LowSpace) -> Finding {

@@ -13,7 +13,7 @@ const MAX_PAUSES: usize = 16;
 /// Distinguishes concurrent handovers, so that each cancels only its own pause. Random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
-pub struct HandoverId(#[n(0)] pub(crate) u64);
+pub struct HandoverId(#[n(0)] pub u64);
 
 /// What a leader knows from the ensemble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
