@@ -20,8 +20,8 @@ use super::throttle::throttle;
 use super::transport::Transport;
 use crate::api::{self, BrokerHosts, RefusedBatches, RequestContext, RequestError, Unsettled};
 use crate::metrics::Stages;
-use crate::protocol::frame;
 use crate::protocol::header::{HeaderError, RequestHeader};
+use crate::protocol::{frame, produce};
 use crate::replication::pace::Pace;
 use crate::runtime::client_activity::Activity;
 use crate::runtime::client_quotas::Used;
@@ -39,6 +39,8 @@ const BUSY_BUFFER_BYTES: usize = 16 * 1024;
 const READ_AHEAD_BYTES: usize = 64 * 1024;
 /// How long a reply may stand still once the broker stops.
 const UNREAD_AT_SHUTDOWN: Duration = Duration::from_millis(500);
+/// How long a producer has to read its last response before the broker closes the socket.
+const PRODUCER_LINGER: Duration = Duration::from_secs(1);
 /// A long frame's room grows by so much as its bytes come: a claimed length reserves nothing.
 const GROWTH_BYTES: usize = 1024 * 1024;
 
@@ -155,6 +157,7 @@ pub(crate) struct Connection {
     login: Login,
     /// The client went beyond a quota: until then nothing more of it is started.
     rests_until: Option<Instant>,
+    last_produce_response: Option<Instant>,
 }
 
 async fn rest(until: Option<Instant>) {
@@ -184,6 +187,7 @@ impl Connection {
             principal,
             login,
             rests_until: None,
+            last_produce_response: None,
             limits,
             inbox: BytesMut::new(),
             room: IDLE_BUFFER_BYTES,
@@ -200,8 +204,23 @@ impl Connection {
     /// Serves until something ends it. `shutdown` turns true once: what is in flight is answered,
     /// nothing new is started.
     pub(crate) async fn serve(mut self, mut shutdown: watch::Receiver<bool>) -> Closed {
-        match self.run(&mut shutdown).await {
-            Ok(closed) | Err(closed) => closed,
+        let (Ok(closed) | Err(closed)) = self.run(&mut shutdown).await;
+        if matches!(
+            closed,
+            Closed::Shutdown | Closed::KeySpent | Closed::Isolated
+        ) {
+            self.linger().await;
+        }
+        closed
+    }
+
+    /// A closed socket responds to further requests with a reset. The producer would then lose the responses that it has not read, and send
+    /// those records again.
+    async fn linger(&mut self) {
+        let until = self.last_produce_response.map(|at| at + PRODUCER_LINGER);
+        if let Some(until) = until.filter(|until| *until > Instant::now()) {
+            // The socket is closed in any case.
+            let _ = tokio::time::timeout_at(until.into(), self.transport.close_gracefully()).await;
         }
     }
 
@@ -433,6 +452,9 @@ impl Connection {
                 self.rests_until = self.rests_until.max(Some(until));
             }
             if !response.parts.is_empty() {
+                if done.api.key == produce::KEY {
+                    self.last_produce_response = Some(Instant::now());
+                }
                 self.outbox.push(response.parts).map_err(Closed::Disk)?;
             }
         }

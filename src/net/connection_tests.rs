@@ -100,3 +100,42 @@ async fn once_the_kernels_key_has_sent_its_share_the_connection_ends_behind_an_a
     assert_eq!(client.get_mut().0.read(&mut [0]).await.unwrap(), 0);
     assert!(matches!(served.await.unwrap(), Closed::KeySpent));
 }
+
+#[tokio::test]
+async fn a_stopping_broker_keeps_the_socket_open_until_the_producer_closes_it() {
+    let config = BrokerConfig::default();
+    let security = Arc::new(ListenerSecurity::new(&config, "PLAINTEXT").unwrap());
+    let entry = (Principal::anonymous(), Login::new(security, Vec::new()));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let mut client = TcpStream::connect(address).await.unwrap();
+    let (server, peer) = listener.accept().await.unwrap();
+    let limits = Limits {
+        request_bytes: 1000,
+        pipelined_requests: 1,
+        idle: Duration::from_secs(60),
+    };
+    let (node, transport) = (node(config).await, Transport::new(server, peer));
+    let reached = ("PLAINTEXT".into(), BrokerHosts::default());
+    let connection = Connection::new(node, transport, reached, limits, entry);
+    let (stop, stopping) = watch::channel(false);
+    let served = tokio::spawn(connection.serve(stopping));
+
+    // Produce 3 with acks=1 and no topics.
+    let header = [0, 0, 0, 22, 0, 0, 0, 3, 0, 0, 0, 1, 0xff, 0xff];
+    let body = [0xff, 0xff, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0];
+    let request = [&header[..], &body].concat();
+    client.write_all(&request).await.unwrap();
+    client.peek(&mut [0]).await.unwrap();
+    stop.send(true).unwrap();
+    let mut responses = Vec::new();
+    client.read_to_end(&mut responses).await.unwrap();
+    assert_eq!(responses[..8], [0, 0, 0, 12, 0, 0, 0, 1]);
+    // After a reset, the second write would fail.
+    for _ in 0..2 {
+        client.write_all(&request).await.unwrap();
+        tokio::task::yield_now().await;
+    }
+    drop(client);
+    assert!(matches!(served.await.unwrap(), Closed::Shutdown));
+}

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
 
 use bytes::BytesMut;
-use rustix::net::SendFlags;
+use rustix::net::{SendFlags, Shutdown};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
@@ -73,6 +73,17 @@ impl Transport {
             Stream::Plain(stream) => stream.read_buf(buffer).await,
             Stream::Tls(stream) | Stream::KernelTls(stream, _) => stream.read_buf(buffer).await,
         }
+    }
+
+    /// Ends the output after the bytes that are already sent, and discards the input until the client closes its side.
+    pub(super) async fn close_gracefully(&mut self) -> io::Result<()> {
+        let socket = match &mut self.stream {
+            Stream::Plain(stream) => stream,
+            Stream::Tls(stream) | Stream::KernelTls(stream, _) => stream.get_mut().0,
+        };
+        rustix::net::shutdown(&*socket, Shutdown::Write)?;
+        tokio::io::copy(socket, &mut tokio::io::sink()).await?;
+        Ok(())
     }
 
     /// Sends what the outbox holds, up to a range of a file that must be prepared; how many bytes that was.
