@@ -53,8 +53,8 @@ use crate::runtime::zab_peer::{self, MetadataHandle, SubmitError, ZabPeerError, 
 use crate::runtime::zab_settings;
 use crate::runtime::{CheckListeners, Node, NodeParts, authorizer, wall_clock};
 use crate::runtime::{
-    balancer, directory_assignments, disk_monitor, group_lag, isolation, isr_changes, log_dirs,
-    rates, space_watch, story, txn_markers,
+    balancer, directory_assignments, disk_monitor, group_lag, handover, isolation, isr_changes,
+    log_dirs, rates, space_watch, story, txn_markers,
 };
 use crate::types::{NodeId, TopicId};
 use crate::zab::founding::Conflict;
@@ -407,6 +407,7 @@ async fn start_node(
     tokio::spawn(rates::run(Arc::clone(&node), shutdown.subscribe()));
     tokio::spawn(isr_changes::run(Arc::clone(&node), shutdown.subscribe()));
     tokio::spawn(isolation::run(Arc::clone(&node), shutdown.subscribe()));
+    tokio::spawn(handover::run(Arc::clone(&node), shutdown.subscribe()));
     tokio::spawn(links::run(Arc::clone(&node), shutdown.subscribe()));
     tokio::spawn(txn_markers::run(Arc::clone(&node), shutdown.subscribe()));
     let accepting = Listeners::new(

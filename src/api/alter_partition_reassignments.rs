@@ -77,13 +77,22 @@ async fn alter(
                 .map(|replicas| replicas.iter().map(|id| NodeId(id.0)).collect()),
         })
     });
+    let partitions: Vec<Reassignment> = partitions.collect();
+    let mut results = ctx.node.check_repairs(&partitions).await;
+    let checked = partitions.into_iter().zip(&results);
+    let allowed = checked.filter_map(|(wanted, result)| result.is_ok().then_some(wanted));
     let command = Command::AlterReassignments(AlterReassignments {
-        partitions: partitions.collect(),
+        partitions: allowed.collect(),
         allow_replication_factor_change: request.allow_replication_factor_change,
         throttled: None,
     });
-    match submit(ctx, command, Some(request.timeout_ms)).await? {
-        Reply::AlterReassignments(results) => Ok(results),
-        _ => Err(unexpected()),
+    let reply = submit(ctx, command, Some(request.timeout_ms)).await?;
+    let Reply::AlterReassignments(decided) = reply else {
+        return Err(unexpected());
+    };
+    let allowed = results.iter_mut().filter(|result| result.is_ok());
+    for (result, decided) in allowed.zip(decided) {
+        *result = decided;
     }
+    Ok(results)
 }

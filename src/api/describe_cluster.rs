@@ -2,8 +2,7 @@
 //!
 //! v1 asks for brokers or for controllers (KIP-919). Every broker takes what is meant for the controller, so that tools
 //! may name it as `--bootstrap-controller`; Kafka's brokers refuse the question. The ensemble's port names the voters. v2 shows fenced brokers when asked to
-//! (KIP-1073). A tagged field of ours asks for what only dohle tells (`inside`), another one drains
-//! a leader (`runtime::handover`). Else as Apache Kafka 4.4.0.
+//! (KIP-1073). A tagged field of ours asks for what only dohle tells (`inside`). Else as Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{BrokerId, DescribeClusterRequest, DescribeClusterResponse};
@@ -14,7 +13,6 @@ use super::{BrokerHosts, RequestContext, controller_port, inside};
 use crate::config::BrokerConfig;
 use crate::controller::image::MetadataImage;
 use crate::error::ErrorCode;
-use crate::runtime::handover;
 use crate::security::authorizer::CLUSTER;
 use crate::security::{Operation, ResourceType};
 use crate::types::NodeId;
@@ -37,12 +35,6 @@ pub(super) async fn handle(
         return DescribeClusterResponse::default()
             .with_error_code(denied.error.code())
             .with_error_message(super::submit::message(denied));
-    }
-    if let Some(field) = request.unknown_tagged_fields.get(&handover::TAG)
-        && ctx.authorize_cluster(Operation::ClusterAction).is_ok()
-        && let Ok(handover) = minicbor::decode(field)
-    {
-        ctx.node.serve_handover(handover).await;
     }
     let image = ctx.node.metadata();
     let reached = (&*ctx.listener, &ctx.broker_hosts);

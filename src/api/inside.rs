@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::RequestContext;
 use crate::explain::damage;
 use crate::explain::inside::{Question, TAG};
-use crate::explain::stalled_disk;
+use crate::explain::{low_space, stalled_disk};
 use crate::runtime::disk_monitor;
 use crate::runtime::repairs::status::damaged_replicas;
 use crate::security::authorizer::CLUSTER;
@@ -28,6 +28,12 @@ pub(super) fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTre
     {
         let disks = json(disk_monitor::stalled_disks(&ctx.node));
         fields.extend(disks.map(|disks| (stalled_disk::TAG, disks.into())));
+    }
+    if asked.contains_key(&low_space::TAG)
+        && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
+    {
+        let dirs = json(disk_monitor::low_space(&ctx.node));
+        fields.extend(dirs.map(|dirs| (low_space::TAG, dirs.into())));
     }
     if asked.contains_key(&damage::TAG) {
         fields.extend(damaged(ctx).map(|replicas| (damage::TAG, replicas.into())));

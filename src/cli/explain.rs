@@ -150,12 +150,16 @@ fn run_one(what: What) -> Result<(), String> {
             let found = facts::broker(client, id).await?;
             let damaged = facts::damage_on_brokers(client, std::slice::from_ref(&found)).await;
             let findings = damage::explain(damaged, broker::explain(&found));
-            let findings = facts::with_stalled_disks(client, &[found], findings).await;
+            let found = [found];
+            let findings = facts::with_low_space(client, &found, &[], findings).await;
+            let findings = facts::with_stalled_disks(client, &found, findings).await;
             Ok(Answer::of(findings, broker::well(id)))
         }),
         What::Disk { asked } => tell(&asked, async |client| {
             let (dirs, topics) = facts::disks(client).await?;
-            Ok(Answer::of(disk::explain(&dirs, &topics), disk::well(&dirs)))
+            let findings = disk::explain(&dirs, &topics);
+            let findings = facts::with_low_space(client, &[], &dirs, findings).await;
+            Ok(Answer::of(findings, disk::well(&dirs)))
         }),
         What::Retention { topic, asked } => tell(&asked, async |client| {
             let found = facts::retention(client, &topic).await?;
@@ -190,6 +194,7 @@ fn all(asked: &Asked) -> Result<(), String> {
         let disks = facts::troubled_disks(client).await;
         let findings = cluster::explain(&brokers, &partitions, &disks);
         let findings = damage::explain(facts::damage_on_brokers(client, &brokers).await, findings);
+        let findings = facts::with_low_space(client, &brokers, &disks.0, findings).await;
         let findings = facts::with_stalled_disks(client, &brokers, findings).await;
         Ok(Answer::of(findings, cluster::WELL.to_owned()))
     })

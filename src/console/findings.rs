@@ -155,6 +155,7 @@ async fn explain(
             let findings = cluster::explain(&brokers, &partitions, &disks);
             let damaged = facts::damage_on_brokers(&client, &brokers).await;
             let findings = with_damage(viewer, damaged, findings);
+            let findings = facts::with_low_space(&client, &brokers, &disks.0, findings).await;
             let findings = facts::with_stalled_disks(&client, &brokers, findings).await;
             Ok(Answer::of(findings, cluster::WELL.to_owned()))
         }
@@ -166,14 +167,18 @@ async fn explain(
             let damaged = facts::damage_on_brokers(&client, std::slice::from_ref(&found)).await;
             let (findings, well) = (broker::explain(&found), broker::well(found.id));
             let findings = with_damage(viewer, damaged, findings);
-            let findings = facts::with_stalled_disks(&client, &[found], findings).await;
+            let found = [found];
+            let findings = facts::with_low_space(&client, &found, &[], findings).await;
+            let findings = facts::with_stalled_disks(&client, &found, findings).await;
             Ok(Answer::of(findings, well))
         }
         ["disk"] => {
             // Kafka shows the names of all topics on a disk to the same users.
             viewer.needs_cluster()?;
             let (dirs, topics) = facts::disks(&client).await?;
-            Ok(Answer::of(disk::explain(&dirs, &topics), disk::well(&dirs)))
+            let findings = disk::explain(&dirs, &topics);
+            let findings = facts::with_low_space(&client, &[], &dirs, findings).await;
+            Ok(Answer::of(findings, disk::well(&dirs)))
         }
         ["retention", topic] => {
             seen(state, viewer, topic)?;

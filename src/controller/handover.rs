@@ -1,17 +1,19 @@
-//! Which running leaders a planned command would replace. They are drained before the command is submitted (`runtime/handover.rs`).
+//! Keeps a planned command from replacing a running leader that has not been drained (`runtime/handover.rs` drains it).
 //!
-//! The command is decided against the submitter's image, and the records are discarded. Failovers are not planned: nothing waits for them.
+//! The controller checks the records that it is about to propose. The submitter cannot predict them, because its image is older. Failovers are not
+//! planned: nothing waits for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 
 use crate::controller::command::Command;
-use crate::controller::decide::Settings;
+use crate::controller::disk_health;
 use crate::controller::image::MetadataImage;
 use crate::controller::records::Record;
-use crate::controller::{alter_partition, brokers, disk_health, elect_leaders, reassignment};
 use crate::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
+
+pub(crate) type ReignsByLeader = BTreeMap<NodeId, BTreeSet<Reign>>;
 
 /// One leader's reign over one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -32,95 +34,98 @@ impl Reign {
     }
 }
 
-/// Whether the command is of a kind that can replace a running leader. Cheap.
-pub(crate) fn may_replace_leaders(image: &MetadataImage, command: &Command) -> bool {
+/// Whether the command is of a kind that can replace a running leader.
+pub(crate) fn is_planned(command: &Command) -> bool {
     match command {
         Command::ElectLeaders(_)
         | Command::AlterReassignments(_)
-        | Command::UnregisterBroker(_) => true,
+        | Command::UnregisterBroker(_)
+        // The last replica that joins the ISR completes a reassignment.
+        | Command::AlterPartition(_) => true,
         Command::RebalanceLeaders(most) => *most > 0,
         Command::ChangeBroker(change) => change.in_controlled_shutdown == Some(true),
-        // The last replica that joins the ISR completes a reassignment.
-        Command::AlterPartition(alter) => alter.partitions.iter().any(|wanted| {
-            let topic = image.topic_by_id(wanted.topic_id);
-            let state = topic.and_then(|topic| topic.partition(wanted.partition));
-            let is_removed = state.is_some_and(|it| it.removing_replicas().contains(&alter.broker));
-            is_removed && wanted.lacks.is_none()
-        }),
         _ => false,
     }
 }
 
-/// By current leader. Leaves out leaders that cannot finish their waiting produces.
-pub(crate) fn ending_reigns(
+/// Checks the records that were decided for a command. The error lists the reigns to drain first; nothing may be proposed then.
+///
+/// The balancer's elections are independent of each other and are repeated, so the drained ones proceed and the others are removed from `records`.
+pub(crate) fn check_drained(
     image: &MetadataImage,
     command: &Command,
-    settings: &Settings,
-) -> BTreeMap<NodeId, Vec<Reign>> {
-    let mut ending: BTreeMap<NodeId, Vec<Reign>> = BTreeMap::new();
-    for record in records(image, command, settings) {
-        let Record::PartitionChange(change) = record else {
-            continue;
-        };
-        let topic = image.topic_by_id(change.topic_id);
-        let Some(state) = topic.and_then(|topic| topic.partition(change.partition)) else {
-            continue;
-        };
-        let is_replaced = change.leader.is_some_and(|next| next != state.leader);
-        if is_replaced
-            && image.may_lead(state, state.leader)
-            && !disk_health::is_stalled(image, state, state.leader)
-        {
-            ending.entry(state.leader).or_default().push(Reign {
-                topic: change.topic_id,
-                partition: change.partition,
-                since: state.reign(),
-            });
+    records: &mut Vec<Record>,
+    drained: &BTreeSet<Reign>,
+) -> Result<(), ReignsByLeader> {
+    let ending = |record: &Record| ending_reign(image, command, record);
+    let (mut undrained, mut ends_drained) = (ReignsByLeader::new(), false);
+    for (leader, reign) in records.iter().filter_map(ending) {
+        if drained.contains(&reign) {
+            ends_drained = true;
+        } else {
+            undrained.entry(leader).or_default().insert(reign);
         }
     }
-    ending
+    if undrained.is_empty() {
+        Ok(())
+    } else if ends_drained && matches!(command, Command::RebalanceLeaders(_)) {
+        records.retain(|record| ending(record).is_none_or(|(_, reign)| drained.contains(&reign)));
+        Ok(())
+    } else {
+        Err(undrained)
+    }
 }
 
-fn records(image: &MetadataImage, command: &Command, settings: &Settings) -> Vec<Record> {
-    match command {
-        Command::ElectLeaders(elect) => elect_leaders::elect(image, elect, settings).0,
-        Command::RebalanceLeaders(most) => {
-            let most = usize::try_from(*most).unwrap_or(usize::MAX);
-            elect_leaders::rebalance(image, settings, most)
-        }
-        Command::AlterReassignments(alter) => reassignment::alter(image, alter, settings).0,
-        Command::ChangeBroker(change) => {
-            brokers::change(image, change, settings).unwrap_or_default()
-        }
-        Command::UnregisterBroker(id) => {
-            brokers::unregister(image, *id, settings).unwrap_or_default()
-        }
-        Command::AlterPartition(alter) => alter_partition::alter(image, alter, settings)
-            .map(|(records, _)| records)
-            .unwrap_or_default(),
-        _ => Vec::new(),
-    }
+/// The reign that a record ends, unless its leader cannot finish its waiting produces.
+fn ending_reign(
+    image: &MetadataImage,
+    command: &Command,
+    record: &Record,
+) -> Option<(NodeId, Reign)> {
+    let Record::PartitionChange(change) = record else {
+        return None;
+    };
+    let next = change.leader?;
+    let (topic, partition) = (change.topic_id, change.partition);
+    let state = image.topic_by_id(topic)?.partition(partition)?;
+    let yields = || match command {
+        Command::AlterPartition(alter) => alter.partitions.iter().any(|wanted| {
+            wanted.lacks.is_some() && (wanted.topic_id, wanted.partition) == (topic, partition)
+        }),
+        _ => false,
+    };
+    let can_drain = next != state.leader
+        && image.may_lead(state, state.leader)
+        && !disk_health::is_stalled(image, state, state.leader)
+        && !yields();
+    let reign = Reign {
+        topic,
+        partition,
+        since: state.reign(),
+    };
+    can_drain.then_some((state.leader, reign))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::controller::command::{AlterReassignments, Reassignment};
-    use crate::controller::testing::{SETTINGS, cluster_of, partition_of};
+    use crate::controller::testing::{cluster_of, decided, partition_of};
+
+    fn reassign(replicas: &[i32]) -> Command {
+        Command::AlterReassignments(AlterReassignments {
+            partitions: vec![Reassignment {
+                topic: "t".to_owned(),
+                partition: PartitionId(0),
+                replicas: Some(replicas.iter().copied().map(NodeId).collect()),
+            }],
+            allow_replication_factor_change: true,
+            throttled: None,
+        })
+    }
 
     #[test]
-    fn only_a_leader_that_is_replaced_is_drained() {
-        let reassign = |replicas: &[i32]| {
-            Command::AlterReassignments(AlterReassignments {
-                partitions: vec![Reassignment {
-                    topic: "t".to_owned(),
-                    partition: PartitionId(0),
-                    replicas: Some(replicas.iter().copied().map(NodeId).collect()),
-                }],
-                allow_replication_factor_change: true,
-                throttled: None,
-            })
-        };
+    fn a_leader_is_replaced_only_after_its_current_reign_is_drained() {
         let table: [(Command, &[i32]); 6] = [
             (Command::RebalanceLeaders(1), &[2]),
             (Command::UnregisterBroker(NodeId(2)), &[2]),
@@ -134,10 +139,23 @@ mod tests {
         let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
         partition_of(&mut image, &[1, 2], &[1, 2], 2);
         for (command, expected) in table {
-            assert!(may_replace_leaders(&image, &command));
-            let ending = ending_reigns(&image, &command, &SETTINGS);
-            let leaders: Vec<i32> = ending.keys().map(|id| id.0).collect();
+            assert!(is_planned(&command));
+            let check = |drained: &BTreeSet<Reign>| {
+                let mut records = decided(&image, &command).records;
+                let checked = check_drained(&image, &command, &mut records, drained);
+                checked.err().unwrap_or_default()
+            };
+            let undrained = check(&BTreeSet::new());
+            let leaders: Vec<i32> = undrained.keys().map(|id| id.0).collect();
             assert_eq!(leaders, expected, "{command:?}");
+
+            let reigns = || undrained.values().flatten().copied();
+            assert!(check(&reigns().collect()).is_empty(), "{command:?}");
+            let earlier = reigns().map(|reign| Reign {
+                since: LeaderEpoch(reign.since.0 - 1),
+                ..reign
+            });
+            assert_eq!(check(&earlier.collect()), undrained, "{command:?}");
         }
     }
 }

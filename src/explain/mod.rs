@@ -10,6 +10,7 @@ pub mod damage;
 pub mod disk;
 pub mod group;
 pub mod inside;
+pub(crate) mod low_space;
 pub mod partition;
 pub mod retention;
 pub(crate) mod stalled_disk;

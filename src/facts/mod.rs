@@ -6,6 +6,7 @@ mod broker;
 mod damage;
 mod disk;
 mod group;
+mod low_space;
 mod partition;
 mod retention;
 mod stalled_disk;
@@ -22,6 +23,8 @@ pub use broker::{ask_brokers, broker, brokers};
 pub use damage::{damage_in_partitions, damage_on_brokers};
 pub use disk::{disks, troubled_disks};
 pub use group::{LOOK_FOR, any_group, group};
+#[doc(hidden)]
+pub use low_space::with_low_space;
 pub use partition::{partitions, troubled};
 pub use retention::retention;
 #[doc(hidden)]

@@ -2,8 +2,18 @@
 //!
 //! Pure; owned by the partition for one reign. Refused records are not appended, so a retry at the next leader duplicates nothing.
 
+use minicbor::{Decode, Encode};
+
 use crate::state_machine::Tick;
 use crate::types::NodeId;
+
+/// Concurrent handovers of one partition. Beyond this, the oldest pause is dropped.
+const MAX_PAUSES: usize = 16;
+
+/// Distinguishes concurrent handovers, so that each cancels only its own pause. Random.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub(crate) struct HandoverId(#[n(0)] pub(crate) u64);
 
 /// What a leader knows from the ensemble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,24 +61,31 @@ impl Isolated {
 
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
-    /// The pause ends by itself, because the node that asked for it may fail.
-    paused_until: Option<Tick>,
+    /// A pause ends by itself, because the node that asked for it may fail.
+    pauses: Vec<(HandoverId, Tick)>,
     pub(crate) isolated: Option<Isolated>,
 }
 
 impl Admission {
-    pub(crate) fn pause(&mut self, until: Tick) {
-        self.paused_until = self.paused_until.max(Some(until));
+    pub(crate) fn pause(&mut self, handover: HandoverId, until: Tick) {
+        self.resume(handover);
+        if self.pauses.len() >= MAX_PAUSES {
+            self.pauses.remove(0);
+        }
+        self.pauses.push((handover, until));
     }
 
-    pub(crate) fn resume(&mut self) {
-        self.paused_until = None;
+    pub(crate) fn resume(&mut self, handover: HandoverId) {
+        self.pauses.retain(|(id, _)| *id != handover);
     }
 
     /// Reads the clock only during a pause.
     pub(crate) fn is_paused(&mut self, now: impl FnOnce() -> Tick) -> bool {
-        self.paused_until.take_if(|until| now() >= *until);
-        self.paused_until.is_some()
+        if !self.pauses.is_empty() {
+            let now = now();
+            self.pauses.retain(|(_, until)| now < *until);
+        }
+        !self.pauses.is_empty()
     }
 
     pub(crate) fn admits(&mut self, acks_all: bool, now: impl FnOnce() -> Tick) -> bool {
@@ -87,12 +104,16 @@ mod tests {
     #[test]
     fn a_pause_ends_by_itself_or_on_request() {
         let mut admission = Admission::default();
-        admission.pause(Tick(100));
-        admission.pause(Tick(50));
+        let (first, second) = (HandoverId(1), HandoverId(2));
+        admission.pause(first, Tick(100));
+        admission.pause(second, Tick(50));
         assert!(!admission.admits(false, || Tick(99)));
         assert!(admission.admits(true, || Tick(100)));
-        admission.pause(Tick(200));
-        admission.resume();
+        admission.pause(first, Tick(200));
+        admission.pause(second, Tick(200));
+        admission.resume(second);
+        assert!(!admission.admits(true, || Tick(150)), "the first remains");
+        admission.resume(first);
         assert!(admission.admits(true, || unreachable!()));
     }
 

@@ -19,6 +19,7 @@ use super::node::Node;
 use crate::controller::disk_health::{self, DiskHealth, Room, Speed};
 use crate::controller::records::DirectoryId;
 use crate::disk::storage::{File, OpenMode};
+use crate::explain::low_space::LowSpace;
 use crate::explain::stalled_disk::StalledDisk;
 use crate::log::{LogDir, Refused, is_disk_full};
 use crate::replication::stall_detector::{InProgress, StallDetector};
@@ -329,6 +330,23 @@ pub(crate) fn stalled_disks(node: &Node) -> Vec<StalledDisk> {
         })
     });
     stalled.collect()
+}
+
+/// For `dohle explain`.
+pub(crate) fn low_space(node: &Node) -> Vec<LowSpace> {
+    let dirs = node
+        .partitions
+        .log_dirs()
+        .places()
+        .iter()
+        .map(|place| &place.dir);
+    let low = dirs.filter(|dir| dir.is_online() && dir.space().refused() != Refused::Nobody);
+    let low = low.map(|dir| LowSpace {
+        path: dir.path().display().to_string(),
+        free_bytes: dir.space().usable(),
+        min_free_bytes: dir.space().floor(),
+    });
+    low.collect()
 }
 
 pub(super) fn any_slow(node: &Node) -> bool {

@@ -1,140 +1,181 @@
 //! Planned changes of leader: the leaders that a command replaces stop appending and finish their waiting produces first.
 //!
-//! Runs on the node that submits the command. Other leaders are asked through a tagged field of DescribeCluster, which an earlier release ignores. The
-//! drain is best effort and bounded: the command is submitted whatever the leaders answer, and only committed metadata changes a leader.
+//! Runs on the node that submits the command. The controller rejects the command with a list of the reigns to drain (`controller/handover.rs`), and
+//! the node submits it again. The ensemble relays drain requests to other brokers (`zab_peer/handovers.rs`). The drain is
+//! bounded: after a timeout the command is submitted unconditionally. Only committed metadata changes a leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use minicbor::{Decode, Encode};
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::broker_connection::Asks;
 use super::node::Node;
 use super::zab_peer::SubmitError;
-use super::{long_work, monotonic_clock, zab_settings};
+use super::{long_work, monotonic_clock};
 use crate::controller::command::{Command, Reply};
-use crate::controller::handover::{Reign, ending_reigns};
-use crate::protocol::messages::DescribeClusterRequest;
-use crate::types::NodeId;
+use crate::controller::handover::{Reign, ReignsByLeader};
+use crate::controller::image::MetadataImage;
+use crate::replication::admission::HandoverId;
+use crate::types::{NodeId, Zxid};
 
-/// The tagged field that holds a `HandoverRequest`.
-pub(crate) const TAG: i32 = 9417;
 /// Waiting produces have this long to finish.
 const DRAIN_MS: u32 = 2_000;
 /// A drained leader waits this long for the command to be committed before it appends again.
 const COMMIT_MS: i64 = 3_000;
 /// The metadata may change during a drain, so that the command replaces further leaders.
-const MAX_DRAINS: usize = 3;
-
-impl Asks for DescribeClusterRequest {
-    const VERSION: i16 = 0;
-}
+const MAX_DRAINS: usize = 8;
+/// Relayed requests that a broker serves at the same time.
+const MAX_SERVED: usize = 256;
 
 /// CBOR, under the rules of `controller::records`.
-#[derive(Debug, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct HandoverRequest {
     #[n(0)]
     reigns: Vec<Reign>,
     /// How long to wait for produces. `None` cancels the handover.
     #[n(1)]
     drain_ms: Option<u32>,
+    #[n(2)]
+    id: HandoverId,
+    /// The submitter's metadata. A leader that is behind it may not know of its reign yet.
+    #[n(3)]
+    applied: Zxid,
 }
-
-type ByLeader = BTreeMap<NodeId, BTreeSet<Reign>>;
 
 impl Node {
     pub(super) async fn submit_with_handover(
         &self,
         command: Command,
     ) -> Result<Reply, SubmitError> {
-        let paused = self.drain_leaders(&command).await;
-        let reply = self.metadata.submit(command).await;
+        let (id, mut paused) = (HandoverId(rand::random()), ReignsByLeader::new());
+        let reply = self.drain_and_submit(command, id, &mut paused).await;
         let image = self.metadata();
-        let resumed = paused.into_iter().filter_map(|(leader, reigns)| {
-            let reigns = reigns.into_iter().filter(|it| it.continues_in(&image));
-            let request = HandoverRequest {
-                reigns: reigns.collect(),
-                drain_ms: None,
-            };
-            (!request.reigns.is_empty()).then(|| self.send_handover(leader, request))
+        paused.retain(|_, reigns| {
+            reigns.retain(|reign| reign.continues_in(&image));
+            !reigns.is_empty()
         });
         // A leader that misses this resumes when its pause expires.
-        let _ = timeout_at(after(DRAIN_MS), join_all(resumed)).await;
+        let _ = timeout_at(after(DRAIN_MS), self.send_to_leaders(&paused, id, None)).await;
         reply
     }
 
-    async fn drain_leaders(&self, command: &Command) -> ByLeader {
-        let config = self.config();
-        let settings = zab_settings::controller_settings(&config);
+    async fn drain_and_submit(
+        &self,
+        command: Command,
+        id: HandoverId,
+        paused: &mut ReignsByLeader,
+    ) -> Result<Reply, SubmitError> {
         let drain_ms = match command {
             // Half of the time that a stopping broker has for its handover.
-            Command::ChangeBroker(_) => u32::try_from(config.shutdown_timeout_ms / 8)
+            Command::ChangeBroker(_) => u32::try_from(self.config().shutdown_timeout_ms / 8)
                 .map_or(DRAIN_MS, |ms| ms.min(DRAIN_MS)),
             _ => DRAIN_MS,
         };
-        let deadline = after(drain_ms);
-        let mut paused = ByLeader::new();
+        let mut remaining = Duration::from_millis(drain_ms.into());
         for _ in 0..MAX_DRAINS {
-            let image = self.metadata();
-            let ending = long_work::for_partitions(image.partition_count(), || {
-                ending_reigns(&image, command, &settings)
-            });
-            let mut drains = Vec::new();
-            for (leader, mut reigns) in ending {
-                let known = paused.entry(leader).or_default();
-                reigns.retain(|reign| known.insert(*reign));
-                if !reigns.is_empty() {
-                    let drain_ms = Some(drain_ms);
-                    drains.push(self.send_handover(leader, HandoverRequest { reigns, drain_ms }));
-                }
+            let drained: BTreeSet<Reign> = paused.values().flatten().copied().collect();
+            let submitted = self.metadata.submit_if_drained(command.clone(), drained);
+            let undrained = match submitted.await {
+                Ok(Ok(reply)) => return Ok(reply),
+                Ok(Err(undrained)) => undrained,
+                // The command may fit without the list of reigns.
+                Err(SubmitError::TooLarge) => return self.metadata.submit(command).await,
+                Err(error) => return Err(error),
+            };
+            for (leader, reigns) in undrained {
+                paused.entry(leader).or_default().extend(reigns);
             }
-            if drains.is_empty() {
+            // This also renews the pauses of earlier rounds.
+            let (started, drain) = (
+                Instant::now(),
+                self.send_to_leaders(paused, id, Some(drain_ms)),
+            );
+            if timeout(remaining, drain).await.is_err() {
                 break;
             }
-            if timeout_at(deadline, join_all(drains)).await.is_err() {
-                tracing::warn!(
-                    timeout_ms = drain_ms,
-                    "leadership handover timed out waiting for produces; producers without idempotence may write duplicates"
-                );
-                break;
-            }
+            remaining = remaining.saturating_sub(started.elapsed());
         }
-        paused
+        tracing::warn!(
+            timeout_ms = drain_ms,
+            "leadership handover timed out waiting for produces; producers without idempotence may write duplicates"
+        );
+        self.metadata.submit(command).await
+    }
+
+    async fn send_to_leaders(
+        &self,
+        reigns: &ReignsByLeader,
+        id: HandoverId,
+        drain_ms: Option<u32>,
+    ) {
+        let applied = self.metadata().applied();
+        let requests = reigns.iter().map(|(leader, reigns)| {
+            let request = HandoverRequest {
+                reigns: reigns.iter().copied().collect(),
+                drain_ms,
+                id,
+                applied,
+            };
+            self.send_handover(*leader, request)
+        });
+        join_all(requests).await;
     }
 
     async fn send_handover(&self, leader: NodeId, request: HandoverRequest) {
         if leader == self.id {
             return self.serve_handover(request).await;
         }
-        let field = Bytes::from(minicbor::to_vec(&request).unwrap_or_default());
-        let request = DescribeClusterRequest::default()
-            .with_unknown_tagged_fields(BTreeMap::from([(TAG, field)]));
-        if let Err(error) = self.ask_broker(leader, &request).await {
+        if let Err(error) = self.metadata.relay_handover(leader, request).await {
             tracing::warn!(leader = leader.0, %error, "leadership handover request failed");
         }
     }
 
     /// The leader's part. Resolves when the partitions are drained or the time is up.
-    pub(crate) async fn serve_handover(&self, request: HandoverRequest) {
+    async fn serve_handover(&self, request: HandoverRequest) {
         let held = request.reigns.iter().filter_map(|reign| {
             let partition = self.partitions.by_id(reign.topic, reign.partition).ok()?;
             Some((partition, reign.since))
         });
         let Some(drain_ms) = request.drain_ms.map(|ms| ms.min(DRAIN_MS)) else {
             return long_work::for_partitions(request.reigns.len(), || {
-                held.for_each(|(partition, reign)| partition.resume_appends(reign));
+                held.for_each(|(partition, reign)| partition.resume_appends(reign, request.id));
             });
         };
+        let is_current = |image: &MetadataImage| image.applied() >= request.applied;
+        let within = Duration::from_millis(drain_ms.into());
+        self.current_metadata_with(is_current, within).await;
         let until = monotonic_clock().plus_ms(i64::from(drain_ms) + COMMIT_MS);
         let commits: Vec<_> = long_work::for_partitions(request.reigns.len(), || {
-            held.filter_map(|(partition, reign)| partition.pause_appends(reign, until))
+            held.filter_map(|(partition, reign)| partition.pause_appends(reign, request.id, until))
                 .collect()
         });
         // The submitter reports a timeout.
         let _ = timeout_at(after(drain_ms), join_all(commits)).await;
+    }
+}
+
+/// Serves the handover requests of other nodes until shutdown.
+pub(crate) async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
+    let mut serving = JoinSet::new();
+    loop {
+        let next = tokio::select! {
+            next = node.metadata.next_handover(), if serving.len() < MAX_SERVED => next,
+            Some(_) = serving.join_next() => continue,
+            _ = shutdown.wait_for(|stopping| *stopping) => return,
+        };
+        let Some((submitter, request)) = next else {
+            return;
+        };
+        let node = Arc::clone(&node);
+        serving.spawn(async move {
+            node.serve_handover(request).await;
+            node.metadata.complete_handover(submitter).await;
+        });
     }
 }
 

@@ -54,6 +54,7 @@ pub mod rates;
 #[cfg(test)]
 mod read_committed_tests;
 pub mod readiness;
+mod repair_guard;
 pub(crate) mod repairs;
 pub mod replica_fetcher;
 pub mod replica_mover;

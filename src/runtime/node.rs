@@ -278,7 +278,7 @@ impl Node {
         if let Some(refused) = self.refuse_for_want_of_room(&command) {
             return Ok(refused);
         }
-        if handover::may_replace_leaders(&self.metadata(), &command) {
+        if handover::is_planned(&command) {
             return Box::pin(self.submit_with_handover(command)).await;
         }
         self.metadata.submit(command).await

@@ -97,6 +97,11 @@ impl Peer {
         voters.all(|node| node == self.id || self.greeted_by.contains(&node))
     }
 
+    /// Whether `answer` reaches the node, and the node runs a release with extensions.
+    pub(crate) fn is_upgraded_learner(&self, node: NodeId) -> bool {
+        self.is_learner_up_to_date(node) && self.greeted_by.contains(&node)
+    }
+
     pub(super) fn greet(&mut self, node: NodeId) {
         if self.digests.is_none() {
             return;

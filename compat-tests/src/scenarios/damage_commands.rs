@@ -261,6 +261,15 @@ fn skip() -> Result<()> {
         cluster.http_get(1, "/health/in-sync").is_err(),
         "in sync despite a pending repair"
     );
+    let shrink = format!(
+        "reassign move t --to 1 --bootstrap-server {}",
+        cluster.address(2)
+    );
+    expect(
+        dohle(&cluster, &shrink)?,
+        false,
+        &["all remaining replicas are damaged", "broker 3"],
+    )?;
     cluster.restart(3)?;
     wait::until("no replica has a copy", wait::SOON, || {
         let metrics = cluster.http_get(1, "/metrics")?;

@@ -50,11 +50,6 @@ impl Acknowledged {
 
     /// Each record is where it was acknowledged, and there is no other.
     pub fn check_all_read(&self, bootstrap: &str) -> Result<()> {
-        self.check_all_read_with_duplicates(bootstrap, 0)
-    }
-
-    /// The same, but up to `allowed` records may be duplicates.
-    pub fn check_all_read_with_duplicates(&self, bootstrap: &str, allowed: usize) -> Result<()> {
         let acknowledged = self.placed.lock().expect("nobody has panicked");
         let failed = self.failed.lock().expect("nobody has panicked");
         ensure!(failed.is_empty(), "records were given up: {failed:?}");
@@ -68,7 +63,7 @@ impl Acknowledged {
             );
         }
         ensure!(
-            (acknowledged.len()..=acknowledged.len() + allowed).contains(&read.len()),
+            read.len() == acknowledged.len(),
             "{} records were repeated",
             read.len() - acknowledged.len()
         );

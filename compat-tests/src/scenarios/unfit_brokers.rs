@@ -43,7 +43,7 @@ pub fn listed() -> Vec<Test> {
             last_broker,
         ),
         test("silent_followers_stay_out_of_the_isr", silent_followers),
-        test("planned_handovers_duplicate_few_records", planned_handovers),
+        test("planned_handovers_duplicate_nothing", planned_handovers),
     ]
 }
 
@@ -169,6 +169,13 @@ fn full_disk() -> Result<()> {
     };
     set_floor(&(1_u64 << 60).to_string())?;
     wait_for(&cluster, 2, "broker 1 is avoided", avoids_first)?;
+    let address = cluster.address(2);
+    Asker { address }.hears("broker 1", "of broker 1 has too little free space")?;
+    for question in ["explain", "explain disk"] {
+        let address = cluster.address(2);
+        let explained = Asker { address }.types(question)?;
+        ensure!(explained.contains("too little free space"), "{explained}");
+    }
     let producer = load::producer(&bootstrap)?;
     send_to_all(&producer)?;
     set_floor("0")?;
@@ -272,8 +279,5 @@ fn planned_handovers() -> Result<()> {
         sending.join().expect("a producer's thread")?;
         handed_over
     })?;
-    // An overloaded machine still produces a few duplicates. Without the drain there are about 50.
-    producer
-        .context()
-        .check_all_read_with_duplicates(&bootstrap, 25)
+    producer.context().check_all_read(&bootstrap)
 }

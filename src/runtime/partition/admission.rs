@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use super::{CommitOutcome, Partition, State};
 use crate::error::ErrorCode;
 use crate::log::{AppendOrigin, Refused};
-use crate::replication::admission::{Isolated, Standing};
+use crate::replication::admission::{HandoverId, Isolated, Standing};
 use crate::runtime::{long_work, monotonic_clock};
 use crate::state_machine::Tick;
 use crate::types::{LeaderEpoch, NodeId};
@@ -61,13 +61,16 @@ impl Partition {
     pub(crate) fn pause_appends(
         &self,
         reign: LeaderEpoch,
+        handover: HandoverId,
         until: Tick,
     ) -> Option<oneshot::Receiver<CommitOutcome>> {
         let mut state = self.state.lock();
         if !state.leads_since(reign) {
             return None;
         }
-        state.replicated.as_mut()?.admission.pause(until);
+        // An only replica is paused, too: its produces wait for the disk.
+        state.be_observed();
+        state.replicated.as_mut()?.admission.pause(handover, until);
         let end = state.log.log_end_offset();
         // Below min.insync.replicas the high watermark stands still.
         (state.high_watermark < end && !state.is_under_min_isr()).then(|| {
@@ -78,12 +81,12 @@ impl Partition {
     }
 
     /// The handover did not take place.
-    pub(crate) fn resume_appends(&self, reign: LeaderEpoch) {
+    pub(crate) fn resume_appends(&self, reign: LeaderEpoch, handover: HandoverId) {
         let mut state = self.state.lock();
         if state.reign == reign
             && let Some(leading) = &mut state.replicated
         {
-            leading.admission.resume();
+            leading.admission.resume(handover);
         }
     }
 

@@ -193,7 +193,7 @@ impl State {
     }
 
     /// Somebody follows a partition that has no other replica.
-    fn be_observed(&mut self) {
+    pub(super) fn be_observed(&mut self) {
         if let (Some(epoch), None, Some(changes)) = (self.leading, &self.replicated, &self.changes)
         {
             let alone = PartitionState::alone(self.leader, epoch);

@@ -1,11 +1,15 @@
 //! What a node asks the leader's driver, and what it is answered: commands for the controller, and what concerns the
 //! ensemble itself. Both travel between nodes (ZAB's REQUEST), under the rules of `controller::records`.
 
+use std::collections::BTreeSet;
+
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
 use crate::controller::command::{ApiError, Command, Reply};
+use crate::controller::handover::{Reign, ReignsByLeader};
 use crate::controller::records::uuid_bytes;
+use crate::runtime::handover::HandoverRequest;
 use crate::types::{NodeId, Zxid};
 use crate::zab::{Status, Voters};
 
@@ -15,14 +19,21 @@ use crate::zab::{Status, Voters};
     reason = "nearly all that is asked is a command"
 )]
 pub(super) enum Asked {
+    /// With the drained reigns, if the command may end no others (`controller::handover`). An earlier release ignores them.
     #[n(0)]
-    Command(#[n(0)] Command),
+    Command(#[n(0)] Command, #[n(1)] Option<BTreeSet<Reign>>),
     #[n(1)]
     DescribeQuorum,
     #[n(2)]
     AddVoter(#[n(0)] AddVoter),
     #[n(3)]
     RemoveVoter(#[n(0)] RemoveVoter),
+    /// To be relayed to this broker. Sent only after `Answered::Undrained`.
+    #[n(4)]
+    Handover(#[n(0)] NodeId, #[n(1)] HandoverRequest),
+    /// The broker's response, to be relayed back.
+    #[n(5)]
+    HandoverServed(#[n(0)] Submitter),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -33,6 +44,34 @@ pub(super) enum Answered {
     Quorum(#[n(0)] Quorum),
     #[n(2)]
     VotersChanged(#[n(0)] Result<(), ApiError>),
+    /// Nothing was proposed. Only for a command that lists its drained reigns, so an earlier release never receives it.
+    #[n(3)]
+    Undrained(#[n(0)] ReignsByLeader),
+    /// Not a response: the leader relays another node's request.
+    #[n(4)]
+    Handover(#[n(0)] Relayed),
+    #[n(5)]
+    HandoverServed,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Relayed {
+    #[n(0)]
+    pub(super) submitter: Submitter,
+    #[n(1)]
+    pub(super) request: HandoverRequest,
+}
+
+/// Identifies the open request that waits for a broker's response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Submitter {
+    #[n(0)]
+    pub(super) node: NodeId,
+    #[n(1)]
+    #[cbor(with = "uuid_bytes")]
+    pub(super) incarnation: Uuid,
+    #[n(2)]
+    pub(super) seq: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

@@ -2,15 +2,17 @@
 //!
 //! The controller and the peer decide; here is who is asked, in which order, and what becomes of the answer.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use bytes::Bytes;
 use uuid::Uuid;
 
 use super::ZabPeerError;
-use super::asked::{AddVoter, Answered, Asked, Quorum, RemoveVoter};
+use super::asked::{AddVoter, Answered, Asked, Quorum, Relayed, RemoveVoter, Submitter};
 use super::driver::Driver;
-use crate::controller::command::{ApiError, Command, FormatCluster, Reply};
+use crate::controller::command::{ApiError, Command, FormatCluster};
+use crate::controller::handover::{Reign, check_drained};
 use crate::controller::lease;
 use crate::controller::records::{Record, RequestRecord};
 use crate::controller::snapshot::encode_records;
@@ -42,7 +44,7 @@ impl Driver {
             any |= self.format()?;
             any |= self.mark_founding()?;
             for command in self.sessions.due(&self.speculative, self.now()) {
-                self.propose(&command, None)?;
+                self.propose(&command, None, None)?;
                 any = true;
             }
         }
@@ -86,10 +88,10 @@ impl Driver {
         }
         let mut after = self.peer.last_zxid();
         let answer = match asked {
-            Asked::Command(command) => {
+            Asked::Command(command, drained) => {
                 let by = (from, incarnation, seq);
-                match self.propose(command, Some(by))? {
-                    Some(reply) => Answered::Reply(reply),
+                match self.propose(command, drained.as_ref(), Some(by))? {
+                    Some(answer) => answer,
                     None => return Ok(()),
                 }
             }
@@ -112,14 +114,41 @@ impl Driver {
                     checked.and_then(|()| self.change_voters(&mut after, Change::Remove(*node))),
                 )
             }
+            Asked::Handover(broker, request) => {
+                let submitter = Submitter {
+                    node: from,
+                    incarnation,
+                    seq,
+                };
+                let request = request.clone();
+                if self.relay_handover(*broker, Relayed { submitter, request }) {
+                    return Ok(());
+                }
+                Answered::HandoverServed
+            }
+            Asked::HandoverServed(submitter) => {
+                self.on_handover_served(*submitter);
+                Answered::HandoverServed
+            }
         };
-        if from == self.options.node {
-            self.requests.on_answer(seq, after, answer);
+        self.send_answer(from, seq, after, answer);
+        Ok(())
+    }
+
+    pub(super) fn send_answer(&mut self, to: NodeId, seq: u64, after: Zxid, answer: Answered) {
+        if to == self.options.node {
+            self.on_answer(seq, after, answer);
         } else {
             let payload = minicbor::to_vec(&answer).unwrap_or_default();
-            self.peer.answer(from, seq, after, payload.into());
+            self.peer.answer(to, seq, after, payload.into());
         }
-        Ok(())
+    }
+
+    pub(super) fn on_answer(&mut self, seq: u64, after: Zxid, answer: Answered) {
+        match answer {
+            Answered::Handover(relayed) => drop(self.handovers.try_send(relayed)),
+            answer => self.requests.on_answer(seq, after, answer),
+        }
     }
 
     /// The answer counts when the change is committed: `after`.
@@ -144,8 +173,9 @@ impl Driver {
     fn propose(
         &mut self,
         command: &Command,
+        drained: Option<&BTreeSet<Reign>>,
         asked: Option<(NodeId, Uuid, u64)>,
-    ) -> Result<Option<Reply>, ZabPeerError> {
+    ) -> Result<Option<Answered>, ZabPeerError> {
         if self.must_skip_producer_ids && matches!(command, Command::AllocateProducerIds(_)) {
             self.must_skip_producer_ids = false;
             if let Some(skip) = producer_ids::skip_ahead(&self.speculative, rand::random()) {
@@ -164,9 +194,14 @@ impl Driver {
             },
         );
         if decision.records.is_empty() {
-            return Ok(Some(decision.reply));
+            return Ok(Some(Answered::Reply(decision.reply)));
         }
         let mut records = decision.records;
+        if let Some(drained) = drained
+            && let Err(undrained) = check_drained(&self.speculative, command, &mut records, drained)
+        {
+            return Ok(Some(Answered::Undrained(undrained)));
+        }
         if let Some((node, incarnation, seq)) = asked {
             records.push(Record::Request(RequestRecord {
                 node,
@@ -223,7 +258,7 @@ impl Driver {
             features: features::of_a_new_cluster(),
             founding: Some(rand::random()),
         });
-        self.propose(&command, None)?;
+        self.propose(&command, None, None)?;
         Ok(true)
     }
 }
@@ -287,6 +322,22 @@ fn new_id() -> Uuid {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_planned_command_is_compatible_with_the_previous_release() {
+        #[derive(Debug, PartialEq, minicbor::Encode, minicbor::Decode)]
+        enum Previous {
+            #[n(0)]
+            Command(#[n(0)] Command),
+        }
+        let command = || Command::RebalanceLeaders(1);
+        let planned = minicbor::to_vec(Asked::Command(command(), Some(BTreeSet::new()))).unwrap();
+        let read: Previous = minicbor::decode(&planned).unwrap();
+        assert_eq!(read, Previous::Command(command()));
+        let previous = minicbor::to_vec(read).unwrap();
+        let read: Asked = minicbor::decode(&previous).unwrap();
+        assert_eq!(read, Asked::Command(command(), None));
+    }
 
     #[test]
     fn a_long_command_does_not_keep_its_memory() {

@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot, watch};
 use uuid::Uuid;
 
-use super::asked::Answered;
+use super::asked::{Answered, Relayed};
 use super::decisions::{Scratch, encode_request};
 use super::log_writer::{LogWriter, Written};
 use super::lost::LostServers;
@@ -62,6 +62,7 @@ pub(super) struct Driver {
     pub(super) outbound: BTreeMap<NodeId, Outbound>,
     pub(super) lost: Arc<LostServers>,
     pub(super) tools: mpsc::Sender<std::net::TcpStream>,
+    pub(super) handovers: mpsc::Sender<Relayed>,
     pub(super) started: Instant,
     pub(super) committed: MetadataImage,
     /// Of a leader: with everything it proposed.
@@ -373,7 +374,7 @@ impl Driver {
         }
         for answer in ready.answers {
             match minicbor::decode(&answer.payload) {
-                Ok(reply) => self.requests.on_answer(answer.seq, answer.after, reply),
+                Ok(reply) => self.on_answer(answer.seq, answer.after, reply),
                 Err(error) => tracing::warn!(
                     "an answer of the leader of the ensemble cannot be read: {error}"
                 ),

@@ -14,6 +14,7 @@
 mod asked;
 mod decisions;
 mod driver;
+mod handovers;
 mod linked;
 mod log_writer;
 mod lost;
@@ -38,7 +39,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use uuid::Uuid;
 
 pub use self::asked::{AddVoter, Quorum, QuorumMember, RemoveVoter};
-use self::asked::{Answered, Asked};
+use self::asked::{Answered, Asked, Relayed};
 use self::driver::{Driver, Told};
 use self::log_writer::{LogWriter, Written};
 use self::lost::LostServers;
@@ -206,6 +207,7 @@ pub struct MetadataHandle {
     waiting: Arc<ArcSwapOption<Waiting>>,
     lost: Arc<LostServers>,
     tools: Arc<tokio::sync::Mutex<mpsc::Receiver<std::net::TcpStream>>>,
+    handovers: Arc<tokio::sync::Mutex<mpsc::Receiver<Relayed>>>,
     lease: Arc<HeldLease>,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
     incarnation: Uuid,
@@ -351,7 +353,7 @@ impl MetadataHandle {
         if let Some(node) = self.image().too_old_for(&command) {
             return Err(SubmitError::TooOld(node));
         }
-        match self.ask_leader(Asked::Command(command)).await? {
+        match self.ask_leader(Asked::Command(command, None)).await? {
             Answered::Reply(reply) => Ok(reply),
             _ => Err(SubmitError::Misunderstood),
         }
@@ -526,6 +528,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
     let (shown_sender, shown) = watch::channel(Shown::default());
     let lost = Arc::new(LostServers::default());
     let (tools_sender, tools) = mpsc::channel(QUEUED_TOOLS);
+    let (handovers_sender, handovers) = mpsc::channel(handovers::QUEUED_HANDOVERS);
     let lease = Arc::new(match &options.links {
         Some(_) => HeldLease::none(),
         None => HeldLease::default(),
@@ -570,6 +573,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         shown: shown_sender,
         lost: Arc::clone(&lost),
         tools: tools_sender,
+        handovers: handovers_sender,
         listener: None,
         looking_since: Some(Instant::now()),
         outage: Outage::default(),
@@ -646,6 +650,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         waiting,
         lost,
         tools: Arc::new(tokio::sync::Mutex::new(tools)),
+        handovers: Arc::new(tokio::sync::Mutex::new(handovers)),
         lease,
         thread: Arc::new(Mutex::new(Some(thread))),
         incarnation,

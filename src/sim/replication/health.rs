@@ -6,6 +6,7 @@
 mod producer;
 mod runs;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::sync::oneshot::Receiver;
@@ -17,11 +18,11 @@ use super::world::World;
 use crate::controller::PartitionState;
 use crate::controller::command::Command;
 use crate::controller::disk_health::{self, DiskHealth, Room, Speed};
-use crate::controller::handover::{Reign, ending_reigns};
-use crate::controller::testing::SETTINGS;
+use crate::controller::handover::{Reign, check_drained};
+use crate::controller::testing::{SETTINGS, decided};
 use crate::disk::storage::Space;
 use crate::log::MinFree;
-use crate::replication::admission::Standing;
+use crate::replication::admission::{HandoverId, Standing};
 use crate::replication::stall_detector::{InProgress, StallDetector};
 use crate::runtime::partition::CommitOutcome;
 use crate::state_machine::Tick;
@@ -51,6 +52,10 @@ enum HealthMutation {
     RejoinWithoutFetch,
     /// A planned change of leader does not wait for produces.
     HandOverWithoutDraining,
+    /// The submitter predicts the leaders to drain, and the controller does not check them.
+    DrainOnlyPredictedLeaders,
+    /// A handover that does not take place also cancels the pauses of other handovers.
+    ShareOnePause,
 }
 
 /// All disks of one node.
@@ -66,10 +71,13 @@ struct Disk {
 }
 
 struct Handover {
+    id: HandoverId,
     command: Command,
     paused: Vec<(usize, Reign)>,
     commits: Vec<Receiver<CommitOutcome>>,
     deadline: u64,
+    /// The command does not reach the controller before this time.
+    arrival: u64,
 }
 
 struct HealthWorld {
@@ -77,7 +85,8 @@ struct HealthWorld {
     mutation: HealthMutation,
     disks: Vec<Disk>,
     producer: PlainProducer,
-    handover: Option<Handover>,
+    handovers: Vec<Handover>,
+    handover_count: u64,
 }
 
 impl HealthWorld {
@@ -95,7 +104,8 @@ impl HealthWorld {
             producer: PlainProducer::default(),
             world: World::with(cluster),
             mutation,
-            handover: None,
+            handovers: Vec::new(),
+            handover_count: 0,
         }
     }
 
@@ -188,42 +198,71 @@ impl HealthWorld {
         }
     }
 
-    /// Pauses the leaders that the command replaces. Does nothing during another handover.
+    /// Starts a handover, unless one is in progress.
     fn plan(&mut self, command: Command) {
-        let cluster = &self.world.cluster;
-        if self.handover.is_some() {
-            return;
+        if self.handovers.is_empty() {
+            self.plan_delayed(command, 0);
         }
+    }
+
+    /// Starts a handover whose command is decided no sooner than `delay_ms` from now.
+    fn plan_delayed(&mut self, command: Command, delay_ms: u64) {
+        let now = self.world.cluster.now;
+        self.handover_count += u64::from(self.mutation != HealthMutation::ShareOnePause);
         let mut handover = Handover {
+            id: HandoverId(self.handover_count),
             paused: Vec::new(),
             commits: Vec::new(),
-            deadline: cluster.now + DRAIN_MS,
+            deadline: now + DRAIN_MS,
+            arrival: now + delay_ms,
             command,
         };
-        let mut ending = ending_reigns(&cluster.image, &handover.command, &SETTINGS);
+        self.pause_undrained(&mut handover);
+        self.handovers.push(handover);
+    }
+
+    /// Runs the controller's check, and pauses the leaders that it lists. Returns whether it lists any.
+    fn pause_undrained(&self, handover: &mut Handover) -> bool {
         if self.mutation == HealthMutation::HandOverWithoutDraining {
-            ending.clear();
+            return false;
         }
-        for (leader, reigns) in ending {
+        let cluster = &self.world.cluster;
+        let drained: BTreeSet<Reign> = handover.paused.iter().map(|(_, reign)| *reign).collect();
+        let mut records = decided(&cluster.image, &handover.command).records;
+        let checked = check_drained(&cluster.image, &handover.command, &mut records, &drained);
+        let Err(undrained) = checked else {
+            return false;
+        };
+        for (leader, reigns) in undrained {
             let (at, until) = (leader.0 as usize - 1, Tick(cluster.now + 2 * DRAIN_MS));
             for (partition, reign) in cluster.nodes[at].partition.iter().zip(reigns) {
-                let commit = partition.pause_appends(reign.since, until);
+                let commit = partition.pause_appends(reign.since, handover.id, until);
                 handover.commits.extend(commit);
                 handover.paused.push((at, reign));
             }
         }
-        self.handover = Some(handover);
+        true
     }
 
-    /// Submits the planned command once its leaders are drained, or the time is up.
+    /// Submits each planned command once its leaders are drained, or the time is up.
     fn continue_handover(&mut self) {
-        let cluster = &mut self.world.cluster;
-        let finished = self.handover.take_if(|handover| {
-            let commits = &mut handover.commits;
+        for mut handover in std::mem::take(&mut self.handovers) {
+            let (now, commits) = (self.world.cluster.now, &mut handover.commits);
             commits.retain_mut(|commit| commit.try_recv() == Err(TryRecvError::Empty));
-            commits.is_empty() || cluster.now >= handover.deadline
-        });
-        let Some(handover) = finished else { return };
+            let is_checked = self.mutation != HealthMutation::DrainOnlyPredictedLeaders;
+            let waits = now < handover.arrival
+                || !commits.is_empty()
+                || is_checked && now < handover.deadline && self.pause_undrained(&mut handover);
+            if waits && now < handover.deadline {
+                self.handovers.push(handover);
+            } else {
+                self.submit(handover);
+            }
+        }
+    }
+
+    fn submit(&mut self, handover: Handover) {
+        let cluster = &mut self.world.cluster;
         // With an ensemble no reply comes here, and the pause has to expire.
         if cluster.ask_controller(0, handover.command).is_none() {
             return;
@@ -232,7 +271,7 @@ impl HealthWorld {
             if let Some(partition) = &cluster.nodes[at].partition
                 && reign.continues_in(&cluster.image)
             {
-                partition.resume_appends(reign.since);
+                partition.resume_appends(reign.since, handover.id);
             }
         }
     }

@@ -242,6 +242,42 @@ fn planned_handovers(world: &mut HealthWorld) -> Result<(), String> {
         world.elect_preferred()?;
         world.expect(replicas[0], replicas.iter().copied())?;
     }
+    recover_without_duplicates(world)
+}
+
+/// The election has nothing to do when it is planned, and replaces the leader when it is decided.
+fn overtaken_election(world: &mut HealthWorld) -> Result<(), String> {
+    for replicas in [[2, 1, 3], [1, 2, 3]] {
+        let delay_ms = world.world.cluster.chance.between(3, 10);
+        world.plan_delayed(Command::RebalanceLeaders(1), delay_ms);
+        world.plan_delayed(reassignment(&replicas), 0);
+        world.serve(50, Network::Whole)?;
+        world.expect(replicas[0], 1..=3)?;
+    }
+    recover_without_duplicates(world)
+}
+
+/// Two commands pause broker 1. The election then has nothing to do, while the reassignment is still on its way.
+fn overlapping_handovers(world: &mut HealthWorld) -> Result<(), String> {
+    world.plan(reassignment(&[2, 1, 3]));
+    world.serve(10, Network::Whole)?;
+    let delay_ms = world.world.cluster.chance.between(15, 30);
+    world.plan_delayed(Command::RebalanceLeaders(1), 5);
+    world.plan_delayed(reassignment(&[2, 3]), delay_ms);
+    world.plan_delayed(reassignment(&[1, 2, 3]), 0);
+    world.serve(60, Network::Whole)?;
+    world.expect(2, 2..=3)?;
+    world.plan(reassignment(&[1, 2, 3]));
+    world.serve(5, Network::Whole)?;
+    for _ in 0..100 {
+        if world.world.cluster.state().is_reassigned() {
+            world.serve(20, Network::Whole)?;
+        }
+    }
+    recover_without_duplicates(world)
+}
+
+fn recover_without_duplicates(world: &mut HealthWorld) -> Result<(), String> {
     let mut seen = BTreeSet::new();
     let records = world.world.cluster.nodes[0].records(0, i64::MAX);
     match records.iter().find(|record| !seen.insert(record.value)) {
@@ -254,13 +290,15 @@ type Episode = fn(&mut HealthWorld) -> Result<(), String>;
 
 /// With the mutation that it finds, and the words by which it does.
 #[rustfmt::skip]
-const EPISODES: [(Episode, HealthMutation, &str); 6] = [
+const EPISODES: [(Episode, HealthMutation, &str); 8] = [
     (one_bad_disk, HealthMutation::IgnoreStalls, "the producer waits"),
     (equally_slow_disks, HealthMutation::ReportOnlyStalls, "flap"),
     (one_full_disk, HealthMutation::IgnoreFullDisks, "the producer waits"),
     (cut_off_leader, HealthMutation::KeepProducersWhenCutOff, "the producer waits"),
     (silent_followers, HealthMutation::RejoinWithoutFetch, "without a fetch"),
     (planned_handovers, HealthMutation::HandOverWithoutDraining, "duplicate"),
+    (overtaken_election, HealthMutation::DrainOnlyPredictedLeaders, "duplicate"),
+    (overlapping_handovers, HealthMutation::ShareOnePause, "duplicate"),
 ];
 
 fn play(episode: Episode, seed: u64, mutation: HealthMutation) -> Result<(), String> {

@@ -1,0 +1,29 @@
+//! Log directories below their minimum free space. A broker lists its own in a tagged field of DescribeCluster, as JSON.
+//!
+//! DescribeLogDirs does not show this state: the minimum is configurable, so a disk can be below it and far from full.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Finding, bytes};
+
+/// The tagged field: empty in a request, a list of `LowSpace` in the response.
+pub(crate) const TAG: i32 = 9420;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LowSpace {
+    pub(crate) path: String,
+    pub(crate) free_bytes: u64,
+    pub(crate) min_free_bytes: u64,
+}
+
+pub(crate) fn explain(broker: i32, dir: &LowSpace) -> Finding {
+    let (free, minimum) = (bytes(dir.free_bytes), bytes(dir.min_free_bytes));
+    Finding {
+        cause: format!("log directory {} of broker {broker} has too little free space", dir.path),
+        evidence: vec![
+            format!("free: {free}; minimum: {minimum}"),
+            "the directory rejects producers; in-sync replicas with enough space, if any, lead its partitions".to_owned(),
+        ],
+        next: "free space or enlarge the disk, or lower log.dirs.min.free.bytes and log.dirs.min.free.percent".to_owned(),
+    }
+}

@@ -1,0 +1,50 @@
+//! Asks the brokers for log directories that are below their minimum free space.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::soon;
+use crate::client::{Client, To};
+use crate::explain::Finding;
+use crate::explain::broker::{BrokerFacts, State};
+use crate::explain::disk::DirFacts;
+use crate::explain::low_space::{LowSpace, TAG, explain};
+use crate::protocol::messages::DescribeClusterRequest;
+
+/// Puts the directories that lack space before the other findings, which are often their effects. It asks `brokers`, and the brokers of `dirs`.
+///
+/// A nearly full disk in `dirs` has a more detailed finding already, so its directory comes last.
+#[doc(hidden)]
+pub async fn with_low_space(
+    client: &Client,
+    brokers: &[BrokerFacts],
+    dirs: &[DirFacts],
+    findings: Vec<Finding>,
+) -> Vec<Finding> {
+    let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
+    let mut ids: BTreeSet<i32> = alive.map(|facts| facts.id).collect();
+    ids.extend(dirs.iter().map(|dir| dir.broker));
+    let responses = join_all(ids.iter().map(|id| ask(client, *id))).await;
+    let (mut first, mut last) = (Vec::new(), Vec::new());
+    for (id, response) in ids.into_iter().zip(responses) {
+        for low in response.unwrap_or_default() {
+            let is_full =
+                |dir: &DirFacts| dir.broker == id && dir.path == low.path && dir.is_full();
+            match dirs.iter().any(is_full) {
+                true => last.push(explain(id, &low)),
+                false => first.push(explain(id, &low)),
+            }
+        }
+    }
+    first.into_iter().chain(findings).chain(last).collect()
+}
+
+/// `None` from Apache Kafka and from earlier releases.
+async fn ask(client: &Client, broker: i32) -> Option<Vec<LowSpace>> {
+    let request = DescribeClusterRequest::default()
+        .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
+    let response = soon(client.ask(To::Broker(broker), &request)).await.ok()?;
+    serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
+}

@@ -1,0 +1,89 @@
+//! The ensemble's part in a planned change of leader (`runtime/handover.rs`): conditional commands, and drain requests.
+//!
+//! The ensemble's leader relays a drain request to the broker and the response back, because a dedicated controller cannot log in to a broker's
+//! listeners. The leader keeps no state: the submitter's request stays open until the response arrives, and is repeated after an election.
+
+use std::collections::BTreeSet;
+
+use super::asked::{Answered, Asked, Relayed, Submitter};
+use super::driver::Driver;
+use super::{MetadataHandle, SubmitError};
+use crate::controller::handover::{Reign, ReignsByLeader};
+use crate::controller::{Command, Reply};
+use crate::runtime::handover::HandoverRequest;
+use crate::types::NodeId;
+
+/// Relayed requests that wait for this broker. Beyond this they are dropped, and their drains time out.
+pub(super) const QUEUED_HANDOVERS: usize = 256;
+
+impl MetadataHandle {
+    /// Like `submit`, but the command may end only the `drained` reigns. The inner error lists the others that it would end; nothing was changed then.
+    pub(crate) async fn submit_if_drained(
+        &self,
+        command: Command,
+        drained: BTreeSet<Reign>,
+    ) -> Result<Result<Reply, ReignsByLeader>, SubmitError> {
+        if let Some(node) = self.image().too_old_for(&command) {
+            return Err(SubmitError::TooOld(node));
+        }
+        let asked = Asked::Command(command, Some(drained));
+        match self.ask_leader(asked).await? {
+            Answered::Reply(reply) => Ok(Ok(reply)),
+            Answered::Undrained(reigns) => Ok(Err(reigns)),
+            _ => Err(SubmitError::Misunderstood),
+        }
+    }
+
+    /// Resolves when the broker has served the request, or at once if the broker is disconnected or runs an earlier release.
+    pub(crate) async fn relay_handover(
+        &self,
+        broker: NodeId,
+        request: HandoverRequest,
+    ) -> Result<(), SubmitError> {
+        self.ask_leader(Asked::Handover(broker, request))
+            .await
+            .map(drop)
+    }
+
+    /// The next request for this broker; none once the peer has stopped.
+    pub(crate) async fn next_handover(&self) -> Option<(Submitter, HandoverRequest)> {
+        let relayed = self.handovers.lock().await.recv().await?;
+        Some((relayed.submitter, relayed.request))
+    }
+
+    pub(crate) async fn complete_handover(&self, submitter: Submitter) {
+        // The submitter reports a timeout.
+        let _ = self.ask_leader(Asked::HandoverServed(submitter)).await;
+    }
+}
+
+impl Driver {
+    /// Returns whether the broker can receive the request.
+    pub(super) fn relay_handover(&mut self, broker: NodeId, relayed: Relayed) -> bool {
+        let is_reachable = broker == self.options.node || self.peer.is_upgraded_learner(broker);
+        if is_reachable {
+            self.send_answer(
+                broker,
+                0,
+                self.peer.last_zxid(),
+                Answered::Handover(relayed),
+            );
+        }
+        is_reachable
+    }
+
+    pub(super) fn on_handover_served(&mut self, submitter: Submitter) {
+        let Submitter {
+            node,
+            incarnation,
+            seq,
+        } = submitter;
+        let current = match node == self.options.node {
+            true => Some(self.incarnation),
+            false => self.hellos.get(&node).map(|hello| hello.incarnation),
+        };
+        if current == Some(incarnation) {
+            self.send_answer(node, seq, self.peer.last_zxid(), Answered::HandoverServed);
+        }
+    }
+}
