@@ -23,10 +23,9 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use criterion::{Criterion, Throughput};
+use dohle::Embedded;
 use dohle::api::{self, RequestContext};
-use dohle::broker::{self, Broker};
-use dohle::config::{BrokerConfig, Origin};
-use dohle::logging::LogLevels;
+use dohle::broker::Broker;
 use dohle::protocol::compression::Compression;
 use dohle::protocol::header::RequestHeader;
 use dohle::protocol::messages::create_topics_request::CreatableTopic;
@@ -46,7 +45,6 @@ use dohle::security::acl::{Acl, AclSet, Asked, PatternType, Permission, Verdict}
 use dohle::security::{Operation, Principal, ResourceType};
 use dohle::types::{Offset, TimestampMs};
 use kafka_protocol::protocol::Encodable;
-use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 const PRODUCE: (i16, i16) = (0, 11);
@@ -141,19 +139,14 @@ fn acls() -> AclSet {
 /// A broker with a log to append to, one to read, and a topic of many partitions.
 struct Bench {
     runtime: Runtime,
-    broker: Broker,
+    embedded: Embedded,
     activity: Arc<Activity>,
-    _dir: TempDir,
 }
 
 impl Bench {
     fn start() -> Bench {
-        let dir = tempfile::tempdir().unwrap();
-        let mut config = BrokerConfig::default();
+        let mut builder = Embedded::builder();
         for (name, value) in [
-            ("log.dirs", dir.path().join("data").to_str().unwrap()),
-            ("listeners", "PLAINTEXT://127.0.0.1:0"),
-            ("http.listen", ""),
             ("log.durable.acks", "false"),
             // What is appended for as long as the benchmark runs does not stay.
             ("log.segment.bytes", "67108864"),
@@ -163,16 +156,12 @@ impl Bench {
             ("log.retention.check.interval.ms", "1000"),
             ("log.segment.delete.delay.ms", "1000"),
         ] {
-            config.set_static(name, value, Origin::CommandLine).unwrap();
+            builder = builder.set(name, value);
         }
-        let runtime = Runtime::new().unwrap();
-        let levels = Arc::new(LogLevels::detached("error").unwrap());
-        let broker = runtime.block_on(broker::start(config, levels)).unwrap();
         let bench = Bench {
-            runtime,
-            broker,
+            runtime: Runtime::new().unwrap(),
+            embedded: builder.start().unwrap(),
             activity: Activity::of(([127, 0, 0, 1], 50_000).into()),
-            _dir: dir,
         };
         for (name, partitions) in [("append", 1), ("read", 1), ("wide", WIDE_PARTITIONS)] {
             let made = CreatableTopic::default()
@@ -192,11 +181,15 @@ impl Bench {
         bench
     }
 
+    fn broker(&self) -> &Broker {
+        self.embedded.broker(1).unwrap()
+    }
+
     /// Serves a frame as a connection does; how long the reply is.
     fn serve(&self, frame: Bytes) -> usize {
         let (header, body) = RequestHeader::parse(frame).unwrap();
         let ctx = RequestContext {
-            node: Arc::clone(&self.broker.node),
+            node: Arc::clone(&self.broker().node),
             version: header.api_version,
             correlation_id: header.correlation_id,
             client_id: None,
@@ -259,7 +252,7 @@ impl Bench {
             &MetadataRequest::default().with_topics(Some(names)),
         ))
         .unwrap();
-        let mut socket = TcpStream::connect(self.broker.listeners[0].address).unwrap();
+        let mut socket = TcpStream::connect(self.broker().listeners[0].address).unwrap();
         socket.set_nodelay(true).unwrap();
         let mut into = vec![0; 2 << 20];
         vec![
@@ -374,8 +367,4 @@ fn main() {
             criterion.final_summary();
         }
     }
-    let Bench {
-        runtime, broker, ..
-    } = bench;
-    runtime.block_on(broker.stop());
 }

@@ -1,11 +1,37 @@
-//! dohle: a drop-in Apache Kafka broker. `src/ARCHITECTURE.md` describes the crates behind this one.
+//! dohle is a drop-in replacement for an Apache Kafka broker. This library runs a real broker, or a cluster, inside a Rust test.
+//!
+//! ```
+//! let kafka = dohle::Embedded::builder().set("num.partitions", 3).start()?;
+//!
+//! // Pass this address to any Kafka client as `bootstrap.servers`.
+//! let address = kafka.bootstrap_servers();
+//! std::net::TcpStream::connect(&address)?;
+//!
+//! // The broker stops and its data is deleted when `kafka` is dropped.
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! [`Embedded`] also starts several brokers, and kills and restarts them.
+//!
+//! # Features
+//!
+//! * `cli` (default) builds the `dohle` command. The library does not need it.
+//! * `jemalloc` makes the `dohle` command use jemalloc.
 
+mod embedded;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod released;
 #[cfg(test)]
 mod tidy;
 
+#[doc(hidden)]
 pub use dohle_base::KAFKA_VERSION;
+pub use embedded::{Embedded, EmbeddedBuilder, EmbeddedError};
 #[doc(hidden)]
 pub use released::*;
+
+/// Runs the examples in the manual as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/library.md")]
+struct Manual;

@@ -23,7 +23,7 @@ use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig, PAGES, ReplicaSelector};
 use dohle_base::disk::storage::{RealStorage, Storage};
 use dohle_base::logging::LogLevels;
-use dohle_base::metrics::{Collect, Metrics};
+use dohle_base::metrics::Metrics;
 use dohle_base::rate_windows::Windows;
 use dohle_base::types::{NodeId, TopicId};
 use dohle_controller::MetadataDelta;
@@ -66,12 +66,14 @@ use dohle_zab::founding::Conflict;
 mod certificate_names;
 mod check;
 pub mod import;
+mod kill;
 mod link_client;
 mod listeners;
 mod registration;
 mod security;
 pub mod supervisor;
 mod voters;
+mod weak_collector;
 
 pub use access_warnings::doubts;
 pub use check::{Findings, examine};
@@ -387,7 +389,7 @@ async fn start_node(
     // Before the first produce, not after it.
     space_watch::look(&node.partitions, &node.config(), Duration::ZERO);
     node.metrics
-        .register_collector(Arc::clone(&cleaner) as Arc<dyn Collect>);
+        .register_collector(weak_collector::of(&cleaner));
     node.metrics
         .register_collector(Arc::new(security::Certificates {
             listeners: Arc::clone(&looked_after),

@@ -273,7 +273,7 @@ const MADE_IN: [(&str, usize); 7] = [
     ("net/listener.rs", 1),
     // `a_certificate_makes_a_user`
     ("net/listener_security.rs", 2),
-    // Compared with one alone. `tests/login.rs` has logins that are renewed.
+    // Compared with one alone. `tests/broker/login.rs` has logins that are renewed.
     ("net/login.rs", 1),
     // Its rights are asked for, and nobody is it: `the_right_of_a_server_is_that_of_its_certificates_user`.
     ("runtime/ensemble/zab_link/gate.rs", 1),

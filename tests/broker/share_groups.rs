@@ -1,28 +1,20 @@
 //! Tests share groups on a complete node, one request at a time: dead letter queues, redelivery delays, logs that lose records, and
 //! metrics.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dohle::broker::{self, Broker};
+use dohle::broker::Broker;
 use dohle::client::{
     Client, ClientOptions, Fetched, NewRecord, Producer, ProducerOptions, Reads, To, each_record,
 };
-use dohle::config::{BrokerConfig, Origin};
 use dohle::group::share::coordinator::{Answer, Asked, ShareKey, Write};
 use dohle::group::share::partition::{DeliveryState, StateBatch};
-use dohle::logging::LogLevels;
 use dohle::protocol::messages::{self as m, GroupId, StrBytes, TopicName};
 use dohle::types::{PartitionId, TopicPartition};
 use kafka_protocol::messages as k;
+
+use crate::TestNode;
 
 /// Longer than anything here takes; a test that waits so long has failed.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -49,10 +41,9 @@ async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
 
 /// A node with the topic `t`, which the group `g` reads from its beginning.
 struct Queue {
-    broker: Broker,
+    broker: TestNode,
     client: Client,
     key: ShareKey,
-    _dir: tempfile::TempDir,
 }
 
 fn connect(broker: &Broker) -> Client {
@@ -85,22 +76,11 @@ impl Queue {
     }
 
     async fn start_with(of_broker: &[(&str, &str)], options: &[(&str, &str)]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let mut config = BrokerConfig::default();
-        for (name, value) in [
-            ("log.dirs", dir.path().join("data").to_str().unwrap()),
-            ("listeners", "PLAINTEXT://127.0.0.1:0"),
-            ("http.listen", ""),
+        let common = [
             ("offsets.topic.num.partitions", "1"),
             ("share.coordinator.state.topic.num.partitions", "1"),
-        ]
-        .into_iter()
-        .chain(of_broker.iter().copied())
-        {
-            config.set_static(name, value, Origin::CommandLine).unwrap();
-        }
-        let levels = Arc::new(LogLevels::detached("error").unwrap());
-        let broker = broker::start(config, levels).await.unwrap();
+        ];
+        let broker = TestNode::start(&[&common, of_broker].concat());
         let client = connect(&broker);
         make_topic(&client, "t", &[]).await;
         let options = [&[("share.auto.offset.reset", "earliest")], options].concat();
@@ -121,7 +101,6 @@ impl Queue {
             broker,
             client,
             key,
-            _dir: dir,
         };
         queue.client.coordinator("g").await.unwrap();
         queue.begin().await;

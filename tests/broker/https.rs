@@ -1,21 +1,12 @@
 //! Tests the `dohle` commands against an HTTP port that requires TLS or authentication.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 
-use dohle::broker;
-use dohle::config::{BrokerConfig, Origin};
-use dohle::logging::LogLevels;
 use rcgen::{CertificateParams, KeyPair};
+
+use crate::TestNode;
 
 fn store(dir: &Path, name: &str) -> String {
     let key = KeyPair::generate().unwrap();
@@ -31,11 +22,7 @@ fn store(dir: &Path, name: &str) -> String {
 async fn a_secret_goes_to_the_node_of_the_known_certificate_alone() {
     let dir = tempfile::tempdir().unwrap();
     let (own, other) = (store(dir.path(), "own.pem"), store(dir.path(), "other.pem"));
-    let mut config = BrokerConfig::default();
-    let data = dir.path().join("data").display().to_string();
-    for (name, value) in [
-        ("log.dirs", data.as_str()),
-        ("listeners", "PLAINTEXT://127.0.0.1:0"),
+    let broker = TestNode::start(&[
         ("http.listen", "127.0.0.1:0"),
         ("http.tls", "true"),
         ("listener.name.http.ssl.keystore.location", &own),
@@ -43,11 +30,8 @@ async fn a_secret_goes_to_the_node_of_the_known_certificate_alone() {
         ("ssl.truststore.location", &format!("{other}.trusted")),
         ("listener.name.http.ssl.client.auth", "required"),
         ("http.token", "hush"),
-    ] {
-        config.set_static(name, value, Origin::CommandLine).unwrap();
-    }
-    let levels = Arc::new(LogLevels::detached("error").unwrap());
-    let broker = broker::start(config, levels).await.unwrap();
+    ]);
+    let data = broker.0.log_dir(1).unwrap().display().to_string();
     let address = format!("http.listen={}", broker.http.unwrap());
     let ask = |command: &[&str], tls: bool, store: &str| {
         let (tls, store) = (
@@ -87,16 +71,12 @@ async fn a_secret_goes_to_the_node_of_the_known_certificate_alone() {
         !is_paused && told.contains("server certificate rejected"),
         "{told}"
     );
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_changes_something_owns_the_data_or_may_alter_the_cluster() {
     let dir = tempfile::tempdir().unwrap();
-    let data = dir.path().join("data").display().to_string();
-    let mut config = BrokerConfig::default();
-    for (name, value) in [
-        ("log.dirs", data.as_str()),
+    let broker = TestNode::start(&[
         ("listeners", "SASL_PLAINTEXT://127.0.0.1:0"),
         ("http.listen", "127.0.0.1:0"),
         ("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-256"),
@@ -110,11 +90,8 @@ async fn who_changes_something_owns_the_data_or_may_alter_the_cluster() {
             "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         ),
         ("super.users", "User:admin"),
-    ] {
-        config.set_static(name, value, Origin::CommandLine).unwrap();
-    }
-    let levels = Arc::new(LogLevels::detached("error").unwrap());
-    let broker = broker::start(config, levels).await.unwrap();
+    ]);
+    let data = broker.0.log_dir(1).unwrap().display().to_string();
     let address = format!("http.listen={}", broker.http.unwrap());
     let pause = |log_dirs: &str, login: Option<(&str, &str)>| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_dohle"));
@@ -154,5 +131,4 @@ async fn who_changes_something_owns_the_data_or_may_alter_the_cluster() {
         let path = file.unwrap().path();
         assert_eq!(mode(&path), 0o600, "{}", path.display());
     }
-    broker.stop().await;
 }

@@ -1,20 +1,8 @@
 //! Tests a complete node with raw protocol bytes: the order of responses, and which errors close a connection.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dohle::broker::{self, Broker};
-use dohle::config::{BrokerConfig, Origin};
-use dohle::logging::LogLevels;
 use dohle::protocol::compression::Compression;
 use dohle::protocol::messages::{
     ApiVersionsRequest, ApiVersionsResponse, FetchRequest, FetchResponse, MetadataRequest,
@@ -34,41 +22,18 @@ use kafka_protocol::protocol::{Decodable, Encodable};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::TestNode;
+
 /// Longer than anything here takes; a test that waits so long has failed.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-struct TestNode {
-    broker: Broker,
-    address: String,
-    _dir: tempfile::TempDir,
-}
-
-async fn start(options: &[(&str, &str)]) -> TestNode {
-    let dir = tempfile::tempdir().unwrap();
-    let mut config = BrokerConfig::default();
-    let data = dir.path().join("data").display().to_string();
-    let mut set = |name: &str, value: &str| {
-        config.set_static(name, value, Origin::CommandLine).unwrap();
-    };
-    set("log.dirs", &data);
-    set("listeners", "PLAINTEXT://127.0.0.1:0");
-    set("http.listen", "");
-    for (name, value) in options {
-        set(name, value);
-    }
-    let levels = Arc::new(LogLevels::detached("error").unwrap());
-    let broker = broker::start(config, levels).await.unwrap();
-    let address = broker.listeners[0].address.to_string();
-    TestNode {
-        broker,
-        address,
-        _dir: dir,
-    }
-}
-
 impl TestNode {
+    fn stop_in_background(mut self) -> tokio::task::JoinHandle<()> {
+        tokio::task::spawn_blocking(move || self.0.stop(1).unwrap())
+    }
+
     async fn connect(&self) -> Client {
-        Client(TcpStream::connect(&self.address).await.unwrap())
+        Client(TcpStream::connect(self.listeners[0].address).await.unwrap())
     }
 }
 
@@ -209,7 +174,7 @@ fn fetched(mut body: Bytes) -> (i16, Bytes) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replies_come_in_the_order_of_their_requests() {
-    let node = start(&[]).await;
+    let node = TestNode::start(&[]);
     create(&node, "t").await;
     let mut client = node.connect().await;
     let mut pipeline = BytesMut::new();
@@ -224,7 +189,6 @@ async fn replies_come_in_the_order_of_their_requests() {
         assert_eq!((id, produced(body)), (2 * n, (0, 2 * i64::from(n))));
         assert_eq!(client.reply().await.0, 2 * n + 1);
     }
-    node.broker.stop().await;
 }
 
 /// The topic `t` with another retention time.
@@ -258,7 +222,7 @@ fn described(mut body: Bytes) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_that_overlap_are_made_in_order_and_seen_by_what_is_asked_behind_them() {
-    let node = start(&[]).await;
+    let node = TestNode::start(&[]);
     create(&node, "t").await;
     let mut client = node.connect().await;
     let mut pipeline = BytesMut::new();
@@ -280,7 +244,6 @@ async fn changes_that_overlap_are_made_in_order_and_seen_by_what_is_asked_behind
             assert_eq!(response.responses[0].error_code, 0);
         }
     }
-    node.broker.stop().await;
 }
 
 /// The group `g` has read the first partition of `t` so far.
@@ -324,7 +287,7 @@ async fn coordinate(client: &mut Client) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commits_of_offsets_that_overlap_are_made_in_order() {
-    let node = start(&[("offsets.topic.replication.factor", "1")]).await;
+    let node = TestNode::start(&[("offsets.topic.replication.factor", "1")]);
     create(&node, "t").await;
     let mut client = node.connect().await;
     coordinate(&mut client).await;
@@ -348,12 +311,11 @@ async fn commits_of_offsets_that_overlap_are_made_in_order() {
     let response = OffsetFetchResponse::decode(&mut body, 1).unwrap();
     let offset = response.topics[0].partitions[0].committed_offset;
     assert_eq!((id, offset), (100, 100));
-    node.broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiting_fetch_is_woken_by_an_append_and_holds_up_its_own_connection_only() {
-    let node = start(&[]).await;
+    let node = TestNode::start(&[]);
     create(&node, "t").await;
     let mut reader = node.connect().await;
     let mut both = frame(1, 11, 1, &fetch("t", 0, 60_000));
@@ -367,12 +329,11 @@ async fn a_waiting_fetch_is_woken_by_an_append_and_holds_up_its_own_connection_o
     assert_eq!((id, code), (1, 0));
     assert!(!records.is_empty());
     assert_eq!(reader.reply().await.0, 2);
-    node.broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_written_comes_back_to_the_byte_across_a_restart() {
-    let node = start(&[]).await;
+    let mut node = TestNode::start(&[]);
     create(&node, "t").await;
     let mut client = node.connect().await;
     client
@@ -382,7 +343,7 @@ async fn what_was_written_comes_back_to_the_byte_across_a_restart() {
     client.send(&frame(1, 11, 2, &fetch("t", 0, 0))).await;
     let before = fetched(client.reply().await.1).1;
     assert!(!before.is_empty());
-    let metrics = node.broker.node.metrics.render();
+    let metrics = node.node.metrics.render();
     for line in [
         "dohle_topic_messages_in_total{topic=\"t\"} 2",
         "dohle_topic_messages_out_total{topic=\"t\"} 2",
@@ -390,43 +351,24 @@ async fn what_was_written_comes_back_to_the_byte_across_a_restart() {
     ] {
         assert!(metrics.contains(line), "{line}\n{metrics}");
     }
-    let TestNode { broker, _dir, .. } = node;
-    broker.stop().await;
-
-    let mut config = BrokerConfig::default();
-    let data = _dir.path().join("data").display().to_string();
-    for (option, value) in [
-        ("log.dirs", data.as_str()),
-        ("listeners", "PLAINTEXT://127.0.0.1:0"),
-        ("http.listen", ""),
-    ] {
-        config
-            .set_static(option, value, Origin::CommandLine)
-            .unwrap();
-    }
-    let levels = Arc::new(LogLevels::detached("error").unwrap());
-    let broker = broker::start(config, levels).await.unwrap();
-    let address = broker.listeners[0].address;
-    let mut client = Client(TcpStream::connect(address).await.unwrap());
+    node.0.restart(1).unwrap();
+    let mut client = node.connect().await;
     client.send(&frame(1, 11, 2, &fetch("t", 0, 0))).await;
     assert_eq!(fetched(client.reply().await.1).1, before);
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn produces_without_a_reply_are_carried_out_after_the_client_has_left() {
-    let node = start(&[]).await;
+    let node = TestNode::start(&[]);
     drop(produce_without_replies(&node, 50).await);
     read_batches(&node, 50).await;
-    node.broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn produces_without_a_reply_are_carried_out_while_the_client_says_no_more() {
-    let node = start(&[("max.pipelined.requests.per.connection", "4")]).await;
+    let node = TestNode::start(&[("max.pipelined.requests.per.connection", "4")]);
     let _silent = produce_without_replies(&node, 50).await;
     read_batches(&node, 50).await;
-    node.broker.stop().await;
 }
 
 async fn produce_without_replies(node: &TestNode, count: i32) -> Client {
@@ -456,19 +398,18 @@ async fn read_batches(node: &TestNode, count: i64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_produce_without_a_reply_ends_the_connection_after_the_replies_before_it() {
-    let node = start(&[("auto.create.topics.enable", "false")]).await;
+    let node = TestNode::start(&[("auto.create.topics.enable", "false")]);
     let mut client = node.connect().await;
     let mut pipeline = frame(18, 0, 1, &ApiVersionsRequest::default());
     pipeline.extend(frame(0, 8, 2, &produce("nowhere", 0, &["x"])));
     client.send(&pipeline).await;
     assert_eq!(client.reply().await.0, 1);
     assert!(client.is_closed().await);
-    node.broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_version_from_the_future_is_answered_in_the_oldest_form() {
-    let node = start(&[]).await;
+    let node = TestNode::start(&[]);
     let mut client = node.connect().await;
     let future = [
         0, 0, 0, 14, 0, 18, 0, 99, 0, 0, 0, 5, 0xff, 0xff, 0, 9, 9, 9,
@@ -484,7 +425,6 @@ async fn a_version_from_the_future_is_answered_in_the_oldest_form() {
     let response = ApiVersionsResponse::decode(&mut body, 4).unwrap();
     assert_eq!((id, response.error_code), (6, 0));
     assert!(response.api_keys.len() > 25);
-    node.broker.stop().await;
 }
 
 fn software() -> ApiVersionsRequest {
@@ -498,7 +438,7 @@ fn software() -> ApiVersionsRequest {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bytes_that_are_no_requests_end_their_connection_after_the_replies_before_them_and_nothing_else()
  {
-    let node = start(&[("socket.request.max.bytes", "1000000")]).await;
+    let node = TestNode::start(&[("socket.request.max.bytes", "1000000")]);
     create(&node, "t").await;
     let mut whole = frame(3, 4, 1, &metadata("t")).to_vec();
     // A count of two thousand million topics.
@@ -555,19 +495,18 @@ async fn bytes_that_are_no_requests_end_their_connection_after_the_replies_befor
     ] {
         // Counted by the connection's task after the client has seen its end.
         let counted = async {
-            while !node.broker.node.metrics.render().contains(line) {
+            while !node.node.metrics.render().contains(line) {
                 tokio::task::yield_now().await;
             }
         };
         let counted = tokio::time::timeout(DEADLINE, counted).await;
         assert!(counted.is_ok(), "{line}");
     }
-    node.broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_has_left_is_not_waited_for_because_of_bytes_that_are_no_request() {
-    let node = start(&[]).await;
+    let node = TestNode::start(&[]);
     create(&node, "t").await;
     let mut client = node.connect().await;
     let hello = frame(18, 0, 1, &ApiVersionsRequest::default());
@@ -579,7 +518,7 @@ async fn a_client_that_has_left_is_not_waited_for_because_of_bytes_that_are_no_r
     client.send(&pipeline).await;
     drop(client);
     let alone = async {
-        let metrics = &node.broker.node.metrics;
+        let metrics = &node.node.metrics;
         while !metrics.render().contains("dohle_connections 0\n") {
             tokio::task::yield_now().await;
         }
@@ -587,12 +526,11 @@ async fn a_client_that_has_left_is_not_waited_for_because_of_bytes_that_are_no_r
     tokio::time::timeout(DEADLINE, alone)
         .await
         .expect("its fetch is still waited for");
-    node.broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frame_in_pieces_is_one_request() {
-    let node = start(&[]).await;
+    let node = TestNode::start(&[]);
     let mut client = node.connect().await;
     client.0.set_nodelay(true).unwrap();
     for byte in frame(18, 0, 3, &ApiVersionsRequest::default()) {
@@ -600,12 +538,11 @@ async fn a_frame_in_pieces_is_one_request() {
         tokio::task::yield_now().await;
     }
     assert_eq!(client.reply().await.0, 3);
-    node.broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connections_beyond_the_limit_are_refused_and_the_place_is_given_back() {
-    let node = start(&[("max.connections.per.ip", "1")]).await;
+    let node = TestNode::start(&[("max.connections.per.ip", "1")]);
     let mut first = node.connect().await;
     first
         .send(&frame(18, 0, 1, &ApiVersionsRequest::default()))
@@ -626,15 +563,14 @@ async fn connections_beyond_the_limit_are_refused_and_the_place_is_given_back() 
     tokio::time::timeout(DEADLINE, served)
         .await
         .expect("no place was given back");
-    node.broker.stop().await;
 }
 
 /// By one socket; an IPv4 client is counted as what it is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_host_is_every_address_of_both_kinds() {
     let limits = ("max.connections.per.ip.overrides", "127.0.0.1:1");
-    let node = start(&[("listeners", "PLAINTEXT://:0"), limits]).await;
-    let port = node.broker.listeners[0].address.port();
+    let node = TestNode::start(&[("listeners", "PLAINTEXT://:0"), limits]);
+    let port = node.listeners[0].address.port();
     let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
     let hosts = ["127.0.0.1", "::1"]
         .into_iter()
@@ -650,12 +586,11 @@ async fn no_host_is_every_address_of_both_kinds() {
     }
     let mut second = Client(TcpStream::connect(("127.0.0.1", port)).await.unwrap());
     assert!(second.is_closed().await, "its address has a limit");
-    node.broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shutdown_answers_what_is_due_first() {
-    let node = start(&[]).await;
+    let node = TestNode::start(&[]);
     create(&node, "t").await;
     let mut client = node.connect().await;
     client
@@ -663,7 +598,7 @@ async fn a_shutdown_answers_what_is_due_first() {
         .await;
     client.send(&frame(1, 11, 2, &fetch("t", 1, 300))).await;
     assert_eq!(client.reply().await.0, 1);
-    let stopped = tokio::spawn(node.broker.stop());
+    let stopped = node.stop_in_background();
     assert_eq!(client.reply().await.0, 2);
     assert!(client.is_closed().await);
     tokio::time::timeout(DEADLINE, stopped)
@@ -676,7 +611,7 @@ async fn a_shutdown_answers_what_is_due_first() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shutdown_does_not_wait_for_who_only_waits() {
     const NOT_COORDINATOR: i16 = 16;
-    let node = start(&[("group.initial.rebalance.delay.ms", "60000")]).await;
+    let node = TestNode::start(&[("group.initial.rebalance.delay.ms", "60000")]);
     create(&node, "t").await;
     let [mut reader, mut member, mut idle] = [
         node.connect().await,
@@ -707,7 +642,7 @@ async fn a_shutdown_does_not_wait_for_who_only_waits() {
         idle.send(&frame(1, 11, id, &fetch("t", 0, 0))).await;
     }
 
-    let stopped = tokio::time::timeout(Duration::from_secs(5), node.broker.stop());
+    let stopped = tokio::time::timeout(Duration::from_secs(5), node.stop_in_background());
     let stopped = tokio::spawn(stopped);
     let (id, mut joined) = member.reply().await;
     let joined = JoinGroupResponse::decode(&mut joined, 1).unwrap();
@@ -715,5 +650,5 @@ async fn a_shutdown_does_not_wait_for_who_only_waits() {
     let (id, body) = reader.reply().await;
     assert_eq!((id, fetched(body).0), (4, 0));
     assert!(reader.is_closed().await && member.is_closed().await);
-    stopped.await.unwrap().expect("it waits");
+    stopped.await.unwrap().expect("it waits").unwrap();
 }

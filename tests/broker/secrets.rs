@@ -1,12 +1,5 @@
 //! The `dohle` command never prints the value of a secret option, whether the value is valid or not.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
 use std::process::Command;
 
 use dohle::config::{BROKER_OPTIONS, ConfigType};

@@ -1,23 +1,12 @@
 //! Tests how quotas affect client connections.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use dohle::broker::{self, Broker};
-use dohle::config::{BrokerConfig, Origin};
+use dohle::broker::Broker;
 use dohle::controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
 use dohle::controller::security_changes::{SecurityCommand, SecurityReply};
 use dohle::controller::{Command, Reply};
-use dohle::logging::LogLevels;
 use dohle::protocol::compression::Compression;
 use dohle::protocol::messages::{
     FetchRequest, FetchResponse, MetadataRequest, MetadataResponse, ProduceRequest,
@@ -30,20 +19,7 @@ use kafka_protocol::protocol::{Decodable, Encodable};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-async fn start(dir: &std::path::Path, options: &[(&str, &str)]) -> Broker {
-    let mut config = BrokerConfig::default();
-    let data = dir.join("data").display().to_string();
-    let common = [
-        ("log.dirs", data.as_str()),
-        ("listeners", "PLAINTEXT://127.0.0.1:0"),
-        ("http.listen", ""),
-    ];
-    for (name, value) in common.iter().chain(options) {
-        config.set_static(name, value, Origin::CommandLine).unwrap();
-    }
-    let levels = Arc::new(LogLevels::detached("error").unwrap());
-    broker::start(config, levels).await.unwrap()
-}
+use crate::TestNode;
 
 async fn limit(broker: &Broker, kind: &str, name: &str, key: &str, value: f64) {
     let command = AlterClientQuotas {
@@ -77,8 +53,7 @@ async fn ask(stream: &mut TcpStream) -> Option<i32> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_uses_too_much_time_is_told_to_rest_and_rests() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = start(dir.path(), &[]).await;
+    let broker = TestNode::start(&[]);
     let mut stream = connect(&broker).await;
     assert_eq!(ask(&mut stream).await, Some(0));
     limit(&broker, "user", "ANONYMOUS", "request_percentage", 1e-9).await;
@@ -92,7 +67,6 @@ async fn who_uses_too_much_time_is_told_to_rest_and_rests() {
     );
     limit(&broker, "user", "ANONYMOUS", "request_percentage", 1e9).await;
     assert_eq!(ask(&mut stream).await, Some(0));
-    broker.stop().await;
 }
 
 /// A request that has no flexible header, and its answer.
@@ -118,8 +92,7 @@ async fn call<A: Decodable>(
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_beyond_a_quota_are_waited_for() {
     const LEN: usize = 30_000;
-    let dir = tempfile::tempdir().unwrap();
-    let broker = start(dir.path(), &[]).await;
+    let broker = TestNode::start(&[]);
     let topic = TopicName(StrBytes::from_static_str("t"));
     let mut stream = connect(&broker).await;
     let asked = metadata_request::MetadataRequestTopic::default().with_name(Some(topic.clone()));
@@ -163,13 +136,11 @@ async fn bytes_beyond_a_quota_are_waited_for() {
             assert_eq!(throttled_ms > 1000, told, "{throttled_ms}");
         }
     }
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_comes_too_often_is_turned_away_after_a_while() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = start(dir.path(), &[]).await;
+    let broker = TestNode::start(&[]);
     let key = "connection_creation_rate";
     limit(&broker, "ip", "127.0.0.1", key, 1.0).await;
     let mut came_in = 0;
@@ -187,13 +158,11 @@ async fn who_comes_too_often_is_turned_away_after_a_while() {
     }
     // Ten or eleven seconds are measured, which were quiet before.
     assert!((10..=12).contains(&came_in), "{came_in}");
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_takes_so_many_connections_a_second() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = start(dir.path(), &[("max.connection.creation.rate", "1")]).await;
+    let broker = TestNode::start(&[("max.connection.creation.rate", "1")]);
     let began = Instant::now();
     for _ in 0..13 {
         assert_eq!(ask(&mut connect(&broker).await).await, Some(0));
@@ -203,12 +172,10 @@ async fn a_server_takes_so_many_connections_a_second() {
         "{:?}",
         began.elapsed()
     );
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn brokers_are_not_held_back_by_what_clients_may_do() {
-    let dir = tempfile::tempdir().unwrap();
     let options = [
         ("max.connection.creation.rate", "1"),
         ("max.connections", "1"),
@@ -219,7 +186,7 @@ async fn brokers_are_not_held_back_by_what_clients_may_do() {
         ),
         ("inter.broker.listener.name", "IN"),
     ];
-    let broker = start(dir.path(), &options).await;
+    let broker = TestNode::start(&options);
     let began = Instant::now();
     let mut open = Vec::new();
     for _ in 0..30 {
@@ -233,12 +200,10 @@ async fn brokers_are_not_held_back_by_what_clients_may_do() {
         .await
         .unwrap();
     assert_eq!(ask(&mut client).await, None, "there are more than one");
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_listener_has_limits_of_its_own() {
-    let dir = tempfile::tempdir().unwrap();
     let options = [
         ("listeners", "FEW://127.0.0.1:0,SLOW://127.0.0.1:0"),
         (
@@ -248,7 +213,7 @@ async fn a_listener_has_limits_of_its_own() {
         ("listener.name.few.max.connections", "2"),
         ("listener.name.slow.max.connection.creation.rate", "1"),
     ];
-    let broker = start(dir.path(), &options).await;
+    let broker = TestNode::start(&options);
     let connect = async |listener: usize| {
         let address = broker.listeners[listener].address;
         let mut stream = TcpStream::connect(address).await.unwrap();
@@ -271,18 +236,15 @@ async fn a_listener_has_limits_of_its_own() {
     while connect(0).await.1.is_none() {
         assert!(Instant::now() < deadline);
     }
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_has_a_limit_by_its_name() {
-    let dir = tempfile::tempdir().unwrap();
     let overrides = ("max.connections.per.ip.overrides", "localhost:1");
-    let broker = start(dir.path(), &[overrides]).await;
+    let broker = TestNode::start(&[overrides]);
     let (mut first, mut second) = (connect(&broker).await, connect(&broker).await);
     assert_eq!(ask(&mut first).await, Some(0));
     assert_eq!(ask(&mut second).await, None);
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -300,8 +262,7 @@ async fn who_has_no_partitions_left_gets_no_topic_by_asking_for_it() {
 
 /// What it is told of the topics a and b, which it asks for one after the other.
 async fn topics_of_a_client_with_a_quota(options: &[(&str, &str)]) -> Vec<i16> {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = start(dir.path(), options).await;
+    let broker = TestNode::start(options);
     let key = "controller_mutation_rate";
     limit(&broker, "user", "ANONYMOUS", key, 1.0).await;
     let mut stream = connect(&broker).await;
@@ -315,6 +276,5 @@ async fn topics_of_a_client_with_a_quota(options: &[(&str, &str)]) -> Vec<i16> {
     }
     let is_there = broker.node.metadata().topic("b").is_some();
     assert_eq!(is_there, codes[1] == 0);
-    broker.stop().await;
     codes
 }

@@ -1,20 +1,10 @@
 //! Tests which requests a client can send before it authenticates, and how failed authentication is handled.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dohle::broker::{self, Broker};
-use dohle::config::{BrokerConfig, Origin};
+use dohle::broker::Broker;
 use dohle::controller::command::{
     AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType, RegisterBroker,
 };
@@ -23,7 +13,6 @@ use dohle::controller::features;
 use dohle::controller::records::{
     BrokerEndpoint, ConfigResourceType, DirectoryId, SecurityProtocol,
 };
-use dohle::logging::LogLevels;
 use dohle::protocol::messages::ListOffsetsRequest;
 use dohle::runtime::broker_connection::BrokerConnection;
 use dohle::types::NodeId;
@@ -34,26 +23,20 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use uuid::Uuid;
 
+use crate::TestNode;
+
 const DEADLINE: Duration = Duration::from_secs(20);
 const USERS: &str =
     "org.apache.kafka.common.security.plain.PlainLoginModule required user_a=\"b\";";
 
-async fn start(dir: &std::path::Path, options: &[(&str, &str)]) -> Broker {
-    let mut config = BrokerConfig::default();
-    let data = dir.join("data").display().to_string();
+fn start(options: &[(&str, &str)]) -> TestNode {
     let common = [
-        ("log.dirs", data.as_str()),
         ("listeners", "SASL_PLAINTEXT://127.0.0.1:0"),
-        ("http.listen", ""),
         ("sasl.enabled.mechanisms", "PLAIN"),
         ("listener.name.sasl_plaintext.plain.sasl.jaas.config", USERS),
         ("connection.failed.authentication.delay.ms", "0"),
     ];
-    for (name, value) in common.iter().chain(options) {
-        config.set_static(name, value, Origin::CommandLine).unwrap();
-    }
-    let levels = Arc::new(LogLevels::detached("error").unwrap());
-    broker::start(config, levels).await.unwrap()
+    TestNode::start(&[&common, options].concat())
 }
 
 struct Client(TcpStream);
@@ -117,12 +100,11 @@ impl Client {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_but_a_login_is_heard_before_one() {
-    let dir = tempfile::tempdir().unwrap();
     let limits = [
         ("sasl.server.max.receive.size", "1000"),
         ("login.timeout.ms", "700"),
     ];
-    let broker = start(dir.path(), &limits).await;
+    let broker = start(&limits);
     let mut client = Client::connect(&broker).await;
     assert!(!client.is_in().await);
     let mut client = Client::connect(&broker).await;
@@ -142,18 +124,16 @@ async fn nothing_but_a_login_is_heard_before_one() {
     // One that says nothing, and one that is slow.
     let mut client = Client::connect(&broker).await;
     assert_eq!(client.next().await, None);
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_logs_in_is_in_and_may_do_it_again_as_the_same() {
-    let dir = tempfile::tempdir().unwrap();
     let two = USERS.replace(';', " user_c=\"d\";");
     let users = (
         "listener.name.sasl_plaintext.plain.sasl.jaas.config",
         two.as_str(),
     );
-    let broker = start(dir.path(), &[users, ("connections.max.reauth.ms", "1500")]).await;
+    let broker = start(&[users, ("connections.max.reauth.ms", "1500")]);
     let mut client = Client::connect(&broker).await;
     assert_eq!(client.handshake(1, "PLAIN").await, Some(0));
     assert_eq!(client.token(b"\0a\0b").await, Some(0));
@@ -190,12 +170,10 @@ async fn who_logs_in_is_in_and_may_do_it_again_as_the_same() {
     client.0.write_all(b"\0\0\0\x04\0a\0b").await.unwrap();
     assert_eq!(client.next().await, Some(Vec::new()));
     assert!(client.is_in().await);
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_of_plain_change_while_the_node_runs() {
-    let dir = tempfile::tempdir().unwrap();
     // A server of keys that takes connections and does not answer holds up nobody else.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let keys = format!("http://{}/keys", silent.local_addr().unwrap());
@@ -205,7 +183,7 @@ async fn users_of_plain_change_while_the_node_runs() {
         ("sasl.oauthbearer.allow.unverified.audience", "true"),
         ("sasl.oauthbearer.allow.unverified.issuer", "true"),
     ];
-    let broker = start(dir.path(), &options).await;
+    let broker = start(&options);
     let logs_in = async |token: &[u8]| {
         let mut client = Client::connect(&broker).await;
         client.handshake(1, "PLAIN").await;
@@ -231,7 +209,6 @@ async fn users_of_plain_change_while_the_node_runs() {
         assert!(Instant::now() < deadline, "the new user is not let in");
     }
     assert!(!logs_in(b"\0a\0b").await, "who is a user no more");
-    broker.stop().await;
 }
 
 /// Serves the same text to everybody who asks over HTTP.
@@ -256,7 +233,6 @@ async fn publish(text: String) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_bears_a_token_of_a_believed_key_is_in() {
-    let dir = tempfile::tempdir().unwrap();
     let random = SystemRandom::new();
     let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
     let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
@@ -273,7 +249,7 @@ async fn who_bears_a_token_of_a_believed_key_is_in() {
         ("sasl.oauthbearer.expected.audience", "kafka"),
         ("sasl.oauthbearer.allow.unverified.issuer", "true"),
     ];
-    let broker = start(dir.path(), &options).await;
+    let broker = start(&options);
     let token = |audience: &str| {
         let claims = format!(r#"{{"sub":"a","aud":"{audience}","iat":1,"exp":4000000000}}"#);
         let said = format!(
@@ -306,7 +282,6 @@ async fn who_bears_a_token_of_a_believed_key_is_in() {
     assert_eq!(client.token(token("others").as_bytes()).await, Some(0));
     assert_eq!(client.token(b"\x01").await, Some(58));
     assert_eq!(client.next().await, None);
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -322,7 +297,7 @@ async fn the_key_in_the_metadata_lets_in_servers_of_earlier_releases_alone() {
         ("listener.name.sasl_ssl.plain.sasl.jaas.config", USERS),
         ("ssl.keystore.location", store.to_str().unwrap()),
     ];
-    let broker = start(dir.path(), &options).await;
+    let broker = start(&options);
     let endpoint = BrokerEndpoint {
         name: "SASL_SSL".into(),
         host: "127.0.0.1".into(),
@@ -368,7 +343,6 @@ async fn the_key_in_the_metadata_lets_in_servers_of_earlier_releases_alone() {
     // By the key of this very process.
     let request = ListOffsetsRequest::default();
     broker.node.ask_broker(NodeId(1), &request).await.unwrap();
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -395,10 +369,9 @@ async fn servers_of_the_cluster_get_in_where_clients_have_to_show_a_certificate(
             ("listener.name.sasl_ssl.plain.sasl.jaas.config", USERS),
             (&asks, "required"),
         ];
-        let broker = start(dir.path(), &options).await;
+        let broker = start(&options);
         // As another server asks it.
         let request = ListOffsetsRequest::default();
         broker.node.ask_broker(NodeId(1), &request).await.unwrap();
-        broker.stop().await;
     }
 }

@@ -1,24 +1,16 @@
 //! Adds listeners, changes their keys and removes them while a node is running, and checks the result after a restart.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dohle::broker::{self, Broker};
-use dohle::config::{BrokerConfig, ConfigOverrides, Origin};
+use dohle::broker::Broker;
+use dohle::config::ConfigOverrides;
 use dohle::controller::command::{
     AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType, Reply,
 };
 use dohle::controller::delta::ConfigResource;
 use dohle::controller::records::ConfigResourceType;
-use dohle::logging::LogLevels;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -26,6 +18,8 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+
+use crate::TestNode;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 const STORE: &str = "listener.name.ssl.ssl.keystore.location";
@@ -38,20 +32,6 @@ fn store(dir: &Path, name: &str, host: &str) -> (String, CertificateDer<'static>
     let path = dir.join(name);
     std::fs::write(&path, key.serialize_pem() + &certificate.pem()).unwrap();
     (path.to_str().unwrap().to_owned(), certificate.der().clone())
-}
-
-async fn start(dir: &Path) -> Broker {
-    let mut config = BrokerConfig::default();
-    let data = dir.join("data").display().to_string();
-    for (name, value) in [
-        ("log.dirs", data.as_str()),
-        ("listeners", "PLAINTEXT://127.0.0.1:0"),
-        ("http.listen", ""),
-    ] {
-        config.set_static(name, value, Origin::CommandLine).unwrap();
-    }
-    let levels = Arc::new(LogLevels::detached("error").unwrap());
-    broker::start(config, levels).await.unwrap()
 }
 
 async fn set(broker: &Broker, options: &[(&str, &str)]) {
@@ -112,7 +92,7 @@ async fn a_listener_comes_gets_another_key_and_goes_while_the_node_runs() {
     let dir = tempfile::tempdir().unwrap();
     let (first, first_certificate) = store(dir.path(), "first.pem", "localhost");
     let (second, second_certificate) = store(dir.path(), "second.pem", "localhost");
-    let broker = start(dir.path()).await;
+    let mut broker = TestNode::start(&[("listeners", "PLAINTEXT://127.0.0.1:0")]);
     let plaintext = port(&broker, "PLAINTEXT").unwrap();
     let both = "PLAINTEXT://127.0.0.1:0,SSL://127.0.0.1:0";
 
@@ -153,8 +133,7 @@ async fn a_listener_comes_gets_another_key_and_goes_while_the_node_runs() {
     }
     std::fs::write(&second, kept).unwrap();
 
-    broker.stop().await;
-    let broker = start(dir.path()).await;
+    broker.0.restart(1).unwrap();
     let tls = until("it is there after a restart", async || port(&broker, "SSL")).await;
     assert_eq!(client.read_u8().await.ok(), None, "the node has stopped");
     let mut client = connect(tls, &second_certificate).await.unwrap();
@@ -170,5 +149,4 @@ async fn a_listener_comes_gets_another_key_and_goes_while_the_node_runs() {
         "its clients are sent away"
     );
     assert!(TcpStream::connect(("127.0.0.1", tls)).await.is_err());
-    broker.stop().await;
 }

@@ -1,28 +1,20 @@
 //! The HTTP routes let a user see and change no more than the Kafka protocol does.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
 use std::net::TcpListener;
-use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dohle::broker::{self, Broker};
+use dohle::broker::Broker;
 use dohle::controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
 use dohle::controller::command::{Command, CreatableTopic, CreateTopics};
 use dohle::controller::security_changes::SecurityCommand;
-use dohle::logging::LogLevels;
 use dohle::security::acl::{Acl, PatternType, Permission};
 use dohle::security::http_login::basic;
 use dohle::security::quota::Limit;
 use dohle::security::{Operation, ResourceType};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+
+use crate::TestNode;
 
 const LOGINS: [&str; 3] = [
     "listeners=SASL_PLAINTEXT://127.0.0.1:0",
@@ -40,19 +32,15 @@ fn silent_source() -> (TcpListener, String) {
     (source, request)
 }
 
-/// With the topic `t`.
-async fn start(dir: &Path, options: &[&str]) -> Broker {
-    let data = format!("log.dirs={}", dir.display());
+/// Starts a broker and creates the topic `t`.
+async fn start(options: &[&str]) -> TestNode {
     let common = [
-        &data,
-        "listeners=PLAINTEXT://127.0.0.1:0",
         "http.listen=127.0.0.1:0",
         "connection.failed.authentication.delay.ms=0",
     ];
-    let set = common.iter().chain(options).map(|one| (*one).to_owned());
-    let config = dohle::config::load(None, &set.collect::<Vec<_>>()).unwrap();
-    let levels = Arc::new(LogLevels::detached("error").unwrap());
-    let broker = broker::start(config, levels).await.unwrap();
+    let options = common.iter().chain(options);
+    let options: Vec<_> = options.map(|pair| pair.split_once('=').unwrap()).collect();
+    let broker = TestNode::start(&options);
     let topics = Command::CreateTopics(CreateTopics {
         topics: vec![CreatableTopic::with_defaults("t")],
         validate_only: false,
@@ -114,8 +102,7 @@ async fn limit(broker: &Broker, key: &str, limit: f64) {
 async fn each_route_opens_with_the_right_that_a_client_needs() {
     use Operation::{Alter, AlterConfigs, Describe, DescribeConfigs, Read, Write};
     use ResourceType::{Cluster, Topic};
-    let dir = tempfile::tempdir().unwrap();
-    let broker = start(dir.path(), &[&LOGINS[..], &[AUTHORIZER]].concat()).await;
+    let broker = start(&[&LOGINS[..], &[AUTHORIZER]].concat()).await;
     limit(&broker, "request_percentage", 900.0).await;
     let (_source, link) = silent_source();
     // Bob gets one right after the other.
@@ -189,13 +176,11 @@ async fn each_route_opens_with_the_right_that_a_client_needs() {
             );
         }
     }
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_writes_and_reads_no_faster_than_his_quotas_allow() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = start(dir.path(), &LOGINS).await;
+    let broker = start(&LOGINS).await;
     // Up to eleven seconds of the quota are a burst: this is a second more.
     let message = format!(r#"{{"value":"{}"}}"#, "x".repeat(120_000));
     for (quota, request, body) in [
@@ -207,30 +192,26 @@ async fn a_user_writes_and_reads_no_faster_than_his_quotas_allow() {
         assert_eq!(ask(&broker, request, &bob(), body).await.0, 200);
         assert!(began.elapsed() > Duration::from_millis(900), "{request}");
     }
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_a_token_set_no_stranger_writes() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = start(dir.path(), &["http.token=hush"]).await;
+    let broker = start(&["http.token=hush"]).await;
     assert_eq!(ask(&broker, "GET /topics/t/messages", "", "").await.0, 200);
     for request in ["POST /topics/t/messages", "POST /console/topics/t/produce"] {
         assert_eq!(ask(&broker, request, "", "").await.0, 401, "{request}");
         let token = "Authorization: Bearer hush\r\n";
         assert_eq!(ask(&broker, request, token, MESSAGE).await.0, 200);
     }
-    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_port_makes_no_link_for_strangers_and_nothing_for_other_sites() {
-    let dir = tempfile::tempdir().unwrap();
     let some_log_in = [
         "listeners=SASL_PLAINTEXT://127.0.0.1:0,PLAINTEXT://localhost:0",
         "inter.broker.listener.name=SASL_PLAINTEXT",
     ];
-    let broker = start(dir.path(), &[&LOGINS[..], &some_log_in].concat()).await;
+    let broker = start(&[&LOGINS[..], &some_log_in].concat()).await;
     let (_source, link) = silent_source();
     let pause = "PUT /balance?paused=true";
     for (request, head, status) in [
@@ -249,5 +230,4 @@ async fn an_open_port_makes_no_link_for_strangers_and_nothing_for_other_sites() 
         let (found, answer) = ask(&broker, request, head, "").await;
         assert_eq!(found, status, "{request} {head}: {answer}");
     }
-    broker.stop().await;
 }

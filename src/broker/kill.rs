@@ -1,0 +1,37 @@
+//! Stops a node the way a crash does, for `dohle::Embedded`, whose brokers have no process of their own to kill.
+
+use std::time::Duration;
+
+use tokio::runtime::Runtime;
+
+use super::Broker;
+
+/// How long to wait for tasks that are blocked on the disk.
+const BLOCKED_TASKS_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Broker {
+    /// Stops the node without a leadership handover, checkpoints or a clean shutdown marker. `runtime` must be the runtime that
+    /// started the node. Blocks, so it must not be called from async code.
+    pub fn kill(self, runtime: Runtime) {
+        // The threads stop first, because some of them use the runtime's timers.
+        let partitions = &self.node.partitions;
+        self.maintenance.stop();
+        self.cleaner.stop();
+        partitions.repairs().stop();
+        for place in partitions.log_dirs().places() {
+            place.flusher.stop();
+        }
+        partitions.maker().stop();
+        partitions.logs().failures().close();
+        partitions.mover().stop();
+        for thread in self.threads {
+            if thread.join().is_err() {
+                dohle_base::error!("background thread panicked");
+            }
+        }
+        // Cancelling the tasks closes every client connection without a response.
+        let handle = runtime.handle().clone();
+        runtime.shutdown_timeout(BLOCKED_TASKS_TIMEOUT);
+        handle.block_on(self.metadata.close());
+    }
+}

@@ -1,0 +1,143 @@
+//! Starts and stops one embedded broker and its runtime.
+
+use std::fs::{File, TryLockError};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread;
+
+use dohle_base::config::BrokerConfig;
+use dohle_base::logging::LogLevels;
+use dohle_broker::Broker;
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+
+use super::{EmbeddedError, TIMEOUT, wait_for};
+
+/// Replaces the default of one thread per CPU, because tests run many brokers at once.
+const DEFAULT_WORKER_THREADS: usize = 2;
+
+pub(super) enum Shutdown {
+    Clean,
+    Crash,
+}
+
+pub(super) struct Node {
+    config: BrokerConfig,
+    /// The advertised address since the last start.
+    address: Option<String>,
+    running: Option<(Broker, Runtime)>,
+}
+
+impl Node {
+    pub(super) fn new(config: BrokerConfig) -> Self {
+        Self {
+            config,
+            address: None,
+            running: None,
+        }
+    }
+
+    pub(super) fn id(&self) -> i32 {
+        self.config.node_id
+    }
+
+    pub(super) fn address(&self) -> Option<&str> {
+        self.address.as_deref()
+    }
+
+    pub(super) fn log_dir(&self) -> Option<&Path> {
+        self.config.log_dirs.first().map(PathBuf::as_path)
+    }
+
+    pub(super) fn broker(&self) -> Option<&Broker> {
+        self.running.as_ref().map(|(broker, _)| broker)
+    }
+
+    /// Must not be called from async code. Returns without a broker if `cancelled` changes first.
+    fn start(&mut self, mut cancelled: watch::Receiver<()>) -> Result<(), String> {
+        let levels = LogLevels::detached(&self.config.log_level).map_err(|e| e.to_string())?;
+        let threads = match usize::try_from(self.config.worker_threads) {
+            Ok(threads @ 1..) => threads,
+            _ => DEFAULT_WORKER_THREADS,
+        };
+        let runtime = dohle_runtime::build(threads).map_err(|error| error.to_string())?;
+        let starting = Box::pin(dohle_broker::start(self.config.clone(), Arc::new(levels)));
+        let started = runtime.block_on(async {
+            tokio::select! {
+                started = starting => started.map(Some).map_err(|error| error.to_string()),
+                _ = cancelled.changed() => Ok(None),
+                () = tokio::time::sleep(TIMEOUT) => Err(format!("timed out after {TIMEOUT:?}")),
+            }
+        });
+        if let Some(broker) = started? {
+            self.address = broker.listeners.first().map(|listener| {
+                let (host, port) = (&listener.advertised.host, listener.advertised.port);
+                match host.contains(':') {
+                    true => format!("[{host}]:{port}"),
+                    false => format!("{host}:{port}"),
+                }
+            });
+            self.running = Some((broker, runtime));
+        }
+        Ok(())
+    }
+
+    /// Returns once the broker has released its ports and log directories.
+    pub(super) fn shut_down(&mut self, shutdown: Shutdown) -> Result<(), EmbeddedError> {
+        let Some((broker, runtime)) = self.running.take() else {
+            return Ok(());
+        };
+        let id = self.id();
+        let stopping = thread::spawn(move || match shutdown {
+            Shutdown::Clean => {
+                runtime.block_on(broker.stop());
+                runtime.shutdown_timeout(TIMEOUT);
+            }
+            Shutdown::Crash => broker.kill(runtime),
+        });
+        wait_for(&format!("broker {id} to stop"), || stopping.is_finished())?;
+        let stopped = stopping.join();
+        stopped.map_err(|_| EmbeddedError(format!("broker {id} panicked while stopping")))?;
+        wait_for(
+            &format!("broker {id} to unlock its log directories"),
+            || !self.config.log_dirs.iter().any(|dir| is_locked(dir)),
+        )
+    }
+}
+
+/// Starts the nodes in parallel, because each of them waits for a majority. If one fails, the others stop waiting.
+pub(super) fn start_together<'a>(
+    nodes: impl Iterator<Item = &'a mut Node>,
+) -> Result<(), EmbeddedError> {
+    let (cancel, cancelled) = watch::channel(());
+    let start = |node: &mut Node| {
+        let started = node.start(cancelled.clone());
+        started.inspect_err(|_| cancel.send_replace(()))
+    };
+    thread::scope(|scope| {
+        let threads: Vec<_> = nodes
+            .map(|node| (node.id(), scope.spawn(move || start(node))))
+            .collect();
+        let mut outcome = Ok(());
+        for (id, thread) in threads {
+            let started = thread.join().unwrap_or_else(|_| Err("panicked".to_owned()));
+            outcome = outcome.and(
+                started
+                    .map_err(|cause| EmbeddedError(format!("cannot start broker {id}: {cause}"))),
+            );
+        }
+        outcome
+    })
+}
+
+/// The lock can briefly outlive its broker: in a detached thread, or in a child process that another test is spawning.
+fn is_locked(log_dir: &Path) -> bool {
+    let Ok(file) = File::open(log_dir.join(".lock")) else {
+        return false;
+    };
+    match file.try_lock() {
+        // Closing the file would not unlock it if a child process has inherited it.
+        Ok(()) => file.unlock().is_err(),
+        Err(error) => matches!(error, TryLockError::WouldBlock),
+    }
+}

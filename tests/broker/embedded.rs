@@ -1,0 +1,194 @@
+//! Tests `dohle::Embedded` as a user's test would use it.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read as _;
+use std::net::{TcpListener, TcpStream};
+use std::time::{Duration, Instant};
+
+use dohle::Embedded;
+use dohle::client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions};
+
+const CLEAN_SHUTDOWN_MARKER: &str = ".kafka_cleanshutdown";
+const DEADLINE: Duration = Duration::from_secs(30);
+
+fn addresses(kafka: &Embedded) -> Vec<String> {
+    let servers = kafka.bootstrap_servers();
+    servers.split(',').map(str::to_owned).collect()
+}
+
+fn client(kafka: &Embedded) -> Client {
+    let bootstrap = addresses(kafka).into_iter().map(|address| {
+        let (host, port) = address.split_once(':').unwrap();
+        (host.to_owned(), port.parse().unwrap())
+    });
+    let options = ClientOptions {
+        bootstrap: bootstrap.collect(),
+        ..ClientOptions::default()
+    };
+    Client::new(options, None)
+}
+
+/// Appends a record to the topic `t`, which is created if necessary, and returns the record's offset.
+async fn produce(kafka: &Embedded) -> i64 {
+    let client = client(kafka);
+    let options = ProducerOptions {
+        creates_topic: true,
+        ..ProducerOptions::default()
+    };
+    let mut producer = Producer::new(&client, "t", options).await.unwrap();
+    let record = NewRecord {
+        value: Some(b"value"),
+        partition: Some(0),
+        ..NewRecord::default()
+    };
+    producer.add(&record).unwrap();
+    let mut placed = Vec::new();
+    producer.flush(&mut placed).await.unwrap();
+    placed[0].first_offset
+}
+
+/// Waits until `t` has a leader and this many in-sync replicas, and returns the leader.
+async fn leader_with_isr(kafka: &Embedded, size: usize) -> i32 {
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        if let Ok(topic) = client(kafka).topic("t", false).await
+            && let [partition] = &topic.partitions[..]
+            && partition.isr_nodes.len() == size
+            && partition.leader_id.0 > 0
+        {
+            return partition.leader_id.0;
+        }
+        assert!(Instant::now() < deadline, "the ISR never had size {size}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[test]
+fn drop_stops_the_broker_and_deletes_its_data() {
+    let kafka = Embedded::builder().start().unwrap();
+    let dir = kafka.log_dir(1).unwrap().to_owned();
+    assert!(dir.starts_with(std::env::temp_dir()) && dir.exists());
+    assert!(kafka.bootstrap_servers().starts_with("127.0.0.1:"));
+    assert_eq!(kafka.broker(1).unwrap().http, None);
+    let mut connection = TcpStream::connect(kafka.bootstrap_servers()).unwrap();
+    connection.set_read_timeout(Some(DEADLINE)).unwrap();
+    drop(kafka);
+    assert!(!dir.parent().unwrap().exists());
+    assert!(is_closed(&mut connection));
+}
+
+fn is_closed(connection: &mut TcpStream) -> bool {
+    match connection.read(&mut [0]) {
+        Ok(bytes) => bytes == 0,
+        Err(error) => error.kind() == std::io::ErrorKind::ConnectionReset,
+    }
+}
+
+#[tokio::test]
+async fn options_apply_and_the_last_value_wins() {
+    let builder = Embedded::builder().set("num.partitions", 2);
+    let kafka = builder.set("num.partitions", "3").start().unwrap();
+    produce(&kafka).await;
+    let topic = client(&kafka).topic("t", false).await.unwrap();
+    assert_eq!(topic.partitions.len(), 3);
+}
+
+#[test]
+fn parallel_instances_share_nothing() {
+    let instance = || {
+        let kafka = Embedded::builder().start().unwrap();
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        assert_eq!(runtime.block_on(produce(&kafka)), 0);
+        kafka
+    };
+    let threads: Vec<_> = (0..8).map(|_| std::thread::spawn(instance)).collect();
+    let instances: Vec<_> = threads.into_iter().map(|t| t.join().unwrap()).collect();
+    let addresses: BTreeSet<_> = instances.iter().map(Embedded::bootstrap_servers).collect();
+    assert_eq!(addresses.len(), 8);
+}
+
+#[test]
+fn errors_name_their_cause() {
+    let occupant = TcpListener::bind("127.0.0.1:0").unwrap();
+    let occupied = format!("PLAINTEXT://{}", occupant.local_addr().unwrap());
+    let one = Embedded::builder;
+    let three = || Embedded::builder().brokers(3);
+    for (builder, expected) in [
+        (
+            one().set("num.partitons", 1),
+            "num.partitons: unknown option (did you mean num.partitions?)",
+        ),
+        (
+            one().set("num.partitions", "many"),
+            "num.partitions: invalid value \"many\"",
+        ),
+        (one().set("listeners", &occupied), "is in use"),
+        (three().set("listeners", &occupied), "is in use"),
+        (three().set("node.id", 1), "node.id: cannot be set"),
+        (one().brokers(0), "at least 1"),
+    ] {
+        let error = builder.start().unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    let mut kafka = one().start().unwrap();
+    for outcome in [kafka.kill(2), kafka.stop(2), kafka.restart(2)] {
+        let error = outcome.unwrap_err().to_string();
+        assert_eq!(error, "broker 2 does not exist; the broker ids are [1]");
+    }
+}
+
+#[tokio::test]
+async fn kill_is_a_crash_and_stop_is_clean() {
+    let mut kafka = Embedded::builder().start().unwrap();
+    let address = kafka.bootstrap_servers();
+    let dir = kafka.log_dir(1).unwrap().to_owned();
+    assert_eq!(produce(&kafka).await, 0);
+    let mut connection = TcpStream::connect(&address).unwrap();
+    connection.set_read_timeout(Some(DEADLINE)).unwrap();
+
+    kafka.kill(1).unwrap();
+    kafka.kill(1).unwrap();
+    assert!(is_closed(&mut connection));
+    assert!(TcpStream::connect(&address).is_err());
+    assert!(!dir.join(CLEAN_SHUTDOWN_MARKER).exists());
+    let lock = File::open(dir.join(".lock")).unwrap();
+    lock.try_lock().unwrap();
+    lock.unlock().unwrap();
+
+    kafka.restart(1).unwrap();
+    assert_eq!(kafka.bootstrap_servers(), address);
+    assert_eq!(produce(&kafka).await, 1);
+    kafka.stop(1).unwrap();
+    assert!(dir.join(CLEAN_SHUTDOWN_MARKER).exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_survives_the_crash_of_a_leader_and_of_all_brokers() {
+    let mut kafka = Embedded::builder()
+        .brokers(3)
+        .set("default.replication.factor", 3)
+        .set("min.insync.replicas", 2)
+        .start()
+        .unwrap();
+    let servers = addresses(&kafka);
+    assert_eq!(client(&kafka).live_brokers().await.unwrap().len(), 3);
+    assert_eq!(produce(&kafka).await, 0);
+
+    let leader = leader_with_isr(&kafka, 3).await;
+    kafka.kill(leader).unwrap();
+    assert_ne!(leader_with_isr(&kafka, 2).await, leader);
+    assert_eq!(produce(&kafka).await, 1);
+    kafka.restart(leader).unwrap();
+    leader_with_isr(&kafka, 3).await;
+
+    for id in 1..=3 {
+        kafka.kill(id).unwrap();
+    }
+    let error = kafka.restart(1).unwrap_err().to_string();
+    assert!(error.contains("use restart_all"), "{error}");
+    kafka.restart_all().unwrap();
+    assert_eq!(addresses(&kafka), servers);
+    leader_with_isr(&kafka, 3).await;
+    assert_eq!(produce(&kafka).await, 2);
+}

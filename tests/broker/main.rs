@@ -1,0 +1,43 @@
+//! Tests of complete brokers, which run in this process. The modules share one binary, because linking takes longer than they do.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "a test fails by panicking"
+)]
+
+mod embedded;
+mod http_rights;
+mod https;
+mod listeners;
+mod login;
+mod quotas;
+mod secrets;
+mod share_groups;
+mod wire;
+
+use dohle::Embedded;
+use dohle::broker::Broker;
+
+/// A single embedded broker, with access to its internals.
+struct TestNode(Embedded);
+
+impl TestNode {
+    fn start(options: &[(&str, &str)]) -> Self {
+        let mut builder = Embedded::builder();
+        for (key, value) in options {
+            builder = builder.set(*key, value);
+        }
+        Self(builder.start().unwrap())
+    }
+}
+
+impl std::ops::Deref for TestNode {
+    type Target = Broker;
+
+    fn deref(&self) -> &Broker {
+        self.0.broker(1).unwrap()
+    }
+}
