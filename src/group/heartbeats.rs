@@ -1,7 +1,10 @@
 //! Heartbeat handling shared by consumer, share and streams groups: Kafka's error messages, and when a member should heartbeat next.
 
+use std::sync::Arc;
+
 use crate::consumer::Refusal;
 use crate::consumer::records::TargetMetadata;
+use crate::server_assigned::Member;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::TimestampMs;
@@ -31,16 +34,24 @@ pub(crate) fn fenced_epoch(kind: &str, received: i32, known: i32) -> Refusal {
     Refusal::new(ErrorCode::FencedMemberEpoch, why)
 }
 
-pub(crate) fn no_instance(instance_id: &str) -> Refusal {
-    let why = format!("Instance id {instance_id} is unknown.");
-    Refusal::new(ErrorCode::UnknownMemberId, why)
-}
-
-pub(crate) fn fenced_instance(member_id: &str, instance_id: &str, owner: &str) -> Refusal {
-    let why = format!(
-        "Static member {member_id} with instance id {instance_id} was fenced by member {owner}."
-    );
-    Refusal::new(ErrorCode::FencedInstanceId, why)
+/// Returns `owner`, the member that has the instance ID, if the request came from it.
+pub(crate) fn static_member<M, C>(
+    owner: Option<&Arc<Member<M, C>>>,
+    instance_id: &str,
+    member_id: &str,
+) -> Result<Arc<Member<M, C>>, Refusal> {
+    let Some(owner) = owner else {
+        let why = format!("Instance id {instance_id} is unknown.");
+        return Err(Refusal::new(ErrorCode::UnknownMemberId, why));
+    };
+    if *owner.member_id != *member_id {
+        let why = format!(
+            "Static member {member_id} with instance id {instance_id} was fenced by member {}.",
+            owner.member_id
+        );
+        return Err(Refusal::new(ErrorCode::FencedInstanceId, why));
+    }
+    Ok(owner.clone())
 }
 
 pub(crate) fn unreleased_instance(member_id: &str, instance_id: &str, owner: &str) -> Refusal {

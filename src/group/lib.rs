@@ -21,6 +21,7 @@ mod heartbeats;
 mod offsets;
 mod partition;
 pub mod records;
+mod server_assigned;
 mod shard;
 pub mod share;
 mod state;

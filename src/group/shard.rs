@@ -18,6 +18,7 @@ use crate::command::{
 use crate::consumer::{Cluster, Seen};
 use crate::coordinator::{Coordinator, InTransaction, Outcome, Release, ReplyToken};
 use crate::records::Record;
+use crate::server_assigned::listed;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::{Now, Tick, Timers};
 use dohle_base::types::{Offset, ProducerId};
@@ -418,15 +419,12 @@ impl GroupCoordinatorShard {
         let asked = |filter: &[Arc<str>], name: &str| {
             filter.is_empty() || filter.iter().any(|one| one.eq_ignore_ascii_case(name))
         };
-        let consumer_groups = hard.consumer_groups().iter();
-        let share_groups = hard.share_groups().iter();
-        let streams_groups = hard.streams_groups().iter();
         self.groups
             .values()
             .map(classic::listed)
-            .chain(consumer_groups.map(|(id, group)| consumer::listed(id, group)))
-            .chain(share_groups.map(|(id, group)| share::listed(id, group)))
-            .chain(streams_groups.map(|(id, group)| streams::listed(id, group)))
+            .chain(hard.consumer_groups().iter().map(listed))
+            .chain(hard.share_groups().iter().map(listed))
+            .chain(hard.streams_groups().iter().map(listed))
             .filter(|group| asked(&request.states, group.state))
             .filter(|group| asked(&request.types, group.group_type))
             .collect()

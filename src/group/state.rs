@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::consumer::{ConsumerGroup, ConsumerRecord};
+use crate::consumer::ConsumerGroup;
 use crate::records::{GroupMetadataValue, OffsetCommitValue, Record};
-use crate::share::{ShareGroup, ShareRecord};
-use crate::streams::{StreamsGroup, StreamsRecord};
+use crate::server_assigned;
+use crate::share::ShareGroup;
+use crate::streams::StreamsGroup;
 use dohle_base::types::{Offset, ProducerId, TopicId};
 
 /// A committed offset, and where its record is: of two the later in the log counts.
@@ -247,45 +248,15 @@ impl GroupCoordinatorState {
                 partition,
                 value: None,
             } => self.replay_tombstone(group, topic, *partition),
-            Record::Consumer { group, record } => self.replay_consumer(group, record),
-            Record::Share { group, record } => self.replay_share(group, record),
-            Record::Streams { group, record } => self.replay_streams(group, record),
-        }
-    }
-
-    /// The group is there with its first record, whichever compaction has left, and gone with its own tombstone.
-    fn replay_consumer(&mut self, group: &Arc<str>, record: &ConsumerRecord) {
-        if *record == ConsumerRecord::Group(None) {
-            self.consumer_groups.remove(group);
-        } else if let Some(known) = self.consumer_groups.get_mut(group) {
-            known.replay(record);
-        } else if !record.is_tombstone() {
-            let known = self.consumer_groups.entry(group.clone()).or_default();
-            known.replay(record);
-        }
-    }
-
-    /// The same for a share group.
-    fn replay_share(&mut self, group: &Arc<str>, record: &ShareRecord) {
-        if *record == ShareRecord::Group(None) {
-            self.share_groups.remove(group);
-        } else if let Some(known) = self.share_groups.get_mut(group) {
-            known.replay(record);
-        } else if !record.is_tombstone() {
-            let known = self.share_groups.entry(group.clone()).or_default();
-            known.replay(record);
-        }
-    }
-
-    /// The same for a streams group.
-    fn replay_streams(&mut self, group: &Arc<str>, record: &StreamsRecord) {
-        if *record == StreamsRecord::Group(None) {
-            self.streams_groups.remove(group);
-        } else if let Some(known) = self.streams_groups.get_mut(group) {
-            known.replay(record);
-        } else if !record.is_tombstone() {
-            let known = self.streams_groups.entry(group.clone()).or_default();
-            known.replay(record);
+            Record::Consumer { group, record } => {
+                server_assigned::replay(&mut self.consumer_groups, group, record)
+            }
+            Record::Share { group, record } => {
+                server_assigned::replay(&mut self.share_groups, group, record)
+            }
+            Record::Streams { group, record } => {
+                server_assigned::replay(&mut self.streams_groups, group, record)
+            }
         }
     }
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use super::draft::{Draft, Refusal};
 use super::group::{ConsumerGroup, Member};
-use super::heartbeat::replace;
 use super::reconcile::reconcile;
 use super::records::{
     ClassicMetadata, ConsumerRecord, MemberMetadata, MemberState, TopicPartitions,
@@ -110,7 +109,7 @@ fn joining_member(
     match &request.group_instance_id {
         None => Ok(known.unwrap_or_else(new)),
         Some(instance_id) if is_new => match draft.group.static_member(instance_id).cloned() {
-            Some(before) => replace(draft, &before, member_id),
+            Some(before) => draft.replace_member(&before, member_id),
             None => Ok(new()),
         },
         Some(instance_id) => draft.static_member(instance_id, member_id),

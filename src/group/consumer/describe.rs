@@ -10,13 +10,8 @@ use super::target::preferred_assignor;
 use crate::assignor::Assignor;
 use crate::command::{
     ConsumerGroupDescription, ConsumerMemberDescription, DescribedGroup, DescribedPartitions,
-    ListedGroup,
 };
 use dohle_base::error::ErrorCode;
-use dohle_protocol::consumer_protocol::PROTOCOL_TYPE;
-
-/// The name of a group type, as ListGroups shows and filters it.
-const GROUP_TYPE: &str = "consumer";
 
 pub fn describe(
     group_id: Arc<str>,
@@ -89,13 +84,4 @@ pub(crate) fn described_as_classic(
         dead.error_message = Some(format!("Group {group_id} is not a classic group."));
     }
     dead
-}
-
-pub(crate) fn listed(group_id: &Arc<str>, group: &ConsumerGroup) -> ListedGroup {
-    ListedGroup {
-        group_id: group_id.clone(),
-        protocol_type: PROTOCOL_TYPE.into(),
-        state: group.state(),
-        group_type: GROUP_TYPE,
-    }
 }

@@ -1,17 +1,12 @@
-//! A draft of a decision: a copy of the group, the records applied to it so far, and the cluster state that the decision needs.
-//!
-//! If the request succeeds, the shard takes over the draft's records and timers. Otherwise the draft is discarded without effect.
+//! The draft of a decision about a consumer group, and the inputs and errors that all group types share.
 
 use std::sync::Arc;
 
-use super::Seen;
 use super::group::{ConsumerGroup, Member};
 use super::records::{ConsumerRecord, GroupValue};
-use super::{MemberTimer, cause, metadata_hash::metadata_hash};
-use crate::GroupConfig;
-use crate::heartbeats;
+use super::{MemberTimer, metadata_hash::metadata_hash};
+use crate::{heartbeats, server_assigned};
 use dohle_base::error::ErrorCode;
-use dohle_base::state_machine::Now;
 use dohle_base::types::TopicId;
 use dohle_controller::image::MetadataImage;
 
@@ -52,76 +47,26 @@ pub struct GroupSettings {
     pub assignment_interval_ms: i32,
 }
 
-/// What becomes of a member's deadline.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TimerChange {
-    /// So many milliseconds from now.
-    Set(i32),
-    /// The same unless it runs already.
-    SetOnce(i32),
-    Cancel,
-}
-
-pub struct Draft {
-    pub group_id: Arc<str>,
-    pub group: ConsumerGroup,
-    pub seen: Seen,
-    /// What has last happened to a member, in words.
-    pub by_member: Option<String>,
-    pub records: Vec<ConsumerRecord>,
-    pub timers: Vec<(MemberTimer, Arc<str>, TimerChange)>,
-    pub now: Now,
-    pub cluster: Cluster,
-    pub config: Arc<GroupConfig>,
-    pub settings: GroupSettings,
-}
+pub type Draft = server_assigned::Draft<ConsumerGroup>;
 
 impl Draft {
-    pub fn emit(&mut self, record: ConsumerRecord) {
-        self.by_member = cause::of_record(&self.group, &record).or(self.by_member.take());
-        self.group.replay(&record);
-        self.records.push(record);
-    }
-
-    pub fn schedule(&mut self, timer: MemberTimer, member_id: &Arc<str>, delay_ms: i32) {
-        let change = TimerChange::Set(delay_ms);
-        self.timers.push((timer, member_id.clone(), change));
-    }
-
-    /// A classic member has so long to join again, from when it was first told.
+    /// A classic member must rejoin within its rebalance timeout, counted from the first time it is asked to.
     pub fn schedule_join(&mut self, member: &Member) {
-        let change = TimerChange::SetOnce(member.metadata.rebalance_timeout_ms);
-        self.timers
-            .push((MemberTimer::Join, member.member_id.clone(), change));
+        let timeout_ms = member.metadata.rebalance_timeout_ms;
+        self.schedule_unless_running(MemberTimer::Join, &member.member_id, timeout_ms);
     }
 
-    pub fn cancel(&mut self, timer: MemberTimer, member_id: &Arc<str>) {
-        self.timers
-            .push((timer, member_id.clone(), TimerChange::Cancel));
-    }
-
-    pub fn member(&self, member_id: &str) -> Result<Arc<Member>, Refusal> {
-        let member = self.group.member(member_id).cloned();
-        member.ok_or_else(|| heartbeats::no_member(member_id, &self.group_id))
-    }
-
-    /// The static member, if it is there and the request comes from who it is now.
+    /// The member with this instance ID, if the request came from it.
     pub fn static_member(
         &self,
         instance_id: &str,
         member_id: &str,
     ) -> Result<Arc<Member>, Refusal> {
-        let Some(member) = self.group.static_member(instance_id).cloned() else {
-            return Err(heartbeats::no_instance(instance_id));
-        };
-        if *member.member_id != *member_id {
-            return Err(heartbeats::fenced_instance(
-                member_id,
-                instance_id,
-                &member.member_id,
-            ));
-        }
-        Ok(member)
+        heartbeats::static_member(
+            self.group.static_member(instance_id),
+            instance_id,
+            member_id,
+        )
     }
 
     /// Whether topics have changed since the group looked, or what it saw then was never stored.

@@ -11,19 +11,12 @@ use super::records::{
     AssignedPartitions, ConsumerRecord, CurrentAssignment, MemberMetadata, MemberState,
     ResolvedRegex, TargetMetadata, TopicPartitions,
 };
-use dohle_base::types::{TimestampMs, TopicId};
+use super::{GroupSettings, MemberTimer, Seen, cause};
+use crate::TimerKey;
+use crate::server_assigned::{self, DELETED_TARGET, INITIAL_TARGET, Membership, impl_group};
+use dohle_base::types::TopicId;
 
-/// The member has left.
-pub const LEAVE_EPOCH: i32 = -1;
-/// A static member has left for a while.
-pub const LEAVE_STATIC_EPOCH: i32 = -2;
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
-    pub member_id: Arc<str>,
-    pub metadata: Arc<MemberMetadata>,
-    pub current: Arc<CurrentAssignment>,
-}
+pub type Member = server_assigned::Member<MemberMetadata, CurrentAssignment>;
 
 impl Member {
     pub fn new(member_id: Arc<str>) -> Self {
@@ -59,9 +52,8 @@ pub struct ConsumerGroup {
     pub epoch: i32,
     pub metadata_hash: i64,
     pub target_metadata: TargetMetadata,
-    members: OrdMap<Arc<str>, Arc<Member>>,
+    membership: Membership<Self>,
     static_members: OrdMap<Arc<str>, Arc<str>>,
-    target: OrdMap<Arc<str>, Arc<TopicPartitions>>,
     owners: OrdMap<(TopicId, i32), i32>,
     regexes: OrdMap<Arc<str>, Arc<ResolvedRegex>>,
     /// A broker before 4.1 has written what is a hash now.
@@ -69,18 +61,13 @@ pub struct ConsumerGroup {
 }
 
 impl Default for ConsumerGroup {
-    /// Kafka's groups begin with epoch 1, and one assignment behind them that nobody computed.
     fn default() -> Self {
         Self {
             epoch: 1,
             metadata_hash: 0,
-            target_metadata: TargetMetadata {
-                epoch: 1,
-                timestamp: TimestampMs(0),
-            },
-            members: OrdMap::new(),
+            target_metadata: INITIAL_TARGET,
+            membership: Membership::default(),
             static_members: OrdMap::new(),
-            target: OrdMap::new(),
             owners: OrdMap::new(),
             regexes: OrdMap::new(),
             has_partition_metadata: false,
@@ -88,34 +75,36 @@ impl Default for ConsumerGroup {
     }
 }
 
+impl_group!(
+    ConsumerGroup,
+    Record::Consumer(ConsumerRecord),
+    TopicPartitions,
+    {
+        const TYPE: &'static str = "consumer";
+        const TITLE: &'static str = "Consumer";
+        const SESSION_TIMER: MemberTimer = MemberTimer::Session;
+
+        type Seen = Seen;
+        type Settings = GroupSettings;
+        type Timer = MemberTimer;
+
+        fn epoch(&self) -> i32 {
+            self.epoch
+        }
+
+        fn timer_key(timer: MemberTimer, group_id: Arc<str>, member_id: Arc<str>) -> TimerKey {
+            TimerKey::Consumer(timer, group_id, member_id)
+        }
+
+        fn describe_change(&self, record: &ConsumerRecord) -> Option<String> {
+            cause::of_record(self, record)
+        }
+    }
+);
+
 impl ConsumerGroup {
-    pub fn member(&self, member_id: &str) -> Option<&Arc<Member>> {
-        self.members.get(member_id)
-    }
-
-    /// By id.
-    pub fn members(&self) -> impl Iterator<Item = &Arc<Member>> {
-        self.members.values()
-    }
-
-    pub fn size(&self) -> usize {
-        self.members.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.members.is_empty()
-    }
-
     pub fn static_member(&self, instance_id: &str) -> Option<&Arc<Member>> {
         self.member(self.static_members.get(instance_id)?)
-    }
-
-    pub fn target(&self, member_id: &str) -> Arc<TopicPartitions> {
-        self.target.get(member_id).cloned().unwrap_or_default()
-    }
-
-    pub fn has_target(&self, member_id: &str) -> bool {
-        self.target.contains_key(member_id)
     }
 
     /// Somebody holds the partition, or is to give it back.
@@ -187,36 +176,18 @@ impl ConsumerGroup {
             // The state that holds the group lets it go.
             ConsumerRecord::Group(None) => {}
             ConsumerRecord::PartitionMetadata(exists) => self.has_partition_metadata = *exists,
-            ConsumerRecord::Member(member_id, Some(metadata)) => {
-                let mut member = self.member_or_new(member_id);
-                member.metadata = metadata.clone();
+            ConsumerRecord::Member(id, Some(metadata)) => {
                 if let Some(instance_id) = &metadata.instance_id {
-                    self.static_members
-                        .insert(instance_id.clone(), member_id.clone());
+                    self.static_members.insert(instance_id.clone(), id.clone());
                 }
-                self.members.insert(member_id.clone(), Arc::new(member));
+                self.membership.set_metadata(id, Some(metadata.clone()));
             }
-            ConsumerRecord::Member(member_id, None) => self.remove(member_id),
+            ConsumerRecord::Member(id, None) => self.remove(id),
             ConsumerRecord::TargetMetadata(value) => {
-                self.target_metadata = value.unwrap_or(TargetMetadata {
-                    epoch: -1,
-                    timestamp: TimestampMs(0),
-                });
+                self.target_metadata = value.unwrap_or(DELETED_TARGET)
             }
-            ConsumerRecord::Target(member_id, Some(target)) => {
-                self.target.insert(member_id.clone(), target.clone());
-            }
-            ConsumerRecord::Target(member_id, None) => {
-                self.target.remove(member_id);
-            }
-            ConsumerRecord::Current(member_id, Some(current)) => {
-                self.set_current(member_id, current.clone());
-            }
-            ConsumerRecord::Current(member_id, None) => {
-                if self.members.contains_key(member_id) {
-                    self.set_current(member_id, Arc::new(left()));
-                }
-            }
+            ConsumerRecord::Target(id, target) => self.membership.set_target(id, target.clone()),
+            ConsumerRecord::Current(id, current) => self.set_current(id, current.clone()),
             ConsumerRecord::Regex(regex, Some(resolved)) => {
                 self.regexes.insert(regex.clone(), resolved.clone());
             }
@@ -226,21 +197,15 @@ impl ConsumerGroup {
         }
     }
 
-    fn member_or_new(&self, member_id: &Arc<str>) -> Member {
-        match self.members.get(member_id) {
-            Some(member) => (**member).clone(),
-            None => Member::new(member_id.clone()),
+    fn set_current(&mut self, member_id: &Arc<str>, current: Option<Arc<CurrentAssignment>>) {
+        if let Some(member) = self.member(member_id).cloned() {
+            self.disown(&member.current);
         }
-    }
-
-    fn set_current(&mut self, member_id: &Arc<str>, current: Arc<CurrentAssignment>) {
-        let mut member = self.member_or_new(member_id);
-        self.disown(&member.current);
-        for (topic, partition) in held(&current) {
-            self.owners.insert((topic, partition), current.epoch);
+        if let Some(current) = &current {
+            self.owners
+                .extend(held(current).map(|place| (place, current.epoch)));
         }
-        member.current = current;
-        self.members.insert(member_id.clone(), Arc::new(member));
+        self.membership.set_current(member_id, current);
     }
 
     fn disown(&mut self, current: &CurrentAssignment) {
@@ -253,7 +218,7 @@ impl ConsumerGroup {
     }
 
     fn remove(&mut self, member_id: &str) {
-        let Some(member) = self.members.remove(member_id) else {
+        let Some(member) = self.membership.members.remove(member_id) else {
             return;
         };
         self.disown(&member.current);
@@ -283,26 +248,17 @@ impl ConsumerGroup {
             "the owner index does not match the members' assignments"
         );
         for (instance_id, member_id) in &self.static_members {
-            let member = &self.members[member_id];
+            let member = &self.membership.members[member_id];
             assert_eq!(member.metadata.instance_id.as_ref(), Some(instance_id));
         }
-        for member_id in self.target.keys() {
+        for member_id in self.membership.targets.keys() {
             assert!(
-                self.members.contains_key(member_id),
+                self.membership.members.contains_key(member_id),
                 "target assignment for an unknown member"
             );
         }
         let regexes: BTreeSet<_> = self.regexes.keys().cloned().collect();
         assert!(regexes.is_subset(&self.subscribed_regexes()));
-    }
-}
-
-/// What is left between the tombstones of a member.
-fn left() -> CurrentAssignment {
-    CurrentAssignment {
-        epoch: LEAVE_EPOCH,
-        previous_epoch: LEAVE_EPOCH,
-        ..CurrentAssignment::default()
     }
 }
 

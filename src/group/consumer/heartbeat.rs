@@ -9,10 +9,11 @@ use super::draft::{Draft, Refusal};
 use super::group::Member;
 use super::reconcile::reconcile;
 use super::records::{ConsumerRecord, CurrentAssignment, MemberMetadata, TopicPartitions};
-use super::target::{due_in_ms, keep_assigned};
-use super::{MemberTimer, regex};
+use super::regex;
+use super::target::keep_assigned;
 use crate::command::{ConsumerGroupHeartbeat, ConsumerGroupHeartbeatReply};
 use crate::heartbeats;
+use crate::server_assigned::LEAVE_STATIC_EPOCH;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 
@@ -21,10 +22,7 @@ pub(super) fn heartbeat(
     request: &ConsumerGroupHeartbeat,
 ) -> Result<ConsumerGroupHeartbeatReply, Refusal> {
     let member_id = member_id(request);
-    let max_size = draft.config.consumer.max_size;
-    if draft.group.size() >= max_size && draft.group.member(&member_id).is_none() {
-        return Err(heartbeats::full("consumer", max_size));
-    }
+    draft.check_capacity(&member_id, draft.config.consumer.max_size)?;
     let member = match &request.instance_id {
         None => dynamic_member(draft, &member_id, request)?,
         Some(instance_id) => static_member(draft, &member_id, instance_id, request)?,
@@ -34,11 +32,7 @@ pub(super) fn heartbeat(
     let owned = request.owned.as_ref();
     reconcile(draft, &updated, subscription_changed, owned)?;
     let updated = draft.member(&member_id)?;
-    draft.schedule(
-        MemberTimer::Session,
-        &member_id,
-        draft.settings.session_timeout_ms,
-    );
+    draft.renew_session(&member_id);
     let says_everything = request.rebalance_timeout_ms != -1
         && (request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some())
         && request.owned.is_some();
@@ -50,7 +44,7 @@ pub(super) fn heartbeat(
         message: None,
         member_id: Some(member_id),
         member_epoch: updated.current.epoch,
-        heartbeat_interval_ms: heartbeat_interval_ms(draft),
+        heartbeat_interval_ms: draft.heartbeat_interval_ms(),
         assignment: told.then(|| without_epochs(&updated.current)),
     })
 }
@@ -68,18 +62,6 @@ pub(super) fn without_epochs(current: &CurrentAssignment) -> TopicPartitions {
     topics
         .map(|(topic, partitions)| (*topic, partitions.keys().copied().collect()))
         .collect()
-}
-
-/// The interval of a group at rest; shorter the more recently it has changed, since what a member has given up reaches the
-/// next one only when that asks.
-fn heartbeat_interval_ms(draft: &Draft) -> i32 {
-    let configured = draft.settings.heartbeat_interval_ms;
-    let rest_ms = heartbeats::at_rest_ms(draft.seen.changed_at, draft.now.tick);
-    let waits_ms = match draft.group.epoch > draft.group.target_metadata.epoch {
-        true => due_in_ms(draft),
-        false => 0,
-    };
-    heartbeats::interval_ms(rest_ms.max(waits_ms), draft.group.size(), configured)
 }
 
 fn dynamic_member(
@@ -112,55 +94,20 @@ fn static_member(
         let known = draft.group.member(member_id).cloned();
         return Ok(known.unwrap_or_else(|| Arc::new(Member::new(member_id.clone()))));
     };
-    if !before.uses_classic_protocol() && before.current.epoch != super::group::LEAVE_STATIC_EPOCH {
+    if !before.uses_classic_protocol() && before.current.epoch != LEAVE_STATIC_EPOCH {
         return Err(heartbeats::unreleased_instance(
             member_id,
             instance_id,
             &before.member_id,
         ));
     }
-    replace(draft, &before, member_id)
+    draft.replace_member(&before, member_id)
 }
 
-/// Gives the place of a static member, with all it has, to the id that it has come back with.
-pub(super) fn replace(
-    draft: &mut Draft,
-    before: &Arc<Member>,
-    member_id: &Arc<str>,
-) -> Result<Arc<Member>, Refusal> {
-    let target = draft.group.target(&before.member_id);
-    super::leave::remove_member(draft, &before.member_id);
-    draft.emit(ConsumerRecord::Member(
-        member_id.clone(),
-        Some(before.metadata.clone()),
-    ));
-    draft.emit(ConsumerRecord::Target(member_id.clone(), Some(target)));
-    let current = CurrentAssignment {
-        epoch: 0,
-        previous_epoch: 0,
-        ..(*before.current).clone()
-    };
-    draft.emit(ConsumerRecord::Current(
-        member_id.clone(),
-        Some(Arc::new(current)),
-    ));
-    draft.member(member_id)
-}
-
-/// A member that is behind is let go on only when all it missed was the answer to its last heartbeat.
 fn check_epoch(member: &Member, request: &ConsumerGroupHeartbeat) -> Result<(), Refusal> {
-    let (received, known) = (request.member_epoch, member.current.epoch);
-    let missed_an_answer = || {
-        received == member.current.previous_epoch
-            && request
-                .owned
-                .as_ref()
-                .is_some_and(|owned| is_assigned(member, owned))
-    };
-    match received == 0 || received == known || received < known && missed_an_answer() {
-        true => Ok(()),
-        false => Err(heartbeats::fenced_epoch("consumer", received, known)),
-    }
+    let owned = request.owned.as_ref();
+    let owns_only_assigned = || owned.is_some_and(|owned| is_assigned(member, owned));
+    Draft::check_epoch(member, request.member_epoch, owns_only_assigned)
 }
 
 fn is_assigned(member: &Member, owned: &TopicPartitions) -> bool {

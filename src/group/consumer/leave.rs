@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::draft::{Draft, Refusal};
-use super::group::{LEAVE_STATIC_EPOCH, Member};
-use super::records::{AssignedPartitions, ConsumerRecord, CurrentAssignment, TargetMetadata};
+use super::group::Member;
+use super::records::{AssignedPartitions, ConsumerRecord, CurrentAssignment};
 use super::{MemberTimer, regex};
 use crate::command::ConsumerGroupHeartbeat;
-use dohle_base::types::TimestampMs;
+use crate::server_assigned::LEAVE_STATIC_EPOCH;
 
 /// Between two attempts to put a member out.
 const RETRY_MS: i32 = 500;
@@ -54,7 +54,7 @@ pub(super) fn fence(draft: &mut Draft, members: &[Arc<Member>]) {
         return;
     }
     for member in members {
-        remove_member(draft, &member.member_id);
+        draft.delete_member(&member.member_id);
         for timer in [
             MemberTimer::Revocation,
             MemberTimer::Join,
@@ -67,18 +67,5 @@ pub(super) fn fence(draft: &mut Draft, members: &[Arc<Member>]) {
     }
     regex::forget_unused(draft);
     draft.update_epoch(true);
-    if draft.group.is_empty() {
-        // There is nothing to assign, and whoever comes next need not wait.
-        draft.emit(ConsumerRecord::TargetMetadata(Some(TargetMetadata {
-            epoch: draft.group.epoch,
-            timestamp: TimestampMs(0),
-        })));
-    }
-}
-
-/// Its tombstones, in the order in which they can be replayed.
-pub(super) fn remove_member(draft: &mut Draft, member_id: &Arc<str>) {
-    draft.emit(ConsumerRecord::Current(member_id.clone(), None));
-    draft.emit(ConsumerRecord::Target(member_id.clone(), None));
-    draft.emit(ConsumerRecord::Member(member_id.clone(), None));
+    draft.finish_assignment_if_empty();
 }

@@ -3,7 +3,7 @@
 //! A change of members or topics bumps the group epoch, and a target assignment is computed for that epoch. Each member converges on its
 //! own: it first revokes partitions (`UnrevokedPartitions`), then waits for those that others still own (`UnreleasedPartitions`).
 //!
-//! The whole group is hard state. A decision works on a copy and applies each record immediately (`draft.rs`), so every step sees the
+//! The whole group is hard state. A decision works on a copy and applies each record immediately (`server_assigned`), so every step sees the
 //! effect of earlier steps and a rejected request changes nothing. Members may use the classic protocol (`classic_member.rs`), which allows
 //! online migration (`migration.rs`).
 //!
@@ -41,7 +41,7 @@ pub use records::{
 };
 
 pub(crate) use classic_requests::lives;
-pub(crate) use describe::{described_as_classic, listed};
+pub(crate) use describe::described_as_classic;
 pub(crate) use offsets::{check_commit, check_txn_commit, validate_fetch};
 pub(crate) use shard::delete;
 

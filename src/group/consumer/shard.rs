@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::cause::Cause;
-use super::draft::{Draft, GroupSettings, Refusal, TimerChange};
+use super::draft::{Draft, GroupSettings, Refusal};
 use super::{ConsumerGroup, MemberTimer, describe, heartbeat, leave};
 use crate::command::{
     ConsumerGroupDescription, ConsumerGroupHeartbeat, ConsumerGroupHeartbeatReply, Reply,
@@ -11,6 +11,7 @@ use crate::command::{
 use crate::consumer::records::{ConsumerRecord, MemberState};
 use crate::coordinator::{Release, ReplyToken};
 use crate::records::Record;
+use crate::server_assigned::log_records;
 use crate::shard::GroupCoordinatorShard;
 use crate::{GroupCoordinatorState, GroupDecision, TimerKey};
 use dohle_base::error::ErrorCode;
@@ -32,46 +33,25 @@ impl GroupCoordinatorShard {
         group_id: &Arc<str>,
         now: Now,
     ) -> Draft {
-        let group = hard.consumer_group(group_id).cloned();
-        Draft {
-            group_id: group_id.clone(),
-            group: group.unwrap_or_default(),
-            seen: self.seen.get(group_id).copied().unwrap_or_default(),
-            by_member: None,
-            records: Vec::new(),
-            timers: Vec::new(),
+        let seen = self.seen.get(group_id).copied().unwrap_or_default();
+        let settings = self.group_settings(group_id);
+        self.new_draft(
+            group_id,
+            hard.consumer_group(group_id),
+            (seen, settings),
             now,
-            cluster: self.cluster.clone(),
-            config: self.config.clone(),
-            settings: self.group_settings(group_id),
-        }
+        )
     }
 
-    /// What was drafted is to happen.
-    pub(crate) fn adopt(&mut self, draft: Draft, out: &mut GroupDecision) {
-        let group_id = &draft.group_id;
+    /// Adopts the draft and remembers the cause of a new group epoch.
+    pub(crate) fn adopt(&mut self, mut draft: Draft, out: &mut GroupDecision) {
         let begins_epoch = |record| matches!(record, &ConsumerRecord::Group(Some(_)));
         if draft.records.iter().any(begins_epoch) {
-            let cause = Cause::new(draft.now.wall, draft.by_member);
-            self.causes.insert(group_id.clone(), cause);
+            let cause = Cause::new(draft.now.wall, draft.member_change.take());
+            self.causes.insert(draft.group_id.clone(), cause);
         }
-        let records = draft.records.into_iter().map(|record| Record::Consumer {
-            group: group_id.clone(),
-            record,
-        });
-        out.records.extend(records);
-        for (timer, member_id, change) in draft.timers {
-            let key = TimerKey::Consumer(timer, group_id.clone(), member_id);
-            match change {
-                TimerChange::SetOnce(_) if self.timers.deadline(&key).is_some() => {}
-                TimerChange::Set(delay_ms) | TimerChange::SetOnce(delay_ms) => {
-                    let now = draft.now.tick;
-                    self.timers.schedule_to_hear(key, now, i64::from(delay_ms));
-                }
-                TimerChange::Cancel => self.timers.cancel(&key),
-            }
-        }
-        self.seen.insert(group_id.clone(), draft.seen);
+        let (group_id, seen) = self.adopt_draft(draft, out);
+        self.seen.insert(group_id, seen);
     }
 
     pub(crate) fn consumer_heartbeat(
@@ -104,12 +84,12 @@ impl GroupCoordinatorShard {
     ) -> Result<ConsumerGroupHeartbeatReply, Refusal> {
         let group_id = &request.group_id;
         let is_classic = self.group(group_id).is_some();
-        if request.member_epoch > 0 && !is_classic && hard.consumer_group(group_id).is_none() {
-            let why = format!("Consumer group {group_id} not found.");
-            return Err(Refusal::new(ErrorCode::GroupIdNotFound, why));
-        }
         if request.member_epoch != 0 && hard.consumer_group(group_id).is_none() {
-            return Err(not_found(is_classic, group_id));
+            return Err(self.group_not_found::<ConsumerGroup>(
+                hard,
+                group_id,
+                request.member_epoch > 0,
+            ));
         }
         let mut draft = self.draft(hard, group_id, now);
         if request.member_epoch < 0 {
@@ -138,19 +118,19 @@ impl GroupCoordinatorShard {
         hard: &GroupCoordinatorState,
         group_ids: Vec<Arc<str>>,
     ) -> Vec<ConsumerGroupDescription> {
-        let described = group_ids.into_iter().map(|group_id| {
-            let is_other = self.group(&group_id).is_some() || hard.is_not_classic(&group_id);
-            match hard.consumer_group(&group_id) {
-                Some(group) => {
-                    let offered = &self.config.consumer.assignors;
-                    describe::describe(group_id, group, offered, &self.cluster)
-                }
-                None => {
-                    let refusal = not_found(is_other, &group_id);
-                    ConsumerGroupDescription::refused(group_id, refusal)
-                }
-            }
-        });
+        let described =
+            group_ids
+                .into_iter()
+                .map(|group_id| match hard.consumer_group(&group_id) {
+                    Some(group) => {
+                        let offered = &self.config.consumer.assignors;
+                        describe::describe(group_id, group, offered, &self.cluster)
+                    }
+                    None => {
+                        let refusal = self.group_not_found::<ConsumerGroup>(hard, &group_id, false);
+                        ConsumerGroupDescription::refused(group_id, refusal)
+                    }
+                });
         described.collect()
     }
 
@@ -207,19 +187,11 @@ impl GroupCoordinatorShard {
     }
 }
 
-fn not_found(is_other: bool, group_id: &str) -> Refusal {
-    let why = match is_other {
-        true => format!("Group {group_id} is not a consumer group."),
-        false => format!("Group {group_id} not found."),
-    };
-    Refusal::new(ErrorCode::GroupIdNotFound, why)
-}
-
 /// Tombstones for all that is left of a group, in the order in which they can be replayed.
 pub(crate) fn delete(group_id: &Arc<str>, group: &ConsumerGroup) -> Vec<Record> {
     let members = || group.members().map(|member| member.member_id.clone());
     let regexes = group.regexes().map(|(regex, _)| regex.clone());
-    members()
+    let tombstones = members()
         .map(|member_id| ConsumerRecord::Current(member_id, None))
         .chain(members().map(|member_id| ConsumerRecord::Target(member_id, None)))
         .chain([ConsumerRecord::TargetMetadata(None)])
@@ -228,10 +200,6 @@ pub(crate) fn delete(group_id: &Arc<str>, group: &ConsumerGroup) -> Vec<Record> 
         .chain([
             ConsumerRecord::PartitionMetadata(false),
             ConsumerRecord::Group(None),
-        ])
-        .map(|record| Record::Consumer {
-            group: group_id.clone(),
-            record,
-        })
-        .collect()
+        ]);
+    log_records::<ConsumerGroup>(group_id, tombstones)
 }

@@ -12,16 +12,8 @@ use std::sync::Arc;
 use super::draft::Draft;
 use super::group::{ConsumerGroup, Member};
 use super::reconcile::subscribed_topic_ids;
-use super::records::{ConsumerRecord, TargetMetadata};
 use crate::assignor::{Assignor, GroupSpec, MemberSpec};
-use crate::heartbeats;
 use dohle_base::types::TopicId;
-
-/// When the next assignment may be computed: in so many milliseconds from now.
-pub(super) fn due_in_ms(draft: &Draft) -> i64 {
-    let interval_ms = draft.settings.assignment_interval_ms;
-    heartbeats::assigns_in_ms(draft.group.target_metadata, interval_ms, draft.now.wall)
-}
 
 /// Sees to it that what is assigned is what there is. `must`: the member that is heard has changed what the group is subscribed to.
 pub(super) fn keep_assigned(draft: &mut Draft, must: bool) {
@@ -33,23 +25,14 @@ pub(super) fn keep_assigned(draft: &mut Draft, must: bool) {
 
 /// Computes the assignment of the group's epoch if there is none yet, and it is time.
 fn update_target(draft: &mut Draft) {
-    if draft.group.target_metadata.epoch >= draft.group.epoch || due_in_ms(draft) > 0 {
+    if draft.is_assigned() || draft.assignment_delay_ms() > 0 {
         return;
     }
     let spec = spec(draft);
     let assignor = preferred_assignor(&draft.group, &draft.config.consumer.assignors);
     let assignment = assignor.assign(&spec);
-    for (member, target) in spec.members.into_iter().zip(assignment) {
-        if *member.assigned != target || !draft.group.has_target(&member.member_id) {
-            let target = Some(Arc::new(target));
-            draft.emit(ConsumerRecord::Target(member.member_id, target));
-        }
-    }
-    draft.emit(ConsumerRecord::TargetMetadata(Some(TargetMetadata {
-        epoch: draft.group.epoch,
-        timestamp: draft.now.wall,
-    })));
-    draft.seen.changed_at = draft.now.tick;
+    let member_ids = spec.members.into_iter().map(|member| member.member_id);
+    draft.set_targets(member_ids.zip(assignment), true);
 }
 
 fn spec(draft: &Draft) -> GroupSpec {

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::ShareSettings;
 use super::command::{InitializeState, ShareGroupHeartbeat, ShareGroupHeartbeatReply};
 use super::group::{Member, ShareGroup};
 use super::records::{
@@ -14,12 +13,12 @@ use super::records::{
 };
 use crate::assignor::{MemberSpec, simple};
 use crate::consumer::metadata_hash::metadata_hash;
-use crate::consumer::records::{GroupValue, TargetMetadata};
-use crate::consumer::{Cluster, Refusal, TopicPartitions};
-use crate::heartbeats;
+use crate::consumer::records::GroupValue;
+use crate::consumer::{Refusal, TopicPartitions};
+use crate::server_assigned;
 use dohle_base::error::ErrorCode;
-use dohle_base::state_machine::{Now, Tick};
-use dohle_base::types::{TimestampMs, TopicId};
+use dohle_base::state_machine::Tick;
+use dohle_base::types::TopicId;
 
 /// The soft state of a group: what it has seen of the cluster, and when.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -28,44 +27,21 @@ pub struct Seen {
     version: u64,
     epoch: i32,
     /// When the group last got a new epoch or assignment.
-    changed_at: Tick,
+    pub(super) changed_at: Tick,
     /// When the share coordinator was last to make state for it.
     initialized_at: Option<Tick>,
 }
 
-/// A decision in the making: a copy of the group, and the records that made it what it is.
-pub struct Draft {
-    pub group_id: Arc<str>,
-    pub group: ShareGroup,
-    pub seen: Seen,
-    pub records: Vec<ShareRecord>,
-    pub now: Now,
-    pub cluster: Cluster,
-    pub settings: ShareSettings,
-}
+pub type Draft = server_assigned::Draft<ShareGroup>;
 
 impl Draft {
-    pub fn emit(&mut self, record: ShareRecord) {
-        self.group.replay(&record);
-        self.records.push(record);
-    }
-
-    pub fn member(&self, member_id: &str) -> Result<Arc<Member>, Refusal> {
-        let member = self.group.member(member_id).cloned();
-        member.ok_or_else(|| heartbeats::no_member(member_id, &self.group_id))
-    }
-
     pub fn heartbeat(
         &mut self,
         request: &ShareGroupHeartbeat,
     ) -> Result<ShareGroupHeartbeatReply, Refusal> {
         let member_id = &request.member_id;
-        let known = self.group.member(member_id).cloned();
-        let max_size = self.settings.max_size;
-        if self.group.size() >= max_size && known.is_none() {
-            return Err(heartbeats::full("share", max_size));
-        }
-        let before = match known {
+        self.check_capacity(member_id, self.settings.max_size)?;
+        let before = match self.group.member(member_id) {
             None if request.member_epoch == 0 => Arc::new(Member::new(member_id.clone())),
             _ => self.member(member_id)?,
         };
@@ -76,6 +52,7 @@ impl Draft {
         self.reconcile(member_id, names_changed)?;
         let updated = self.member(member_id)?;
         let initialize = self.initialize();
+        self.renew_session(member_id);
         let told = request.member_epoch == 0
             || request.subscribed_topic_names.is_some()
             || before.current.assigned != updated.current.assigned;
@@ -112,8 +89,7 @@ impl Draft {
 
     /// Begins a new epoch where members, topics or what can be given out have changed.
     fn update_epoch(&mut self, must: bool) {
-        let is_assigned = self.group.target_metadata.epoch >= self.group.epoch;
-        let must = must || is_assigned && self.lacks_assignment();
+        let must = must || self.is_assigned() && self.lacks_assignment();
         let is_new =
             self.seen.version != self.cluster.version || self.group.epoch < self.seen.epoch;
         if must || is_new {
@@ -154,14 +130,8 @@ impl Draft {
         })
     }
 
-    /// When the next assignment may be computed: in so many milliseconds from now.
-    fn due_in_ms(&self) -> i64 {
-        let interval_ms = self.settings.assignment_interval_ms;
-        heartbeats::assigns_in_ms(self.group.target_metadata, interval_ms, self.now.wall)
-    }
-
     fn update_target(&mut self) {
-        if self.group.target_metadata.epoch >= self.group.epoch || self.due_in_ms() > 0 {
+        if self.is_assigned() || self.assignment_delay_ms() > 0 {
             return;
         }
         let image = self.cluster.image.clone();
@@ -182,22 +152,8 @@ impl Draft {
         let members: Vec<MemberSpec> = members.collect();
         let assignment = simple::assign(&members, &ready);
         let is_nothing = assignment.iter().all(TopicPartitions::is_empty);
-        for (member, target) in members.into_iter().zip(assignment) {
-            if *member.assigned != target || !self.group.has_target(&member.member_id) {
-                let target = Some(Arc::new(target));
-                self.emit(ShareRecord::Target(member.member_id, target));
-            }
-        }
-        self.emit(ShareRecord::TargetMetadata(Some(TargetMetadata {
-            epoch: self.group.epoch,
-            // After nothing was given out nobody need wait.
-            timestamp: if is_nothing {
-                TimestampMs(0)
-            } else {
-                self.now.wall
-            },
-        })));
-        self.seen.changed_at = self.now.tick;
+        let member_ids = members.into_iter().map(|member| member.member_id);
+        self.set_targets(member_ids.zip(assignment), !is_nothing);
     }
 
     /// The member gets what it is to have, of the topics that it wants now.
@@ -314,36 +270,23 @@ impl Draft {
         self.seen.changed_at = self.now.tick;
     }
 
-    /// The interval of a group at rest; shorter the more recently it has changed, so that its members soon have what they are to have.
-    fn heartbeat_interval_ms(&self) -> i32 {
-        let rest_ms = heartbeats::at_rest_ms(self.seen.changed_at, self.now.tick);
-        let waits_ms = match self.group.epoch > self.group.target_metadata.epoch {
-            true => self.due_in_ms(),
-            false => 0,
-        };
-        let configured = self.settings.heartbeat_interval_ms;
-        heartbeats::interval_ms(rest_ms.max(waits_ms), self.group.size(), configured)
-    }
-
     /// A member goes; the others get its partitions with their next heartbeats.
     pub fn remove(&mut self, member_id: &Arc<str>) {
-        self.emit(ShareRecord::Current(member_id.clone(), None));
-        self.emit(ShareRecord::Target(member_id.clone(), None));
-        self.emit(ShareRecord::Member(member_id.clone(), None));
+        self.delete_member(member_id);
         self.begin_epoch(true);
     }
 }
 
-/// A member that is behind is let go on only when all it missed was the answer to its last heartbeat.
+/// Kafka words the error for a smaller epoch differently for share groups.
 fn check_epoch(member: &Member, received: i32) -> Result<(), Refusal> {
     let (known, previous) = (member.current.epoch, member.current.previous_epoch);
-    let why = match received {
-        0 => return Ok(()),
-        _ if received == known || received < known && received == previous => return Ok(()),
-        _ if received > known => return Err(heartbeats::fenced_epoch("share", received, known)),
-        _ => format!(
+    Draft::check_epoch(member, received, || true).map_err(|refusal| {
+        if received > known {
+            return refusal;
+        }
+        let why = format!(
             "The share group member has a smaller member epoch ({received}) than the one known by the group coordinator ({known}), and it does not match the previous member epoch ({previous}). The member must abandon all its partitions and rejoin."
-        ),
-    };
-    Err(Refusal::new(ErrorCode::FencedMemberEpoch, why))
+        );
+        Refusal::new(refusal.error, why)
+    })
 }

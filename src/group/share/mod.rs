@@ -21,4 +21,4 @@ pub use group::ShareGroup;
 pub use heartbeat::Seen;
 pub use records::ShareRecord;
 
-pub(crate) use shard::{delete, listed, refuse_share_group};
+pub(crate) use shard::{delete, refuse_share_group};

@@ -10,21 +10,19 @@ use super::group::{Member, ShareGroup};
 use super::heartbeat::Draft;
 use super::records::ShareRecord;
 use crate::command::{
-    ConsumerGroupHeartbeatReply, DescribedPartitions, JoinGroupReply, ListedGroup,
-    OffsetDeleteReply, Reply, Request,
+    ConsumerGroupHeartbeatReply, DescribedPartitions, JoinGroupReply, OffsetDeleteReply, Reply,
+    Request,
 };
 use crate::consumer::{Cluster, Refusal};
 use crate::coordinator::{Release, ReplyToken};
 use crate::records::Record;
+use crate::server_assigned::{Group, log_records};
 use crate::shard::GroupCoordinatorShard;
-use crate::{GroupCoordinatorState, GroupDecision, TimerKey};
+use crate::{GroupCoordinatorState, GroupDecision};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Now;
 use dohle_base::types::TopicId;
 use dohle_controller::records::ConfigResourceType;
-
-/// The name of a group type, as ListGroups shows and filters it; its members' protocol has the same.
-const GROUP_TYPE: &str = "share";
 
 impl GroupCoordinatorShard {
     /// A draft of the group as it is, or of a new one.
@@ -32,48 +30,20 @@ impl GroupCoordinatorShard {
         let image = &self.cluster.image;
         let overrides = image.configs(ConfigResourceType::Group, group_id);
         let brokers = image.configs(ConfigResourceType::Broker, "");
-        Draft {
-            group_id: group_id.clone(),
-            group: hard.share_group(group_id).cloned().unwrap_or_default(),
-            seen: self.share_seen.get(group_id).copied().unwrap_or_default(),
-            records: Vec::new(),
-            now,
-            cluster: self.cluster.clone(),
-            settings: self.config.share.settings(overrides, brokers),
-        }
+        let settings = self.config.share.settings(overrides, brokers);
+        let seen = self.share_seen.get(group_id).copied().unwrap_or_default();
+        self.new_draft(group_id, hard.share_group(group_id), (seen, settings), now)
     }
 
     fn adopt_share(&mut self, draft: Draft, out: &mut GroupDecision) {
-        let group_id = &draft.group_id;
-        let records = draft.records.into_iter();
-        out.records.extend(records.map(|record| Record::Share {
-            group: group_id.clone(),
-            record,
-        }));
-        self.share_seen.insert(group_id.clone(), draft.seen);
+        let (group_id, seen) = self.adopt_draft(draft, out);
+        self.share_seen.insert(group_id, seen);
     }
 
-    fn hear(&mut self, draft: &Draft, member_id: &Arc<str>) {
-        let timeout_ms = i64::from(draft.settings.session_timeout_ms);
-        let key = TimerKey::Share(draft.group_id.clone(), member_id.clone());
-        self.timers
-            .schedule_to_hear(key, draft.now.tick, timeout_ms);
-    }
-
-    /// A share group has this id; or, where one may begin, nobody has.
-    fn check_share(
-        &self,
-        hard: &GroupCoordinatorState,
-        group_id: &str,
-        may_begin: bool,
-    ) -> Result<(), Refusal> {
-        let is_other = self.group(group_id).is_some() || hard.is_not_classic(group_id);
-        let why = match hard.share_group(group_id) {
-            None if is_other => format!("Group {group_id} is not a share group."),
-            None if !may_begin => format!("Group {group_id} not found."),
-            _ => return Ok(()),
-        };
-        Err(Refusal::new(ErrorCode::GroupIdNotFound, why))
+    /// Whether a share group has this ID, or `may_create` is set and the ID is unused.
+    fn is_share_group(&self, hard: &GroupCoordinatorState, id: &str, may_create: bool) -> bool {
+        let is_unused = self.group(id).is_none() && !hard.is_not_classic(id);
+        hard.share_group(id).is_some() || may_create && is_unused
     }
 
     pub(crate) fn share_request(
@@ -93,9 +63,7 @@ impl GroupCoordinatorShard {
                 let groups = ids.into_iter().map(|id| match hard.share_group(&id) {
                     Some(group) => describe(id, group, &self.cluster),
                     None => {
-                        let refused = self.check_share(hard, &id, false).err();
-                        let refusal =
-                            refused.unwrap_or_else(|| Refusal::new(ErrorCode::GroupIdNotFound, ""));
+                        let refusal = self.group_not_found::<ShareGroup>(hard, &id, false);
                         ShareGroupDescription::refused(id, refusal)
                     }
                 });
@@ -150,11 +118,13 @@ impl GroupCoordinatorShard {
         &mut self,
         hard: &GroupCoordinatorState,
         group_id: &Arc<str>,
-        may_begin: bool,
+        may_create: bool,
         (out, now): (&mut GroupDecision, Now),
         change: impl FnOnce(&mut Draft) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        self.check_share(hard, group_id, may_begin)?;
+        if !self.is_share_group(hard, group_id, may_create) {
+            return Err(self.group_not_found::<ShareGroup>(hard, group_id, false));
+        }
         let mut draft = self.share_draft(hard, group_id, now);
         let changed = change(&mut draft)?;
         self.adopt_share(draft, out);
@@ -169,26 +139,22 @@ impl GroupCoordinatorShard {
         now: Now,
     ) -> Result<ShareGroupHeartbeatReply, Refusal> {
         let (group_id, member_id) = (&request.group_id, &request.member_id);
-        let joins = request.member_epoch == 0;
-        self.check_share(hard, group_id, joins)
-            .map_err(|refusal| match request.member_epoch {
-                1.. if refusal.message.ends_with("not found.") => {
-                    let why = format!("Share group {group_id} not found.");
-                    Refusal::new(refusal.error, why)
-                }
-                _ => refusal,
-            })?;
+        if !self.is_share_group(hard, group_id, request.member_epoch == 0) {
+            return Err(self.group_not_found::<ShareGroup>(
+                hard,
+                group_id,
+                request.member_epoch > 0,
+            ));
+        }
         let mut draft = self.share_draft(hard, group_id, now);
         if request.member_epoch >= 0 {
             let reply = draft.heartbeat(request)?;
-            self.hear(&draft, member_id);
             self.adopt_share(draft, out);
             return Ok(reply);
         }
         draft.member(member_id)?;
         draft.remove(member_id);
-        self.timers
-            .cancel(&TimerKey::Share(group_id.clone(), member_id.clone()));
+        draft.cancel(ShareGroup::SESSION_TIMER, member_id);
         self.adopt_share(draft, out);
         Ok(ShareGroupHeartbeatReply {
             member_id: Some(member_id.clone()),
@@ -208,8 +174,8 @@ impl GroupCoordinatorShard {
         let mut draft = self.share_draft(hard, group_id, now);
         if draft.group.member(member_id).is_some() {
             draft.remove(member_id);
-            // Should its tombstones not be stored, it is put out again; else there is nobody left to be put out.
-            self.hear(&draft, member_id);
+            // If the tombstones are not stored, the timer removes the member again.
+            draft.renew_session(member_id);
             self.adopt_share(draft, out);
         }
     }
@@ -217,10 +183,11 @@ impl GroupCoordinatorShard {
     /// Starts the clocks of the members of a loaded partition.
     pub(crate) fn load_share_groups(&mut self, hard: &GroupCoordinatorState, now: Now) {
         for (group_id, group) in hard.share_groups() {
-            let draft = self.share_draft(hard, group_id, now);
+            let mut draft = self.share_draft(hard, group_id, now);
             for member in group.members() {
-                self.hear(&draft, &member.member_id);
+                draft.renew_session(&member.member_id);
             }
+            self.adopt_share(draft, &mut GroupDecision::default());
         }
     }
 
@@ -299,15 +266,6 @@ fn describe(group_id: Arc<str>, group: &ShareGroup, cluster: &Cluster) -> ShareG
     }
 }
 
-pub(crate) fn listed(group_id: &Arc<str>, group: &ShareGroup) -> ListedGroup {
-    ListedGroup {
-        group_id: group_id.clone(),
-        protocol_type: GROUP_TYPE.into(),
-        state: group.state(),
-        group_type: GROUP_TYPE,
-    }
-}
-
 /// Tombstones for all that is left of a group that nobody is in, in the order in which they can be replayed.
 pub(crate) fn delete(group_id: &Arc<str>) -> Vec<Record> {
     let records = [
@@ -315,9 +273,5 @@ pub(crate) fn delete(group_id: &Arc<str>) -> Vec<Record> {
         ShareRecord::State(None),
         ShareRecord::Group(None),
     ];
-    let records = records.into_iter().map(|record| Record::Share {
-        group: group_id.clone(),
-        record,
-    });
-    records.collect()
+    log_records::<ShareGroup>(group_id, records)
 }

@@ -1,23 +1,19 @@
-//! A draft of a decision: a copy of the group, the records applied to it so far, and the cluster state that the decision needs.
-//!
-//! If the request succeeds, the shard takes over the draft's records and soft state. Otherwise the draft is discarded without effect.
+//! The draft of a decision about a streams group, and the group's soft state.
 
 use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use super::MemberTimer;
 use super::command::Progress;
-use super::config::StreamsSettings;
 use super::description::TopologyDescription;
 use super::group::{Member, StreamsGroup};
 use super::plan::Plan;
-use super::records::{GroupValue, StreamsRecord};
+use super::records::{GroupValue, MemberState, StreamsRecord};
 use super::task::Task;
-use crate::consumer::records::TargetMetadata;
-use crate::consumer::{Cluster, Refusal};
-use crate::heartbeats;
-use dohle_base::state_machine::{Now, Tick};
-use dohle_base::types::TimestampMs;
+use crate::consumer::Refusal;
+use crate::{heartbeats, server_assigned};
+use dohle_base::state_machine::Tick;
 
 /// The soft state of a group: the next coordinator does without it.
 #[derive(Debug, Clone, Default)]
@@ -42,25 +38,22 @@ pub struct Seen {
     pub(super) asks_again_at: Tick,
 }
 
-pub struct Draft {
-    pub group_id: Arc<str>,
-    pub group: StreamsGroup,
-    pub seen: Seen,
-    pub records: Vec<StreamsRecord>,
-    pub now: Now,
-    pub cluster: Cluster,
-    pub settings: StreamsSettings,
-}
+pub type Draft = server_assigned::Draft<StreamsGroup>;
 
 impl Draft {
-    pub fn emit(&mut self, record: StreamsRecord) {
-        self.group.replay(&record);
-        self.records.push(record);
-    }
-
-    pub fn member(&self, member_id: &str) -> Result<Arc<Member>, Refusal> {
-        let member = self.group.member(member_id).cloned();
-        member.ok_or_else(|| heartbeats::no_member(member_id, &self.group_id))
+    /// Renews the member's session. Its revocation timer keeps running until the tasks are revoked or `epoch_changed`.
+    pub fn update_timers(&mut self, member_id: &Arc<str>, epoch_changed: bool) {
+        self.renew_session(member_id);
+        let revoking = self.group.member(member_id).filter(|member| {
+            member.current.state == MemberState::UnrevokedTasks
+                && !member.current.pending_revocation.is_empty()
+        });
+        let timer = MemberTimer::Revocation;
+        match revoking.map(|member| member.metadata.rebalance_timeout_ms) {
+            Some(timeout_ms) if epoch_changed => self.schedule(timer, member_id, timeout_ms),
+            Some(timeout_ms) => self.schedule_unless_running(timer, member_id, timeout_ms),
+            None => self.cancel(timer, member_id),
+        }
     }
 
     /// The member that a request comes from, which is in the group.
@@ -72,17 +65,8 @@ impl Draft {
         let Some(instance_id) = instance_id else {
             return self.member(member_id);
         };
-        let Some(member) = self.group.static_member(instance_id, member_id) else {
-            return Err(heartbeats::no_instance(instance_id));
-        };
-        if *member.member_id != *member_id {
-            return Err(heartbeats::fenced_instance(
-                member_id,
-                instance_id,
-                &member.member_id,
-            ));
-        }
-        Ok(member.clone())
+        let owner = self.group.static_member(instance_id, member_id);
+        heartbeats::static_member(owner, instance_id, member_id)
     }
 
     /// Begins the next epoch, for what `value` says.
@@ -97,13 +81,9 @@ impl Draft {
         self.seen.endpoints_epoch = self.seen.endpoints_epoch.checked_add(1).unwrap_or(1);
     }
 
-    /// Nothing is left of the member.
+    /// Drops the member's soft state.
     pub fn forget(&mut self, member: &Member) {
-        let member_id = &member.member_id;
-        self.emit(StreamsRecord::Current(member_id.clone(), None));
-        self.emit(StreamsRecord::Target(member_id.clone(), None));
-        self.emit(StreamsRecord::Member(member_id.clone(), None));
-        self.seen.progress.remove(member_id);
+        self.seen.progress.remove(&member.member_id);
         if member.metadata.endpoint.is_some() {
             self.endpoints_changed();
         }
@@ -111,13 +91,9 @@ impl Draft {
 
     /// A member goes; the others get its tasks with their next heartbeats.
     pub fn remove(&mut self, member: &Member) {
+        self.delete_member(&member.member_id);
         self.forget(member);
         self.begin_epoch(GroupValue::clone(&self.group.value));
-        if self.group.is_empty() {
-            self.emit(StreamsRecord::TargetMetadata(Some(TargetMetadata {
-                epoch: self.group.epoch(),
-                timestamp: TimestampMs(0),
-            })));
-        }
+        self.finish_assignment_if_empty();
     }
 }

@@ -2,27 +2,20 @@
 
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdSet;
 
+use super::config::StreamsSettings;
 use super::records::{
     CurrentAssignment, GroupValue, MemberMetadata, MemberState, NOT_VALIDATED, StreamsRecord,
 };
 use super::task::{Duties, Role, Task};
 use super::topology::Topology;
+use super::{MemberTimer, Seen};
+use crate::TimerKey;
 use crate::consumer::records::TargetMetadata;
-use dohle_base::types::TimestampMs;
+use crate::server_assigned::{self, DELETED_TARGET, INITIAL_TARGET, Membership, impl_group};
 
-/// The member has left.
-const LEAVE_EPOCH: i32 = -1;
-/// A static member has left, and will be back.
-pub(super) const LEAVE_STATIC_EPOCH: i32 = -2;
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
-    pub member_id: Arc<str>,
-    pub metadata: Arc<MemberMetadata>,
-    pub current: Arc<CurrentAssignment>,
-}
+pub type Member = server_assigned::Member<MemberMetadata, CurrentAssignment>;
 
 impl Member {
     pub fn new(member_id: Arc<str>) -> Self {
@@ -54,14 +47,12 @@ pub struct StreamsGroup {
     pub value: Arc<GroupValue>,
     pub target_metadata: TargetMetadata,
     pub topology: Option<Arc<Topology>>,
-    members: OrdMap<Arc<str>, Arc<Member>>,
-    target: OrdMap<Arc<str>, Arc<Duties>>,
+    membership: Membership<Self>,
     /// What the members have, by task. In a compacted log two may have a task for a moment, so none takes another's place.
     holdings: OrdSet<Holding>,
 }
 
 impl Default for StreamsGroup {
-    /// Kafka's groups begin with epoch 1, and one assignment behind them that nobody computed.
     fn default() -> Self {
         Self {
             value: Arc::new(GroupValue {
@@ -70,44 +61,41 @@ impl Default for StreamsGroup {
                 validated_topology_epoch: NOT_VALIDATED,
                 assignment_configs: Vec::new(),
             }),
-            target_metadata: TargetMetadata {
-                epoch: 1,
-                timestamp: TimestampMs(0),
-            },
+            target_metadata: INITIAL_TARGET,
             topology: None,
-            members: OrdMap::new(),
-            target: OrdMap::new(),
+            membership: Membership::default(),
             holdings: OrdSet::new(),
         }
     }
 }
+
+impl_group!(StreamsGroup, Record::Streams(StreamsRecord), Duties, {
+    const TYPE: &'static str = "streams";
+    const TITLE: &'static str = "Streams";
+    const SESSION_TIMER: MemberTimer = MemberTimer::Session;
+
+    type Seen = Seen;
+    type Settings = StreamsSettings;
+    type Timer = MemberTimer;
+
+    fn epoch(&self) -> i32 {
+        self.value.epoch
+    }
+
+    fn timer_key(timer: MemberTimer, group_id: Arc<str>, member_id: Arc<str>) -> TimerKey {
+        TimerKey::Streams(timer, group_id, member_id)
+    }
+});
 
 impl StreamsGroup {
     pub fn epoch(&self) -> i32 {
         self.value.epoch
     }
 
-    pub fn member(&self, member_id: &str) -> Option<&Arc<Member>> {
-        self.members.get(member_id)
-    }
-
     /// The member with this instance id; most often it is `likely`.
     pub fn static_member(&self, instance_id: &str, likely: &str) -> Option<&Arc<Member>> {
         let mut members = self.member(likely).into_iter().chain(self.members());
         members.find(|member| member.metadata.instance_id.as_deref() == Some(instance_id))
-    }
-
-    /// By id.
-    pub fn members(&self) -> impl Iterator<Item = &Arc<Member>> {
-        self.members.values()
-    }
-
-    pub fn size(&self) -> usize {
-        self.members.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.members.is_empty()
     }
 
     /// Kafka's name of the group's state.
@@ -130,14 +118,6 @@ impl StreamsGroup {
         }
     }
 
-    pub fn target(&self, member_id: &str) -> Arc<Duties> {
-        self.target.get(member_id).cloned().unwrap_or_default()
-    }
-
-    pub fn has_target(&self, member_id: &str) -> bool {
-        self.target.contains_key(member_id)
-    }
-
     /// Who has the task now, and in which role.
     pub fn holders<'a>(&'a self, task: &'a Task) -> impl Iterator<Item = (Role, &'a Arc<Member>)> {
         let first: Holding = (task.clone(), Role::Active, Arc::default());
@@ -158,63 +138,31 @@ impl StreamsGroup {
             // The state that holds the group lets it go.
             StreamsRecord::Group(None) => {}
             StreamsRecord::Topology(topology) => self.topology = topology.clone(),
-            StreamsRecord::Member(member_id, Some(metadata)) => {
-                let mut member = self.known_or_new(member_id);
-                member.metadata = metadata.clone();
-                self.members.insert(member_id.clone(), Arc::new(member));
-            }
-            StreamsRecord::Member(member_id, None) => {
-                self.release(member_id);
-                self.members.remove(member_id);
+            StreamsRecord::Member(id, metadata) => {
+                if metadata.is_none() {
+                    self.release(id);
+                }
+                self.membership.set_metadata(id, metadata.clone());
             }
             StreamsRecord::TargetMetadata(value) => {
-                self.target_metadata = value.unwrap_or(TargetMetadata {
-                    epoch: -1,
-                    timestamp: TimestampMs(0),
-                });
+                self.target_metadata = value.unwrap_or(DELETED_TARGET)
             }
-            StreamsRecord::Target(member_id, Some(target)) => {
-                self.target.insert(member_id.clone(), target.clone());
-            }
-            StreamsRecord::Target(member_id, None) => {
-                self.target.remove(member_id);
-            }
-            StreamsRecord::Current(member_id, Some(current)) => {
-                self.set_current(member_id, current.clone());
-            }
-            StreamsRecord::Current(member_id, None) => {
-                if self.members.contains_key(member_id) {
-                    let left = CurrentAssignment {
-                        epoch: LEAVE_EPOCH,
-                        previous_epoch: LEAVE_EPOCH,
-                        ..CurrentAssignment::default()
-                    };
-                    self.set_current(member_id, Arc::new(left));
+            StreamsRecord::Target(id, target) => self.membership.set_target(id, target.clone()),
+            StreamsRecord::Current(id, current) => {
+                self.release(id);
+                self.membership.set_current(id, current.clone());
+                if let Some(member) = self.membership.member(id) {
+                    self.holdings.extend(member.holdings());
                 }
             }
         }
     }
 
-    fn known_or_new(&self, member_id: &Arc<str>) -> Member {
-        match self.members.get(member_id) {
-            Some(member) => (**member).clone(),
-            None => Member::new(member_id.clone()),
-        }
-    }
-
     fn release(&mut self, member_id: &str) {
-        let member = self.members.get(member_id);
+        let member = self.membership.member(member_id);
         for holding in member.into_iter().flat_map(|member| member.holdings()) {
             self.holdings.remove(&holding);
         }
-    }
-
-    fn set_current(&mut self, member_id: &Arc<str>, current: Arc<CurrentAssignment>) {
-        self.release(member_id);
-        let mut member = self.known_or_new(member_id);
-        member.current = current;
-        self.holdings.extend(member.holdings());
-        self.members.insert(member_id.clone(), Arc::new(member));
     }
 
     /// The invariants.

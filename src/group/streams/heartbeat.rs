@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::command::{Progress, Status, StatusCode, StreamsHeartbeat, StreamsHeartbeatReply};
 use super::draft::Draft;
-use super::group::{LEAVE_STATIC_EPOCH, Member};
+use super::group::Member;
 use super::plan::Plan;
 use super::records::{
     CurrentAssignment, GroupValue, MemberMetadata, NOT_VALIDATED, StreamsRecord, size_of_member,
@@ -18,6 +18,7 @@ use super::{endpoints, reconcile, target};
 use crate::consumer::Refusal;
 use crate::consumer::metadata_hash::metadata_hash;
 use crate::heartbeats;
+use crate::server_assigned::LEAVE_STATIC_EPOCH;
 use dohle_base::error::ErrorCode;
 
 /// Of all that a member says of itself.
@@ -144,48 +145,28 @@ fn admit(draft: &mut Draft, request: &StreamsHeartbeat) -> Result<Arc<Member>, R
     if let Some(known) = draft.group.member(member_id) {
         return Ok(known.clone());
     }
-    let max_size = draft.settings.max_size;
-    if draft.group.size() >= max_size {
-        return Err(heartbeats::full("streams", max_size));
-    }
+    draft.check_capacity(member_id, draft.settings.max_size)?;
     Ok(Arc::new(Member::new(member_id.clone())))
 }
 
 /// Gives the place of a static member, with all it has, to the id that it has come back with.
 fn replace(draft: &mut Draft, before: &Member, id: &Arc<str>) -> Result<Arc<Member>, Refusal> {
-    let target = draft.group.target(&before.member_id);
     if let Some(other) = draft.group.member(id).cloned()
         && other.member_id != before.member_id
     {
         draft.remove(&other);
     }
     draft.forget(before);
-    let current = CurrentAssignment {
-        epoch: 0,
-        previous_epoch: 0,
-        ..CurrentAssignment::clone(&before.current)
-    };
-    let metadata = Some(before.metadata.clone());
-    draft.emit(StreamsRecord::Member(id.clone(), metadata));
-    draft.emit(StreamsRecord::Target(id.clone(), Some(target)));
-    draft.emit(StreamsRecord::Current(id.clone(), Some(Arc::new(current))));
-    draft.member(id)
+    draft.replace_member(before, id)
 }
 
-/// A member that is behind is let go on only when all it missed was the answer to its last heartbeat.
 fn check_epoch(member: &Member, request: &StreamsHeartbeat) -> Result<(), Refusal> {
-    let (received, known) = (request.member_epoch, member.current.epoch);
     let is_assigned = |owned: &Duties| {
         let mut owned = owned.iter();
         owned.all(|duty| member.current.assigned.contains_key(duty))
     };
-    let missed_an_answer = || {
-        received == member.current.previous_epoch && request.owned.as_ref().is_some_and(is_assigned)
-    };
-    match received == known || received < known && missed_an_answer() {
-        true => Ok(()),
-        false => Err(heartbeats::fenced_epoch("streams", received, known)),
-    }
+    let owns_only_assigned = || request.owned.as_ref().is_some_and(is_assigned);
+    Draft::check_epoch(member, request.member_epoch, owns_only_assigned)
 }
 
 /// Stores what the member says of itself; whether tasks have to be assigned anew for that.

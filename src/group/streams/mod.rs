@@ -30,7 +30,7 @@ pub use group::StreamsGroup;
 pub use records::StreamsRecord;
 
 pub(crate) use offsets::{check_commit, validate_fetch};
-pub(crate) use shard::{delete, listed, refuse_streams_group};
+pub(crate) use shard::{delete, refuse_streams_group};
 
 /// The only assignor.
 pub const ASSIGNOR: &str = "sticky";

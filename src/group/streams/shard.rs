@@ -13,18 +13,17 @@ use super::group::StreamsGroup;
 use super::records::{MemberState, StreamsRecord};
 use super::{MemberTimer, description, heartbeat};
 use crate::classic::ClassicGroupState;
-use crate::command::{ConsumerGroupHeartbeatReply, JoinGroupReply, ListedGroup, Reply, Request};
+use crate::command::{ConsumerGroupHeartbeatReply, JoinGroupReply, Reply, Request};
 use crate::consumer::Refusal;
 use crate::coordinator::{Release, ReplyToken};
 use crate::records::Record;
+use crate::server_assigned::log_records;
 use crate::shard::GroupCoordinatorShard;
-use crate::{GroupCoordinatorState, GroupDecision, TimerKey};
+use crate::{GroupCoordinatorState, GroupDecision};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Now;
 use dohle_controller::records::ConfigResourceType;
 
-/// The name of a group type, as ListGroups shows and filters it; its members' protocol has the same.
-const GROUP_TYPE: &str = "streams";
 /// The descriptions of topologies in one shard take no more.
 const MAX_DESCRIPTIONS_BYTES: usize = 8 * description::MAX_BYTES;
 
@@ -37,51 +36,14 @@ impl GroupCoordinatorShard {
         let group = hard.streams_group(group_id);
         // What is known of a group that had this id before is not of this one.
         let seen = group.and_then(|_| self.streams_seen.get(group_id));
-        Draft {
-            group_id: group_id.clone(),
-            group: group.cloned().unwrap_or_default(),
-            seen: seen.cloned().unwrap_or_default(),
-            records: Vec::new(),
-            now,
-            cluster: self.cluster.clone(),
-            settings: self.config.streams.settings(overrides, brokers),
-        }
+        let seen = seen.cloned().unwrap_or_default();
+        let settings = self.config.streams.settings(overrides, brokers);
+        self.new_draft(group_id, group, (seen, settings), now)
     }
 
     fn adopt_streams(&mut self, draft: Draft, out: &mut GroupDecision) {
-        out.records.extend(of_group(&draft.group_id, draft.records));
-        self.streams_seen.insert(draft.group_id, draft.seen);
-    }
-
-    /// Sets the clocks of a member that was heard of. That for giving tasks back runs on until it has given back what it had to.
-    fn watch(&mut self, draft: &Draft, member_id: &Arc<str>, has_moved_on: bool) {
-        let key = |timer| TimerKey::Streams(timer, draft.group_id.clone(), member_id.clone());
-        let (now, session_ms) = (draft.now.tick, draft.settings.session_timeout_ms);
-        self.timers
-            .schedule_to_hear(key(MemberTimer::Session), now, i64::from(session_ms));
-        let key = key(MemberTimer::Revocation);
-        let member = draft.group.member(member_id);
-        match member.filter(|member| member.current.state == MemberState::UnrevokedTasks) {
-            Some(member) if member.current.pending_revocation.is_empty() => {
-                self.timers.cancel(&key);
-            }
-            Some(member) if has_moved_on || self.timers.deadline(&key).is_none() => {
-                let timeout_ms = i64::from(member.metadata.rebalance_timeout_ms);
-                self.timers.schedule_to_hear(key, now, timeout_ms);
-            }
-            Some(_) => {}
-            None => self.timers.cancel(&key),
-        }
-    }
-
-    /// Why there is no streams group of this id. Where there is no group at all, Kafka's words begin with `called`.
-    fn no_streams_group(&self, hard: &GroupCoordinatorState, id: &str, called: &str) -> Refusal {
-        let is_other = self.group(id).is_some() || hard.is_not_classic(id);
-        let why = match is_other {
-            true => format!("Group {id} is not a streams group."),
-            false => format!("{called} {id} not found."),
-        };
-        Refusal::new(ErrorCode::GroupIdNotFound, why)
+        let (group_id, seen) = self.adopt_draft(draft, out);
+        self.streams_seen.insert(group_id, seen);
     }
 
     pub(crate) fn streams_request(
@@ -100,7 +62,7 @@ impl GroupCoordinatorShard {
                 let groups = ids.into_iter().map(|id| {
                     let described = match hard.streams_group(&id) {
                         Some(group) => Ok(describe(group, self.streams_seen.get(&id))),
-                        None => Err(self.no_streams_group(hard, &id, "Group")),
+                        None => Err(self.group_not_found::<StreamsGroup>(hard, &id, false)),
                     };
                     (id, described)
                 });
@@ -134,8 +96,7 @@ impl GroupCoordinatorShard {
         match request.member_epoch {
             _ if hard.streams_group(group_id).is_some() => {}
             0 if is_free => {}
-            ..0 => return Err(self.no_streams_group(hard, group_id, "Group")),
-            _ => return Err(self.no_streams_group(hard, group_id, "Streams group")),
+            epoch => return Err(self.group_not_found::<StreamsGroup>(hard, group_id, epoch > 0)),
         }
         let mut draft = self.streams_draft(hard, group_id, now);
         let epoch_before = draft.group.member(member_id).map(|one| one.current.epoch);
@@ -143,7 +104,7 @@ impl GroupCoordinatorShard {
             ..0 => heartbeat::leave(&mut draft, request)?,
             _ => heartbeat::heartbeat(&mut draft, request)?,
         };
-        self.watch(&draft, member_id, epoch_before != Some(reply.member_epoch));
+        draft.update_timers(member_id, epoch_before != Some(reply.member_epoch));
         self.adopt_streams(draft, out);
         if is_classic {
             self.retire_classic(group_id, (out, now));
@@ -159,7 +120,7 @@ impl GroupCoordinatorShard {
     ) -> Result<(), Refusal> {
         let group_id = update.group_id;
         if hard.streams_group(&group_id).is_none() {
-            return Err(self.no_streams_group(hard, &group_id, "Group"));
+            return Err(self.group_not_found::<StreamsGroup>(hard, &group_id, false));
         }
         let mut draft = self.streams_draft(hard, &group_id, now);
         draft.member(&update.member_id)?;
@@ -198,8 +159,8 @@ impl GroupCoordinatorShard {
         };
         if timer == MemberTimer::Session || member.current.state == MemberState::UnrevokedTasks {
             draft.remove(&member);
-            // Should its tombstones not be stored, it is put out again; else there is nobody left to be put out.
-            self.watch(&draft, &member_id, true);
+            // If the tombstones are not stored, the timer removes the member again.
+            draft.update_timers(&member_id, true);
             self.adopt_streams(draft, out);
         }
     }
@@ -209,11 +170,11 @@ impl GroupCoordinatorShard {
         for (group_id, group) in hard.streams_groups() {
             let mut draft = self.streams_draft(hard, group_id, now);
             for member in group.members() {
-                self.watch(&draft, &member.member_id, true);
+                draft.update_timers(&member.member_id, true);
             }
             // Members know numbers of the coordinator before: none of them is to be taken for one of these.
             draft.seen.endpoints_epoch = i32::try_from(now.wall.0 % (1 << 30)).unwrap_or(0);
-            self.streams_seen.insert(group_id.clone(), draft.seen);
+            self.adopt_streams(draft, &mut GroupDecision::default());
         }
     }
 }
@@ -266,29 +227,12 @@ fn describe(group: &StreamsGroup, seen: Option<&Seen>) -> StreamsGroupDescriptio
     }
 }
 
-pub(crate) fn listed(group_id: &Arc<str>, group: &StreamsGroup) -> ListedGroup {
-    ListedGroup {
-        group_id: group_id.clone(),
-        protocol_type: GROUP_TYPE.into(),
-        state: group.state(),
-        group_type: GROUP_TYPE,
-    }
-}
-
-fn of_group(group_id: &Arc<str>, records: Vec<StreamsRecord>) -> Vec<Record> {
-    let records = records.into_iter().map(|record| Record::Streams {
-        group: group_id.clone(),
-        record,
-    });
-    records.collect()
-}
-
 /// Tombstones for all that is left of a group that nobody is in, in Kafka's order.
 pub(crate) fn delete(group_id: &Arc<str>) -> Vec<Record> {
-    let records = vec![
+    let records = [
         StreamsRecord::TargetMetadata(None),
         StreamsRecord::Group(None),
         StreamsRecord::Topology(None),
     ];
-    of_group(group_id, records)
+    log_records::<StreamsGroup>(group_id, records)
 }

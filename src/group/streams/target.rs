@@ -8,12 +8,8 @@ use super::command::{Status, StatusCode};
 use super::draft::Draft;
 use super::group::Member;
 use super::plan::Plan;
-use super::records::StreamsRecord;
 use super::task::{Duties, Role, Task};
 use super::topology::Topology;
-use crate::consumer::records::TargetMetadata;
-use crate::heartbeats;
-use dohle_base::types::TimestampMs;
 
 /// A task moves after so long, however far its warm-up has come: a member that cannot catch up keeps no group uneven for good.
 const WARMS_UP_WITHIN_MS: i64 = 600_000;
@@ -25,18 +21,15 @@ fn gathers_for_ms(draft: &Draft) -> i64 {
 
 /// In so many milliseconds the assignment that the group lacks may be computed.
 pub(super) fn due_in_ms(draft: &Draft) -> i64 {
-    let last = draft.group.target_metadata;
-    if last.epoch >= draft.group.epoch() {
-        return 0;
+    match draft.is_assigned() {
+        true => 0,
+        false => draft.assignment_delay_ms().max(gathers_for_ms(draft)),
     }
-    let interval_ms = draft.settings.assignment_interval_ms;
-    let rests_ms = heartbeats::assigns_in_ms(last, interval_ms, draft.now.wall);
-    rests_ms.max(gathers_for_ms(draft))
 }
 
 /// Computes the target if the group lacks one, or says why not yet.
 pub(super) fn update(draft: &mut Draft, topology: &Topology, plan: &Plan) -> Option<Status> {
-    if draft.group.target_metadata.epoch >= draft.group.epoch() {
+    if draft.is_assigned() {
         return None;
     }
     if due_in_ms(draft) > 0 {
@@ -56,27 +49,15 @@ pub(super) fn update(draft: &mut Draft, topology: &Topology, plan: &Plan) -> Opt
     let tasks = plan.all_tasks(topology);
     let assignment = assignor::assign(&specs, &tasks, wishes);
     let (before, now) = (std::mem::take(&mut draft.seen.warming), draft.now.tick);
-    for ((member, spec), target) in members.iter().zip(&specs).zip(assignment) {
-        for task in warmups(&target) {
+    for (spec, target) in specs.iter().zip(&assignment) {
+        for task in warmups(target) {
             let since = before.get(task).filter(|_| spec.had(Role::Warmup, task));
             let since = since.copied().unwrap_or(now);
             draft.seen.warming.insert(task.clone(), since);
         }
-        let member_id = &member.member_id;
-        if *spec.before != target || !draft.group.has_target(member_id) {
-            let target = Some(Arc::new(target));
-            draft.emit(StreamsRecord::Target(member_id.clone(), target));
-        }
     }
-    draft.emit(StreamsRecord::TargetMetadata(Some(TargetMetadata {
-        epoch: draft.group.epoch(),
-        // After nothing was given out nobody need wait.
-        timestamp: match tasks.is_empty() {
-            true => TimestampMs(0),
-            false => draft.now.wall,
-        },
-    })));
-    draft.seen.changed_at = now;
+    let member_ids = members.iter().map(|member| member.member_id.clone());
+    draft.set_targets(member_ids.zip(assignment), !tasks.is_empty());
     None
 }
 
@@ -127,6 +108,5 @@ pub(super) fn has_warmed_up(draft: &mut Draft, member_id: &str) -> bool {
         let since = draft.seen.warming.entry(task.clone());
         since.or_insert(draft.now.tick);
     }
-    let is_assigned = draft.group.target_metadata.epoch >= draft.group.epoch();
-    is_assigned && warmups(&target).any(|task| is_warm(draft, member_id, task))
+    draft.is_assigned() && warmups(&target).any(|task| is_warm(draft, member_id, task))
 }
