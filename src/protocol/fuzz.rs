@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use kafka_protocol::protocol::Decodable;
 
-use crate::compression::{Compression, compress, decompress};
+use crate::compression::{Compression, DecompressError, compress, decompress};
 use crate::decompressor::{Decompressor, STEP_BYTES};
 use crate::fetch::FetchRequest;
 use crate::guard;
@@ -22,8 +22,8 @@ use crate::produce::ProduceRequest;
 use crate::rebuilt_batch::RebuiltBatch;
 use crate::record::Records;
 use crate::record_batch::{
-    BatchBuilder, BatchHeader, Batches, HEADER_BYTES, LOG_OVERHEAD, NO_SEQUENCE, compute_crc,
-    ensure_crc, next_batch, single_batch, validate_base_offset, validate_batch_header,
+    BatchBuilder, BatchError, BatchHeader, Batches, HEADER_BYTES, LOG_OVERHEAD, NO_SEQUENCE,
+    compute_crc, ensure_crc, next_batch, single_batch, validate_base_offset, validate_batch_header,
 };
 use crate::record_walk::{RecordHead, RecordShape, RecordSink, walk_records};
 use crate::schema;
@@ -212,16 +212,18 @@ fn records_of(header: &BatchHeader, bytes: &[u8]) {
                 assert!(record.headers.eq(old.headers));
             }
         }
-        // Only the decoder holds all of it at once, and only the walk holds records to a size.
+        // Only the decoder limits the decompressed size.
         (Ok(()), Err(error)) => {
-            assert!(
-                header.records_count <= 0 || error.to_string().contains("limit"),
-                "{error}"
+            let is_too_large = matches!(
+                error,
+                BatchError::Decompress(DecompressError::TooLarge { .. })
             );
+            assert!(header.records_count <= 0 || is_too_large, "{error}");
         }
-        (Err(error), Ok(_)) => {
-            let large = error.to_string().contains("exceeds the configured maximum");
-            assert!(large, "{error}");
+        // Only the walk limits the size of a record, so the error must go away without that limit.
+        (Err(_), Ok(_)) => {
+            let unlimited = walk_records(bytes, header, usize::MAX, &mut Told::new(header));
+            assert_ne!(unlimited, walked);
         }
         (Err(_), Err(_)) => {}
     }
