@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::path::PathBuf;
+use std::pin::Pin;
 
 use clap::Args;
 use dohle_base::config;
@@ -65,11 +66,7 @@ impl ConnectArgs {
             None => Vec::new(),
         };
         let named = file.map_or(String::new(), |file| format!("{}: ", file.display()));
-        let made = client(&pairs, self.bootstrap_server.as_deref());
-        made.map_err(|error| match error.starts_with("--") {
-            true => error,
-            false => format!("{named}{error}"),
-        })
+        client(&pairs, &named, self.bootstrap_server.as_deref())
     }
 
     /// Runs what a command has to ask the cluster.
@@ -82,9 +79,14 @@ impl ConnectArgs {
     }
 }
 
-/// By options of Kafka's clients; an address of the command line wins over theirs. Connects to nobody yet.
-pub fn client(pairs: &[(String, String)], server: Option<&str>) -> Result<Client, String> {
-    let mut options = ClientOptions::parse(pairs).map_err(|error| error.to_string())?;
+/// Creates a client from Kafka client properties, without connecting. `server` overrides `bootstrap.servers`. Errors in the properties
+/// start with `prefix`.
+pub fn client(
+    pairs: &[(String, String)],
+    prefix: &str,
+    server: Option<&str>,
+) -> Result<Client, String> {
+    let mut options = ClientOptions::parse(pairs).map_err(|error| format!("{prefix}{error}"))?;
     if let Some(server) = server {
         options.bootstrap = servers(server).map_err(|why| format!("--bootstrap-server: {why}"))?;
     } else if options.bootstrap.is_empty() {
@@ -93,21 +95,28 @@ pub fn client(pairs: &[(String, String)], server: Option<&str>) -> Result<Client
     let tls = match options.protocol.has_tls() {
         true => {
             let made = server_certificates::client_config(&options.tls, options.checks_host);
-            Some(made.map_err(|error| error.to_string())?)
+            Some(made.map_err(|error| format!("{prefix}{error}"))?)
         }
         false => None,
     };
     Ok(Client::new(options, tls))
 }
 
-/// On this thread: a command has little to do beside itself.
+/// Runs a command on the current thread.
 pub fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    block_on_boxed(Box::pin(future))
+}
+
+/// Takes a trait object so that tokio's scheduler is compiled once per result type, not once per command.
+fn block_on_boxed<T>(
+    future: Pin<Box<dyn Future<Output = Result<T, Failure>> + '_>>,
+) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
     let runtime = runtime.map_err(|error| Failure(error.to_string()))?;
     let outcome = runtime.block_on(future);
-    // Whoever still reads the input is nobody's any more.
+    // Do not wait for a thread that is blocked on standard input.
     runtime.shutdown_background();
     outcome
 }

@@ -1,5 +1,7 @@
 //! Reads the current configs of topics, brokers and groups.
 
+use futures_util::future::BoxFuture;
+
 use super::{Client, ClientError, Refusal, To};
 use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
@@ -11,27 +13,31 @@ pub const BROKER: i8 = 4;
 
 impl Client {
     /// All options of a resource by their names, with where each value comes from. Brokers answer for their own alone.
-    pub async fn configs(
-        &self,
+    pub fn configs<'a>(
+        &'a self,
         to: To,
-        (kind, name): (i8, &str),
-    ) -> Result<Vec<DescribeConfigsResourceResult>, ClientError> {
-        let described = DescribeConfigsResource::default()
-            .with_resource_type(kind)
-            .with_resource_name(StrBytes::from_string(name.to_owned()))
-            .with_configuration_keys(None);
-        let request = DescribeConfigsRequest::default()
-            .with_resources(vec![described])
-            .with_include_synonyms(true);
-        let answer = self.ask(to, &request).await?;
-        let mut configs = Vec::new();
-        for result in answer.results {
-            if let Some(refusal) = Refusal::of(result.error_code, result.error_message.as_deref()) {
-                return Err(refusal.about(name));
+        (kind, name): (i8, &'a str),
+    ) -> BoxFuture<'a, Result<Vec<DescribeConfigsResourceResult>, ClientError>> {
+        Box::pin(async move {
+            let described = DescribeConfigsResource::default()
+                .with_resource_type(kind)
+                .with_resource_name(StrBytes::from_string(name.to_owned()))
+                .with_configuration_keys(None);
+            let request = DescribeConfigsRequest::default()
+                .with_resources(vec![described])
+                .with_include_synonyms(true);
+            let answer = self.ask(to, &request).await?;
+            let mut configs = Vec::new();
+            for result in answer.results {
+                if let Some(refusal) =
+                    Refusal::of(result.error_code, result.error_message.as_deref())
+                {
+                    return Err(refusal.about(name));
+                }
+                configs.extend(result.configs);
             }
-            configs.extend(result.configs);
-        }
-        configs.sort_by(|a, b| a.name.as_str().cmp(b.name.as_str()));
-        Ok(configs)
+            configs.sort_by(|a, b| a.name.as_str().cmp(b.name.as_str()));
+            Ok(configs)
+        })
     }
 }

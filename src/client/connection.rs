@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use kafka_protocol::protocol::{Decodable, Request};
 use rustix::net::RecvFlags;
 use rustls::pki_types::ServerName;
@@ -79,32 +80,34 @@ fn timed_out() -> io::Error {
 }
 
 impl Connection {
-    pub async fn open(
+    pub fn open(
         target: Target<'_>,
         client_id: String,
         largest_answer: usize,
-    ) -> Result<Self, ConnectionError> {
-        let connected = TcpStream::connect((target.host, target.port));
-        let connected = tokio::time::timeout(target.connect_within, connected).await;
-        let stream = connected.map_err(|_| timed_out())??;
-        stream.set_nodelay(true)?;
-        let stream = match target.tls {
-            None => Stream::Plain(stream),
-            Some(tls) => {
-                let name = ServerName::try_from(target.host.to_owned());
-                let name = name.map_err(io::Error::other)?;
-                let shaken = TlsConnector::from(tls).connect(name, stream);
-                let shaken = tokio::time::timeout(HANDSHAKE_WITHIN, shaken).await;
-                Stream::Tls(Box::new(shaken.map_err(|_| timed_out())??))
-            }
-        };
-        Ok(Self {
-            stream,
-            client_id,
-            correlation_id: 0,
-            largest_answer,
-            read: BytesMut::new(),
-            usable_until: None,
+    ) -> BoxFuture<'_, Result<Self, ConnectionError>> {
+        Box::pin(async move {
+            let connected = TcpStream::connect((target.host, target.port));
+            let connected = tokio::time::timeout(target.connect_within, connected).await;
+            let stream = connected.map_err(|_| timed_out())??;
+            stream.set_nodelay(true)?;
+            let stream = match target.tls {
+                None => Stream::Plain(stream),
+                Some(tls) => {
+                    let name = ServerName::try_from(target.host.to_owned());
+                    let name = name.map_err(io::Error::other)?;
+                    let shaken = TlsConnector::from(tls).connect(name, stream);
+                    let shaken = tokio::time::timeout(HANDSHAKE_WITHIN, shaken).await;
+                    Stream::Tls(Box::new(shaken.map_err(|_| timed_out())??))
+                }
+            };
+            Ok(Self {
+                stream,
+                client_id,
+                correlation_id: 0,
+                largest_answer,
+                read: BytesMut::new(),
+                usable_until: None,
+            })
         })
     }
 
@@ -140,71 +143,102 @@ impl Connection {
         request: &R,
         version: i16,
     ) -> Result<R::Response, ConnectionError> {
-        self.tell(request, version).await?;
-        let api = api_of::<R>()?;
-        let mut answer = self.read_frame().await?;
-        let is_to_this = answer.starts_with(&self.correlation_id.to_be_bytes());
-        if !is_to_this && is_refusal_of_ensemble(&answer) {
-            return Err(ConnectionError::Speaks(ENSEMBLE));
-        }
-        if answer.len() < LENGTH_BYTES || answer.get_i32() != self.correlation_id {
-            return Err(ConnectionError::NotToThis);
-        }
-        if api.response_header_version(version) > 0 {
-            // No tagged field is known there.
-            if answer.is_empty() || answer.get_u8() != 0 {
-                return Err(ConnectionError::NotToThis);
-            }
-        }
-        guard::check(&api.response, version, &answer)?;
-        R::Response::decode(&mut answer, version).map_err(ConnectionError::message)
+        let request = self.encode(request, version)?;
+        decode::<R>(self.exchange(request).await?, version)
     }
 
-    /// Sends what no answer comes to: a produce with `acks=0`.
+    /// Sends a request that has no response: Produce with `acks=0`.
     pub async fn tell<R: Request>(
         &mut self,
         request: &R,
         version: i16,
     ) -> Result<(), ConnectionError> {
-        let header_version = api_of::<R>()?.request_header_version(version);
-        self.correlation_id = self.correlation_id.wrapping_add(1);
-        let frame = self.frame(request, version, header_version)?;
-        match &mut self.stream {
-            Stream::Plain(stream) => stream.write_all(&frame).await?,
-            Stream::Tls(stream) => {
-                stream.write_all(&frame).await?;
-                stream.flush().await?;
-            }
-        }
-        Ok(())
+        let request = self.encode(request, version)?;
+        Ok(self.send(request.frame).await?)
     }
 
-    fn frame<R: Request>(
-        &self,
+    /// Assigns the next correlation ID, so the request must be sent before another is encoded.
+    pub(crate) fn encode<R: Request>(
+        &mut self,
         request: &R,
         version: i16,
-        header_version: i16,
-    ) -> Result<BytesMut, ConnectionError> {
-        let body = request.compute_size(version);
-        let body = body.map_err(ConnectionError::message)?;
-        let mut out = BytesMut::with_capacity(body + self.client_id.len() + 16);
-        out.put_i32(0);
-        out.put_i16(R::KEY);
-        out.put_i16(version);
-        out.put_i32(self.correlation_id);
-        out.put_i16(i16::try_from(self.client_id.len()).unwrap_or(0));
-        out.put_slice(self.client_id.as_bytes());
-        if header_version >= 2 {
-            out.put_u8(0);
+    ) -> Result<EncodedRequest, ConnectionError> {
+        let size = request
+            .compute_size(version)
+            .map_err(ConnectionError::message)?;
+        let mut encoded = self.header(R::KEY, version, size)?;
+        request
+            .encode(&mut encoded.frame, version)
+            .map_err(ConnectionError::message)?;
+        encoded.with_length()
+    }
+
+    fn header(
+        &mut self,
+        key: i16,
+        version: i16,
+        body_bytes: usize,
+    ) -> Result<EncodedRequest, ConnectionError> {
+        let api = schema::api(key).ok_or_else(|| ConnectionError::message("unknown API key"))?;
+        self.correlation_id = self.correlation_id.wrapping_add(1);
+        let mut frame = BytesMut::with_capacity(body_bytes + self.client_id.len() + 16);
+        frame.put_i32(0);
+        frame.put_i16(key);
+        frame.put_i16(version);
+        frame.put_i32(self.correlation_id);
+        frame.put_i16(i16::try_from(self.client_id.len()).unwrap_or(0));
+        frame.put_slice(self.client_id.as_bytes());
+        if api.request_header_version(version) >= 2 {
+            frame.put_u8(0);
         }
-        let encoded = request.encode(&mut out, version);
-        encoded.map_err(ConnectionError::message)?;
-        let length = i32::try_from(out.len() - LENGTH_BYTES);
-        let length = length.map_err(|_| ConnectionError::message("the request is too large"))?;
-        if let Some(prefix) = out.first_chunk_mut::<LENGTH_BYTES>() {
-            *prefix = length.to_be_bytes();
-        }
-        Ok(out)
+        Ok(EncodedRequest {
+            api,
+            version,
+            frame,
+        })
+    }
+
+    /// Sends the request and returns the validated body of its response.
+    pub(crate) fn exchange(
+        &mut self,
+        request: EncodedRequest,
+    ) -> BoxFuture<'_, Result<Bytes, ConnectionError>> {
+        let EncodedRequest {
+            api,
+            version,
+            frame,
+        } = request;
+        Box::pin(async move {
+            self.send(frame).await?;
+            let mut response = self.read_frame().await?;
+            let is_to_this = response.starts_with(&self.correlation_id.to_be_bytes());
+            if !is_to_this && is_refusal_of_ensemble(&response) {
+                return Err(ConnectionError::Speaks(ENSEMBLE));
+            }
+            if response.len() < LENGTH_BYTES || response.get_i32() != self.correlation_id {
+                return Err(ConnectionError::NotToThis);
+            }
+            // Response headers define no tagged fields.
+            if api.response_header_version(version) > 0
+                && (response.is_empty() || response.get_u8() != 0)
+            {
+                return Err(ConnectionError::NotToThis);
+            }
+            guard::check(&api.response, version, &response)?;
+            Ok(response)
+        })
+    }
+
+    fn send(&mut self, frame: BytesMut) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            match &mut self.stream {
+                Stream::Plain(stream) => stream.write_all(&frame).await,
+                Stream::Tls(stream) => {
+                    stream.write_all(&frame).await?;
+                    stream.flush().await
+                }
+            }
+        })
     }
 
     async fn read_frame(&mut self) -> Result<Bytes, ConnectionError> {
@@ -233,8 +267,29 @@ impl Connection {
     }
 }
 
-fn api_of<R: Request>() -> Result<&'static schema::Api, ConnectionError> {
-    schema::api(R::KEY).ok_or_else(|| ConnectionError::message("unknown API key"))
+/// A request frame. Only encoding and decoding are generic over the request type; the I/O between them is compiled once.
+pub(crate) struct EncodedRequest {
+    api: &'static schema::Api,
+    version: i16,
+    frame: BytesMut,
+}
+
+impl EncodedRequest {
+    fn with_length(mut self) -> Result<Self, ConnectionError> {
+        let length = i32::try_from(self.frame.len() - LENGTH_BYTES);
+        let length = length.map_err(|_| ConnectionError::message("the request is too large"))?;
+        if let Some(prefix) = self.frame.first_chunk_mut::<LENGTH_BYTES>() {
+            *prefix = length.to_be_bytes();
+        }
+        Ok(self)
+    }
+}
+
+pub(crate) fn decode<R: Request>(
+    mut body: Bytes,
+    version: i16,
+) -> Result<R::Response, ConnectionError> {
+    R::Response::decode(&mut body, version).map_err(ConnectionError::message)
 }
 
 /// What servers of dohle speak among each other.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ClientError, Patience, Refusal, To};
@@ -86,15 +86,17 @@ fn group_id(name: &str) -> GroupId {
 
 impl Client {
     /// Each broker is asked for those that it coordinates.
-    pub async fn groups(&self) -> Result<Vec<ListedGroup>, ClientError> {
-        let patience = Patience::default();
-        loop {
-            match self.groups_once().await {
-                Err(error) if patience.outlasts(&error) => {}
-                answer => return answer,
+    pub fn groups(&self) -> BoxFuture<'_, Result<Vec<ListedGroup>, ClientError>> {
+        Box::pin(async move {
+            let patience = Patience::default();
+            loop {
+                match self.groups_once().await {
+                    Err(error) if patience.outlasts(&error) => {}
+                    answer => return answer,
+                }
+                patience.wait().await;
             }
-            patience.wait().await;
-        }
+        })
     }
 
     async fn groups_once(&self) -> Result<Vec<ListedGroup>, ClientError> {
@@ -123,32 +125,36 @@ impl Client {
     }
 
     /// Who keeps the offsets of a group.
-    pub async fn coordinator(&self, group: &str) -> Result<i32, ClientError> {
-        let request = FindCoordinatorRequest::default().with_key(text(group));
-        let deadline = Instant::now() + COORDINATOR_WITHIN;
-        loop {
-            let answer = self.ask(To::Any, &request).await?;
-            let told = answer.error_message.as_deref();
-            match Refusal::of(answer.error_code, told) {
-                None => return Ok(answer.node_id.0),
-                Some(refusal) if refusal.code.is_retriable() && Instant::now() < deadline => {
-                    sleep(RETRY_AFTER).await;
+    pub fn coordinator<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<i32, ClientError>> {
+        Box::pin(async move {
+            let request = FindCoordinatorRequest::default().with_key(text(group));
+            let deadline = Instant::now() + COORDINATOR_WITHIN;
+            loop {
+                let answer = self.ask(To::Any, &request).await?;
+                let told = answer.error_message.as_deref();
+                match Refusal::of(answer.error_code, told) {
+                    None => return Ok(answer.node_id.0),
+                    Some(refusal) if refusal.code.is_retriable() && Instant::now() < deadline => {
+                        sleep(RETRY_AFTER).await;
+                    }
+                    Some(refusal) => return Err(refusal.about(format!("group {group}"))),
                 }
-                Some(refusal) => return Err(refusal.about(format!("group {group}"))),
             }
-        }
+        })
     }
 
     /// A group that has to be there.
-    pub async fn group(&self, name: &str) -> Result<Group, ClientError> {
-        let patience = Patience::default();
-        loop {
-            match self.group_once(name).await {
-                Err(error) if patience.outlasts(&error) => {}
-                answer => return answer,
+    pub fn group<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Group, ClientError>> {
+        Box::pin(async move {
+            let patience = Patience::default();
+            loop {
+                match self.group_once(name).await {
+                    Err(error) if patience.outlasts(&error) => {}
+                    answer => return answer,
+                }
+                patience.wait().await;
             }
-            patience.wait().await;
-        }
+        })
     }
 
     async fn group_once(&self, name: &str) -> Result<Group, ClientError> {
@@ -241,23 +247,28 @@ impl Client {
     }
 
     /// What the topology of a streams group reads, and the cluster lacks.
-    pub async fn missing_sources(&self, group: &Group) -> Result<Vec<String>, ClientError> {
-        let request = StreamsGroupDescribeRequest {
-            group_ids: vec![group_id(&group.group)],
-            ..StreamsGroupDescribeRequest::default()
-        };
-        let answer = self.ask(To::Broker(group.coordinator), &request).await?;
-        let topologies = answer.groups.iter().filter_map(|one| one.topology.as_ref());
-        let parts = topologies.flat_map(|one| one.subtopologies.iter().flatten());
-        let sources = parts.flat_map(|part| &part.source_topics);
-        let sources: BTreeSet<&str> = sources.map(|name| name.as_str()).collect();
-        let sources = Vec::from_iter(sources);
-        let found = self.metadata(Some(&sources), false).await?.topics;
-        let unknown = ErrorCode::UnknownTopicOrPartition.code();
-        let missing = found.into_iter().filter(|one| one.error_code == unknown);
-        Ok(missing
-            .filter_map(|one| Some(one.name?.to_string()))
-            .collect())
+    pub fn missing_sources<'a>(
+        &'a self,
+        group: &'a Group,
+    ) -> BoxFuture<'a, Result<Vec<String>, ClientError>> {
+        Box::pin(async move {
+            let request = StreamsGroupDescribeRequest {
+                group_ids: vec![group_id(&group.group)],
+                ..StreamsGroupDescribeRequest::default()
+            };
+            let answer = self.ask(To::Broker(group.coordinator), &request).await?;
+            let topologies = answer.groups.iter().filter_map(|one| one.topology.as_ref());
+            let parts = topologies.flat_map(|one| one.subtopologies.iter().flatten());
+            let sources = parts.flat_map(|part| &part.source_topics);
+            let sources: BTreeSet<&str> = sources.map(|name| name.as_str()).collect();
+            let sources = Vec::from_iter(sources);
+            let found = self.metadata(Some(&sources), false).await?.topics;
+            let unknown = ErrorCode::UnknownTopicOrPartition.code();
+            let missing = found.into_iter().filter(|one| one.error_code == unknown);
+            Ok(missing
+                .filter_map(|one| Some(one.name?.to_string()))
+                .collect())
+        })
     }
 
     async fn classic_group(&self, name: &str, coordinator: i32) -> Result<Group, ClientError> {
@@ -297,44 +308,46 @@ impl Client {
     }
 
     /// The same. With `stable` an offset is `None` while a transaction may still change it.
-    pub async fn offsets_of_group(
-        &self,
-        name: &str,
+    pub fn offsets_of_group<'a>(
+        &'a self,
+        name: &'a str,
         coordinator: i32,
         stable: bool,
-    ) -> Result<BTreeMap<TopicPartition, Option<Committed>>, ClientError> {
-        let request = OffsetFetchRequest {
-            group_id: group_id(name),
-            // All of them.
-            topics: None,
-            require_stable: stable,
-            ..OffsetFetchRequest::default()
-        };
-        let answer = self.ask(To::Broker(coordinator), &request).await?;
-        if let Some(refusal) = Refusal::of(answer.error_code, None) {
-            return Err(refusal.about(format!("group {name}")));
-        }
-        let mut committed = BTreeMap::new();
-        for topic in answer.topics {
-            let topic_name: Arc<str> = topic.name.as_str().into();
-            for state in topic.partitions {
-                let partition = TopicPartition::new(topic_name.clone(), state.partition_index);
-                let error = ErrorCode::from_code(state.error_code);
-                if error == Some(ErrorCode::UnstableOffsetCommit) {
-                    committed.insert(partition, None);
-                } else if state.error_code == 0 && state.committed_offset >= 0 {
-                    let at = Committed {
-                        offset: state.committed_offset,
-                        leader_epoch: state.committed_leader_epoch,
-                        metadata: state
-                            .metadata
-                            .map_or(String::new(), |text| text.to_string()),
-                    };
-                    committed.insert(partition, Some(at));
+    ) -> BoxFuture<'a, Result<BTreeMap<TopicPartition, Option<Committed>>, ClientError>> {
+        Box::pin(async move {
+            let request = OffsetFetchRequest {
+                group_id: group_id(name),
+                // All of them.
+                topics: None,
+                require_stable: stable,
+                ..OffsetFetchRequest::default()
+            };
+            let answer = self.ask(To::Broker(coordinator), &request).await?;
+            if let Some(refusal) = Refusal::of(answer.error_code, None) {
+                return Err(refusal.about(format!("group {name}")));
+            }
+            let mut committed = BTreeMap::new();
+            for topic in answer.topics {
+                let topic_name: Arc<str> = topic.name.as_str().into();
+                for state in topic.partitions {
+                    let partition = TopicPartition::new(topic_name.clone(), state.partition_index);
+                    let error = ErrorCode::from_code(state.error_code);
+                    if error == Some(ErrorCode::UnstableOffsetCommit) {
+                        committed.insert(partition, None);
+                    } else if state.error_code == 0 && state.committed_offset >= 0 {
+                        let at = Committed {
+                            offset: state.committed_offset,
+                            leader_epoch: state.committed_leader_epoch,
+                            metadata: state
+                                .metadata
+                                .map_or(String::new(), |text| text.to_string()),
+                        };
+                        committed.insert(partition, Some(at));
+                    }
                 }
             }
-        }
-        Ok(committed)
+            Ok(committed)
+        })
     }
 
     /// Sets where a group without members goes on.
@@ -374,60 +387,64 @@ impl Client {
     }
 
     /// As a member of a generation; an empty id and -1 stand for somebody outside.
-    pub(crate) async fn commit_as(
-        &self,
-        group: &str,
+    pub(crate) fn commit_as<'a>(
+        &'a self,
+        group: &'a str,
         (member_id, generation): (StrBytes, i32),
-        offsets: &BTreeMap<TopicPartition, Committed>,
-    ) -> Result<(), ClientError> {
-        let mut topics: Vec<OffsetCommitRequestTopic> = Vec::new();
-        for (TopicPartition { topic, partition }, at) in offsets {
-            let committed = OffsetCommitRequestPartition {
-                partition_index: partition.0,
-                committed_offset: at.offset,
-                committed_leader_epoch: at.leader_epoch,
-                committed_metadata: Some(text(&at.metadata)),
-                ..OffsetCommitRequestPartition::default()
-            };
-            match topics.last_mut() {
-                Some(last) if last.name.as_str() == &**topic => last.partitions.push(committed),
-                _ => topics.push(OffsetCommitRequestTopic {
-                    name: TopicName(text(topic)),
-                    partitions: vec![committed],
-                    ..OffsetCommitRequestTopic::default()
-                }),
-            }
-        }
-        let request = OffsetCommitRequest {
-            group_id: group_id(group),
-            member_id,
-            generation_id_or_member_epoch: generation,
-            topics,
-            ..OffsetCommitRequest::default()
-        };
-        let coordinator = self.coordinator(group).await?;
-        let answer = self.ask(To::Broker(coordinator), &request).await?;
-        for topic in answer.topics {
-            for state in topic.partitions {
-                if let Some(refusal) = Refusal::of(state.error_code, None) {
-                    let what = format!("{}-{}", topic.name.as_str(), state.partition_index);
-                    return Err(refusal.about(format!("group {group}, {what}")));
+        offsets: &'a BTreeMap<TopicPartition, Committed>,
+    ) -> BoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            let mut topics: Vec<OffsetCommitRequestTopic> = Vec::new();
+            for (TopicPartition { topic, partition }, at) in offsets {
+                let committed = OffsetCommitRequestPartition {
+                    partition_index: partition.0,
+                    committed_offset: at.offset,
+                    committed_leader_epoch: at.leader_epoch,
+                    committed_metadata: Some(text(&at.metadata)),
+                    ..OffsetCommitRequestPartition::default()
+                };
+                match topics.last_mut() {
+                    Some(last) if last.name.as_str() == &**topic => last.partitions.push(committed),
+                    _ => topics.push(OffsetCommitRequestTopic {
+                        name: TopicName(text(topic)),
+                        partitions: vec![committed],
+                        ..OffsetCommitRequestTopic::default()
+                    }),
                 }
             }
-        }
-        Ok(())
+            let request = OffsetCommitRequest {
+                group_id: group_id(group),
+                member_id,
+                generation_id_or_member_epoch: generation,
+                topics,
+                ..OffsetCommitRequest::default()
+            };
+            let coordinator = self.coordinator(group).await?;
+            let answer = self.ask(To::Broker(coordinator), &request).await?;
+            for topic in answer.topics {
+                for state in topic.partitions {
+                    if let Some(refusal) = Refusal::of(state.error_code, None) {
+                        let what = format!("{}-{}", topic.name.as_str(), state.partition_index);
+                        return Err(refusal.about(format!("group {group}, {what}")));
+                    }
+                }
+            }
+            Ok(())
+        })
     }
 
     /// Forgets a group without members, and its offsets.
-    pub async fn delete_group(&self, group: &str) -> Result<(), ClientError> {
-        let patience = Patience::default();
-        loop {
-            match self.delete_group_once(group).await {
-                Err(error) if patience.outlasts(&error) => {}
-                answer => return answer,
+    pub fn delete_group<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            let patience = Patience::default();
+            loop {
+                match self.delete_group_once(group).await {
+                    Err(error) if patience.outlasts(&error) => {}
+                    answer => return answer,
+                }
+                patience.wait().await;
             }
-            patience.wait().await;
-        }
+        })
     }
 
     async fn delete_group_once(&self, group: &str) -> Result<(), ClientError> {

@@ -3,6 +3,9 @@
 //! It supports brokers from Kafka 2.8 on and uses the newest API version that both sides know (`versions`). Idle connections are
 //! pooled. Each carries one request at a time, so no caller waits for another caller's response. This module never prints, and every
 //! wait is bounded by the options.
+//!
+//! The body of an `async fn` is compiled again in every crate that awaits it. Large entry points therefore return a `BoxFuture`, which is
+//! compiled once, here.
 
 pub mod configs;
 pub mod connection;
@@ -33,6 +36,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use kafka_protocol::protocol::Request;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
@@ -56,7 +61,7 @@ pub use share_groups::{Reads, SharePosition};
 pub use topics::DescribedTopic;
 pub use transactions::Producers;
 
-use connection::{Connection, ConnectionError, Target};
+use connection::{Connection, ConnectionError, EncodedRequest, Target};
 use dohle_protocol::messages::metadata_request::MetadataRequestTopic;
 use dohle_protocol::messages::metadata_response::{MetadataResponseBroker, MetadataResponseTopic};
 use dohle_protocol::messages::{
@@ -188,14 +193,13 @@ impl Client {
         self.ask_within(link, (request, version), within).await
     }
 
-    async fn ask_over<R: Request>(
+    fn ask_over<R: Request>(
         &self,
         link: Link,
         request: &R,
         version: i16,
-    ) -> Result<R::Response, ClientError> {
-        let within = self.options.answer_within;
-        self.ask_within(link, (request, version), within).await
+    ) -> impl Future<Output = Result<R::Response, ClientError>> {
+        self.ask_within(link, (request, version), self.options.answer_within)
     }
 
     async fn ask_within<R: Request>(
@@ -204,22 +208,13 @@ impl Client {
         (request, version): (&R, i16),
         within: Duration,
     ) -> Result<R::Response, ClientError> {
-        let answer = tokio::time::timeout(within, link.connection.ask(request, version)).await;
-        let address = || shown(&link.address);
-        match answer {
-            Ok(Ok(answer)) => {
-                self.keep(link);
-                Ok(answer)
-            }
-            Ok(Err(error)) => Err(ClientError::Connection {
-                address: address(),
-                error,
-            }),
-            Err(_) => Err(ClientError::Silent {
-                address: address(),
-                within,
-            }),
-        }
+        let request = link.connection.encode(request, version);
+        let request = request.map_err(|error| link.failed(error))?;
+        let body = link.exchange(request, within).await?;
+        let response =
+            connection::decode::<R>(body, version).map_err(|error| link.failed(error))?;
+        self.keep(link);
+        Ok(response)
     }
 
     /// A request without an answer: a produce with `acks=0`.
@@ -227,10 +222,7 @@ impl Client {
         let mut link = self.link(to).await?;
         let version = link.version::<R>()?;
         let told = link.connection.tell(request, version).await;
-        told.map_err(|error| ClientError::Connection {
-            address: shown(&link.address),
-            error,
-        })?;
+        told.map_err(|error| link.failed(error))?;
         self.keep(link);
         Ok(())
     }
@@ -256,23 +248,25 @@ impl Client {
         }
     }
 
-    async fn link(&self, to: To) -> Result<Link, ClientError> {
-        let id = match to {
-            To::Any => None,
-            To::Broker(id) => Some(id),
-            To::Controller => self.controller().await?,
-        };
-        let Some(id) = id else {
-            return self.any_link().await;
-        };
-        let address = self.address_of(id).await?;
-        match self.take_idle(Some(&address)) {
-            Some(link) => Ok(link),
-            None => self
-                .connect(&address)
-                .await
-                .map_err(|error| error.of_broker(id)),
-        }
+    fn link(&self, to: To) -> BoxFuture<'_, Result<Link, ClientError>> {
+        Box::pin(async move {
+            let id = match to {
+                To::Any => None,
+                To::Broker(id) => Some(id),
+                To::Controller => self.controller().await?,
+            };
+            let Some(id) = id else {
+                return self.any_link().await;
+            };
+            let address = self.address_of(id).await?;
+            match self.take_idle(Some(&address)) {
+                Some(link) => Ok(link),
+                None => self
+                    .connect(&address)
+                    .await
+                    .map_err(|error| error.of_broker(id)),
+            }
+        })
     }
 
     async fn any_link(&self) -> Result<Link, ClientError> {
@@ -298,12 +292,14 @@ impl Client {
         Err(last)
     }
 
-    async fn controller(&self) -> Result<Option<i32>, ClientError> {
-        let known = self.brokers.lock().controller;
-        if known.is_none() {
-            self.metadata(Some(&[]), false).await?;
-        }
-        Ok(self.brokers.lock().controller)
+    fn controller(&self) -> BoxFuture<'_, Result<Option<i32>, ClientError>> {
+        Box::pin(async move {
+            let known = self.brokers.lock().controller;
+            if known.is_none() {
+                self.metadata(Some(&[]), false).await?;
+            }
+            Ok(self.brokers.lock().controller)
+        })
     }
 
     /// Whether the address that was given is a controller's: no broker can be asked then.
@@ -377,39 +373,41 @@ impl Client {
     }
 
     /// What the cluster says of these topics, or of all; `creates`: one that is not there may be made, if the brokers' options allow it.
-    pub async fn metadata(
-        &self,
-        topics: Option<&[&str]>,
+    pub fn metadata<'a>(
+        &'a self,
+        topics: Option<&'a [&'a str]>,
         creates: bool,
-    ) -> Result<MetadataResponse, ClientError> {
-        let named = |name: &&str| {
-            let name = TopicName(StrBytes::from_string((*name).to_owned()));
-            MetadataRequestTopic::default().with_name(Some(name))
-        };
-        let request = MetadataRequest::default()
-            .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
-            .with_allow_auto_topic_creation(creates);
-        let link = self.any_link().await?;
-        let are_controllers = link.is_to_controller();
-        let answer = if are_controllers && topics.is_some_and(<[_]>::is_empty) {
-            self.controllers(link).await?
-        } else {
-            let version = link.version::<MetadataRequest>()?;
-            self.ask_over(link, &request, version).await?
-        };
-        let brokers = answer.brokers.iter().filter_map(|broker| {
-            let port = u16::try_from(broker.port).ok()?;
-            Some((broker.node_id.0, (broker.host.to_string(), port)))
-        });
-        let addresses: BTreeMap<i32, Address> = brokers.collect();
-        self.check_apart(answer.cluster_id.as_deref(), &addresses)?;
-        let controller = answer.controller_id.0;
-        *self.brokers.lock() = Brokers {
-            addresses,
-            controller: (controller >= 0).then_some(controller),
-            are_controllers,
-        };
-        Ok(answer)
+    ) -> BoxFuture<'a, Result<MetadataResponse, ClientError>> {
+        Box::pin(async move {
+            let named = |name: &&str| {
+                let name = TopicName(StrBytes::from_string((*name).to_owned()));
+                MetadataRequestTopic::default().with_name(Some(name))
+            };
+            let request = MetadataRequest::default()
+                .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
+                .with_allow_auto_topic_creation(creates);
+            let link = self.any_link().await?;
+            let are_controllers = link.is_to_controller();
+            let answer = if are_controllers && topics.is_some_and(<[_]>::is_empty) {
+                self.controllers(link).await?
+            } else {
+                let version = link.version::<MetadataRequest>()?;
+                self.ask_over(link, &request, version).await?
+            };
+            let brokers = answer.brokers.iter().filter_map(|broker| {
+                let port = u16::try_from(broker.port).ok()?;
+                Some((broker.node_id.0, (broker.host.to_string(), port)))
+            });
+            let addresses: BTreeMap<i32, Address> = brokers.collect();
+            self.check_apart(answer.cluster_id.as_deref(), &addresses)?;
+            let controller = answer.controller_id.0;
+            *self.brokers.lock() = Brokers {
+                addresses,
+                controller: (controller >= 0).then_some(controller),
+                are_controllers,
+            };
+            Ok(answer)
+        })
     }
 
     /// A controller's port has no Metadata. It names the controllers, which take the place of brokers (KIP-919).
@@ -462,17 +460,19 @@ impl Client {
     }
 
     /// For who asks them all. Metadata names a broker for some seconds after it has crashed, which DescribeCluster does not.
-    pub async fn live_brokers(&self) -> Result<Vec<MetadataResponseBroker>, ClientError> {
-        let mut brokers = self.metadata(Some(&[]), false).await?.brokers;
-        let described = self.ask(To::Any, &DescribeClusterRequest::default()).await;
-        if let Some(live) = described.ok().filter(|described| described.error_code == 0) {
-            brokers.retain(|broker| {
-                live.brokers
-                    .iter()
-                    .any(|one| one.broker_id == broker.node_id)
-            });
-        }
-        Ok(brokers)
+    pub fn live_brokers(&self) -> BoxFuture<'_, Result<Vec<MetadataResponseBroker>, ClientError>> {
+        Box::pin(async move {
+            let mut brokers = self.metadata(Some(&[]), false).await?.brokers;
+            let described = self.ask(To::Any, &DescribeClusterRequest::default()).await;
+            if let Some(live) = described.ok().filter(|described| described.error_code == 0) {
+                brokers.retain(|broker| {
+                    live.brokers
+                        .iter()
+                        .any(|one| one.broker_id == broker.node_id)
+                });
+            }
+            Ok(brokers)
+        })
     }
 
     /// A topic that is made by being asked for, if the brokers' options allow it: for a moment nobody leads it.
@@ -489,24 +489,46 @@ impl Client {
     }
 
     /// One topic that has to be there.
-    pub async fn topic(
-        &self,
-        name: &str,
+    pub fn topic<'a>(
+        &'a self,
+        name: &'a str,
         creates: bool,
-    ) -> Result<MetadataResponseTopic, ClientError> {
-        let answer = self.metadata(Some(&[name]), creates).await?;
-        let topic = answer.topics.into_iter().next();
-        let topic = topic.ok_or_else(|| {
-            ClientError::Other(format!("topic {name}: missing from the broker's response"))
-        })?;
-        match Refusal::of(topic.error_code, None) {
-            Some(refusal) => Err(refusal.about(format!("topic {name}"))),
-            None => Ok(topic),
-        }
+    ) -> BoxFuture<'a, Result<MetadataResponseTopic, ClientError>> {
+        Box::pin(async move {
+            let answer = self.metadata(Some(&[name]), creates).await?;
+            let topic = answer.topics.into_iter().next();
+            let topic = topic.ok_or_else(|| {
+                ClientError::Other(format!("topic {name}: missing from the broker's response"))
+            })?;
+            match Refusal::of(topic.error_code, None) {
+                Some(refusal) => Err(refusal.about(format!("topic {name}"))),
+                None => Ok(topic),
+            }
+        })
     }
 }
 
 impl Link {
+    fn exchange(
+        &mut self,
+        request: EncodedRequest,
+        within: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, ClientError>> {
+        Box::pin(async move {
+            let response = tokio::time::timeout(within, self.connection.exchange(request)).await;
+            let response = response.map_err(|_| ClientError::Silent {
+                address: shown(&self.address),
+                within,
+            })?;
+            response.map_err(|error| self.failed(error))
+        })
+    }
+
+    fn failed(&self, error: ConnectionError) -> ClientError {
+        let address = shown(&self.address);
+        ClientError::Connection { address, error }
+    }
+
     fn version<R: Request>(&self) -> Result<i16, ClientError> {
         self.supported(self.versions.newest(R::KEY))
     }

@@ -1,5 +1,7 @@
 //! Describes the log directories of a broker.
 
+use futures_util::future::BoxFuture;
+
 use super::{Client, ClientError, Refusal, To};
 use dohle_protocol::messages::DescribeLogDirsRequest;
 use dohle_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
@@ -19,19 +21,21 @@ impl Client {
         self.ask_log_dirs(broker, Some(Vec::new())).await
     }
 
-    async fn ask_log_dirs(
+    fn ask_log_dirs(
         &self,
         broker: i32,
         topics: Option<Vec<DescribableLogDirTopic>>,
-    ) -> Result<Vec<DescribeLogDirsResult>, ClientError> {
-        let request = DescribeLogDirsRequest {
-            topics,
-            ..DescribeLogDirsRequest::default()
-        };
-        let answer = self.ask(To::Broker(broker), &request).await?;
-        match Refusal::of(answer.error_code, None) {
-            Some(refusal) => Err(refusal.about(format!("broker {broker}"))),
-            None => Ok(answer.results),
-        }
+    ) -> BoxFuture<'_, Result<Vec<DescribeLogDirsResult>, ClientError>> {
+        Box::pin(async move {
+            let request = DescribeLogDirsRequest {
+                topics,
+                ..DescribeLogDirsRequest::default()
+            };
+            let answer = self.ask(To::Broker(broker), &request).await?;
+            match Refusal::of(answer.error_code, None) {
+                Some(refusal) => Err(refusal.about(format!("broker {broker}"))),
+                None => Ok(answer.results),
+            }
+        })
     }
 }

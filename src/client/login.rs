@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 
 use crate::connection::{Connection, ConnectionError};
@@ -66,44 +67,46 @@ fn refused(why: impl ToString) -> LoginError {
 }
 
 impl Login {
-    pub async fn log_in(
-        &self,
-        connection: &mut Connection,
-        address: &(String, u16),
-    ) -> Result<(), LoginError> {
-        match self {
-            Self::Plain { name, password } => {
-                choose(connection, "PLAIN").await?;
-                let token = format!("\0{name}\0{password}");
-                send(connection, token.into_bytes()).await?;
-            }
-            Self::Scram(user) => {
-                choose(connection, user.mechanism.name()).await?;
-                let nonce = format!("{:032x}", rand::random::<u128>());
-                let (first, begun) = user.begin(&nonce);
-                let answer = send(connection, first.into_bytes()).await?;
-                let (last, expected) = begun.prove(&answer).map_err(refused)?;
-                let answer = send(connection, last.into_bytes()).await?;
-                if !is_proven(&expected, &answer) {
-                    return Err(refused(
-                        "the broker's SCRAM signature is invalid: it does not hold this user's credential",
-                    ));
+    pub fn log_in<'a>(
+        &'a self,
+        connection: &'a mut Connection,
+        address: &'a (String, u16),
+    ) -> BoxFuture<'a, Result<(), LoginError>> {
+        Box::pin(async move {
+            match self {
+                Self::Plain { name, password } => {
+                    choose(connection, "PLAIN").await?;
+                    let token = format!("\0{name}\0{password}");
+                    send(connection, token.into_bytes()).await?;
                 }
-            }
-            Self::TokenFile(path) => {
-                let token = std::fs::read_to_string(path);
-                let token =
-                    token.map_err(|error| refused(format!("{}: {error}", path.display())))?;
-                choose(connection, "OAUTHBEARER").await?;
-                let response = format!("n,,\x01auth=Bearer {}\x01\x01", token.trim());
-                let answer = send(connection, response.into_bytes()).await?;
-                if !answer.is_empty() {
-                    return Err(refused("the broker rejected the token"));
+                Self::Scram(user) => {
+                    choose(connection, user.mechanism.name()).await?;
+                    let nonce = format!("{:032x}", rand::random::<u128>());
+                    let (first, begun) = user.begin(&nonce);
+                    let answer = send(connection, first.into_bytes()).await?;
+                    let (last, expected) = begun.prove(&answer).map_err(refused)?;
+                    let answer = send(connection, last.into_bytes()).await?;
+                    if !is_proven(&expected, &answer) {
+                        return Err(refused(
+                            "the broker's SCRAM signature is invalid: it does not hold this user's credential",
+                        ));
+                    }
                 }
+                Self::TokenFile(path) => {
+                    let token = std::fs::read_to_string(path);
+                    let token =
+                        token.map_err(|error| refused(format!("{}: {error}", path.display())))?;
+                    choose(connection, "OAUTHBEARER").await?;
+                    let response = format!("n,,\x01auth=Bearer {}\x01\x01", token.trim());
+                    let answer = send(connection, response.into_bytes()).await?;
+                    if !answer.is_empty() {
+                        return Err(refused("the broker rejected the token"));
+                    }
+                }
+                Self::By(other) => other.enter(connection, address).await?,
             }
-            Self::By(other) => other.enter(connection, address).await?,
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }
 

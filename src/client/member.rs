@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ClientError, Committed, Refusal, To};
@@ -97,20 +98,25 @@ impl<'a> Member<'a> {
     }
 
     /// What it is to read of these topics, when all others have joined, too.
-    pub async fn join(&mut self, topics: &[&str]) -> Result<BTreeSet<TopicPartition>, ClientError> {
-        let mut failing = None;
-        loop {
-            match self.join_once(topics).await {
-                Err(error) if is_outdated(&error) => failing = None,
-                Err(error) if error.is_retriable() => {
-                    if failing.get_or_insert_with(Instant::now).elapsed() > GIVE_UP_AFTER {
-                        return Err(error);
+    pub fn join<'f>(
+        &'f mut self,
+        topics: &'f [&'f str],
+    ) -> BoxFuture<'f, Result<BTreeSet<TopicPartition>, ClientError>> {
+        Box::pin(async move {
+            let mut failing = None;
+            loop {
+                match self.join_once(topics).await {
+                    Err(error) if is_outdated(&error) => failing = None,
+                    Err(error) if error.is_retriable() => {
+                        if failing.get_or_insert_with(Instant::now).elapsed() > GIVE_UP_AFTER {
+                            return Err(error);
+                        }
+                        sleep(RETRY_AFTER).await;
                     }
-                    sleep(RETRY_AFTER).await;
+                    joined => return joined,
                 }
-                joined => return joined,
             }
-        }
+        })
     }
 
     async fn join_once(
@@ -192,24 +198,26 @@ impl<'a> Member<'a> {
     }
 
     /// Whether it still has what it was given. The coordinator is asked once a second.
-    pub async fn is_current(&mut self) -> Result<bool, ClientError> {
-        if self.beat.elapsed() < BEAT_EVERY {
-            return Ok(true);
-        }
-        self.beat = Instant::now();
-        let request = HeartbeatRequest::default()
-            .with_group_id(self.group.clone())
-            .with_generation_id(self.generation)
-            .with_member_id(self.id.clone());
-        let answer = self
-            .client
-            .ask(To::Broker(self.coordinator), &request)
-            .await;
-        match answer.and_then(|answer| self.check(answer.error_code)) {
-            Ok(()) => Ok(true),
-            Err(error) if is_outdated(&error) || error.is_retriable() => Ok(false),
-            Err(error) => Err(error),
-        }
+    pub fn is_current(&mut self) -> BoxFuture<'_, Result<bool, ClientError>> {
+        Box::pin(async move {
+            if self.beat.elapsed() < BEAT_EVERY {
+                return Ok(true);
+            }
+            self.beat = Instant::now();
+            let request = HeartbeatRequest::default()
+                .with_group_id(self.group.clone())
+                .with_generation_id(self.generation)
+                .with_member_id(self.id.clone());
+            let answer = self
+                .client
+                .ask(To::Broker(self.coordinator), &request)
+                .await;
+            match answer.and_then(|answer| self.check(answer.error_code)) {
+                Ok(()) => Ok(true),
+                Err(error) if is_outdated(&error) || error.is_retriable() => Ok(false),
+                Err(error) => Err(error),
+            }
+        })
     }
 
     /// False: the group has gone on or its coordinator is away, and these records may be read again.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 
 use super::{Client, ClientError, Refusal, To};
 use dohle_base::error::ErrorCode;
@@ -121,57 +121,59 @@ impl Client {
         self.offsets_for(leaders, When::End, (TOOL, false)).await
     }
 
-    async fn offsets_for(
-        &self,
-        leaders: &BTreeMap<TopicPartition, i32>,
+    fn offsets_for<'a>(
+        &'a self,
+        leaders: &'a BTreeMap<TopicPartition, i32>,
         when: When,
         asker: (BrokerId, bool),
-    ) -> Result<FoundOffsets, ClientError> {
-        let mut found = FoundOffsets::new();
-        let mut by_leader: BTreeMap<i32, Vec<&TopicPartition>> = BTreeMap::new();
-        for (partition, leader) in leaders {
-            match *leader >= 0 {
-                true => by_leader.entry(*leader).or_default().push(partition),
-                false => {
+    ) -> BoxFuture<'a, Result<FoundOffsets, ClientError>> {
+        Box::pin(async move {
+            let mut found = FoundOffsets::new();
+            let mut by_leader: BTreeMap<i32, Vec<&TopicPartition>> = BTreeMap::new();
+            for (partition, leader) in leaders {
+                match *leader >= 0 {
+                    true => by_leader.entry(*leader).or_default().push(partition),
+                    false => {
+                        let refusal = Refusal {
+                            code: ErrorCode::LeaderNotAvailable,
+                            told: None,
+                        };
+                        found.insert(partition.clone(), Err(refusal));
+                    }
+                }
+            }
+            let asked = by_leader.into_iter().map(|(leader, partitions)| {
+                let request = list_offsets_request(&partitions, when, asker);
+                async move { (partitions, self.ask(To::Broker(leader), &request).await) }
+            });
+            for (partitions, answer) in join_all(asked).await {
+                // The others are still worth knowing.
+                if let Err(error @ ClientError::Down { .. }) = &answer {
                     let refusal = Refusal {
                         code: ErrorCode::LeaderNotAvailable,
-                        told: None,
+                        told: Some(error.to_string()),
                     };
-                    found.insert(partition.clone(), Err(refusal));
+                    found.extend(
+                        partitions
+                            .into_iter()
+                            .map(|key| (key.clone(), Err(refusal.clone()))),
+                    );
+                    continue;
+                }
+                for topic in answer?.topics {
+                    let name: Arc<str> = topic.name.as_str().into();
+                    for partition in topic.partitions {
+                        let offset = FoundOffset {
+                            offset: partition.offset,
+                            timestamp: partition.timestamp,
+                        };
+                        let refused = Refusal::of(partition.error_code, None);
+                        let key = TopicPartition::new(Arc::clone(&name), partition.partition_index);
+                        found.insert(key, refused.map_or(Ok(offset), Err));
+                    }
                 }
             }
-        }
-        let asked = by_leader.into_iter().map(|(leader, partitions)| {
-            let request = list_offsets_request(&partitions, when, asker);
-            async move { (partitions, self.ask(To::Broker(leader), &request).await) }
-        });
-        for (partitions, answer) in join_all(asked).await {
-            // The others are still worth knowing.
-            if let Err(error @ ClientError::Down { .. }) = &answer {
-                let refusal = Refusal {
-                    code: ErrorCode::LeaderNotAvailable,
-                    told: Some(error.to_string()),
-                };
-                found.extend(
-                    partitions
-                        .into_iter()
-                        .map(|key| (key.clone(), Err(refusal.clone()))),
-                );
-                continue;
-            }
-            for topic in answer?.topics {
-                let name: Arc<str> = topic.name.as_str().into();
-                for partition in topic.partitions {
-                    let offset = FoundOffset {
-                        offset: partition.offset,
-                        timestamp: partition.timestamp,
-                    };
-                    let refused = Refusal::of(partition.error_code, None);
-                    let key = TopicPartition::new(Arc::clone(&name), partition.partition_index);
-                    found.insert(key, refused.map_or(Ok(offset), Err));
-                }
-            }
-        }
-        Ok(found)
+            Ok(found)
+        })
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ClientError, Refusal, To};
@@ -155,20 +155,27 @@ impl<'a> Producer<'a> {
     }
 
     /// Before the first record: all of them are written in transactions, each of which lasts until `commit`.
-    pub async fn in_transactions(&mut self, id: &str) -> Result<(), ClientError> {
-        let transactions = Transactions::of(self.client, id).await?;
-        self.options.acks = Acks::All;
-        self.id = Some(transactions.producer);
-        self.transactions = Some(transactions);
-        Ok(())
+    pub fn in_transactions<'f>(
+        &'f mut self,
+        id: &'f str,
+    ) -> BoxFuture<'f, Result<(), ClientError>> {
+        Box::pin(async move {
+            let transactions = Transactions::of(self.client, id).await?;
+            self.options.acks = Acks::All;
+            self.id = Some(transactions.producer);
+            self.transactions = Some(transactions);
+            Ok(())
+        })
     }
 
     /// Of what was flushed. Without transactions there is nothing to do.
-    pub async fn commit(&mut self) -> Result<(), ClientError> {
-        match &mut self.transactions {
-            Some(transactions) => transactions.commit(self.client).await,
-            None => Ok(()),
-        }
+    pub fn commit(&mut self) -> BoxFuture<'_, Result<(), ClientError>> {
+        Box::pin(async move {
+            match &mut self.transactions {
+                Some(transactions) => transactions.commit(self.client).await,
+                None => Ok(()),
+            }
+        })
     }
 
     fn learn(&mut self, topic: &MetadataResponseTopic) {
@@ -179,25 +186,27 @@ impl<'a> Producer<'a> {
     }
 
     /// `None`: this user may write, and may not be idempotent, which brokers before 2.8 had a permission of its own for.
-    async fn new_id(&self) -> Result<Option<(ProducerId, ProducerEpoch)>, ClientError> {
-        let request = InitProducerIdRequest::default()
-            .with_transactional_id(None)
-            .with_transaction_timeout_ms(i32::MAX);
-        let deadline = Instant::now() + DELIVER_WITHIN;
-        loop {
-            let answer = self.client.ask(To::Any, &request).await?;
-            let Some(refusal) = Refusal::of(answer.error_code, None) else {
-                let epoch = ProducerEpoch(answer.producer_epoch);
-                return Ok(Some((ProducerId(answer.producer_id.0), epoch)));
-            };
-            match refusal.code {
-                ErrorCode::ClusterAuthorizationFailed => return Ok(None),
-                code if code.is_retriable() && Instant::now() < deadline => {
-                    sleep(RETRY_AFTER).await;
+    fn new_id(&self) -> BoxFuture<'_, Result<Option<(ProducerId, ProducerEpoch)>, ClientError>> {
+        Box::pin(async move {
+            let request = InitProducerIdRequest::default()
+                .with_transactional_id(None)
+                .with_transaction_timeout_ms(i32::MAX);
+            let deadline = Instant::now() + DELIVER_WITHIN;
+            loop {
+                let answer = self.client.ask(To::Any, &request).await?;
+                let Some(refusal) = Refusal::of(answer.error_code, None) else {
+                    let epoch = ProducerEpoch(answer.producer_epoch);
+                    return Ok(Some((ProducerId(answer.producer_id.0), epoch)));
+                };
+                match refusal.code {
+                    ErrorCode::ClusterAuthorizationFailed => return Ok(None),
+                    code if code.is_retriable() && Instant::now() < deadline => {
+                        sleep(RETRY_AFTER).await;
+                    }
+                    _ => return Err(refusal.about("requesting a producer id")),
                 }
-                _ => return Err(refusal.about("requesting a producer id")),
             }
-        }
+        })
     }
 
     fn partition_of(&self, record: &NewRecord<'_>) -> Result<i32, ClientError> {
@@ -241,12 +250,17 @@ impl<'a> Producer<'a> {
     }
 
     /// Sends what was taken, and says where it is: of what was written before an error, too. An error leaves nothing behind to be sent.
-    pub async fn flush(&mut self, placed: &mut Vec<Placed>) -> Result<(), ClientError> {
-        self.refused = None;
-        let flushed = self.flush_all(placed).await;
-        self.waiting.clear();
-        self.without_key = self.without_key.wrapping_add(1) & i32::MAX;
-        flushed
+    pub fn flush<'f>(
+        &'f mut self,
+        placed: &'f mut Vec<Placed>,
+    ) -> BoxFuture<'f, Result<(), ClientError>> {
+        Box::pin(async move {
+            self.refused = None;
+            let flushed = self.flush_all(placed).await;
+            self.waiting.clear();
+            self.without_key = self.without_key.wrapping_add(1) & i32::MAX;
+            flushed
+        })
     }
 
     async fn flush_all(&mut self, placed: &mut Vec<Placed>) -> Result<(), ClientError> {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::BoxFuture;
+
 use super::log_position::{self};
 use super::{Client, ClientError, FoundOffsets, Position, Refusal, When};
 use crate::log_position::Moment;
@@ -20,40 +22,42 @@ pub struct Range {
 
 impl Client {
     /// Where each partition is read from, and up to where.
-    pub async fn positions(
-        &self,
-        topics: &[&str],
-        range: &Range,
-    ) -> Result<BTreeMap<TopicPartition, Position>, ClientError> {
-        let leaders = self.leaders(topics, &range.partitions).await?;
-        let to = range.to.unwrap_or(Moment::End);
-        let wanted = [range.from, to].map(|moment| match moment {
-            Moment::Ago(ms) => Moment::Time(log_position::before_now(ms)),
-            moment => moment,
-        });
-        let committed = range.committed;
-        // One after the other: another connection would take longer than an answer.
-        let starts = self.offsets(&leaders, When::Start, false).await?;
-        let ends = self.offsets(&leaders, When::End, committed).await?;
-        let from = self.offsets_by_time(&leaders, wanted[0], committed).await?;
-        let to = self.offsets_by_time(&leaders, wanted[1], committed).await?;
-        let mut positions = BTreeMap::new();
-        for (partition, leader) in &leaders {
-            let of = |found: &FoundOffsets| match found.get(partition) {
-                Some(Ok(found)) => Ok(found.offset),
-                Some(Err(refusal)) => Err(refusal.clone().about(partition)),
-                None => Ok(-1),
-            };
-            let ends = (of(&starts)?, of(&ends)?);
-            let until = offset(wanted[1], ends, of(&to)?);
-            let position = Position {
-                leader: *leader,
-                next: offset(wanted[0], ends, of(&from)?),
-                until: if range.to.is_none() { i64::MAX } else { until },
-            };
-            positions.insert(partition.clone(), position);
-        }
-        Ok(positions)
+    pub fn positions<'a>(
+        &'a self,
+        topics: &'a [&'a str],
+        range: &'a Range,
+    ) -> BoxFuture<'a, Result<BTreeMap<TopicPartition, Position>, ClientError>> {
+        Box::pin(async move {
+            let leaders = self.leaders(topics, &range.partitions).await?;
+            let to = range.to.unwrap_or(Moment::End);
+            let wanted = [range.from, to].map(|moment| match moment {
+                Moment::Ago(ms) => Moment::Time(log_position::before_now(ms)),
+                moment => moment,
+            });
+            let committed = range.committed;
+            // One after the other: another connection would take longer than an answer.
+            let starts = self.offsets(&leaders, When::Start, false).await?;
+            let ends = self.offsets(&leaders, When::End, committed).await?;
+            let from = self.offsets_by_time(&leaders, wanted[0], committed).await?;
+            let to = self.offsets_by_time(&leaders, wanted[1], committed).await?;
+            let mut positions = BTreeMap::new();
+            for (partition, leader) in &leaders {
+                let of = |found: &FoundOffsets| match found.get(partition) {
+                    Some(Ok(found)) => Ok(found.offset),
+                    Some(Err(refusal)) => Err(refusal.clone().about(partition)),
+                    None => Ok(-1),
+                };
+                let ends = (of(&starts)?, of(&ends)?);
+                let until = offset(wanted[1], ends, of(&to)?);
+                let position = Position {
+                    leader: *leader,
+                    next: offset(wanted[0], ends, of(&from)?),
+                    until: if range.to.is_none() { i64::MAX } else { until },
+                };
+                positions.insert(partition.clone(), position);
+            }
+            Ok(positions)
+        })
     }
 
     /// Nothing where the moment is no time.

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
@@ -133,23 +134,25 @@ impl<'a> Reader<'a> {
     }
 
     /// What the next broker answers; nothing where it has nothing new. Whoever takes records says by `seen` how far.
-    pub async fn next(&mut self) -> Result<Vec<Read>, ClientError> {
-        self.ask_all();
-        let Some((leader, answer)) = self.asked.next().await else {
-            // Nobody leads what is left.
-            let refusal = Refusal {
-                code: ErrorCode::LeaderNotAvailable,
-                told: None,
+    pub fn next(&mut self) -> BoxFuture<'_, Result<Vec<Read>, ClientError>> {
+        Box::pin(async move {
+            self.ask_all();
+            let Some((leader, answer)) = self.asked.next().await else {
+                // Nobody leads what is left.
+                let refusal = Refusal {
+                    code: ErrorCode::LeaderNotAvailable,
+                    told: None,
+                };
+                let partition = self.turns.first().map(ToString::to_string);
+                let error = refusal.about(partition.unwrap_or_default());
+                return self.look_again(error).await;
             };
-            let partition = self.turns.first().map(ToString::to_string);
-            let error = refusal.about(partition.unwrap_or_default());
-            return self.look_again(error).await;
-        };
-        self.busy.retain(|busy| *busy != leader);
-        match answer {
-            Ok(answer) => self.take(answer).await,
-            Err(error) => self.look_again(error).await,
-        }
+            self.busy.retain(|busy| *busy != leader);
+            match answer {
+                Ok(answer) => self.take(answer).await,
+                Err(error) => self.look_again(error).await,
+            }
+        })
     }
 
     fn ask_all(&mut self) {

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+
 use super::{Client, ClientError, Group, GroupMember, Refusal, To, When};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
@@ -50,14 +52,19 @@ fn check(group: &str, code: i16, told: Option<&str>) -> Result<(), ClientError> 
 
 impl Client {
     /// A group that has to be there, and may be a share group.
-    pub async fn any_group(&self, name: &str) -> Result<(Group, Reads), ClientError> {
-        match self.group(name).await {
-            Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {
-                let group = self.share_group(name).await?;
-                Ok((group.ok_or(error)?, Reads::Records))
+    pub fn any_group<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<(Group, Reads), ClientError>> {
+        Box::pin(async move {
+            match self.group(name).await {
+                Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {
+                    let group = self.share_group(name).await?;
+                    Ok((group.ok_or(error)?, Reads::Records))
+                }
+                group => Ok((group?, Reads::Partitions)),
             }
-            group => Ok((group?, Reads::Partitions)),
-        }
+        })
     }
 
     /// `None`: it is no share group, or the broker has none.
@@ -121,75 +128,80 @@ impl Client {
     }
 
     /// With the reason why a partition is left out, if one is.
-    async fn ask_for_positions(
-        &self,
-        name: &str,
+    fn ask_for_positions<'a>(
+        &'a self,
+        name: &'a str,
         coordinator: i32,
-    ) -> Result<(Positions, Option<ClientError>), ClientError> {
-        let group = DescribeShareGroupOffsetsRequestGroup {
-            group_id: GroupId(text(name)),
-            topics: None,
-            ..Default::default()
-        };
-        let request = DescribeShareGroupOffsetsRequest {
-            groups: vec![group],
-            ..Default::default()
-        };
-        let (mut positions, mut left_out) = (Positions::new(), None);
-        for group in self.ask(To::Broker(coordinator), &request).await?.groups {
-            check(name, group.error_code, group.error_message.as_deref())?;
-            for topic in group.topics {
-                let topic_name: Arc<str> = topic.topic_name.as_str().into();
-                for one in &topic.partitions {
-                    let refused = check(name, one.error_code, one.error_message.as_deref());
-                    left_out = left_out.or(refused.err());
-                }
-                let known = topic.partitions.into_iter();
-                for one in known.filter(|one| one.error_code == 0 && one.start_offset >= 0) {
-                    let partition = TopicPartition::new(topic_name.clone(), one.partition_index);
-                    let at = SharePosition {
-                        start: one.start_offset,
-                        lag: Some(one.lag).filter(|lag| *lag >= 0),
-                    };
-                    positions.insert(partition, at);
+    ) -> BoxFuture<'a, Result<(Positions, Option<ClientError>), ClientError>> {
+        Box::pin(async move {
+            let group = DescribeShareGroupOffsetsRequestGroup {
+                group_id: GroupId(text(name)),
+                topics: None,
+                ..Default::default()
+            };
+            let request = DescribeShareGroupOffsetsRequest {
+                groups: vec![group],
+                ..Default::default()
+            };
+            let (mut positions, mut left_out) = (Positions::new(), None);
+            for group in self.ask(To::Broker(coordinator), &request).await?.groups {
+                check(name, group.error_code, group.error_message.as_deref())?;
+                for topic in group.topics {
+                    let topic_name: Arc<str> = topic.topic_name.as_str().into();
+                    for one in &topic.partitions {
+                        let refused = check(name, one.error_code, one.error_message.as_deref());
+                        left_out = left_out.or(refused.err());
+                    }
+                    let known = topic.partitions.into_iter();
+                    for one in known.filter(|one| one.error_code == 0 && one.start_offset >= 0) {
+                        let partition =
+                            TopicPartition::new(topic_name.clone(), one.partition_index);
+                        let at = SharePosition {
+                            start: one.start_offset,
+                            lag: Some(one.lag).filter(|lag| *lag >= 0),
+                        };
+                        positions.insert(partition, at);
+                    }
                 }
             }
-        }
-        Ok((positions, left_out))
+            Ok((positions, left_out))
+        })
     }
 
     /// Sets where a share group without members goes on.
-    pub async fn set_share_offsets(
-        &self,
-        name: &str,
-        offsets: &BTreeMap<TopicPartition, i64>,
-    ) -> Result<(), ClientError> {
-        let mut topics: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-        for (TopicPartition { topic, partition }, offset) in offsets {
-            let one = AlterShareGroupOffsetsRequestPartition::default()
-                .with_partition_index(partition.0)
-                .with_start_offset(*offset);
-            topics.entry(topic).or_default().push(one);
-        }
-        let topics = topics.into_iter().map(|(topic, partitions)| {
-            AlterShareGroupOffsetsRequestTopic::default()
-                .with_topic_name(TopicName(text(topic)))
-                .with_partitions(partitions)
-        });
-        let request = AlterShareGroupOffsetsRequest::default()
-            .with_group_id(GroupId(text(name)))
-            .with_topics(topics.collect());
-        let coordinator = self.coordinator(name).await?;
-        let answer = self.ask(To::Broker(coordinator), &request).await?;
-        check(name, answer.error_code, answer.error_message.as_deref())?;
-        for topic in &answer.responses {
-            for one in &topic.partitions {
-                let topic = topic.topic_name.as_str();
-                let what = format!("{name}, {topic}-{}", one.partition_index);
-                check(&what, one.error_code, one.error_message.as_deref())?;
+    pub fn set_share_offsets<'a>(
+        &'a self,
+        name: &'a str,
+        offsets: &'a BTreeMap<TopicPartition, i64>,
+    ) -> BoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            let mut topics: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+            for (TopicPartition { topic, partition }, offset) in offsets {
+                let one = AlterShareGroupOffsetsRequestPartition::default()
+                    .with_partition_index(partition.0)
+                    .with_start_offset(*offset);
+                topics.entry(topic).or_default().push(one);
             }
-        }
-        Ok(())
+            let topics = topics.into_iter().map(|(topic, partitions)| {
+                AlterShareGroupOffsetsRequestTopic::default()
+                    .with_topic_name(TopicName(text(topic)))
+                    .with_partitions(partitions)
+            });
+            let request = AlterShareGroupOffsetsRequest::default()
+                .with_group_id(GroupId(text(name)))
+                .with_topics(topics.collect());
+            let coordinator = self.coordinator(name).await?;
+            let answer = self.ask(To::Broker(coordinator), &request).await?;
+            check(name, answer.error_code, answer.error_message.as_deref())?;
+            for topic in &answer.responses {
+                for one in &topic.partitions {
+                    let topic = topic.topic_name.as_str();
+                    let what = format!("{name}, {topic}-{}", one.partition_index);
+                    check(&what, one.error_code, one.error_message.as_deref())?;
+                }
+            }
+            Ok(())
+        })
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::BoxFuture;
+
 use super::{Client, ClientError, Refusal, To};
 use dohle_base::types::TopicId;
 use dohle_protocol::messages::describe_topic_partitions_request::{Cursor, TopicRequest};
@@ -21,46 +23,48 @@ pub struct DescribedTopic {
 
 impl Client {
     /// Topics that have to be there, by name.
-    pub async fn describe_topics(
-        &self,
-        names: &[&str],
-    ) -> Result<Vec<DescribedTopic>, ClientError> {
-        let mut found: BTreeMap<String, DescribedTopic> = BTreeMap::new();
-        if names.is_empty() {
-            return Ok(Vec::new());
-        }
-        let asked = names.iter().map(|name| {
-            let name = TopicName(StrBytes::from_string((*name).to_owned()));
-            TopicRequest::default().with_name(name)
-        });
-        let mut request = DescribeTopicPartitionsRequest::default()
-            .with_topics(asked.collect())
-            .with_response_partition_limit(PAGE);
-        loop {
-            let answer = match self.ask(To::Any, &request).await {
-                Err(ClientError::Unsupported { .. }) => return self.by_metadata(names).await,
-                answer => answer?,
-            };
-            for topic in answer.topics {
-                let name = topic.name.map_or(String::new(), |name| name.to_string());
-                if let Some(refusal) = Refusal::of(topic.error_code, None) {
-                    return Err(refusal.about(format!("topic {name}")));
-                }
-                let known = found.entry(name.clone()).or_insert(DescribedTopic {
-                    name,
-                    id: TopicId(topic.topic_id),
-                    partitions: Vec::new(),
-                });
-                known.partitions.extend(topic.partitions);
+    pub fn describe_topics<'a>(
+        &'a self,
+        names: &'a [&'a str],
+    ) -> BoxFuture<'a, Result<Vec<DescribedTopic>, ClientError>> {
+        Box::pin(async move {
+            let mut found: BTreeMap<String, DescribedTopic> = BTreeMap::new();
+            if names.is_empty() {
+                return Ok(Vec::new());
             }
-            let Some(next) = answer.next_cursor else {
-                return Ok(found.into_values().collect());
-            };
-            let cursor = Cursor::default()
-                .with_topic_name(next.topic_name)
-                .with_partition_index(next.partition_index);
-            request.cursor = Some(cursor);
-        }
+            let asked = names.iter().map(|name| {
+                let name = TopicName(StrBytes::from_string((*name).to_owned()));
+                TopicRequest::default().with_name(name)
+            });
+            let mut request = DescribeTopicPartitionsRequest::default()
+                .with_topics(asked.collect())
+                .with_response_partition_limit(PAGE);
+            loop {
+                let answer = match self.ask(To::Any, &request).await {
+                    Err(ClientError::Unsupported { .. }) => return self.by_metadata(names).await,
+                    answer => answer?,
+                };
+                for topic in answer.topics {
+                    let name = topic.name.map_or(String::new(), |name| name.to_string());
+                    if let Some(refusal) = Refusal::of(topic.error_code, None) {
+                        return Err(refusal.about(format!("topic {name}")));
+                    }
+                    let known = found.entry(name.clone()).or_insert(DescribedTopic {
+                        name,
+                        id: TopicId(topic.topic_id),
+                        partitions: Vec::new(),
+                    });
+                    known.partitions.extend(topic.partitions);
+                }
+                let Some(next) = answer.next_cursor else {
+                    return Ok(found.into_values().collect());
+                };
+                let cursor = Cursor::default()
+                    .with_topic_name(next.topic_name)
+                    .with_partition_index(next.partition_index);
+                request.cursor = Some(cursor);
+            }
+        })
     }
 
     async fn by_metadata(&self, names: &[&str]) -> Result<Vec<DescribedTopic>, ClientError> {

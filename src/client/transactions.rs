@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::BoxFuture;
+
 use super::{Client, ClientError, Patience, Refusal, To};
 use crate::own_transaction::Transactions;
 use dohle_base::error::ErrorCode;
@@ -27,34 +29,41 @@ fn text(text: &str) -> StrBytes {
 
 impl Client {
     /// Of all brokers, with the one that coordinates each, by their names.
-    pub async fn transactions(
-        &self,
-        request: &ListTransactionsRequest,
-    ) -> Result<Vec<(i32, ListedTransaction)>, ClientError> {
-        let mut found = Vec::new();
-        for broker in self.live_brokers().await? {
-            let id = broker.node_id.0;
-            let answer = self.ask(To::Broker(id), request).await?;
-            if let Some(refusal) = Refusal::of(answer.error_code, None) {
-                return Err(refusal.about(format!("listing transactions on broker {id}")));
+    pub fn transactions<'a>(
+        &'a self,
+        request: &'a ListTransactionsRequest,
+    ) -> BoxFuture<'a, Result<Vec<(i32, ListedTransaction)>, ClientError>> {
+        Box::pin(async move {
+            let mut found = Vec::new();
+            for broker in self.live_brokers().await? {
+                let id = broker.node_id.0;
+                let answer = self.ask(To::Broker(id), request).await?;
+                if let Some(refusal) = Refusal::of(answer.error_code, None) {
+                    return Err(refusal.about(format!("listing transactions on broker {id}")));
+                }
+                let states = answer.transaction_states.into_iter();
+                found.extend(states.map(|state| (id, state)));
             }
-            let states = answer.transaction_states.into_iter();
-            found.extend(states.map(|state| (id, state)));
-        }
-        found.sort_by_cached_key(|(_, state)| state.transactional_id.to_string());
-        Ok(found)
+            found.sort_by_cached_key(|(_, state)| state.transactional_id.to_string());
+            Ok(found)
+        })
     }
 
     /// Who decides about the transactions of an id.
-    pub async fn transaction_coordinator(&self, id: &str) -> Result<i32, ClientError> {
-        let request = FindCoordinatorRequest::default()
-            .with_key(text(id))
-            .with_key_type(TRANSACTION);
-        let found = self.ask(To::Any, &request).await?;
-        match Refusal::of(found.error_code, found.error_message.as_deref()) {
-            Some(refusal) => Err(refusal.about(id)),
-            None => Ok(found.node_id.0),
-        }
+    pub fn transaction_coordinator<'a>(
+        &'a self,
+        id: &'a str,
+    ) -> BoxFuture<'a, Result<i32, ClientError>> {
+        Box::pin(async move {
+            let request = FindCoordinatorRequest::default()
+                .with_key(text(id))
+                .with_key_type(TRANSACTION);
+            let found = self.ask(To::Any, &request).await?;
+            match Refusal::of(found.error_code, found.error_message.as_deref()) {
+                Some(refusal) => Err(refusal.about(id)),
+                None => Ok(found.node_id.0),
+            }
+        })
     }
 
     /// Ends what the id has open, by asking for a new epoch.
@@ -63,15 +72,20 @@ impl Client {
     }
 
     /// The coordinator, and what it says of one id, which has to be there.
-    pub async fn transaction(&self, id: &str) -> Result<(i32, DescribedTransaction), ClientError> {
-        let patience = Patience::default();
-        loop {
-            match self.transaction_once(id).await {
-                Err(error) if patience.outlasts(&error) => {}
-                answer => return answer,
+    pub fn transaction<'a>(
+        &'a self,
+        id: &'a str,
+    ) -> BoxFuture<'a, Result<(i32, DescribedTransaction), ClientError>> {
+        Box::pin(async move {
+            let patience = Patience::default();
+            loop {
+                match self.transaction_once(id).await {
+                    Err(error) if patience.outlasts(&error) => {}
+                    answer => return answer,
+                }
+                patience.wait().await;
             }
-            patience.wait().await;
-        }
+        })
     }
 
     async fn transaction_once(&self, id: &str) -> Result<(i32, DescribedTransaction), ClientError> {
@@ -92,44 +106,46 @@ impl Client {
     }
 
     /// Who writes to these partitions, as their leaders have it, or as one broker has it.
-    pub async fn producers(
-        &self,
-        partitions: &BTreeSet<TopicPartition>,
+    pub fn producers<'a>(
+        &'a self,
+        partitions: &'a BTreeSet<TopicPartition>,
         broker: Option<i32>,
-    ) -> Result<Producers, ClientError> {
-        let leaders = self.leaders_of(partitions.iter()).await?;
-        let mut asked: BTreeMap<i32, BTreeMap<&str, Vec<i32>>> = BTreeMap::new();
-        for partition in partitions {
-            let leader = leaders.get(partition).copied();
-            let Some(at) = broker.or(leader.filter(|leader| *leader >= 0)) else {
-                let code = match leader {
-                    Some(_) => ErrorCode::LeaderNotAvailable,
-                    None => ErrorCode::UnknownTopicOrPartition,
+    ) -> BoxFuture<'a, Result<Producers, ClientError>> {
+        Box::pin(async move {
+            let leaders = self.leaders_of(partitions.iter()).await?;
+            let mut asked: BTreeMap<i32, BTreeMap<&str, Vec<i32>>> = BTreeMap::new();
+            for partition in partitions {
+                let leader = leaders.get(partition).copied();
+                let Some(at) = broker.or(leader.filter(|leader| *leader >= 0)) else {
+                    let code = match leader {
+                        Some(_) => ErrorCode::LeaderNotAvailable,
+                        None => ErrorCode::UnknownTopicOrPartition,
+                    };
+                    return Err(Refusal { code, told: None }.about(partition));
                 };
-                return Err(Refusal { code, told: None }.about(partition));
-            };
-            let topics = asked.entry(at).or_default();
-            let indexes = topics.entry(&partition.topic).or_default();
-            indexes.push(partition.partition.0);
-        }
-        let mut found = Producers::new();
-        for (broker, topics) in asked {
-            let topics = topics.into_iter().map(|(topic, indexes)| {
-                let topic = TopicRequest::default().with_name(TopicName(text(topic)));
-                topic.with_partition_indexes(indexes)
-            });
-            let request = DescribeProducersRequest::default().with_topics(topics.collect());
-            for topic in self.ask(To::Broker(broker), &request).await?.topics {
-                for state in topic.partitions {
-                    let index = state.partition_index;
-                    let partition = TopicPartition::new(topic.name.as_str(), index);
-                    match Refusal::of(state.error_code, state.error_message.as_deref()) {
-                        Some(refusal) => return Err(refusal.about(partition)),
-                        None => found.push((partition, state.active_producers)),
+                let topics = asked.entry(at).or_default();
+                let indexes = topics.entry(&partition.topic).or_default();
+                indexes.push(partition.partition.0);
+            }
+            let mut found = Producers::new();
+            for (broker, topics) in asked {
+                let topics = topics.into_iter().map(|(topic, indexes)| {
+                    let topic = TopicRequest::default().with_name(TopicName(text(topic)));
+                    topic.with_partition_indexes(indexes)
+                });
+                let request = DescribeProducersRequest::default().with_topics(topics.collect());
+                for topic in self.ask(To::Broker(broker), &request).await?.topics {
+                    for state in topic.partitions {
+                        let index = state.partition_index;
+                        let partition = TopicPartition::new(topic.name.as_str(), index);
+                        match Refusal::of(state.error_code, state.error_message.as_deref()) {
+                            Some(refusal) => return Err(refusal.about(partition)),
+                            None => found.push((partition, state.active_producers)),
+                        }
                     }
                 }
             }
-        }
-        Ok(found)
+            Ok(found)
+        })
     }
 }

@@ -229,7 +229,7 @@ fn client(given: &Given) -> Result<Client, Ended> {
     if server.is_none() && !properties.contains_key("bootstrap.servers") {
         given.needs(&["bootstrap-server"])?;
     }
-    let made = connect::client(&properties.into_iter().collect::<Vec<_>>(), server);
+    let made = connect::client(&properties.into_iter().collect::<Vec<_>>(), "", server);
     made.map_err(Ended::failed)
 }
 

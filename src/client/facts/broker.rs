@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 
 use super::ask_inside;
 use crate::{Client, ClientError, To};
@@ -11,62 +11,66 @@ use dohle_explain::diagnostics::Question;
 use dohle_protocol::messages::DescribeClusterRequest;
 
 /// All that are there, are fenced, or hold replicas.
-pub async fn brokers(client: &Client) -> Result<Vec<BrokerFacts>, ClientError> {
-    let mut found: BTreeMap<i32, BrokerFacts> = BTreeMap::new();
-    let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
-    let described = match client.ask(To::Any, &request).await {
-        // Brokers before 4.0 know no such word.
-        Err(_) => {
-            client
-                .ask(To::Any, &DescribeClusterRequest::default())
-                .await?
+pub fn brokers(client: &Client) -> BoxFuture<'_, Result<Vec<BrokerFacts>, ClientError>> {
+    Box::pin(async move {
+        let mut found: BTreeMap<i32, BrokerFacts> = BTreeMap::new();
+        let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
+        let described = match client.ask(To::Any, &request).await {
+            // Brokers before 4.0 know no such word.
+            Err(_) => {
+                client
+                    .ask(To::Any, &DescribeClusterRequest::default())
+                    .await?
+            }
+            Ok(described) => described,
+        };
+        for broker in described.brokers {
+            let state = if broker.is_fenced {
+                State::Fenced
+            } else {
+                State::Alive
+            };
+            let id = broker.broker_id.0;
+            let facts = BrokerFacts {
+                id,
+                state,
+                ..BrokerFacts::default()
+            };
+            found.insert(id, facts);
         }
-        Ok(described) => described,
-    };
-    for broker in described.brokers {
-        let state = if broker.is_fenced {
-            State::Fenced
-        } else {
-            State::Alive
-        };
-        let id = broker.broker_id.0;
-        let facts = BrokerFacts {
-            id,
-            state,
-            ..BrokerFacts::default()
-        };
-        found.insert(id, facts);
-    }
-    for topic in client.metadata(None, false).await?.topics {
-        for state in topic.partitions {
-            for replica in &state.replica_nodes {
-                let facts = found.entry(replica.0).or_insert(BrokerFacts {
-                    id: replica.0,
-                    state: State::Gone,
-                    ..BrokerFacts::default()
-                });
-                facts.holds += 1;
-                facts.leads += usize::from(state.leader_id == *replica);
-                facts.lacking += usize::from(!state.isr_nodes.contains(replica));
-                facts.leaderless += usize::from(state.leader_id.0 < 0);
+        for topic in client.metadata(None, false).await?.topics {
+            for state in topic.partitions {
+                for replica in &state.replica_nodes {
+                    let facts = found.entry(replica.0).or_insert(BrokerFacts {
+                        id: replica.0,
+                        state: State::Gone,
+                        ..BrokerFacts::default()
+                    });
+                    facts.holds += 1;
+                    facts.leads += usize::from(state.leader_id == *replica);
+                    facts.lacking += usize::from(!state.isr_nodes.contains(replica));
+                    facts.leaderless += usize::from(state.leader_id.0 < 0);
+                }
             }
         }
-    }
-    Ok(ask_brokers(client, found.into_values().collect()).await)
+        Ok(ask_brokers(client, found.into_values().collect()).await)
+    })
 }
 
 /// Adds what those that should be there say of themselves, and who of them says nothing.
-pub async fn ask_brokers(client: &Client, brokers: Vec<BrokerFacts>) -> Vec<BrokerFacts> {
-    let asked = brokers.into_iter().map(|mut facts| async move {
-        if facts.state == State::Alive {
-            match ask_inside(client, To::Broker(facts.id), &Question::Health).await {
-                Ok(health) => facts.health = health,
-                Err(_) => facts.state = State::Silent,
+pub fn ask_brokers(client: &Client, brokers: Vec<BrokerFacts>) -> BoxFuture<'_, Vec<BrokerFacts>> {
+    Box::pin(async move {
+        let asked = brokers.into_iter().map(|mut facts| async move {
+            if facts.state == State::Alive {
+                match ask_inside(client, To::Broker(facts.id), &Question::Health).await {
+                    Ok(health) => facts.health = health,
+                    Err(_) => facts.state = State::Silent,
+                }
             }
-        }
-        facts
-    });
-    join_all(asked).await
+            facts
+        });
+        join_all(asked).await
+    })
 }
 
 /// One of them.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 
 use super::soon;
 use crate::{Client, To};
@@ -41,9 +41,11 @@ pub async fn damage_in_partitions(
     replicas
 }
 
-async fn ask_all(client: &Client, brokers: BTreeSet<i32>) -> Vec<DamagedReplica> {
-    let responses = join_all(brokers.into_iter().map(|id| ask(client, id))).await;
-    responses.into_iter().flatten().flatten().collect()
+fn ask_all(client: &Client, brokers: BTreeSet<i32>) -> BoxFuture<'_, Vec<DamagedReplica>> {
+    Box::pin(async move {
+        let responses = join_all(brokers.into_iter().map(|id| ask(client, id))).await;
+        responses.into_iter().flatten().flatten().collect()
+    })
 }
 
 /// `None` from Apache Kafka and from earlier releases.

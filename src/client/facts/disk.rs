@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 
 use super::{number, soon, topic_configs};
 use crate::log_position::before_now;
@@ -62,29 +62,33 @@ async fn dirs_of(
 }
 
 /// For a look at the whole cluster: what the disks hold is asked only where one is full, and who may not ask hears nothing of them.
-pub async fn troubled_disks(client: &Client) -> Disks {
-    let dirs = dirs(client, false).await.unwrap_or_default();
-    match dirs.iter().any(DirFacts::is_full) {
-        true => disks(client).await.unwrap_or((dirs, BTreeMap::new())),
-        false => (dirs, BTreeMap::new()),
-    }
+pub fn troubled_disks(client: &Client) -> BoxFuture<'_, Disks> {
+    Box::pin(async move {
+        let dirs = dirs(client, false).await.unwrap_or_default();
+        match dirs.iter().any(DirFacts::is_full) {
+            true => disks(client).await.unwrap_or((dirs, BTreeMap::new())),
+            false => (dirs, BTreeMap::new()),
+        }
+    })
 }
 
-pub async fn disks(client: &Client) -> Result<Disks, ClientError> {
-    let dirs = dirs(client, true).await?;
-    let full = dirs.iter().filter(|dir| dir.is_full());
-    let largest: BTreeSet<String> = full
-        .flat_map(DirFacts::largest)
-        .map(|(topic, _)| topic.to_owned())
-        .collect();
-    let mut topics = BTreeMap::new();
-    for name in largest {
-        // A topic that goes meanwhile explains nothing.
-        if let Ok(facts) = topic(client, &name).await {
-            topics.insert(name, facts);
+pub fn disks(client: &Client) -> BoxFuture<'_, Result<Disks, ClientError>> {
+    Box::pin(async move {
+        let dirs = dirs(client, true).await?;
+        let full = dirs.iter().filter(|dir| dir.is_full());
+        let largest: BTreeSet<String> = full
+            .flat_map(DirFacts::largest)
+            .map(|(topic, _)| topic.to_owned())
+            .collect();
+        let mut topics = BTreeMap::new();
+        for name in largest {
+            // A topic that goes meanwhile explains nothing.
+            if let Ok(facts) = topic(client, &name).await {
+                topics.insert(name, facts);
+            }
         }
-    }
-    Ok((dirs, topics))
+        Ok((dirs, topics))
+    })
 }
 
 async fn topic(client: &Client, name: &str) -> Result<TopicFacts, ClientError> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::{ask_inside, clients};
@@ -75,54 +76,59 @@ pub async fn any_group(
     Ok((now, reads))
 }
 
-async fn look(client: &Client, name: &str) -> Result<(GroupFacts, Reads), ClientError> {
-    let (now, reads) = client.any_group(name).await?;
-    let owned = now.members.iter().flat_map(|member| &member.owns);
-    let read: Vec<TopicPartition> = now.committed.keys().chain(owned).cloned().collect();
-    let leaders = client.leaders_of(read.iter()).await?;
-    let ends_now = offsets(client, &leaders, When::End, false).await?;
-    let stable = offsets(client, &leaders, When::End, true).await?;
-    let recent = offsets(client, &leaders, When::Time(before_now(RECENT_MS)), false).await?;
-    let known = clients(client).await?;
-    let mut owners = BTreeMap::new();
-    for (at, member) in now.members.iter().enumerate() {
-        owners.extend(member.owns.iter().map(|partition| (partition, at)));
-    }
-    // Offsets may outlast their topic.
-    let all: Vec<&TopicPartition> = leaders.keys().collect();
-    let held = all
-        .iter()
-        .filter(|partition| stable.get(**partition) < ends_now.get(**partition));
-    let holders = holders(client, held.map(|partition| (*partition).clone()).collect()).await;
-    let partitions = all.iter().map(|partition| PartitionFacts {
-        partition: (*partition).clone(),
-        committed: [now.committed.get(*partition).copied(); 2],
-        end: [ends_now.get(*partition).copied(); 2],
-        recent: recent.get(*partition).copied(),
-        last_stable: stable.get(*partition).copied(),
-        held_by: holders.get(*partition).cloned(),
-        member: owners.get(*partition).copied(),
-    });
-    let facts = GroupFacts {
-        partitions: partitions.collect(),
-        members: now
-            .members
+fn look<'a>(
+    client: &'a Client,
+    name: &'a str,
+) -> BoxFuture<'a, Result<(GroupFacts, Reads), ClientError>> {
+    Box::pin(async move {
+        let (now, reads) = client.any_group(name).await?;
+        let owned = now.members.iter().flat_map(|member| &member.owns);
+        let read: Vec<TopicPartition> = now.committed.keys().chain(owned).cloned().collect();
+        let leaders = client.leaders_of(read.iter()).await?;
+        let ends_now = offsets(client, &leaders, When::End, false).await?;
+        let stable = offsets(client, &leaders, When::End, true).await?;
+        let recent = offsets(client, &leaders, When::Time(before_now(RECENT_MS)), false).await?;
+        let known = clients(client).await?;
+        let mut owners = BTreeMap::new();
+        for (at, member) in now.members.iter().enumerate() {
+            owners.extend(member.owns.iter().map(|partition| (partition, at)));
+        }
+        // Offsets may outlast their topic.
+        let all: Vec<&TopicPartition> = leaders.keys().collect();
+        let held = all
             .iter()
-            .map(|member| facts_of(member, known.as_deref()))
-            .collect(),
-        rebalance: match now.state.as_str() {
-            "Stable" | "Empty" => None,
-            NOT_READY => Some(Rebalance {
-                waits_for: client.missing_sources(&now).await?,
-                ..Rebalance::default()
-            }),
-            _ => rebalance(client, &now).await,
-        },
-        group: now.group,
-        state: now.state,
-        elapsed_ms: 0,
-    };
-    Ok((facts, reads))
+            .filter(|partition| stable.get(**partition) < ends_now.get(**partition));
+        let holders = holders(client, held.map(|partition| (*partition).clone()).collect()).await;
+        let partitions = all.iter().map(|partition| PartitionFacts {
+            partition: (*partition).clone(),
+            committed: [now.committed.get(*partition).copied(); 2],
+            end: [ends_now.get(*partition).copied(); 2],
+            recent: recent.get(*partition).copied(),
+            last_stable: stable.get(*partition).copied(),
+            held_by: holders.get(*partition).cloned(),
+            member: owners.get(*partition).copied(),
+        });
+        let facts = GroupFacts {
+            partitions: partitions.collect(),
+            members: now
+                .members
+                .iter()
+                .map(|member| facts_of(member, known.as_deref()))
+                .collect(),
+            rebalance: match now.state.as_str() {
+                "Stable" | "Empty" => None,
+                NOT_READY => Some(Rebalance {
+                    waits_for: client.missing_sources(&now).await?,
+                    ..Rebalance::default()
+                }),
+                _ => rebalance(client, &now).await,
+            },
+            group: now.group,
+            state: now.state,
+            elapsed_ms: 0,
+        };
+        Ok((facts, reads))
+    })
 }
 
 /// With what its connections have read of the topics that it owns.

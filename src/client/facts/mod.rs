@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
 
 pub use broker::{ask_brokers, broker, brokers};
@@ -62,20 +62,22 @@ async fn ask_inside<T: DeserializeOwned>(
 }
 
 /// Of the broker that the client asks first.
-pub async fn health(client: &Client) -> Option<Health> {
-    ask_inside(client, To::Any, &Question::Health).await.ok()?
+pub fn health(client: &Client) -> BoxFuture<'_, Option<Health>> {
+    Box::pin(async move { ask_inside(client, To::Any, &Question::Health).await.ok()? })
 }
 
 /// Who is connected to the brokers, and what they write and read; `None`: no broker tells.
-pub async fn clients(client: &Client) -> Result<Option<Vec<ClientActivity>>, ClientError> {
-    let brokers = client.live_brokers().await?;
-    let ids: Vec<i32> = brokers.iter().map(|broker| broker.node_id.0).collect();
-    let asked = ids.into_iter().map(|id| async move {
-        let told = ask_inside(client, To::Broker(id), &Question::Clients).await;
-        told.ok()?
-    });
-    let told: Vec<Vec<ClientActivity>> = join_all(asked).await.into_iter().flatten().collect();
-    Ok((!told.is_empty()).then(|| merged(told.into_iter().flatten())))
+pub fn clients(client: &Client) -> BoxFuture<'_, Result<Option<Vec<ClientActivity>>, ClientError>> {
+    Box::pin(async move {
+        let brokers = client.live_brokers().await?;
+        let ids: Vec<i32> = brokers.iter().map(|broker| broker.node_id.0).collect();
+        let asked = ids.into_iter().map(|id| async move {
+            let told = ask_inside(client, To::Broker(id), &Question::Clients).await;
+            told.ok()?
+        });
+        let told: Vec<Vec<ClientActivity>> = join_all(asked).await.into_iter().flatten().collect();
+        Ok((!told.is_empty()).then(|| merged(told.into_iter().flatten())))
+    })
 }
 
 /// The options of a topic by their names.

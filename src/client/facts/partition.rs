@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::BoxFuture;
+
 use super::{number, soon, topic_configs};
 use crate::{Client, ClientError, Refusal, When};
 use dohle_base::error::ErrorCode;
@@ -14,26 +16,31 @@ fn ids(brokers: &[BrokerId]) -> Vec<i32> {
 }
 
 /// `orders` for all partitions of a topic, `orders-0` for one, unless a topic has that name.
-pub async fn partitions(client: &Client, asked: &str) -> Result<Vec<PartitionFacts>, ClientError> {
-    let one = asked.rsplit_once('-');
-    let one = one.and_then(|(topic, index)| Some((topic, index.parse::<i32>().ok()?)));
-    let (topic, index) = match (client.topic(asked, false).await, one) {
-        (Ok(_), _) => (asked, None),
-        (Err(_), Some((topic, index))) => (topic, Some(index)),
-        (Err(error), None) => return Err(error),
-    };
-    let mut found = of_topics(client, &[topic]).await?;
-    found.retain(|state| index.is_none_or(|index| index == state.partition.partition.0));
-    match found.is_empty() {
-        true => {
-            let refusal = Refusal {
-                code: ErrorCode::UnknownTopicOrPartition,
-                told: None,
-            };
-            Err(refusal.about(format!("partition {asked}")))
+pub fn partitions<'a>(
+    client: &'a Client,
+    asked: &'a str,
+) -> BoxFuture<'a, Result<Vec<PartitionFacts>, ClientError>> {
+    Box::pin(async move {
+        let one = asked.rsplit_once('-');
+        let one = one.and_then(|(topic, index)| Some((topic, index.parse::<i32>().ok()?)));
+        let (topic, index) = match (client.topic(asked, false).await, one) {
+            (Ok(_), _) => (asked, None),
+            (Err(_), Some((topic, index))) => (topic, Some(index)),
+            (Err(error), None) => return Err(error),
+        };
+        let mut found = of_topics(client, &[topic]).await?;
+        found.retain(|state| index.is_none_or(|index| index == state.partition.partition.0));
+        match found.is_empty() {
+            true => {
+                let refusal = Refusal {
+                    code: ErrorCode::UnknownTopicOrPartition,
+                    told: None,
+                };
+                Err(refusal.about(format!("partition {asked}")))
+            }
+            false => Ok(ask_leaders(client, found).await),
         }
-        false => Ok(ask_leaders(client, found).await),
-    }
+    })
 }
 
 /// The metadata does not know everything that keeps a leader from serving.
@@ -79,15 +86,21 @@ async fn of_topics(client: &Client, topics: &[&str]) -> Result<Vec<PartitionFact
 }
 
 /// Those of the whole cluster that nobody leads, or that lack replicas in sync: of so many topics at most.
-pub async fn troubled(client: &Client, topics: usize) -> Result<Vec<PartitionFacts>, ClientError> {
-    let found = client.metadata(None, false).await?.topics;
-    let troubled = found.iter().filter(|topic| {
-        let mut states = topic.partitions.iter();
-        states
-            .any(|state| state.leader_id.0 < 0 || state.isr_nodes.len() < state.replica_nodes.len())
-    });
-    let names = troubled.filter_map(|topic| Some(topic.name.as_ref()?.as_str()));
-    let names: BTreeSet<&str> = names.collect();
-    let names: Vec<&str> = names.into_iter().take(topics).collect();
-    of_topics(client, &names).await
+pub fn troubled(
+    client: &Client,
+    topics: usize,
+) -> BoxFuture<'_, Result<Vec<PartitionFacts>, ClientError>> {
+    Box::pin(async move {
+        let found = client.metadata(None, false).await?.topics;
+        let troubled = found.iter().filter(|topic| {
+            let mut states = topic.partitions.iter();
+            states.any(|state| {
+                state.leader_id.0 < 0 || state.isr_nodes.len() < state.replica_nodes.len()
+            })
+        });
+        let names = troubled.filter_map(|topic| Some(topic.name.as_ref()?.as_str()));
+        let names: BTreeSet<&str> = names.collect();
+        let names: Vec<&str> = names.into_iter().take(topics).collect();
+        of_topics(client, &names).await
+    })
 }

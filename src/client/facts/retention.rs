@@ -1,5 +1,7 @@
 //! Collects a topic's retention options and, for each partition, the first record that has not expired.
 
+use futures_util::future::BoxFuture;
+
 use jiff::Timestamp;
 
 use super::{number, topic_configs};
@@ -9,52 +11,57 @@ use dohle_explain::retention::{PartitionFacts, RetentionFacts};
 
 const WEEK_MS: i64 = 604_800_000;
 
-pub async fn retention(client: &Client, topic: &str) -> Result<RetentionFacts, ClientError> {
-    let found = client.topic(topic, false).await?;
-    let configs = topic_configs(client, topic).await?;
-    let retention_ms = number(&configs, "retention.ms", WEEK_MS);
-    let now_ms = Timestamp::now().as_millisecond();
-    let leaders = found.partitions.iter().map(|state| {
-        let partition = TopicPartition::new(topic, state.partition_index);
-        (partition, state.leader_id.0)
-    });
-    let leaders = leaders.collect();
-    let starts = client.offsets(&leaders, When::Start, false).await?;
-    let ends = client.offsets(&leaders, When::End, false).await?;
-    let oldest = When::Time(now_ms.saturating_sub(retention_ms.max(0)).max(0));
-    let mut kept = client.offsets(&leaders, oldest, false).await?;
-    let mut newest = client
-        .offsets(&leaders, When::Newest, false)
-        .await
-        .unwrap_or_default();
-    let partitions = starts.into_iter().filter_map(|(partition, start)| {
-        let (start, end) = (
-            start.ok()?.offset,
-            ends.get(&partition)?.as_ref().ok()?.offset,
-        );
-        let found = |found: Option<Result<FoundOffset, Refusal>>| {
-            let found = found?.ok().filter(|found| found.offset >= 0)?;
-            Some((found.offset, found.timestamp))
-        };
-        let (first, newest) = (kept.remove(&partition), newest.remove(&partition));
-        Some(PartitionFacts {
-            partition,
-            start,
-            end,
-            first_kept: found(first),
-            newest: found(newest),
+pub fn retention<'a>(
+    client: &'a Client,
+    topic: &'a str,
+) -> BoxFuture<'a, Result<RetentionFacts, ClientError>> {
+    Box::pin(async move {
+        let found = client.topic(topic, false).await?;
+        let configs = topic_configs(client, topic).await?;
+        let retention_ms = number(&configs, "retention.ms", WEEK_MS);
+        let now_ms = Timestamp::now().as_millisecond();
+        let leaders = found.partitions.iter().map(|state| {
+            let partition = TopicPartition::new(topic, state.partition_index);
+            (partition, state.leader_id.0)
+        });
+        let leaders = leaders.collect();
+        let starts = client.offsets(&leaders, When::Start, false).await?;
+        let ends = client.offsets(&leaders, When::End, false).await?;
+        let oldest = When::Time(now_ms.saturating_sub(retention_ms.max(0)).max(0));
+        let mut kept = client.offsets(&leaders, oldest, false).await?;
+        let mut newest = client
+            .offsets(&leaders, When::Newest, false)
+            .await
+            .unwrap_or_default();
+        let partitions = starts.into_iter().filter_map(|(partition, start)| {
+            let (start, end) = (
+                start.ok()?.offset,
+                ends.get(&partition)?.as_ref().ok()?.offset,
+            );
+            let found = |found: Option<Result<FoundOffset, Refusal>>| {
+                let found = found?.ok().filter(|found| found.offset >= 0)?;
+                Some((found.offset, found.timestamp))
+            };
+            let (first, newest) = (kept.remove(&partition), newest.remove(&partition));
+            Some(PartitionFacts {
+                partition,
+                start,
+                end,
+                first_kept: found(first),
+                newest: found(newest),
+            })
+        });
+        Ok(RetentionFacts {
+            topic: topic.to_owned(),
+            policy: configs
+                .get("cleanup.policy")
+                .cloned()
+                .unwrap_or_else(|| "delete".to_owned()),
+            retention_ms,
+            retention_bytes: number(&configs, "retention.bytes", -1),
+            segment_ms: number(&configs, "segment.ms", WEEK_MS),
+            now_ms,
+            partitions: partitions.collect(),
         })
-    });
-    Ok(RetentionFacts {
-        topic: topic.to_owned(),
-        policy: configs
-            .get("cleanup.policy")
-            .cloned()
-            .unwrap_or_else(|| "delete".to_owned()),
-        retention_ms,
-        retention_bytes: number(&configs, "retention.bytes", -1),
-        segment_ms: number(&configs, "segment.ms", WEEK_MS),
-        now_ms,
-        partitions: partitions.collect(),
     })
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 
 use super::soon;
 use crate::{Client, To};
@@ -14,20 +14,22 @@ use dohle_protocol::messages::DescribeClusterRequest;
 
 /// Puts the stalled disks of these brokers before the other findings, which are often their effects.
 #[doc(hidden)]
-pub async fn with_stalled_disks(
-    client: &Client,
-    brokers: &[BrokerFacts],
+pub fn with_stalled_disks<'a>(
+    client: &'a Client,
+    brokers: &'a [BrokerFacts],
     findings: Vec<Finding>,
-) -> Vec<Finding> {
-    let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
-    let ids: Vec<i32> = alive.map(|facts| facts.id).collect();
-    let asked = ids.into_iter().map(|id| async move {
-        let disks = ask(client, id).await.unwrap_or_default();
-        let found = disks.iter().map(|disk| explain(id, disk));
-        found.collect::<Vec<_>>()
-    });
-    let stalled = join_all(asked).await.into_iter().flatten();
-    stalled.chain(findings).collect()
+) -> BoxFuture<'a, Vec<Finding>> {
+    Box::pin(async move {
+        let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
+        let ids: Vec<i32> = alive.map(|facts| facts.id).collect();
+        let asked = ids.into_iter().map(|id| async move {
+            let disks = ask(client, id).await.unwrap_or_default();
+            let found = disks.iter().map(|disk| explain(id, disk));
+            found.collect::<Vec<_>>()
+        });
+        let stalled = join_all(asked).await.into_iter().flatten();
+        stalled.chain(findings).collect()
+    })
 }
 
 /// `None` from Apache Kafka and from earlier releases.
