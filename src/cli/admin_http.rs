@@ -1,6 +1,8 @@
-//! A minimal HTTP client for a node's admin endpoints.
+//! Requests to a node's admin endpoints: credentials, TLS trust and error messages.
 
-use std::io::{ErrorKind, Read, Write};
+mod transport;
+
+use std::io::ErrorKind;
 use std::net::{IpAddr, TcpStream};
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use dohle_security::http_login;
 use serde::de::DeserializeOwned;
 
 use super::complain;
+use transport::Stream;
 
 const WITHIN: Duration = Duration::from_secs(5);
 
@@ -21,7 +24,7 @@ pub(crate) struct Answer {
 
 /// Of a node that serves them in the clear. Errors name the option that says where the pages are.
 pub(crate) fn get(address: &str, path: &str) -> Result<Answer, String> {
-    ask(address, &format!("GET {path}"), "", Ok)
+    ask(address, &format!("GET {path}"), None, Ok)
 }
 
 /// Of the node that these options are for.
@@ -29,14 +32,13 @@ pub(crate) fn page(config: &BrokerConfig, path: &str) -> Result<Answer, String> 
     let request = format!("GET {path}");
     let asks_for = config.for_listener(PAGES, None).ssl_client_auth;
     if !config.http_tls || asks_for == ClientAuth::None {
-        return ask_node(config, &request, "", https::dial_to_read);
+        return ask_node(config, &request, None, https::dial_to_read);
     }
     // Its owner's commands need none. The key store may have one that the node does not take.
-    let shown = owners_token(config)?.map(|token| authorization(&format!("Bearer {token}")));
-    let shown = shown.unwrap_or_default();
-    let asked = ask_node(config, &request, &shown, https::dial_to_read);
+    let shown = owners_token(config)?.map(|token| format!("Bearer {token}"));
+    let asked = ask_node(config, &request, shown.as_deref(), https::dial_to_read);
     asked.or_else(|error| {
-        let again = ask_node(config, &request, &shown, https::dial_without_key);
+        let again = ask_node(config, &request, shown.as_deref(), https::dial_without_key);
         again.map_err(|_| error)
     })
 }
@@ -46,18 +48,16 @@ type Dial = fn(&BrokerConfig, TcpStream) -> std::io::Result<https::Dialled>;
 fn ask_node(
     config: &BrokerConfig,
     request: &str,
-    headers: &str,
+    authorization: Option<&str>,
     dial: Dial,
 ) -> Result<Answer, String> {
     let address = &config.http_listen;
     match config.http_tls {
-        false => ask(address, request, headers, Ok),
-        true => ask(address, request, headers, |stream| dial(config, stream)),
+        false => ask(address, request, authorization, Ok),
+        true => ask(address, request, authorization, |stream| {
+            dial(config, stream)
+        }),
     }
-}
-
-fn authorization(shown: &str) -> String {
-    format!("Authorization: {shown}\r\n")
 }
 
 /// What the node has left where only the owner of its data reads, if it is on this machine. It is of no use to anybody once the node has
@@ -81,31 +81,35 @@ pub(crate) fn change(
 /// Several requests with the credentials of `change`. The password is read only once.
 pub(crate) struct Session<'a> {
     config: &'a BrokerConfig,
-    header: String,
+    authorization: Option<String>,
     dial: Dial,
 }
 
 impl<'a> Session<'a> {
     pub(crate) fn open(config: &'a BrokerConfig, user: Option<&str>) -> Result<Self, String> {
-        let shown = match (user, &config.http_token) {
+        let authorization = match (user, &config.http_token) {
             (Some(user), _) => Some(http_login::basic(user, &password(config, user)?)),
             (None, Some(token)) => Some(format!("Bearer {}", token.text())),
             (None, None) => owners_token(config)?.map(|token| format!("Bearer {token}")),
         };
-        let header = shown.map(|shown| authorization(&shown)).unwrap_or_default();
         let dial: Dial = match user.is_some() || config.http_token.is_some() {
             true => https::dial,
             false => https::dial_to_read,
         };
         Ok(Self {
             config,
-            header,
+            authorization,
             dial,
         })
     }
 
     fn send(&self, request: &str) -> Result<Answer, String> {
-        ask_node(self.config, request, &self.header, self.dial)
+        ask_node(
+            self.config,
+            request,
+            self.authorization.as_deref(),
+            self.dial,
+        )
     }
 
     pub(crate) fn json<T: DeserializeOwned>(&self, request: &str) -> Result<T, String> {
@@ -206,73 +210,25 @@ fn connect(address: &str) -> Result<TcpStream, String> {
     connected.map_err(|error| failed(address, &error))
 }
 
-fn ask<S: Read + Write>(
+/// `request` is a method and a path, such as `GET /links`. `open` performs the TLS handshake, if there is one.
+fn ask<S: Stream>(
     address: &str,
     request: &str,
-    headers: &str,
+    authorization: Option<&str>,
     open: impl FnOnce(TcpStream) -> std::io::Result<S>,
 ) -> Result<Answer, String> {
     let failed = |error: std::io::Error| failed(address, &error);
     let stream = connect(address)?;
     stream.set_read_timeout(Some(WITHIN)).map_err(failed)?;
-    let mut stream = open(stream).map_err(failed)?;
-    let request =
-        format!("{request} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).map_err(failed)?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).map_err(failed)?;
-    read(&answer).ok_or_else(|| {
-        let why = match answer.starts_with(TLS_ALERT) {
-            true => "the port requires TLS: set http.tls=true",
-            false => "not an HTTP server",
-        };
-        format!("http.listen: {address}: {why}")
-    })
-}
-
-/// How a server begins to refuse what is none, by the type and the version of a record.
-const TLS_ALERT: &[u8] = &[21, 3];
-
-fn read(answer: &[u8]) -> Option<Answer> {
-    let answer = std::str::from_utf8(answer).ok()?;
-    let status = answer.strip_prefix("HTTP/")?.split(' ').nth(1)?;
-    let (_, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
-    Some(Answer {
-        status: status.parse().ok()?,
-        body: body.to_owned(),
-    })
+    let stream = Box::new(open(stream).map_err(failed)?);
+    let (status, body) =
+        transport::send(stream, address, request, authorization).map_err(failed)?;
+    Ok(Answer { status, body })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn what_is_no_page_is_called_by_what_it_is() {
-        let told = |answer: &'static [u8]| {
-            let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-            let address = socket.local_addr().unwrap().to_string();
-            let server = std::thread::spawn(move || {
-                let (mut stream, _) = socket.accept().unwrap();
-                let _ = stream.read(&mut [0; 1000]);
-                stream.write_all(answer).unwrap();
-            });
-            let asked = get(&address, "/").map(|answer| answer.body);
-            server.join().unwrap();
-            asked.map_err(|error| error.rsplit_once(": ").unwrap().1.to_owned())
-        };
-        let table: [(&[u8], _); 4] = [
-            (b"HTTP/1.1 200 OK\r\n\r\nready", Ok("ready")),
-            (b"", Err("not an HTTP server")),
-            (b"\0\0\0\x01 200 ", Err("not an HTTP server")),
-            (b"\x15\x03\x03\0\x02\x022", Err("set http.tls=true")),
-        ];
-        for (answer, expected) in table {
-            let told = told(answer);
-            let told = told.as_deref().map_err(String::as_str);
-            assert_eq!(told, expected, "{answer:?}");
-        }
-    }
 
     #[test]
     fn a_machine_is_known_by_all_of_its_addresses() {
