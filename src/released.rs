@@ -79,6 +79,11 @@ pub mod runtime {
     };
     pub use dohle_runtime::*;
 
+    pub mod links {
+        pub use dohle_links::{access, promotion, run, status};
+        pub use dohle_runtime::links::{Connect, Links};
+    }
+
     pub mod zab_peer {
         pub use dohle_runtime::ensemble::zab_peer::balance_status as spread;
         pub use dohle_runtime::ensemble::zab_peer::*;

@@ -14,24 +14,10 @@ impl Broker {
     /// started the node. Blocks, so it must not be called from async code.
     pub fn kill(self, runtime: Runtime) {
         // The threads stop first, because some of them use the runtime's timers.
-        let partitions = &self.node.partitions;
-        self.maintenance.stop();
-        self.cleaner.stop();
-        partitions.repairs().stop();
-        for place in partitions.log_dirs().places() {
-            place.flusher.stop();
-        }
-        partitions.maker().stop();
-        partitions.logs().failures().close();
-        partitions.mover().stop();
-        for thread in self.threads {
-            if thread.join().is_err() {
-                dohle_base::error!("background thread panicked");
-            }
-        }
+        self.stop_services.kill();
         // Cancelling the tasks closes every client connection without a response.
         let handle = runtime.handle().clone();
         runtime.shutdown_timeout(BLOCKED_TASKS_TIMEOUT);
-        handle.block_on(self.metadata.close());
+        handle.block_on(self.node.metadata.close());
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use socket2::Socket;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -16,16 +17,19 @@ use tokio::task::JoinSet;
 
 use super::{BoundListener, BrokerError, reason};
 use crate::registration::{endpoints, tell_endpoints};
-use crate::security::SecurityError;
+use crate::security::{self, Certificates, SecurityError};
+use crate::stop::join_listeners;
 use dohle_api::cluster::controller_port;
 use dohle_api::told;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig, SecurityProtocol};
+use dohle_base::metrics::{Collect as _, Samples};
 use dohle_net::listener::{ConnectionCounts, Entrance, Listener, OwnConnections};
 use dohle_net::listener_security::{ListenerSecurity, Secured};
 use dohle_runtime::Node;
 use dohle_runtime::clients::listen::{listen, resolve};
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 use dohle_runtime::storage::descriptor_budget::FileShares;
+use dohle_service::{Context, Service, Stop};
 
 /// How soon a listener that could not be opened is tried again: first, and at most.
 const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
@@ -39,8 +43,7 @@ pub(crate) struct Open {
 }
 
 impl Open {
-    /// With its name.
-    pub(crate) fn secured(&self) -> (String, Arc<ListenerSecurity>) {
+    fn secured(&self) -> (String, Arc<ListenerSecurity>) {
         (self.bound.name.clone(), Arc::clone(&self.security))
     }
 }
@@ -180,7 +183,7 @@ fn changes(open: &[Spoken], wanted: &[Spoken]) -> (Vec<usize>, Vec<ListenerConfi
 }
 
 /// What was opened by the file, as it has to be by what was changed while earlier processes ran: before the first client comes.
-pub(crate) fn settle(open: Vec<Open>, file: &BrokerConfig, config: &BrokerConfig) -> Vec<Open> {
+fn settle(open: Vec<Open>, file: &BrokerConfig, config: &BrokerConfig) -> Vec<Open> {
     if !file.differs_in_listeners(config) {
         return open;
     }
@@ -205,7 +208,72 @@ pub(crate) fn settle(open: Vec<Open>, file: &BrokerConfig, config: &BrokerConfig
     settled
 }
 
-/// A listener that lets clients in.
+/// The service that accepts Kafka clients and reloads the listeners' keys and certificates.
+pub(crate) struct ClientListeners {
+    /// Bound, but not accepting yet. Empty once the service has started.
+    open: Mutex<Vec<Open>>,
+    certificates: Certificates,
+    files: FileShares,
+}
+
+impl ClientListeners {
+    /// `http` is the TLS configuration of the HTTP port, whose certificate is reloaded with those of the listeners.
+    pub(crate) fn new(
+        config: &BrokerConfig,
+        open: Vec<Open>,
+        http: Option<Arc<ListenerSecurity>>,
+        files: FileShares,
+    ) -> Self {
+        let http = http.map(|security| (dohle_base::config::PAGES.to_owned(), security));
+        let secured: Secured = open.iter().map(Open::secured).chain(http).collect();
+        Self {
+            open: Mutex::new(open),
+            certificates: Certificates {
+                listeners: Arc::new(ArcSwap::from_pointee(secured)),
+                of_ensemble: config.ensemble_tls_certificate_file.clone(),
+            },
+            files,
+        }
+    }
+
+    /// The current security settings of each listener.
+    pub(crate) fn secured(&self) -> &Arc<ArcSwap<Secured>> {
+        &self.certificates.listeners
+    }
+
+    pub(crate) fn files(&self) -> FileShares {
+        self.files
+    }
+
+    /// Applies the dynamic configs to the listeners of the configuration file, and returns the listeners that remain.
+    pub(crate) fn settle(&self, file: &BrokerConfig, config: &BrokerConfig) -> Vec<BoundListener> {
+        let mut open = self.open.lock();
+        *open = settle(std::mem::take(&mut *open), file, config);
+        open.iter().map(|open| open.bound.clone()).collect()
+    }
+}
+
+impl Service for ClientListeners {
+    fn start(&self, context: &Context) -> std::io::Result<Stop> {
+        let (node, open) = (&context.node, std::mem::take(&mut *self.open.lock()));
+        let (metadata, secured) = (node.metadata.clone(), Arc::clone(self.secured()));
+        let listeners = Listeners::new(Arc::clone(node), metadata, open, secured, self.files);
+        let (changed, shutdown) = (context.config_changed.clone(), context.shutdown.clone());
+        tokio::spawn(security::refresh(
+            Arc::clone(node),
+            Arc::clone(self.secured()),
+            (changed.clone(), shutdown.clone()),
+        ));
+        let task = tokio::spawn(listeners.run(changed, shutdown));
+        Ok(Stop::new(join_listeners(task)))
+    }
+
+    fn collect(&self, _: &Node, samples: &mut Samples) {
+        self.certificates.collect(samples);
+    }
+}
+
+/// A listener that accepts clients.
 struct Running {
     spoken: Spoken,
     bound: BoundListener,
@@ -213,8 +281,8 @@ struct Running {
     stop: watch::Sender<bool>,
 }
 
-/// All listeners of a node that serves.
-pub(crate) struct Listeners {
+/// The listeners of a running node.
+struct Listeners {
     node: Arc<Node>,
     metadata: MetadataHandle,
     counts: Arc<ConnectionCounts>,
@@ -228,7 +296,7 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    pub(crate) fn new(
+    fn new(
         node: Arc<Node>,
         metadata: MetadataHandle,
         open: Vec<Open>,
@@ -250,11 +318,7 @@ impl Listeners {
     }
 
     /// Until the node stops, and then until no connection is left. `options` says that some have changed.
-    pub(crate) async fn run(
-        mut self,
-        mut options: watch::Receiver<()>,
-        mut shutdown: watch::Receiver<bool>,
-    ) {
+    async fn run(mut self, mut options: watch::Receiver<()>, mut shutdown: watch::Receiver<bool>) {
         self.serve_tools(shutdown.clone());
         let mut pause = RETRY.0;
         loop {

@@ -84,11 +84,8 @@ pub(crate) async fn register(
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// For as long as the process runs.
-pub(crate) async fn keep(
-    metadata: MetadataHandle,
-    node: Arc<Node>,
-    shutdown: watch::Receiver<bool>,
-) {
+pub(crate) async fn keep(node: Arc<Node>, shutdown: watch::Receiver<bool>) {
+    let metadata = node.metadata.clone();
     let told = tell_release(metadata.clone(), Arc::clone(&node), shutdown.clone());
     tokio::join!(told, come_back(metadata, node, shutdown));
 }

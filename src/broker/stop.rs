@@ -1,8 +1,8 @@
 //! Graceful shutdown of a node.
 //!
 //! First the node hands over leadership. Then coordinators redirect their clients, and long polls return the data available so
-//! far. Writes that were already appended are acknowledged once they reach the requested durability. Finally the logs are flushed
-//! and marked clean, and the ZAB peer stops last. The caller enforces the overall time limit.
+//! far. Writes that were already appended are acknowledged once they reach the requested durability. Then the services stop. Finally
+//! the logs are flushed and marked clean, and the ZAB peer stops last. The caller enforces the overall time limit.
 
 use std::time::Duration;
 
@@ -21,34 +21,16 @@ impl Broker {
         self.node.groups.retire();
         self.node.share_coordinators.retire();
         self.node.give_up_waits();
-        // Nobody is left to hear it when the listeners have ended already.
-        let _ = self.shutdown.send(true);
-        if self.metadata.leader().is_none() {
-            // What was asked of a leader is given up, too.
-            self.metadata.close().await;
+        self.shutdown.send_replace(true);
+        if self.node.metadata.leader().is_none() {
+            // Fails the requests that wait for a controller, so that their connections can close.
+            self.node.metadata.close().await;
         }
-        if self.accepting.await.is_err() {
-            dohle_base::error!("listener manager task panicked");
-        }
-        self.fetchers.stop();
-        self.maintenance.stop();
-        self.cleaner.stop();
-        self.node.partitions.repairs().stop();
-        for place in self.node.partitions.log_dirs().places() {
-            place.flusher.stop();
-        }
-        self.node.partitions.maker().stop();
-        self.node.partitions.logs().failures().close();
-        self.node.partitions.mover().stop();
-        for thread in self.threads {
-            if thread.join().is_err() {
-                dohle_base::error!("background thread panicked");
-            }
-        }
+        self.stop_services.run().await;
         let image = self.node.metadata();
         let registered = image.broker(self.node.id);
         close_logs(&self.node.partitions, registered.map(|broker| broker.epoch));
-        self.metadata.close().await;
+        self.node.metadata.close().await;
     }
 
     /// Has the controller elect other leaders while this node still serves, so that its clients learn of them at once. `Node::submit` first lets the
@@ -85,6 +67,20 @@ impl Broker {
             Err(_) => dohle_base::warn!(
                 "leadership handover is incomplete: the controller did not respond in time"
             ),
+        }
+    }
+}
+
+pub(crate) async fn join_listeners(task: tokio::task::JoinHandle<()>) {
+    if task.await.is_err() {
+        dohle_base::error!("listener manager task panicked");
+    }
+}
+
+pub(crate) fn join_threads(threads: Vec<std::thread::JoinHandle<()>>) {
+    for thread in threads {
+        if thread.join().is_err() {
+            dohle_base::error!("background thread panicked");
         }
     }
 }

@@ -7,8 +7,8 @@ use clap::{Args, Subcommand};
 use dohle_base::config::BrokerConfig;
 use dohle_client::servers;
 use dohle_controller::links::Returns;
-use dohle_runtime::links::access::Access;
-use dohle_runtime::links::status::{LinkStatus, TopicStatus};
+use dohle_links::access::Access;
+use dohle_links::status::{LinkStatus, TopicStatus};
 use serde_json::json;
 
 use super::{NodeArgs, admin_http, print_text, println_line};

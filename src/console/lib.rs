@@ -44,14 +44,30 @@ use maud::{Markup, html};
 
 use dohle_base::error::ErrorCode;
 use dohle_client::{ClientError, To, record_json};
+use dohle_net::http::HttpState;
+use dohle_net::http_routes::{Authorization, Routes};
+use dohle_service::Service;
 use layout::Section;
 use messages::{Messages, Wanted};
 use registry::Decoded;
 pub(crate) use state::ConsoleState;
 use viewer::Viewer;
 
-/// To be merged with the other routes of the port, below what they ask of everybody.
-pub(crate) fn routes<S: Clone + Send + Sync + 'static>(state: ConsoleState) -> Router<S> {
+/// The web console service.
+pub struct Console;
+
+impl Service for Console {
+    fn routes(&self, http: &HttpState) -> Routes {
+        let ensemble = (Arc::clone(&http.ensemble), http.spreads);
+        let state = ConsoleState::new(Arc::clone(&http.access), Arc::clone(&http.node), ensemble);
+        // `viewer` authorizes a change by the ACLs of the topic that it affects.
+        Routes::new(router(state))
+            .authorize("/console/", Authorization::Handler)
+            .authorize("/topics/", Authorization::Handler)
+    }
+}
+
+fn router(state: ConsoleState) -> Router<HttpState> {
     Router::new()
         .route("/console", get(overview::show))
         .route("/overview", get(overview::as_json))
@@ -512,14 +528,4 @@ async fn produce_json(
         serde_json::json!({"written": placed.collect::<Vec<_>>()})
     });
     json(shown)
-}
-
-/// The routes of the console, for the HTTP server that has this state.
-pub fn routes_for(http: &dohle_net::http::HttpState) -> Router<dohle_net::http::HttpState> {
-    let ensemble = (Arc::clone(&http.ensemble), http.spreads);
-    routes(ConsoleState::new(
-        Arc::clone(&http.access),
-        Arc::clone(&http.node),
-        ensemble,
-    ))
 }

@@ -5,9 +5,8 @@
 //! * `PUT /loggers/<logger>?level=debug`, `DELETE /loggers/<logger>`
 //! * `PUT /balance?paused=true`, `PUT` and `DELETE /balance/draining/<node>`
 //!
-//! `http_access` authorizes requests that make changes. Cluster links are in `http_links`, damaged logs in `http_logs`, and the web
-//! console in `console`. The node is live as soon as it listens. It is ready (200, otherwise 503) while it can serve all client
-//! requests.
+//! `http_access` authorizes requests that make changes. Damaged logs are in `http_logs`, and services add their own routes
+//! (`http_routes`). The node is live as soon as it listens. It is ready (200, otherwise 503) while it can serve all client requests.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -27,10 +26,10 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::failed_login;
-use super::http_links;
 use super::http_logs;
 use crate::http_access::{Access, Refused};
 use crate::http_limit::Limited;
+use crate::http_routes::{Authorization, Routes, Rules};
 use crate::https::HttpsListener;
 use crate::listener_security::ListenerSecurity;
 use dohle_base::logging::LogLevels;
@@ -62,14 +61,14 @@ pub struct HttpState {
     pub node: Arc<OnceLock<Arc<Node>>>,
 }
 
-/// Serves until `shutdown` turns true, under TLS where that is given.
+/// Serves the built-in routes and `routes` until `shutdown` becomes true.
 pub async fn serve(
     (socket, tls): (TcpListener, Option<Arc<ListenerSecurity>>),
     state: HttpState,
-    routes: Router<HttpState>,
+    routes: Routes,
     mut shutdown: watch::Receiver<bool>,
 ) -> std::io::Result<()> {
-    let pages = Router::new()
+    let built_in = Router::new()
         .route("/", get(Html(include_str!("index.html"))))
         .route("/metrics", get(metrics))
         .route("/health/live", get(|| async { "live\n" }))
@@ -81,10 +80,13 @@ pub async fn serve(
         .route("/balance/draining/{node}", put(drain).delete(undrain))
         .route("/loggers", get(loggers))
         .route("/loggers/{logger}", put(set_level).delete(unset_level))
-        .merge(http_links::routes())
-        .merge(http_logs::routes())
-        .merge(routes)
-        .layer(middleware::from_fn_with_state(state.clone(), check_access))
+        .merge(http_logs::routes());
+    let Routes { router, rules } = Routes::new(built_in)
+        .authorize("/loggers", Authorization::Cluster(Operation::AlterConfigs))
+        .merge(routes);
+    let guard = middleware::from_fn_with_state((state.clone(), Arc::new(rules)), check_access);
+    let pages = router
+        .layer(guard)
         .with_state(state)
         .into_make_service_with_connect_info::<Peer>();
     let stopping = async move {
@@ -104,11 +106,6 @@ pub async fn serve(
                 .await
         }
     }
-}
-
-/// The console authorizes these changes itself, by the ACLs of the resource that they change.
-fn is_authorized_by_console(path: &str) -> bool {
-    path.starts_with("/topics/") || path.starts_with("/console/")
 }
 
 /// Where a request comes from.
@@ -134,9 +131,9 @@ impl Connected<IncomingStream<'_, Limited<HttpsListener>>> for Peer {
     }
 }
 
-/// Everybody sees whom the pages are for; who changes something has to be allowed to do the same by Kafka's protocol.
+/// Checks the client certificate of every request, and authorizes changes by the rule for their path.
 async fn check_access(
-    State(state): State<HttpState>,
+    State((state, rules)): State<(HttpState, Arc<Rules>)>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
     next: Next,
@@ -150,7 +147,8 @@ async fn check_access(
             .refuse(Refused::NeedsCertificate, guesses)
             .await;
     }
-    if request.method().is_safe() || is_authorized_by_console(request.uri().path()) {
+    let authorization = rules.for_path(request.uri().path());
+    if request.method().is_safe() || authorization == Authorization::Handler {
         return next.run(request).await;
     }
     let from = peer.from;
@@ -166,14 +164,10 @@ async fn check_access(
         Shown::Nothing | Shown::Bearer(_) => None,
     };
     let access = &state.access;
-    let checked = match request.uri().path().split('/').nth(1) {
-        Some("links") => access.check_link(shown, from.ip()).await,
-        Some("loggers") => {
-            access
-                .check(shown, from.ip(), Operation::AlterConfigs)
-                .await
-        }
-        _ => access.check(shown, from.ip(), Operation::Alter).await,
+    let checked = match authorization {
+        Authorization::Cluster(operation) => access.check(shown, from.ip(), operation).await,
+        Authorization::ClusterData => access.check_data(shown, from.ip()).await,
+        Authorization::Handler => Ok(()),
     };
     match checked {
         Ok(()) => {
@@ -317,7 +311,8 @@ async fn set_draining(state: &HttpState, node: NodeId, draining: bool) -> Respon
     }
 }
 
-pub(crate) async fn changed(change: impl Future<Output = Result<(), ApiError>>) -> Response {
+/// Waits a limited time for a metadata change, and returns its outcome as a response.
+pub async fn changed(change: impl Future<Output = Result<(), ApiError>>) -> Response {
     match tokio::time::timeout(CHANGED_WITHIN, change).await {
         Ok(Ok(())) => "changed\n".into_response(),
         Ok(Err(error)) => (StatusCode::CONFLICT, format!("{error}\n")).into_response(),
@@ -404,7 +399,7 @@ mod tests {
             address: socket.local_addr().unwrap(),
             state: state.clone(),
             shutdown,
-            task: tokio::spawn(serve((socket, None), state, Router::new(), stopping)),
+            task: tokio::spawn(serve((socket, None), state, Routes::default(), stopping)),
         }
     }
 
@@ -516,7 +511,9 @@ mod tests {
         assert_eq!(links.len(), 11);
         for link in links {
             let path = format!("/{}", link.split('"').next().unwrap());
-            assert_ne!(served.status("GET", &path).await, 404, "{path}");
+            let is_of_a_service = ["/console", "/links"].contains(&path.as_str());
+            let is_missing = served.status("GET", &path).await == 404;
+            assert_eq!(is_missing, is_of_a_service, "{path}");
         }
     }
 

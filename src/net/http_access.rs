@@ -208,9 +208,8 @@ impl Access {
         }
     }
 
-    /// Whether who shows this may change a link. Links bring topics, records and permissions, so they are never open to more people than
-    /// the console is.
-    pub(crate) async fn check_link(&self, shown: Shown, from: IpAddr) -> Result<(), Refused> {
+    /// Checks `Authorization::ClusterData`.
+    pub(crate) async fn check_data(&self, shown: Shown, from: IpAddr) -> Result<(), Refused> {
         match self.is_open() {
             // There is no authorizer: every user may.
             true => self.visitor(shown, from).await.map(drop),
@@ -549,7 +548,7 @@ mod tests {
             access.begin(dir.path(), Arc::new(asked)).unwrap();
             let from = from.parse().unwrap();
             let shows = access.visitor(Shown::Nothing, from).await.is_ok();
-            let links = access.check_link(Shown::Nothing, from).await.is_ok();
+            let links = access.check_data(Shown::Nothing, from).await.is_ok();
             assert_eq!((shows, links), (is_open, is_open), "{set:?} {from}");
         }
     }

@@ -22,7 +22,7 @@ const MOVED: &[(&str, &str)] = &[
         "dohle::runtime::story",
     ),
     (
-        "dohle_runtime::links::reverse_link",
+        "dohle_links::reverse_link",
         "dohle::runtime::links::returning",
     ),
     (
@@ -41,6 +41,8 @@ const MOVED: &[(&str, &str)] = &[
     ("dohle_api::configs", "dohle::api"),
     ("dohle_api::records", "dohle::api"),
     ("dohle_api::topics", "dohle::api"),
+    ("dohle_broker::startup", "dohle::broker"),
+    ("dohle_links", "dohle::runtime::links"),
     ("dohle_log::directory", "dohle::log"),
     ("dohle_log::partition", "dohle::log"),
     ("dohle_log::producers", "dohle::log"),
@@ -166,6 +168,11 @@ mod tests {
             (
                 "dohle_runtime::ensemble::cluster_events",
                 "dohle::runtime::story",
+            ),
+            ("dohle_links::copying", "dohle::runtime::links::copying"),
+            (
+                "dohle_links::reverse_link",
+                "dohle::runtime::links::returning",
             ),
             ("dohle::embedded", "dohle::embedded"),
         ] {

@@ -44,7 +44,6 @@ impl Collect for NodeCollector {
         transactions(&node, samples);
         node.client_metrics
             .collect(samples, crate::monotonic_clock());
-        links(&node, &image, samples);
     }
 }
 
@@ -193,24 +192,6 @@ fn partitions(node: &Node, samples: &mut Samples) {
             let [topic, index] = labels;
             let labels: [&str; 3] = [topic, index, &producer.to_string()];
             samples.push(table::HELD_BACK, &labels, lag as f64);
-        }
-    }
-}
-
-fn links(node: &Node, image: &MetadataImage, samples: &mut Samples) {
-    for link in image.links().links() {
-        let mut topics = image.links().topics_of(&link.name);
-        let is_failing =
-            node.links.error_of(&link.name).is_some() || topics.any(|topic| topic.has_stopped());
-        let failing = f64::from(u8::from(is_failing));
-        samples.push(table::LINK_FAILING, &[&link.name], failing);
-        for (partition, lag) in node.links.lags_of(&link.name) {
-            let labels: [&str; 3] = [
-                &link.name,
-                &partition.topic,
-                &partition.partition.to_string(),
-            ];
-            samples.push(table::LINK_LAG, &labels, lag as f64);
         }
     }
 }

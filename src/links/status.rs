@@ -10,7 +10,7 @@ use super::offset_lookup::{self, Ends};
 use super::promotion::is_at_source;
 use super::reverse_link::{self, Noted};
 use super::source::Source;
-use crate::node::Node;
+use super::{LinkState, source_client};
 use dohle_base::types::{TopicPartition, Zxid};
 use dohle_client::ClientError;
 use dohle_controller::image::MetadataImage;
@@ -18,6 +18,7 @@ use dohle_controller::links::source::{absent, name_is_taken};
 use dohle_controller::links::{Link, LinkedTopic, MirrorState, Note, Returns};
 use dohle_replication::cutover::SourceEnd;
 use dohle_replication::reverse_link::Written;
+use dohle_runtime::Node;
 
 /// A source that is silent must not keep anybody from seeing the rest.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -85,7 +86,7 @@ struct Asked {
 /// Of all links, by name.
 pub async fn of(node: &Arc<Node>) -> Vec<LinkStatus> {
     let (arrived, wanted) = (Instant::now(), node.metadata().applied());
-    let mut shown = node.links.shown.0.lock().await;
+    let mut shown = LinkState::of(node).shown.0.lock().await;
     if let Some((at, applied, known)) = &*shown
         && *applied >= wanted
         && arrived.saturating_duration_since(*at) < FRESH_FOR
@@ -121,7 +122,7 @@ async fn of_link(node: &Node, link: &Link) -> LinkStatus {
         ..LinkStatus::default()
     };
     for broker in image.brokers().filter(|broker| broker.is_active()) {
-        let own = (broker.id == node.id).then(|| node.links.notes_of(&link.name));
+        let own = (broker.id == node.id).then(|| LinkState::of(node).notes_of(&link.name));
         let told = || image.links().notes(&link.name, broker.id).to_vec();
         for note in own.unwrap_or_else(told) {
             let (list, text) = match note {
@@ -155,7 +156,7 @@ async fn of_link(node: &Node, link: &Link) -> LinkStatus {
 }
 
 async fn ask(node: &Node, link: &Link) -> Result<Asked, String> {
-    let client = node.links.client(&node.metadata(), link)?;
+    let client = source_client(node, &node.metadata(), link)?;
     let said = |error: ClientError| error.to_string();
     let source = Source::look(&client).await.map_err(said)?;
     let image = node.metadata();

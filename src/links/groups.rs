@@ -14,8 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::offset_lookup::{self, Positions};
 use super::promotion::is_at_source;
 use super::source::Source;
-use super::{Part, current, is_first, reverse_link, submit};
-use crate::node::Node;
+use super::{LinkState, Part, current, is_first, reverse_link, submit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
 use dohle_client::{Client, ClientError, ListedGroup};
@@ -29,6 +28,7 @@ use dohle_group::command::{
 };
 use dohle_group::share::command::{ShareReply, ShareRequest};
 use dohle_replication::mirrored_offsets::{Offsets, Owner, take_over};
+use dohle_runtime::Node;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Of the time that a look takes: many groups are looked at more seldom.
@@ -105,7 +105,9 @@ impl Groups {
             // Also while the source is silent.
             self.notice_readers().await;
             let outcome = self.look().await;
-            if let Some(error) = self.node.links.looked(&self.link, Part::Groups, outcome) {
+            if let Some(error) =
+                LinkState::of(&self.node).record_outcome(&self.link, Part::Groups, outcome)
+            {
                 return error;
             }
             let pause = (started.elapsed() * LOOKING_SHARE).clamp(LOOK_EVERY, LONGEST_PAUSE);

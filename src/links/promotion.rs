@@ -13,9 +13,7 @@ use tokio::time::sleep;
 use super::groups::{is_of_link, owner};
 use super::offset_lookup::{self, Positions, offset_in};
 use super::source::Source;
-use super::{Part, access, is_first, submit, topics};
-use crate::monotonic_clock;
-use crate::node::Node;
+use super::{LinkState, Part, access, is_first, source_client, submit, topics};
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, ListedGroup};
 use dohle_controller::image::MetadataImage;
@@ -25,6 +23,8 @@ use dohle_controller::links::{
 };
 use dohle_replication::cutover::{self, Progress, Seen};
 use dohle_replication::mirrored_offsets::{Offsets, Owner, has_arrived};
+use dohle_runtime::Node;
+use dohle_runtime::monotonic_clock;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Commands that wait for the controller together.
@@ -43,7 +43,7 @@ pub async fn check(node: &Node, promote: &Promote) -> Result<(), String> {
         }
         false => error.to_string(),
     };
-    let client = node.links.client(&image, link)?;
+    let client = source_client(node, &image, link)?;
     let source = Source::look(&client).await.map_err(silent)?;
     let image = node.metadata();
     let absent = absent(&image, link, &source.topics());
@@ -123,7 +123,7 @@ pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientErro
         }
         let waits = std::mem::take(&mut promotion.waits).into_iter();
         let outcome = outcome.map(|()| waits.map(Note::Waits).collect());
-        if let Some(error) = node.links.looked(link, Part::Promotion, outcome) {
+        if let Some(error) = LinkState::of(node).record_outcome(link, Part::Promotion, outcome) {
             return error;
         }
         sleep(LOOK_EVERY).await;

@@ -10,7 +10,8 @@ use dohle_client::{Client, ClientOptions, servers};
 use dohle_controller::links::Link;
 use dohle_net::server_certificates;
 
-pub(crate) fn connect(link: &Link) -> Result<Client, String> {
+/// Creates a client from the options of a link, without connecting.
+pub fn connect(link: &Link) -> Result<Client, String> {
     let wanted = servers(&link.bootstrap)?;
     let mut options = ClientOptions::default();
     if let Some(file) = &link.command_config {

@@ -14,12 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::promotion::is_at_source;
 use super::source::{Leader, Source};
-use super::{Part, submit};
-use crate::node::Node;
-use crate::replicas::partition::Partition;
-use crate::replicas::partition::mirroring::{FromSource, MirrorError};
-use crate::storage::checkpoints::Beginning;
-use crate::{monotonic_clock, wall_clock};
+use super::{LinkState, Part, submit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 use dohle_client::{Client, ClientError, Refusal, To, When};
@@ -34,6 +29,11 @@ use dohle_protocol::messages::{FetchRequest, FetchResponse, StrBytes, TopicName}
 use dohle_replication::diverging::LeadersEpoch;
 use dohle_replication::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
 use dohle_replication::mirroring::{self, Allowance, Next, Offsets, Outside};
+use dohle_runtime::Node;
+use dohle_runtime::replicas::partition::Partition;
+use dohle_runtime::replicas::partition::mirroring::{FromSource, MirrorError};
+use dohle_runtime::storage::checkpoints::Beginning;
+use dohle_runtime::{monotonic_clock, wall_clock};
 
 /// Topics, partitions and leaders of the source; sooner where it says that they have changed.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -158,7 +158,7 @@ impl Copying {
     }
 
     fn unreachable(&mut self, error: &ClientError) {
-        self.node.links.fail(&self.link, Part::Copying, error);
+        LinkState::of(&self.node).fail(&self.link, Part::Copying, error);
         self.look_soon();
     }
 
@@ -191,7 +191,7 @@ impl Copying {
         let mut fails: BTreeSet<String> = brokers.chain(partitions).collect();
         fails.extend(self.not_led(&image));
         let notes = fails.into_iter().map(Note::Fails).collect();
-        self.node.links.say(&self.link, Part::Copying, notes);
+        LinkState::of(&self.node).set_notes(&self.link, Part::Copying, notes);
         self.find_lags().await;
         self.tell_lags();
         self.image = None;
@@ -429,7 +429,7 @@ impl Copying {
             };
             (partition, followed.lag)
         });
-        let mut all = self.node.links.lags.lock();
+        let mut all = LinkState::of(&self.node).lags.lock();
         all.insert(self.link.name.clone(), lags.collect());
     }
 

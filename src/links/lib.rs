@@ -5,8 +5,10 @@
 //! partition's progress is read from its log. A part that fails is restarted while the others continue.
 
 pub mod access;
+mod client;
 mod copying;
 mod groups;
+mod http;
 mod imported;
 mod offset_lookup;
 pub mod promotion;
@@ -19,6 +21,7 @@ mod topics;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,14 +30,19 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+pub use self::client::connect;
 use self::copying::Copying;
 use self::groups::Groups;
-use crate::node::Node;
+use dohle_base::metrics::{Samples, table};
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_client::{Client, ClientError};
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{Link, LinkCommand, Note, Notes};
+use dohle_net::http::HttpState;
+use dohle_net::http_routes::Routes;
+use dohle_runtime::Node;
+use dohle_service::{Context, Service, Stop, Task};
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// After a login that was refused, or a file that cannot be read: somebody has to act.
@@ -43,10 +51,36 @@ const CONNECT_AGAIN_AFTER: Duration = Duration::from_secs(5);
 const TELL_EVERY: Duration = Duration::from_millis(500);
 const MOST_NOTES: usize = 20;
 
-/// Makes the client of a link: its options are in a file, and its TLS is the listeners'.
-pub type Connect = Arc<dyn Fn(&Link) -> Result<Client, String> + Send + Sync>;
+/// The cluster links service. Its state is in the node; `dohle_runtime::links` explains why.
+pub struct ClusterLinks;
 
-/// What is done for a link.
+impl Service for ClusterLinks {
+    fn routes(&self, _: &HttpState) -> Routes {
+        http::routes()
+    }
+
+    fn start(&self, context: &Context) -> io::Result<Stop> {
+        Task(run).start(context)
+    }
+
+    fn collect(&self, node: &Node, samples: &mut Samples) {
+        let (image, state) = (node.metadata(), LinkState::of(node));
+        for link in image.links().links() {
+            let mut topics = image.links().topics_of(&link.name);
+            let is_failing =
+                state.error_of(&link.name).is_some() || topics.any(|topic| topic.has_stopped());
+            let failing = f64::from(u8::from(is_failing));
+            samples.push(table::LINK_FAILING, &[&link.name], failing);
+            for (partition, lag) in state.lags_of(&link.name) {
+                let index = partition.partition.to_string();
+                let labels: [&str; 3] = [&link.name, &partition.topic, &index];
+                samples.push(table::LINK_LAG, &labels, lag as f64);
+            }
+        }
+    }
+}
+
+/// The tasks of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
     Copying,
@@ -70,86 +104,38 @@ impl Part {
     ];
 }
 
-/// What this node has of its links beside metadata.
-pub struct Links {
-    connect: Connect,
-    /// By the names of the links.
+/// This node's in-memory state of its links. Each map is keyed by link name.
+#[derive(Default)]
+struct LinkState {
     notes: Mutex<BTreeMap<String, BTreeMap<Part, Vec<Note>>>>,
     clients: Mutex<BTreeMap<String, (Link, Arc<Client>)>>,
-    /// Of the partitions that each link copies here.
+    /// The lag of each mirror partition that this node leads.
     lags: Mutex<BTreeMap<String, BTreeMap<TopicPartition, i64>>>,
     shown: status::Shown,
 }
 
-impl fmt::Debug for Links {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Links")
-    }
-}
-
-impl Links {
-    pub fn new(connect: Connect) -> Self {
-        Self {
-            connect,
-            notes: Mutex::default(),
-            clients: Mutex::default(),
-            lags: Mutex::default(),
-            shown: status::Shown::default(),
-        }
+impl LinkState {
+    fn of(node: &Node) -> &Self {
+        node.links.state()
     }
 
-    /// Whether a client can be made of what a link names. Nobody is asked.
-    pub fn check(&self, link: &Link) -> Result<(), String> {
-        (self.connect)(link).map(drop)
-    }
-
-    /// Whether a link would lead to another cluster, as far as that answers. It may be made before its source runs.
-    pub async fn check_source(&self, image: &MetadataImage, link: &Link) -> Result<(), String> {
-        let client = self.new_client(image, link)?;
-        match client.metadata(Some(&[]), false).await {
-            Err(ClientError::Other(why)) => Err(why),
-            _ => Ok(()),
-        }
-    }
-
-    fn new_client(&self, image: &MetadataImage, link: &Link) -> Result<Client, String> {
-        let own = image.brokers().map(|broker| {
-            let endpoints = broker.endpoints.iter();
-            endpoints.map(|at| (at.host.clone(), at.port)).collect()
-        });
-        Ok((self.connect)(link)?.apart_from(image.cluster_id(), own.collect()))
-    }
-
-    /// One for all that is asked of a link's source.
-    fn client(&self, image: &MetadataImage, link: &Link) -> Result<Arc<Client>, String> {
-        let mut clients = self.clients.lock();
-        if let Some((of, client)) = clients.get(&link.name)
-            && of.has_source_of(link)
-        {
-            return Ok(Arc::clone(client));
-        }
-        let client = Arc::new(self.new_client(image, link)?);
-        clients.insert(link.name.clone(), (link.clone(), Arc::clone(&client)));
-        Ok(client)
-    }
-
-    /// Records that are still to come, as the source last said.
-    pub(crate) fn lags_of(&self, link: &str) -> Vec<(TopicPartition, i64)> {
+    /// The number of records left to copy, as of the source's last response.
+    fn lags_of(&self, link: &str) -> Vec<(TopicPartition, i64)> {
         let lags = self.lags.lock();
         let lags = lags.get(link).into_iter().flatten();
         lags.map(|(partition, lag)| (partition.clone(), *lag))
             .collect()
     }
 
-    /// Why a link does not get on from here.
-    pub(crate) fn error_of(&self, link: &str) -> Option<String> {
+    /// The first error that a task of the link has reported on this node.
+    fn error_of(&self, link: &str) -> Option<String> {
         self.notes_of(link).into_iter().find_map(|note| match note {
             Note::Fails(why) => Some(why),
             Note::Waits(_) | Note::Lacks(_) => None,
         })
     }
 
-    /// Each once, though several parts may say the same.
+    /// The notes of all tasks of a link, without duplicates.
     fn notes_of(&self, link: &str) -> Vec<Note> {
         let notes = self.notes.lock();
         let mut all: Vec<Note> = Vec::new();
@@ -162,8 +148,8 @@ impl Links {
         all
     }
 
-    /// In the place of what the part said before. The log has each failure once.
-    fn say(&self, link: &Link, part: Part, mut notes: Vec<Note>) {
+    /// Replaces a task's notes, and logs the failures that are new.
+    fn set_notes(&self, link: &Link, part: Part, mut notes: Vec<Note>) {
         if notes.len() > MOST_NOTES {
             let more = notes.split_off(MOST_NOTES).len();
             notes.push(Note::Lacks(format!("and {more} more")));
@@ -181,18 +167,18 @@ impl Links {
     }
 
     fn fail(&self, link: &Link, part: Part, error: &dyn fmt::Display) {
-        self.say(link, part, vec![Note::Fails(error.to_string())]);
+        self.set_notes(link, part, vec![Note::Fails(error.to_string())]);
     }
 
-    /// Notes how a look has gone. What does not go away by itself is handed back.
-    fn looked(
+    /// Records the outcome of one round of a task. Returns the error if it is not retriable.
+    fn record_outcome(
         &self,
         link: &Link,
         part: Part,
         outcome: Result<Vec<Note>, ClientError>,
     ) -> Option<ClientError> {
         match outcome {
-            Ok(notes) => self.say(link, part, notes),
+            Ok(notes) => self.set_notes(link, part, notes),
             Err(error) if error.is_retriable() => self.fail(link, part, &error),
             Err(error) => return Some(error),
         }
@@ -206,7 +192,20 @@ impl Links {
     }
 }
 
-/// Whether this node does what one node has to do.
+/// The client that all tasks of a link share.
+fn source_client(node: &Node, image: &MetadataImage, link: &Link) -> Result<Arc<Client>, String> {
+    let mut clients = LinkState::of(node).clients.lock();
+    if let Some((of, client)) = clients.get(&link.name)
+        && of.has_source_of(link)
+    {
+        return Ok(Arc::clone(client));
+    }
+    let client = Arc::new(node.links.new_client(image, link)?);
+    clients.insert(link.name.clone(), (link.clone(), Arc::clone(&client)));
+    Ok(client)
+}
+
+/// Whether this node is the first live broker, which does the cluster-wide work.
 fn is_first(image: &MetadataImage, me: NodeId) -> bool {
     let mut active = image.brokers().filter(|broker| broker.is_active());
     active.next().is_some_and(|broker| broker.id == me)
@@ -228,7 +227,7 @@ impl Running {
     }
 }
 
-/// The task's life.
+/// Starts and stops the tasks of each link as the metadata changes, until `shutdown`.
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     let mut running: BTreeMap<String, Running> = BTreeMap::new();
     let mut always = JoinSet::new();
@@ -240,7 +239,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         running.retain(|name, tasks| {
             let stays = links.link(name).is_some_and(|link| tasks.serves(link));
             if !stays {
-                node.links.forget(name);
+                LinkState::of(&node).forget(name);
             }
             stays
         });
@@ -265,16 +264,16 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     }
 }
 
-/// Whatever ends the work is written down, and it begins again.
+/// Runs one task of a link. After a failure, records the error and restarts the task.
 async fn keep_going(node: Arc<Node>, link: Arc<Link>, part: Part) {
     loop {
-        let error = match node.links.client(&node.metadata(), &link) {
+        let error = match source_client(&node, &node.metadata(), &link) {
             Ok(client) => work(&node, &client, &link, part).await.to_string(),
             Err(why) => why,
         };
-        node.links.fail(&link, part, &error);
-        // Its file may have changed.
-        node.links.clients.lock().remove(&link.name);
+        LinkState::of(&node).fail(&link, part, &error);
+        // The file with the client options may have changed.
+        LinkState::of(&node).clients.lock().remove(&link.name);
         sleep(CONNECT_AGAIN_AFTER).await;
     }
 }
@@ -292,11 +291,11 @@ async fn work(node: &Arc<Node>, client: &Arc<Client>, link: &Arc<Link>, part: Pa
     }
 }
 
-/// Keeps this node's notes in metadata, where every node finds them.
+/// Stores this node's notes in the metadata, so that every node can show them.
 async fn tell(node: Arc<Node>, link: String) {
     loop {
         sleep(TELL_EVERY).await;
-        let notes = node.links.notes_of(&link);
+        let notes = LinkState::of(&node).notes_of(&link);
         if node.metadata().links().notes(&link, node.id) != notes {
             let notes = Notes {
                 link: link.clone(),
@@ -343,7 +342,7 @@ mod tests {
 
     #[test]
     fn a_part_that_gets_on_does_not_hide_one_that_fails() {
-        let links = Links::new(Arc::new(|_| Err(String::new())));
+        let links = LinkState::default();
         let link = Link {
             name: "old".to_owned(),
             bootstrap: "old:9092".to_owned(),
@@ -353,9 +352,9 @@ mod tests {
             copies_access: None,
         };
         links.fail(&link, Part::Returning, &"refused");
-        links.say(&link, Part::Copying, Vec::new());
+        links.set_notes(&link, Part::Copying, Vec::new());
         assert_eq!(links.error_of("old").as_deref(), Some("refused"));
-        links.say(&link, Part::Returning, Vec::new());
+        links.set_notes(&link, Part::Returning, Vec::new());
         assert_eq!(links.error_of("old"), None);
     }
 }

@@ -10,10 +10,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::{is_first, submit};
-use crate::node::Node;
 use dohle_controller::balance::coordinators::missing_copies;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::LinkCommand;
+use dohle_runtime::Node;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 

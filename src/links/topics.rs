@@ -10,8 +10,7 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
 use super::source::Source;
-use super::{Part, is_first, submit};
-use crate::node::Node;
+use super::{LinkState, Part, is_first, submit};
 use dohle_base::config::ConfigOverrides;
 use dohle_client::configs::TOPIC;
 use dohle_client::{Client, ClientError, Refusal, To};
@@ -27,6 +26,7 @@ use dohle_controller::records::ConfigResourceType;
 use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use dohle_protocol::messages::describe_configs_response::DescribeConfigsResult;
 use dohle_protocol::messages::{DescribeConfigsRequest, StrBytes};
+use dohle_runtime::Node;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const OPTIONS_EVERY: Duration = Duration::from_secs(10);
@@ -109,7 +109,7 @@ pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientErro
             true => look(node, client, link, &mut of_options).await,
             false => Ok(Vec::new()),
         };
-        if let Some(error) = node.links.looked(link, Part::Topics, outcome) {
+        if let Some(error) = LinkState::of(node).record_outcome(link, Part::Topics, outcome) {
             return error;
         }
         let pause = (started.elapsed() * LOOKING_SHARE).clamp(LOOK_EVERY, OPTIONS_EVERY);

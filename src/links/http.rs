@@ -1,4 +1,4 @@
-//! `/links`: the cluster link routes that `dohle link` uses. `http_access` authorizes changes.
+//! `/links`: the cluster link routes that `dohle link` uses.
 //!
 //! * `GET /links`
 //! * `PUT /links/<name>?from=&topics=&command_config=&access=false`
@@ -16,24 +16,26 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 use axum::{Json, Router};
 
-use crate::http::{HttpState, changed};
+use super::{access, promotion, status};
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::links::{Link, LinkCommand, Promote, Returns, Reverse};
-use dohle_runtime::links::{access, promotion, status};
+use dohle_net::http::{HttpState, changed};
+use dohle_net::http_routes::{Authorization, Routes};
 
-/// The other cluster has so long to answer.
+/// The timeout for requests to the source cluster.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 type Words = BTreeMap<String, String>;
 
-pub(crate) fn routes() -> Router<HttpState> {
-    Router::new()
+pub(crate) fn routes() -> Routes {
+    let router = Router::new()
         .route("/links", get(shown))
         .route("/links/{link}", put(create).delete(delete))
         .route("/links/{link}/promotion", put(promote))
         .route("/links/{link}/reverse", put(reverse))
-        .route("/links/{link}/access", put(access))
+        .route("/links/{link}/access", put(access));
+    Routes::new(router).authorize("/links", Authorization::ClusterData)
 }
 
 async fn shown(State(state): State<HttpState>) -> Response {

@@ -14,8 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::offset_lookup::{self, NOTES};
-use super::{Part, current, submit};
-use crate::node::Node;
+use super::{LinkState, Part, current, submit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TopicPartition};
 use dohle_client::{
@@ -30,6 +29,7 @@ use dohle_protocol::compression::Compression;
 use dohle_protocol::record::Header;
 use dohle_replication::mirrored_offsets::Owner;
 use dohle_replication::reverse_link::{self, Digest, Written, behind_others, recognize};
+use dohle_runtime::Node;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// A partition that has stopped is looked at again so often.
@@ -104,7 +104,7 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
     loop {
         let own = own(node, link);
         if own.is_empty() {
-            node.links.say(link, Part::Returning, Vec::new());
+            LinkState::of(node).set_notes(link, Part::Returning, Vec::new());
             sleep(LOOK_EVERY).await;
             continue;
         }
@@ -135,7 +135,7 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
             if !error.is_retriable() {
                 return error;
             }
-            node.links.fail(link, Part::Returning, &error);
+            LinkState::of(node).fail(link, Part::Returning, &error);
             sleep(LOOK_EVERY).await;
         }
     }
@@ -177,7 +177,7 @@ impl<'a> Writing<'a> {
         let mut reader = Reader::new(&here, positions, true).with_max_bytes(MAX_BYTES);
         let mut producers = BTreeMap::new();
         loop {
-            self.say();
+            self.report_notes();
             if self.is_overtaken {
                 sleep(LOOK_EVERY).await;
                 return Ok(());
@@ -211,7 +211,7 @@ impl<'a> Writing<'a> {
         }
     }
 
-    fn say(&self) {
+    fn report_notes(&self) {
         let stopped = self.stopped.iter();
         let stopped = stopped.map(|(partition, why)| {
             format!("cannot copy {partition} back to the source cluster: {why}")
@@ -221,7 +221,7 @@ impl<'a> Writing<'a> {
         });
         let notes = stopped.map(Note::Fails).chain(lost.map(Note::Lacks));
         let notes = notes.collect();
-        self.node.links.say(self.link, Part::Returning, notes);
+        LinkState::of(self.node).set_notes(self.link, Part::Returning, notes);
     }
 
     /// Finds where each partition goes on. That is noted before anything is written.

@@ -9,8 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::{Part, is_first, offset_lookup, submit};
-use crate::node::Node;
+use super::{LinkState, Part, is_first, offset_lookup, source_client, submit};
 use dohle_base::error::ErrorCode;
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_controller::links::access::{self, Bring, Grant};
@@ -20,6 +19,7 @@ use dohle_protocol::messages::{
     DescribeAclsRequest, DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest,
     ListConfigResourcesRequest,
 };
+use dohle_runtime::Node;
 use dohle_security::acl::AclCodes;
 use dohle_security::quota::Limit;
 use dohle_security::scram::ScramMechanism;
@@ -51,7 +51,7 @@ pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientErro
             true => follow(node, client, link).await,
             false => Ok(Vec::new()),
         };
-        if let Some(error) = node.links.looked(link, Part::Access, outcome) {
+        if let Some(error) = LinkState::of(node).record_outcome(link, Part::Access, outcome) {
             return error;
         }
         sleep(LOOK_EVERY).await;
@@ -101,7 +101,7 @@ pub async fn of(node: &Arc<Node>, name: &str, applies: bool) -> Result<Access, S
     let image = node.metadata();
     let link = image.links().link(name);
     let link = link.ok_or_else(|| format!("Cluster link {name} does not exist"))?;
-    let client = node.links.client(&image, link)?;
+    let client = source_client(node, &image, link)?;
     let found = look(node, &client, link).await;
     let found = found.map_err(|error| error.to_string())?;
     let here = access::here(&node.metadata());

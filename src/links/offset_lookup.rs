@@ -6,12 +6,12 @@ use std::sync::Arc;
 use futures_util::{StreamExt as _, stream};
 
 use super::source::Source;
-use crate::node::Node;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicPartition};
 use dohle_client::{Client, ClientError, Committed, FoundOffsets, ListedGroup, Refusal, When};
 use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_replication::cutover::SourceEnd;
+use dohle_runtime::Node;
 
 /// Groups that a cluster is asked for side by side.
 const AT_ONCE: usize = 8;

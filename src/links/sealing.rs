@@ -10,10 +10,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::submit;
-use crate::node::Node;
 use dohle_base::types::{LeaderEpoch, PartitionId, TopicId};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{LinkCommand, MirrorState, OwnFrom};
+use dohle_runtime::Node;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 

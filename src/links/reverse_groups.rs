@@ -11,9 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::groups::{is_of_link, owner};
 use super::offset_lookup::{self, Positions};
 use super::reverse_link::{self, Noted, digests, is_compacted, is_told};
-use super::{Part, current, is_first, submit};
-use crate::monotonic_clock;
-use crate::node::Node;
+use super::{LinkState, Part, current, is_first, submit};
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, Committed, ListedGroup, Position};
 use dohle_controller::image::MetadataImage;
@@ -21,6 +19,8 @@ use dohle_controller::links::{Link, LinkCommand, MirrorState, Note, Returns, Rev
 use dohle_replication::cutover::{self, Progress, Seen};
 use dohle_replication::mirrored_offsets::Owner;
 use dohle_replication::reverse_link::{Translation, Written, translation};
+use dohle_runtime::Node;
+use dohle_runtime::monotonic_clock;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Of the time that a look takes: many groups are looked at more seldom.
@@ -60,7 +60,9 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
                 Ok(Vec::new())
             }
         };
-        if let Some(error) = node.links.looked(link, Part::ReturningGroups, outcome) {
+        if let Some(error) =
+            LinkState::of(node).record_outcome(link, Part::ReturningGroups, outcome)
+        {
             return error;
         }
         let pause = (started.elapsed() * LOOKING_SHARE).clamp(LOOK_EVERY, LONGEST_PAUSE);

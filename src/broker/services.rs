@@ -1,0 +1,49 @@
+//! The list of a node's services. `README.md` explains how to add one.
+
+use std::io;
+use std::sync::Arc;
+
+use crate::listeners::ClientListeners;
+use crate::registration;
+use crate::storage::StorageThreads;
+use dohle_console::Console;
+use dohle_links::ClusterLinks;
+use dohle_runtime::coordinators::{group_lag, txn_markers};
+use dohle_runtime::ensemble::{balancer, cluster_events};
+use dohle_runtime::monitoring::rates;
+use dohle_runtime::replicas::{handover, isolation, isr_changes};
+use dohle_runtime::storage::directory_assignments;
+use dohle_service::{Context, Service, Services, Stop, Task};
+
+/// Services start from top to bottom, and stop from bottom to top.
+pub(crate) fn list(listeners: Arc<ClientListeners>) -> Services {
+    Services::new(vec![
+        // First, so that every other service can write and flush until it has stopped.
+        Arc::new(StorageThreads::default()),
+        Arc::new(Fetchers),
+        Arc::new(Task(directory_assignments::run)),
+        Arc::new(Task(registration::keep)),
+        Arc::new(Task(balancer::run)),
+        Arc::new(Task(cluster_events::run)),
+        Arc::new(Task(group_lag::run)),
+        Arc::new(Task(rates::run)),
+        Arc::new(Task(isr_changes::run)),
+        Arc::new(Task(isolation::run)),
+        Arc::new(Task(handover::run)),
+        Arc::new(ClusterLinks),
+        Arc::new(Task(txn_markers::run)),
+        Arc::new(Console),
+        // Last, so that no Kafka request arrives before the other services have started or after their `Stop` has run.
+        listeners,
+    ])
+}
+
+/// Stops the replica fetchers. They need no start, because the metadata creates their tasks.
+struct Fetchers;
+
+impl Service for Fetchers {
+    fn start(&self, context: &Context) -> io::Result<Stop> {
+        let fetchers = Arc::clone(&context.fetchers);
+        Ok(Stop::new(async move { fetchers.stop() }))
+    }
+}

@@ -1,0 +1,129 @@
+//! The service that runs the storage threads: flushing, disk monitoring, retention, compaction and repair.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+
+use crate::startup::changes_broker_config;
+use crate::stop::join_threads;
+use dohle_base::metrics::{Collect as _, Samples};
+use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_runtime::Node;
+use dohle_runtime::storage::log_cleaner::LogCleaner;
+use dohle_runtime::storage::maintenance::{self, MaintenanceStop};
+use dohle_runtime::storage::{disk_monitor, log_dirs, repairs, space_watch};
+use dohle_service::{Context, Service, Stop};
+
+/// One service for all of these threads, because they can wait for each other: all must be signaled before any is joined.
+#[derive(Default)]
+pub(crate) struct StorageThreads {
+    cleaner: OnceLock<Arc<LogCleaner>>,
+}
+
+impl Service for StorageThreads {
+    fn on_metadata(&self, _: &Node, _: &Arc<MetadataImage>, delta: &MetadataDelta) {
+        if let Some(cleaner) = self.cleaner.get()
+            && changes_broker_config(delta)
+        {
+            cleaner.options_changed();
+        }
+    }
+
+    fn start(&self, context: &Context) -> io::Result<Stop> {
+        let node = &context.node;
+        // A full disk must be detected before the first produce request.
+        space_watch::look(&node.partitions, &node.config(), Duration::ZERO);
+        let cleaner = self.cleaner.get_or_init(|| {
+            let partitions = Arc::clone(&node.partitions);
+            Arc::new(LogCleaner::new(partitions, Arc::clone(&context.config)))
+        });
+        let mut threads = Threads {
+            node: Arc::clone(node),
+            cleaner: Arc::clone(cleaner),
+            maintenance: Arc::default(),
+            handles: Vec::new(),
+        };
+        threads.start(context)?;
+        Ok(Stop::threads(move || threads.stop()))
+    }
+
+    fn collect(&self, _: &Node, samples: &mut Samples) {
+        if let Some(cleaner) = self.cleaner.get() {
+            cleaner.collect(samples);
+        }
+    }
+}
+
+struct Threads {
+    node: Arc<Node>,
+    cleaner: Arc<LogCleaner>,
+    maintenance: Arc<MaintenanceStop>,
+    handles: Vec<JoinHandle<()>>,
+}
+
+impl Threads {
+    fn start(&mut self, context: &Context) -> io::Result<()> {
+        let places = context.node.partitions.log_dirs().places();
+        for place in places {
+            let (flusher, place) = (Arc::clone(&place.flusher), place.clone());
+            self.spawn("log-flusher", move |node, _| flusher.run(&node.metrics))?;
+            self.spawn("log-dir-probe", move |node, stop| {
+                disk_monitor::run_probes(node, &place, stop);
+            })?;
+        }
+        self.spawn("log-maker", |node, _| node.partitions.maker().run())?;
+        self.spawn("log-dir-failures", |node, _| {
+            log_dirs::handle_failures(&node.partitions);
+        })?;
+        let movers = self.node.config().num_replica_alter_log_dirs_threads;
+        let movers = movers.and_then(|count| usize::try_from(count).ok());
+        for _ in 0..movers.unwrap_or(places.len()) {
+            let runtime = Handle::current();
+            self.spawn("log-mover", move |node, _| {
+                node.partitions.mover().run(node, &runtime);
+            })?;
+        }
+        let runtime = Handle::current();
+        self.spawn("log-dir-health", move |node, stop| {
+            disk_monitor::run(node, &runtime, stop);
+        })?;
+        self.spawn("log-dir-space", space_watch::run)?;
+        self.spawn("log-maintenance", maintenance::run)?;
+        let cleaner = Arc::clone(&self.cleaner);
+        self.spawn("log-cleaner", move |_, _| cleaner.run())?;
+        let (fetchers, runtime) = (Arc::clone(&context.fetchers), Handle::current());
+        self.spawn("log-repairs", move |node, _| {
+            repairs::run(node, &fetchers, &runtime);
+        })?;
+        self.handles.push(repairs::jobs::start(&self.node)?);
+        Ok(())
+    }
+
+    fn spawn(
+        &mut self,
+        name: &str,
+        run: impl FnOnce(&Arc<Node>, &MaintenanceStop) + Send + 'static,
+    ) -> io::Result<()> {
+        let (node, stop) = (Arc::clone(&self.node), Arc::clone(&self.maintenance));
+        let thread = std::thread::Builder::new().name(name.into());
+        self.handles.push(thread.spawn(move || run(&node, &stop))?);
+        Ok(())
+    }
+
+    fn stop(self) {
+        let partitions = &self.node.partitions;
+        self.maintenance.stop();
+        self.cleaner.stop();
+        partitions.repairs().stop();
+        for place in partitions.log_dirs().places() {
+            place.flusher.stop();
+        }
+        partitions.maker().stop();
+        partitions.logs().failures().close();
+        partitions.mover().stop();
+        join_threads(self.handles);
+    }
+}

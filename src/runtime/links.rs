@@ -1,0 +1,69 @@
+//! The part of cluster links that `Node` must hold. The implementation is the crate `dohle-links`.
+//!
+//! Release 0.1 published the field `Node::links`, and functions such as `links::status::of` that receive only the node. The state of the
+//! cluster links must therefore be reachable from this type, although this crate cannot name that state. Other services own their state
+//! and need no counterpart here.
+
+use std::any::Any;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use dohle_client::{Client, ClientError};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::links::Link;
+
+/// Creates a client for the source cluster of a link.
+pub type Connect = Arc<dyn Fn(&Link) -> Result<Client, String> + Send + Sync>;
+
+/// A node's access to the source clusters of its links.
+pub struct Links {
+    connect: Connect,
+    state: OnceLock<Box<dyn Any + Send + Sync>>,
+}
+
+impl fmt::Debug for Links {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Links")
+    }
+}
+
+impl Links {
+    pub fn new(connect: Connect) -> Self {
+        Self {
+            connect,
+            state: OnceLock::new(),
+        }
+    }
+
+    /// Validates the client options of a link, without connecting.
+    pub fn check(&self, link: &Link) -> Result<(), String> {
+        (self.connect)(link).map(drop)
+    }
+
+    /// Rejects a link that points to this cluster. An unreachable source is accepted, because a link may be created before its source starts.
+    pub async fn check_source(&self, image: &MetadataImage, link: &Link) -> Result<(), String> {
+        let client = self.new_client(image, link)?;
+        match client.metadata(Some(&[]), false).await {
+            Err(ClientError::Other(why)) => Err(why),
+            _ => Ok(()),
+        }
+    }
+
+    /// Creates a client for the link's source that refuses to connect to this cluster.
+    #[doc(hidden)]
+    pub fn new_client(&self, image: &MetadataImage, link: &Link) -> Result<Client, String> {
+        let own = image.brokers().map(|broker| {
+            let endpoints = broker.endpoints.iter();
+            endpoints.map(|at| (at.host.clone(), at.port)).collect()
+        });
+        Ok((self.connect)(link)?.apart_from(image.cluster_id(), own.collect()))
+    }
+
+    /// The state of `dohle-links`, created on first use.
+    #[doc(hidden)]
+    #[expect(clippy::expect_used, reason = "there is one caller, and so one type")]
+    pub fn state<T: Any + Default + Send + Sync>(&self) -> &T {
+        let state = self.state.get_or_init(|| Box::new(T::default()));
+        state.downcast_ref().expect("the state has a single type")
+    }
+}

@@ -1,0 +1,262 @@
+//! The interface between a node and its services, and the ordered list that runs them. `broker/README.md` explains how to add a service.
+//!
+//! A service depends on `Node`, but `Node` never depends on a service.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use dohle_base::config::BrokerConfig;
+use dohle_base::metrics::{Collect, Samples};
+use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_net::http::HttpState;
+use dohle_net::http_routes::Routes;
+use dohle_runtime::Node;
+use dohle_runtime::replicas::replica_fetcher::ReplicaFetchers;
+
+/// A part of a node that owns its state, HTTP routes, tasks and metrics. The methods are in the order of their first call.
+pub trait Service: Send + Sync {
+    /// Called once, before the node joins its cluster. Handlers must therefore expect `HttpState::node` to be empty.
+    fn routes(&self, _http: &HttpState) -> Routes {
+        Routes::default()
+    }
+
+    /// Called for each committed change, after the partitions and coordinators have applied it. The first call precedes `start`, and its
+    /// delta covers the whole image. Calls can continue after the service has stopped.
+    ///
+    /// Must not block: the node applies no further metadata until this method returns.
+    fn on_metadata(&self, _node: &Node, _image: &Arc<MetadataImage>, _delta: &MetadataDelta) {}
+
+    /// Spawns the service's tasks and threads. The logs are open, and the broker is registered. An error aborts the node's startup.
+    fn start(&self, _context: &Context) -> io::Result<Stop> {
+        Ok(Stop::default())
+    }
+
+    /// Adds the service's metrics to a scrape.
+    fn collect(&self, _node: &Node, _samples: &mut Samples) {}
+}
+
+/// The handles that a service can use from `Service::start` on.
+pub struct Context {
+    pub node: Arc<Node>,
+    pub fetchers: Arc<ReplicaFetchers>,
+    /// The current options, including dynamic configs.
+    pub config: Arc<ArcSwap<BrokerConfig>>,
+    /// Signals that `config` has changed.
+    pub config_changed: watch::Receiver<()>,
+    /// Becomes true for all services at once, after the leadership handover and before the first `Stop` runs.
+    pub shutdown: watch::Receiver<bool>,
+}
+
+/// The steps that stop a service. The logs stay open until they have run. The default does nothing.
+// The mutex is never locked. It makes the type `Sync` without requiring that of the steps.
+#[derive(Default)]
+#[must_use]
+pub struct Stop(Mutex<Vec<Step>>);
+
+enum Step {
+    Graceful(Pin<Box<dyn Future<Output = ()> + Send>>),
+    Threads(Box<dyn FnOnce() + Send>),
+}
+
+impl Stop {
+    /// Work to finish in a clean shutdown. `finish` is first polled when it is this service's turn to stop.
+    pub fn new(finish: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self(Mutex::new(vec![Step::Graceful(Box::pin(finish))]))
+    }
+
+    /// `join` stops the service's threads and waits for them. It also runs when the node is killed, because threads cannot be cancelled.
+    pub fn threads(join: impl FnOnce() + Send + 'static) -> Self {
+        Self(Mutex::new(vec![Step::Threads(Box::new(join))]))
+    }
+
+    /// The steps of `self`, followed by those of `next`.
+    pub fn then(mut self, next: Self) -> Self {
+        self.0.get_mut().extend(next.0.into_inner());
+        self
+    }
+
+    pub async fn run(self) {
+        for step in self.0.into_inner() {
+            match step {
+                Step::Graceful(finish) => finish.await,
+                Step::Threads(join) => join(),
+            }
+        }
+    }
+
+    /// Stops only the threads. The caller cancels the tasks.
+    pub fn kill(self) {
+        for step in self.0.into_inner() {
+            if let Step::Threads(join) = step {
+                join();
+            }
+        }
+    }
+}
+
+/// A service that consists of one task, which returns on `Context::shutdown`. The node does not wait for the task.
+pub struct Task<F>(pub fn(Arc<Node>, watch::Receiver<bool>) -> F);
+
+impl<F: Future<Output = ()> + Send + 'static> Service for Task<F> {
+    fn start(&self, context: &Context) -> io::Result<Stop> {
+        let (node, shutdown) = (Arc::clone(&context.node), context.shutdown.clone());
+        tokio::spawn((self.0)(node, shutdown));
+        Ok(Stop::default())
+    }
+}
+
+/// The services of a node. They receive metadata and start in list order, and stop in reverse order.
+#[derive(Clone)]
+pub struct Services(Arc<[Arc<dyn Service>]>);
+
+impl Services {
+    pub fn new(list: Vec<Arc<dyn Service>>) -> Self {
+        Self(list.into())
+    }
+
+    pub fn routes(&self, http: &HttpState) -> Routes {
+        let routes = self.0.iter().map(|service| service.routes(http));
+        routes.fold(Routes::default(), Routes::merge)
+    }
+
+    pub fn on_metadata(&self, node: &Node, image: &Arc<MetadataImage>, delta: &MetadataDelta) {
+        for service in self.0.iter() {
+            service.on_metadata(node, image, delta);
+        }
+    }
+
+    /// Starts the services, up to the first that fails. The result stops them one at a time. Their metrics are collected for as long as
+    /// a clone of this list exists.
+    pub fn start(&self, context: &Context) -> io::Result<Stop> {
+        let started = self.0.iter().map(|service| service.start(context));
+        let stops = started.collect::<io::Result<Vec<Stop>>>()?;
+        context.node.metrics.register_collector(Arc::new(Collector {
+            services: Arc::downgrade(&self.0),
+            node: Arc::downgrade(&context.node),
+        }));
+        Ok(stops.into_iter().rfold(Stop::default(), Stop::then))
+    }
+}
+
+/// Holds weak references, because the metrics can outlive the node and must not keep its log directories locked.
+struct Collector {
+    services: Weak<[Arc<dyn Service>]>,
+    node: Weak<Node>,
+}
+
+impl Collect for Collector {
+    fn collect(&self, samples: &mut Samples) {
+        if let (Some(services), Some(node)) = (self.services.upgrade(), self.node.upgrade()) {
+            for service in services.iter() {
+                service.collect(&node, samples);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_runtime::replicas::replica_fetcher::FetcherParts;
+
+    type Events = Arc<Mutex<Vec<String>>>;
+
+    /// Records its calls. A recorder with the name `broken` fails to start.
+    #[derive(Clone)]
+    struct Recorder(&'static str, Events);
+
+    impl Recorder {
+        fn record(&self, event: &str) {
+            self.1.lock().push(format!("{event} {}", self.0));
+        }
+    }
+
+    impl Service for Recorder {
+        fn on_metadata(&self, _: &Node, _: &Arc<MetadataImage>, _: &MetadataDelta) {
+            self.record("metadata");
+        }
+
+        fn start(&self, _: &Context) -> io::Result<Stop> {
+            if self.0 == "broken" {
+                return Err(io::Error::other("cannot start"));
+            }
+            self.record("start");
+            let (task, thread) = (self.clone(), self.clone());
+            let finish = Stop::new(async move {
+                tokio::task::yield_now().await;
+                task.record("finish");
+            });
+            Ok(finish.then(Stop::threads(move || thread.record("join"))))
+        }
+
+        fn collect(&self, _: &Node, _: &mut Samples) {
+            self.record("collect");
+        }
+    }
+
+    fn recorders(names: &[&'static str]) -> (Services, impl Fn() -> String) {
+        let events = Events::default();
+        let recorder = |name: &&'static str| -> Arc<dyn Service> {
+            Arc::new(Recorder(name, Arc::clone(&events)))
+        };
+        let services = Services::new(names.iter().map(recorder).collect());
+        (services, move || {
+            std::mem::take(&mut *events.lock()).join(", ")
+        })
+    }
+
+    async fn context() -> Context {
+        let options = dohle_base::config::load(None, &[]).unwrap();
+        let config = Arc::new(ArcSwap::from_pointee(options.clone()));
+        let node = dohle_runtime::testing::node(options).await;
+        let fetchers = ReplicaFetchers::new(FetcherParts {
+            me: node.id,
+            config: Arc::clone(&config),
+            metadata: node.metadata.clone(),
+            partitions: Arc::clone(&node.partitions),
+            quotas: Arc::clone(&node.replication_quotas),
+            own_keys: node.own_keys.clone(),
+        });
+        Context {
+            node,
+            fetchers: Arc::new(fetchers),
+            config,
+            config_changed: watch::channel(()).1,
+            shutdown: watch::channel(false).1,
+        }
+    }
+
+    #[tokio::test]
+    async fn services_start_in_list_order_and_stop_one_at_a_time_in_reverse() {
+        let context = context().await;
+        let (services, take_events) = recorders(&["a", "b"]);
+        let image = context.node.metadata();
+        services.on_metadata(&context.node, &image, &MetadataDelta::whole(&image));
+        assert_eq!(take_events(), "metadata a, metadata b");
+        let stop = services.start(&context).unwrap();
+        assert_eq!(take_events(), "start a, start b");
+        context.node.metrics.render();
+        assert_eq!(take_events(), "collect a, collect b");
+        stop.run().await;
+        assert_eq!(take_events(), "finish b, join b, finish a, join a");
+    }
+
+    #[tokio::test]
+    async fn a_kill_stops_only_the_threads() {
+        let (services, take_events) = recorders(&["a", "b"]);
+        services.start(&context().await).unwrap().kill();
+        assert_eq!(take_events(), "start a, start b, join b, join a");
+    }
+
+    #[tokio::test]
+    async fn no_service_starts_after_one_has_failed() {
+        let (services, take_events) = recorders(&["a", "broken", "c"]);
+        assert!(services.start(&context().await).is_err());
+        assert_eq!(take_events(), "start a");
+    }
+}
