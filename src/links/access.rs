@@ -1,0 +1,316 @@
+//! Copies ACLs and quotas from a link's source cluster, and lists the settings that the source does not expose.
+//!
+//! Copying stops when the first topic is promoted. Otherwise, locking clients out of the old cluster would also lock them out of this one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::{LinkState, Part, is_first, offset_lookup, source_client, submit};
+use dohle_base::error::ErrorCode;
+use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_controller::links::access::{self, Bring, Grant};
+use dohle_controller::links::{Link, LinkCommand, Note};
+use dohle_controller::records::ConfigResourceType;
+use dohle_protocol::messages::{
+    DescribeAclsRequest, DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest,
+    ListConfigResourcesRequest,
+};
+use dohle_runtime::Node;
+use dohle_security::acl::AclCodes;
+use dohle_security::quota::Limit;
+use dohle_security::scram::ScramMechanism;
+
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+const ANY: i8 = 1;
+
+/// What `dohle link access` shows.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Access {
+    /// It can be made here as it is there.
+    pub missing: Vec<String>,
+    /// Somebody has to see to it.
+    pub by_hand: Vec<String>,
+}
+
+#[derive(Default)]
+struct Found {
+    grants: BTreeSet<Grant>,
+    by_hand: Vec<String>,
+    /// The source has not told all of its ACLs and quotas.
+    is_partial: bool,
+}
+
+/// Ends with what does not go away by itself.
+pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientError {
+    loop {
+        let outcome = match is_first(&node.metadata(), node.id) {
+            true => follow(node, client, link).await,
+            false => Ok(Vec::new()),
+        };
+        if let Some(error) = LinkState::of(node).record_outcome(link, Part::Access, outcome) {
+            return error;
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+/// One look at the source, and what follows from it.
+pub(super) async fn follow(
+    node: &Node,
+    client: &Client,
+    link: &Link,
+) -> Result<Vec<Note>, ClientError> {
+    let mut notes = Vec::new();
+    if link.copies_access != Some(true) {
+        return Ok(notes);
+    }
+    let found = look(node, client, link).await?;
+    let image = node.metadata();
+    let follows = !image.links().has_promoted(&link.name);
+    if follows && let Some(bring) = access::changes(&image, &link.name, &found.grants) {
+        let refused = submit(node, LinkCommand::Bring(bring)).await.err();
+        notes.extend(refused.map(|why| Note::Fails(format!("cannot copy ACLs and quotas: {why}"))));
+    }
+    let brought = image.links().brought(&link.name);
+    let revoked = brought.filter(|grant| !found.grants.contains(grant));
+    let here = access::here(&image);
+    if !follows && revoked.into_iter().any(|grant| here.contains(grant)) {
+        let name = &link.name;
+        notes.push(Note::Lacks(format!(
+            "ACLs or quotas removed from the source cluster since the promotion still apply on this cluster; run `dohle link access \
+             {name}` to list them"
+        )));
+    }
+    // Names of users are not for everybody who may see how far a link is.
+    if !found.by_hand.is_empty() {
+        let name = &link.name;
+        let text = format!(
+            "some settings cannot be copied automatically; run `dohle link access {name}` to list them"
+        );
+        notes.push(Note::Lacks(text));
+    }
+    Ok(notes)
+}
+
+/// `applies`: what is missing is made.
+pub async fn of(node: &Arc<Node>, name: &str, applies: bool) -> Result<Access, String> {
+    let image = node.metadata();
+    let link = image.links().link(name);
+    let link = link.ok_or_else(|| format!("Cluster link {name} does not exist"))?;
+    let client = source_client(node, &image, link)?;
+    let found = look(node, &client, link).await;
+    let found = found.map_err(|error| error.to_string())?;
+    let here = access::here(&node.metadata());
+    let new: Vec<Grant> = found.grants.difference(&here).cloned().collect();
+    let mut shown = Access {
+        missing: new.iter().map(Grant::to_string).collect(),
+        by_hand: found.by_hand,
+    };
+    if !found.is_partial {
+        // It may have been taken back there since the first promotion.
+        let more = here.difference(&found.grants);
+        let more = more
+            .map(|grant| format!("exists on this cluster but not on the source cluster: {grant}"));
+        shown.by_hand.extend(more);
+    }
+    if applies && !new.is_empty() {
+        let (link, gone) = (name.to_owned(), Vec::new());
+        submit(node, LinkCommand::Bring(Bring { link, new, gone })).await?;
+    }
+    Ok(shown)
+}
+
+async fn look(node: &Node, client: &Client, link: &Link) -> Result<Found, ClientError> {
+    let mut found = Found::default();
+    let steps = [
+        ("ACLs", acls(client, &mut found).await),
+        ("quotas", quotas(client, &mut found).await),
+        ("SCRAM users", users(node, client, &mut found).await),
+        ("share groups", share_groups(client, &mut found).await),
+        ("group configs", options(node, client, &mut found).await),
+    ];
+    let image = node.metadata();
+    for (what, step) in steps {
+        let why = match step {
+            Ok(()) => continue,
+            Err(error) if error.is_retriable() => return Err(error),
+            Err(ClientError::Refused { refusal, .. }) => refusal.to_string(),
+            Err(ClientError::Unsupported { .. }) => {
+                "the source cluster's Kafka version cannot list them".to_owned()
+            }
+            Err(error) => return Err(error),
+        };
+        found.by_hand.push(format!("{what}: {why}"));
+        found.is_partial |= matches!(what, "ACLs" | "quotas");
+        // What is not told any more is not gone for that.
+        let brought = image.links().brought(&link.name);
+        let unknown = brought.filter(|grant| match grant {
+            Grant::Acl(_) => what == "ACLs",
+            Grant::Quota { .. } => what == "quotas",
+        });
+        found.grants.extend(unknown.cloned());
+    }
+    let Found {
+        grants, by_hand, ..
+    } = &mut found;
+    if matches!(grants.first(), Some(Grant::Acl(_))) && !node.authorizer.is_on() {
+        let told = "ACLs are not enforced on this cluster: set authorizer.class.name on every node";
+        by_hand.push(told.to_owned());
+    }
+    grants.retain(|grant| {
+        let refused = access::records(&image, grant, true).err();
+        by_hand.extend(refused.iter().map(|why| format!("{grant}: {why}")));
+        refused.is_none()
+    });
+    Ok(found)
+}
+
+async fn acls(client: &Client, found: &mut Found) -> Result<(), ClientError> {
+    let request = DescribeAclsRequest::default()
+        .with_resource_type_filter(ANY)
+        .with_resource_name_filter(None)
+        .with_pattern_type_filter(ANY)
+        .with_principal_filter(None)
+        .with_host_filter(None)
+        .with_operation(ANY)
+        .with_permission_type(ANY);
+    let answer = client.ask(To::Any, &request).await?;
+    match Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+        None => {}
+        // Everybody may do everything there.
+        Some(refusal) if refusal.code == ErrorCode::SecurityDisabled => return Ok(()),
+        Some(refusal) => {
+            // The same permission shows all groups.
+            if refusal.code == ErrorCode::ClusterAuthorizationFailed {
+                let told =
+                    "groups: only groups that the link's user is authorized to describe are copied";
+                found.by_hand.push(told.to_owned());
+            }
+            return Err(refusal.about("ACLs"));
+        }
+    }
+    for resource in answer.resources {
+        for acl in resource.acls {
+            let codes = AclCodes {
+                resource: resource.resource_type,
+                name: resource.resource_name.to_string(),
+                pattern: resource.pattern_type,
+                principal: acl.principal.to_string(),
+                host: acl.host.to_string(),
+                operation: acl.operation,
+                permission: acl.permission_type,
+            };
+            match codes.known() {
+                Some(acl) => found.grants.extend([Grant::Acl(acl)]),
+                None => found.by_hand.push(format!(
+                    "an ACL for {} has an unknown type",
+                    codes.principal
+                )),
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn quotas(client: &Client, found: &mut Found) -> Result<(), ClientError> {
+    let request = DescribeClientQuotasRequest::default();
+    let answer = client.ask(To::Any, &request).await?;
+    if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+        return Err(refusal.about("quotas"));
+    }
+    for entry in answer.entries.unwrap_or_default() {
+        let entity = entry.entity.iter().map(|one| {
+            let name = one.entity_name.as_ref().map(|name| name.to_string());
+            (one.entity_type.to_string(), name)
+        });
+        let mut entity: Vec<(String, Option<String>)> = entity.collect();
+        entity.sort();
+        let quotas = entry.values.iter().map(|value| Grant::Quota {
+            entity: entity.clone(),
+            key: value.key.to_string(),
+            limit: Limit::new(value.value),
+        });
+        found.grants.extend(quotas);
+    }
+    Ok(())
+}
+
+/// Their passwords stay where they are.
+async fn users(node: &Node, client: &Client, found: &mut Found) -> Result<(), ClientError> {
+    // No names are all, too. Without a list Kafka fails to refuse it, and never answers.
+    let request = DescribeUserScramCredentialsRequest::default().with_users(Some(Vec::new()));
+    let answer = client.ask(To::Any, &request).await?;
+    if let Some(refusal) = Refusal::of(answer.error_code, answer.error_message.as_deref()) {
+        return Err(refusal.about("SCRAM users"));
+    }
+    let image = node.metadata();
+    let here = image.security().scram_users();
+    let here: BTreeSet<(&str, i8)> = here.map(|(user, by, _)| (user, by.code())).collect();
+    for result in answer.results.iter().filter(|of| of.error_code == 0) {
+        let user = result.user.as_str();
+        let told = result.credential_infos.iter();
+        for mechanism in told.filter_map(|info| ScramMechanism::from_code(info.mechanism)) {
+            if !here.contains(&(user, mechanism.code())) {
+                found.by_hand.push(format!(
+                    "{user}: passwords cannot be read from Kafka; run dohle users set {user} --mechanism {}",
+                    mechanism.name()
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Those of a Kafka that cannot tell where they are.
+async fn share_groups(client: &Client, found: &mut Found) -> Result<(), ClientError> {
+    let mut groups = client.groups().await?;
+    groups.retain(offset_lookup::is_share_group);
+    let Some(first) = groups.first() else {
+        return Ok(());
+    };
+    let asked = client.share_offsets(&first.group, first.coordinator).await;
+    if asked.is_err_and(|error| error.is_unsupported()) {
+        found.by_hand.extend(groups.iter().map(|group| {
+            let name = &group.group;
+            format!(
+                "share group {name}: set its start offsets with kafka-share-groups.sh --reset-offsets"
+            )
+        }));
+    }
+    Ok(())
+}
+
+/// Groups that have options of their own there and none here, and subscriptions to the metrics of clients.
+async fn options(node: &Node, client: &Client, found: &mut Found) -> Result<(), ClientError> {
+    let request = ListConfigResourcesRequest::default();
+    let answer = match client.ask(To::Any, &request).await {
+        // So old a Kafka has neither.
+        Err(error) if error.is_unsupported() => return Ok(()),
+        answer => answer?,
+    };
+    match Refusal::of(answer.error_code, None) {
+        Some(refusal) if refusal.code != ErrorCode::UnsupportedVersion => {
+            return Err(refusal.about("group configs"));
+        }
+        _ => {}
+    }
+    let image = node.metadata();
+    for resource in answer.config_resources {
+        let (kind, word) = match ConfigResourceType::from_code(resource.resource_type) {
+            Some(kind @ ConfigResourceType::Group) => (kind, "group"),
+            Some(kind @ ConfigResourceType::ClientMetrics) => (kind, "client-metrics"),
+            _ => continue,
+        };
+        let name = resource.resource_name.as_str();
+        if image.configs(kind, name).is_empty() {
+            found.by_hand.push(format!(
+                "{word}/{name} has config overrides on the source cluster; apply them with dohle configs set {word}/{name}"
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,680 @@
+//! Mirrors the link's partitions that this node leads, with one fetch session per source leader and one request in flight per session.
+//!
+//! `replication::mirroring` interprets the responses, and the partitions append the records. Fetches start at the local log end offset, so
+//! either side can restart safely.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep};
+
+use super::promotion::is_at_source;
+use super::source::{Leader, Source};
+use super::{LinkState, Part, submit};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
+use dohle_client::{Client, ClientError, Refusal, To, When};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::links::{
+    Link, LinkCommand, MirrorState, Note, PartitionTrouble, RaiseEpoch, Report, Trouble,
+};
+use dohle_log::AppendError;
+use dohle_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
+use dohle_protocol::messages::fetch_response::PartitionData;
+use dohle_protocol::messages::{FetchRequest, FetchResponse, StrBytes, TopicName};
+use dohle_replication::diverging::LeadersEpoch;
+use dohle_replication::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
+use dohle_replication::mirroring::{self, Allowance, Next, Offsets, Outside};
+use dohle_runtime::Node;
+use dohle_runtime::replicas::partition::Partition;
+use dohle_runtime::replicas::partition::mirroring::{FromSource, MirrorError};
+use dohle_runtime::storage::checkpoints::Beginning;
+use dohle_runtime::{monotonic_clock, wall_clock};
+
+/// Topics, partitions and leaders of the source; sooner where it says that they have changed.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(200);
+/// Between two looks at this cluster's own metadata.
+const PAUSE: Duration = Duration::from_millis(50);
+/// Of one answer.
+const MAX_BYTES: i32 = 10 << 20;
+const MAX_PARTITION_BYTES: i32 = 1 << 20;
+const MAX_WAIT_MS: i32 = 500;
+/// From this version of Fetch on topics are named by their ids: no answer is about another one of the same name.
+const BY_IDS: i16 = 13;
+
+type Answered = (i32, Result<(i16, FetchResponse), ClientError>);
+
+/// A partition that is copied here.
+struct Followed {
+    partition: Arc<Partition>,
+    /// At the source.
+    leader: Leader,
+    /// The epoch of this cluster under which the source is asked.
+    here: LeaderEpoch,
+    /// The source can say by epochs where its log went another way.
+    knows_epochs: bool,
+    /// Records that the source had beyond these when it last answered.
+    lag: i64,
+    /// Why nothing was taken when it last answered.
+    fails: Option<String>,
+}
+
+impl Followed {
+    /// As the source is to hear of it.
+    fn told(&mut self, position: Position) -> Position {
+        self.here = position.leader_epoch;
+        Position {
+            leader_epoch: self.leader.1,
+            last_fetched_epoch: match self.knows_epochs {
+                true => position.last_fetched_epoch,
+                false => LeaderEpoch::UNKNOWN,
+            },
+            ..position
+        }
+    }
+}
+
+#[derive(Default)]
+struct SourceBroker {
+    fetcher: Fetcher,
+    is_asked: bool,
+    /// Why it did not answer when it was last asked.
+    fails: Option<String>,
+}
+
+pub(super) struct Copying {
+    node: Arc<Node>,
+    client: Arc<Client>,
+    link: Arc<Link>,
+    source: Source,
+    look_at: Instant,
+    allowance: Allowance,
+    /// As of when it was last seen who is to be followed.
+    image: Option<Arc<MetadataImage>>,
+    followed: HashMap<FollowedPartition, Followed>,
+    /// Topics here by their ids at the source.
+    here: HashMap<TopicId, TopicId>,
+    brokers: BTreeMap<i32, SourceBroker>,
+    answers: FuturesUnordered<Pin<Box<dyn Future<Output = Answered> + Send>>>,
+}
+
+/// What an answer leaves to be done.
+#[derive(Default)]
+struct Work {
+    outside: Vec<FollowedPartition>,
+    refused: Vec<(FollowedPartition, MirrorError, PartitionData)>,
+    reports: Vec<(FollowedPartition, Trouble, Offsets)>,
+}
+
+impl Copying {
+    pub(super) fn new(node: &Arc<Node>, client: &Arc<Client>, link: &Arc<Link>) -> Self {
+        Self {
+            node: Arc::clone(node),
+            client: Arc::clone(client),
+            link: Arc::clone(link),
+            source: Source::default(),
+            look_at: Instant::now(),
+            allowance: Allowance::default(),
+            image: None,
+            followed: HashMap::new(),
+            here: HashMap::new(),
+            brokers: BTreeMap::new(),
+            answers: FuturesUnordered::new(),
+        }
+    }
+
+    /// Ends with what does not go away by itself.
+    pub(super) async fn run(mut self) -> ClientError {
+        loop {
+            if Instant::now() >= self.look_at
+                && let Err(error) = self.look().await
+            {
+                if !error.is_retriable() {
+                    return error;
+                }
+                self.unreachable(&error);
+            }
+            let image = self.node.metadata();
+            let known = self.image.as_ref();
+            if !known.is_some_and(|known| Arc::ptr_eq(known, &image)) {
+                self.follow(&image);
+                self.image = Some(image);
+            }
+            self.ask_all();
+            tokio::select! {
+                Some((broker, answer)) = self.answers.next() => match answer {
+                    Ok((version, answer)) => self.take(broker, version, answer).await,
+                    Err(error) if error.is_retriable() => self.lose(broker, &error),
+                    Err(error) => return error,
+                },
+                () = sleep(PAUSE) => {}
+            }
+        }
+    }
+
+    fn unreachable(&mut self, error: &ClientError) {
+        LinkState::of(&self.node).fail(&self.link, Part::Copying, error);
+        self.look_soon();
+    }
+
+    fn look_soon(&mut self) {
+        self.look_at = self.look_at.min(Instant::now() + LOOK_AGAIN_AFTER);
+    }
+
+    fn lose(&mut self, broker: i32, error: &ClientError) {
+        if let Some(lost) = self.brokers.get_mut(&broker) {
+            lost.is_asked = false;
+            lost.fails = Some(error.to_string());
+            lost.fetcher.begin_again();
+            let now = monotonic_clock();
+            let all: Vec<_> = lost.fetcher.behind().collect();
+            all.into_iter()
+                .for_each(|key| lost.fetcher.refused(key, now));
+        }
+        self.unreachable(error);
+    }
+
+    /// Sees who leads at the source now, and says how copying gets on.
+    async fn look(&mut self) -> Result<(), ClientError> {
+        self.look_at = Instant::now() + LOOK_EVERY;
+        // What is made here meanwhile is not taken for gone there.
+        let image = self.node.metadata();
+        self.source = Source::look(&self.client).await?;
+        let asked = self.brokers.values().filter(|of| !of.fetcher.is_empty());
+        let brokers = asked.filter_map(|broker| broker.fails.clone());
+        let partitions = self.followed.values().filter_map(|of| of.fails.clone());
+        let mut fails: BTreeSet<String> = brokers.chain(partitions).collect();
+        fails.extend(self.not_led(&image));
+        let notes = fails.into_iter().map(Note::Fails).collect();
+        LinkState::of(&self.node).set_notes(&self.link, Part::Copying, notes);
+        self.find_lags().await;
+        self.tell_lags();
+        self.image = None;
+        Ok(())
+    }
+
+    /// Why there is nobody to ask for partitions that are to be copied here.
+    fn not_led(&self, image: &MetadataImage) -> Vec<String> {
+        let mut all = Vec::new();
+        for linked in image.links().topics_of(&self.link.name) {
+            let topic = image.topic(&linked.name).filter(|_| !linked.has_stopped());
+            for (index, state) in topic.into_iter().flat_map(|topic| topic.partitions()) {
+                let is_ours = state.leader == self.node.id && state.is_mirrored();
+                if is_ours && self.source.leader(&linked.name, index).is_none() {
+                    let gone = is_at_source(linked, &self.source).err();
+                    all.push(gone.unwrap_or_else(|| {
+                        format!(
+                            "{}-{index} has no leader on the source cluster",
+                            linked.name
+                        )
+                    }));
+                }
+            }
+        }
+        all
+    }
+
+    /// Goes by committed metadata: what is mirrored, led here and not stopped is copied from whoever leads it at the source.
+    fn follow(&mut self, image: &MetadataImage) {
+        let mut wanted: HashMap<FollowedPartition, Leader> = HashMap::new();
+        self.here.clear();
+        for linked in image.links().topics_of(&self.link.name) {
+            let found = image.topic(&linked.name).zip(self.source.id(&linked.name));
+            let Some((topic, source_id)) = found else {
+                continue;
+            };
+            if linked.state == MirrorState::Own || linked.was_made_again(source_id) {
+                continue;
+            }
+            self.here.insert(source_id, topic.id);
+            for (index, state) in topic.partitions() {
+                let is_ours = state.leader == self.node.id && state.is_mirrored();
+                if is_ours
+                    && !linked.is_stopped(index)
+                    && let Some(leader) = self.source.leader(&linked.name, index)
+                {
+                    wanted.insert((topic.id, index), leader);
+                }
+            }
+        }
+        let brokers = &mut self.brokers;
+        self.followed.retain(|key, followed| {
+            let stays = wanted.get(key) == Some(&followed.leader);
+            if !stays && let Some(broker) = brokers.get_mut(&followed.leader.0) {
+                broker.fetcher.unfollow(*key);
+                broker.fetcher.begin_again();
+            }
+            stays
+        });
+        for (key, leader) in wanted {
+            self.begin(key, leader);
+        }
+    }
+
+    fn begin(&mut self, key: FollowedPartition, leader: Leader) {
+        let Ok(partition) = self.node.partitions.by_id(key.0, key.1) else {
+            return;
+        };
+        let Some(position) = partition.mirrored_position() else {
+            return;
+        };
+        let known = self.followed.get(&key);
+        // A topic that was deleted here comes again with the same id.
+        let known = known.filter(|known| Arc::ptr_eq(&known.partition, &partition));
+        if known.is_some_and(|known| known.here == position.leader_epoch) {
+            return;
+        }
+        let mut followed = Followed {
+            partition,
+            leader,
+            here: position.leader_epoch,
+            knows_epochs: known.is_none_or(|known| known.knows_epochs),
+            lag: known.map_or(0, |known| known.lag),
+            fails: None,
+        };
+        let position = followed.told(position);
+        let broker = self.brokers.entry(leader.0).or_default();
+        broker.fetcher.follow(key, position);
+        self.followed.insert(key, followed);
+    }
+
+    fn ask_all(&mut self) {
+        let (rate, now) = (self.node.config().link_throttled_rate, monotonic_clock());
+        let Some(granted) = self.allowance.grant(rate, now) else {
+            return;
+        };
+        let max_bytes = i32::try_from(granted).map_or(MAX_BYTES, |bytes| bytes.min(MAX_BYTES));
+        let mut asked = Vec::new();
+        for (id, broker) in &mut self.brokers {
+            if !broker.is_asked
+                && let Some(next) = broker.fetcher.next_fetch(now)
+            {
+                broker.is_asked = true;
+                asked.push((*id, next));
+            }
+        }
+        for (id, next) in asked {
+            let request = self.request(next).with_max_bytes(max_bytes);
+            let client = Arc::clone(&self.client);
+            self.answers.push(Box::pin(async move {
+                (id, client.ask_by_ids(To::Broker(id), &request).await)
+            }));
+        }
+    }
+
+    /// Topics by their names and by their ids: an older source reads the one, a newer one the other.
+    fn request(&self, next: NextFetch) -> FetchRequest {
+        let named = |topic: TopicId, index: PartitionId| {
+            let followed = self.followed.get(&(topic, index))?;
+            let name = &followed.partition.topic;
+            let id = self.source.id(name).unwrap_or(TopicId::ZERO);
+            Some((TopicName(StrBytes::from_string(name.to_string())), id))
+        };
+        let topics = next.partitions.into_iter().filter_map(|(key, position)| {
+            let (name, id) = named(key.0, key.1)?;
+            let partition = FetchPartition::default()
+                .with_partition(key.1.0)
+                .with_current_leader_epoch(position.leader_epoch.0)
+                .with_fetch_offset(position.offset.0)
+                .with_last_fetched_epoch(position.last_fetched_epoch.0)
+                .with_partition_max_bytes(MAX_PARTITION_BYTES);
+            let topic = FetchTopic::default()
+                .with_topic(name)
+                .with_topic_id(id.0)
+                .with_partitions(vec![partition]);
+            Some(topic)
+        });
+        let mut together: Vec<FetchTopic> = Vec::new();
+        for mut topic in topics {
+            match together.last_mut() {
+                Some(last) if last.topic == topic.topic => {
+                    last.partitions.append(&mut topic.partitions);
+                }
+                _ => together.push(topic),
+            }
+        }
+        let forgotten = next.forgotten.into_iter().filter_map(|(topic, index)| {
+            let (name, id) = named(topic, index)?;
+            let forgotten = ForgottenTopic::default()
+                .with_topic(name)
+                .with_topic_id(id.0)
+                .with_partitions(vec![index.0]);
+            Some(forgotten)
+        });
+        FetchRequest::default()
+            .with_max_wait_ms(MAX_WAIT_MS)
+            .with_min_bytes(1)
+            .with_session_id(next.session_id)
+            .with_session_epoch(next.session_epoch)
+            .with_topics(together)
+            .with_forgotten_topics_data(forgotten.collect())
+    }
+
+    async fn take(&mut self, broker: i32, version: i16, answer: FetchResponse) {
+        let all = answer.responses.iter().flat_map(|topic| &topic.partitions);
+        let bytes = all.map(|data| data.records.as_ref().map_or(0, |records| records.len()));
+        self.allowance.spend(bytes.sum());
+        let is_same = version >= BY_IDS || self.names_mean_the_same(&answer).await;
+        let Some(asked) = self.brokers.get_mut(&broker) else {
+            return;
+        };
+        (asked.is_asked, asked.fails) = (false, None);
+        if answer.error_code != 0 || !is_same {
+            // The session is not known there any more, or a topic is another one.
+            asked.fetcher.begin_again();
+            self.look_soon();
+            return;
+        }
+        asked.fetcher.answered(answer.session_id);
+        let mut work = Work::default();
+        for topic in answer.responses {
+            let here = match version >= BY_IDS {
+                true => self.here.get(&TopicId(topic.topic_id)).copied(),
+                false => self.node.metadata().topic_id(&topic.topic),
+            };
+            for data in topic.partitions {
+                let key = here.map(|here| (here, PartitionId(data.partition_index)));
+                // Another broker may have been asked for it since, and from elsewhere.
+                let asked_of = key.and_then(|key| Some(self.followed.get(&key)?.leader.0));
+                if let Some(key) = key.filter(|_| asked_of == Some(broker)) {
+                    self.take_partition(key, data, &mut work);
+                }
+            }
+        }
+        for (key, error, data) in work.refused {
+            self.take_refused(key, error, data, &mut work.reports).await;
+        }
+        for key in work.outside {
+            if let Err(error) = self.find_ends(key, &mut work.reports).await {
+                self.unreachable(&error);
+                self.refuse(key);
+            }
+        }
+        for (key, trouble, offsets) in work.reports {
+            self.report(key, trouble, offsets).await;
+        }
+    }
+
+    /// The source does not tell its end with a refusal, so it is asked for that.
+    async fn find_lags(&mut self) {
+        let refused = self.followed.iter_mut().filter(|of| of.1.fails.is_some());
+        let refused = refused.map(|(key, of)| {
+            let name = TopicPartition::new(Arc::clone(&of.partition.topic), key.1.0);
+            (name, of)
+        });
+        let refused: Vec<(TopicPartition, &mut Followed)> = refused.collect();
+        let leaders = refused.iter().map(|(name, of)| (name.clone(), of.leader.0));
+        let leaders = leaders.collect();
+        let ends = self.client.offsets(&leaders, When::End, false).await;
+        let ends = ends.unwrap_or_default();
+        for (name, followed) in refused {
+            if let Some(Ok(end)) = ends.get(&name) {
+                followed.lag = (end.offset - followed.partition.offsets().log_end.0).max(0);
+            }
+        }
+    }
+
+    /// What metrics show.
+    fn tell_lags(&self) {
+        let followed = self.followed.iter();
+        let lags = followed.map(|((_, index), followed)| {
+            let partition = TopicPartition {
+                topic: Arc::clone(&followed.partition.topic),
+                partition: *index,
+            };
+            (partition, followed.lag)
+        });
+        let mut all = LinkState::of(&self.node).lags.lock();
+        all.insert(self.link.name.clone(), lags.collect());
+    }
+
+    /// An older source answers by names: what came is of the topic that is copied if that still has its name now, for no id is given twice.
+    async fn names_mean_the_same(&mut self, answer: &FetchResponse) -> bool {
+        let has_records =
+            |data: &PartitionData| data.records.as_ref().is_some_and(|r| !r.is_empty());
+        let topics = answer.responses.iter();
+        let topics = topics.filter(|topic| topic.partitions.iter().any(has_records));
+        let names: Vec<&str> = topics.map(|topic| topic.topic.as_str()).collect();
+        if names.is_empty() {
+            return true;
+        }
+        let Ok(now) = self.client.metadata(Some(&names), false).await else {
+            return false;
+        };
+        now.topics.iter().all(|topic| {
+            let name = topic.name.as_ref().map_or("", |name| name.as_str());
+            self.source.id(name) == Some(TopicId(topic.topic_id))
+        })
+    }
+
+    fn fail(&mut self, key: FollowedPartition, why: &dyn std::fmt::Display) {
+        if let Some(followed) = self.followed.get_mut(&key) {
+            let topic = &followed.partition.topic;
+            followed.fails = Some(format!("cannot mirror {topic}: {why}"));
+        }
+    }
+
+    fn refuse(&mut self, key: FollowedPartition) {
+        if let Some(followed) = self.followed.get(&key)
+            && let Some(broker) = self.brokers.get_mut(&followed.leader.0)
+        {
+            broker.fetcher.refused(key, monotonic_clock());
+        }
+    }
+
+    /// It is somewhere else than it was asked from.
+    fn moved(&mut self, key: FollowedPartition, position: Position) {
+        if let Some(followed) = self.followed.get_mut(&key)
+            && let Some(broker) = self.brokers.get_mut(&followed.leader.0)
+        {
+            broker.fetcher.moved(key, followed.told(position));
+        }
+    }
+
+    fn take_partition(&mut self, key: FollowedPartition, data: PartitionData, work: &mut Work) {
+        let Some(followed) = self.followed.get(&key) else {
+            return;
+        };
+        let broker = self.brokers.get(&followed.leader.0);
+        let Some(asked) = broker.and_then(|broker| broker.fetcher.asked(key)) else {
+            return;
+        };
+        let partition = &followed.partition;
+        let error = ErrorCode::from_code(data.error_code).unwrap_or(ErrorCode::UnknownServerError);
+        let went = &data.diverging_epoch;
+        let diverging = (went.end_offset >= 0).then(|| {
+            let leaders = LeadersEpoch {
+                epoch: LeaderEpoch(went.epoch),
+                end: Offset(went.end_offset),
+            };
+            let own = partition.with_log(|log| log.end_offset_for_epoch(leaders.epoch));
+            (leaders, own)
+        });
+        match mirroring::next(asked, error, diverging) {
+            Next::Take => {
+                let sent = from(&data, (followed.here, asked.offset));
+                match partition.append_from_source(sent, wall_clock()) {
+                    Ok(position) => {
+                        self.moved(key, position);
+                        if let Some(followed) = self.followed.get_mut(&key) {
+                            followed.lag = (data.high_watermark - position.offset.0).max(0);
+                            followed.fails = None;
+                        }
+                    }
+                    Err(error) => work.refused.push((key, error, data)),
+                }
+            }
+            Next::LookAgain => {
+                self.refuse(key);
+                self.look_soon();
+            }
+            Next::FindEnds => work.outside.push(key),
+            Next::Rest => {
+                let refusal = Refusal {
+                    code: error,
+                    told: None,
+                };
+                self.fail(key, &refusal);
+                self.refuse(key);
+            }
+            Next::Stop(trouble, offsets) => work.reports.push((key, trouble, offsets)),
+        }
+    }
+
+    async fn take_refused(
+        &mut self,
+        key: FollowedPartition,
+        error: MirrorError,
+        data: PartitionData,
+        reports: &mut Vec<(FollowedPartition, Trouble, Offsets)>,
+    ) {
+        match error {
+            MirrorError::NewEpoch(epoch) => {
+                let raise = RaiseEpoch {
+                    topic_id: key.0,
+                    partition: key.1,
+                    epoch,
+                };
+                if let Err(why) = submit(&self.node, LinkCommand::RaiseEpoch(raise)).await {
+                    self.fail(key, &why);
+                }
+            }
+            MirrorError::BeginsWithin(offset) => {
+                self.begin_at(key, offset, Some(data)).await;
+                return;
+            }
+            MirrorError::Append(AppendError::Batch(error)) => {
+                dohle_base::warn!(topic = %key.0, partition = %key.1, %error, "rejected a batch from the source cluster");
+                let end = self
+                    .followed
+                    .get(&key)
+                    .map(|f| f.partition.offsets().log_end);
+                let end = end.unwrap_or_default();
+                reports.push((key, Trouble::Unreadable, (end, end)));
+            }
+            // Metadata that says who copies it now is on its way, or there is room in a moment.
+            MirrorError::Stale => self.image = None,
+            error => self.fail(key, &error),
+        }
+        self.refuse(key);
+    }
+
+    /// The log here lies outside of the source's.
+    async fn find_ends(
+        &mut self,
+        key: FollowedPartition,
+        reports: &mut Vec<(FollowedPartition, Trouble, Offsets)>,
+    ) -> Result<(), ClientError> {
+        let Some(followed) = self.followed.get(&key) else {
+            return Ok(());
+        };
+        let Some(here) = followed.partition.mirrored_position() else {
+            self.refuse(key);
+            return Ok(());
+        };
+        let name = TopicPartition {
+            topic: Arc::clone(&followed.partition.topic),
+            partition: key.1,
+        };
+        let leaders = BTreeMap::from([(name.clone(), followed.leader.0)]);
+        let mut found = Vec::new();
+        for when in [When::Start, When::End] {
+            let mut offsets = self.client.offsets(&leaders, when, false).await?;
+            match offsets.remove(&name) {
+                Some(Ok(at)) => found.push(Offset(at.offset)),
+                Some(Err(refusal)) => return Err(refusal.about(&name)),
+                None => {}
+            }
+        }
+        let [start, end] = found[..] else {
+            self.refuse(key);
+            return Ok(());
+        };
+        match mirroring::outside(here, start, end) {
+            Outside::BeginAt(offset, missing) => {
+                reports.extend(missing.map(|missing| (key, Trouble::Missed, missing)));
+                self.begin_at(key, offset, None).await;
+            }
+            Outside::Stop(trouble, offsets) => reports.push((key, trouble, offsets)),
+            Outside::AskWithoutEpoch => {
+                if let Some(followed) = self.followed.get_mut(&key) {
+                    followed.knows_epochs = false;
+                }
+                self.moved(key, here);
+            }
+        }
+        Ok(())
+    }
+
+    /// Nothing that is here is gone on with. `sent` is taken behind it. Blocks on the disk, on a thread for that.
+    async fn begin_at(
+        &mut self,
+        key: FollowedPartition,
+        offset: Offset,
+        sent: Option<PartitionData>,
+    ) {
+        let Some(followed) = self.followed.get(&key) else {
+            return;
+        };
+        let (partition, here) = (Arc::clone(&followed.partition), followed.here);
+        let partitions = Arc::clone(&self.node.partitions);
+        let begun = tokio::task::spawn_blocking(move || {
+            partitions.start_again(vec![Beginning {
+                partition: Arc::clone(&partition),
+                leader_epoch: here,
+                offset,
+            }]);
+            let taken = sent.map(|data| {
+                partition.append_from_source(from(&data, (here, offset)), wall_clock())
+            });
+            if let Some(Err(error)) = taken {
+                dohle_base::warn!(%partition, %error, "failed to start the mirror log in the middle of a batch");
+            }
+            partition.mirrored_position()
+        });
+        match begun.await.ok().flatten() {
+            Some(position) => self.moved(key, position),
+            None => self.refuse(key),
+        }
+    }
+
+    async fn report(&mut self, key: FollowedPartition, trouble: Trouble, offsets: Offsets) {
+        if let Some(followed) = self.followed.get(&key) {
+            let trouble = PartitionTrouble {
+                partition: key.1,
+                trouble,
+                from: offsets.0,
+                to: offsets.1,
+            };
+            let topic = followed.partition.topic.to_string();
+            dohle_base::warn!(
+                link = self.link.name,
+                topic,
+                partition = %key.1,
+                "{}",
+                trouble.what()
+            );
+            let report = Report { topic, trouble };
+            if let Err(why) = submit(&self.node, LinkCommand::Report(report)).await {
+                self.fail(key, &why);
+            }
+        }
+        if trouble.stops() {
+            self.refuse(key);
+        }
+    }
+}
+
+fn from(data: &PartitionData, (leader_epoch, offset): (LeaderEpoch, Offset)) -> FromSource<'_> {
+    FromSource {
+        leader_epoch,
+        offset,
+        records: data.records.as_deref().unwrap_or_default(),
+        log_start: Offset(data.log_start_offset),
+    }
+}

@@ -1,0 +1,166 @@
+//! `/links`: the cluster link routes that `dohle link` uses.
+//!
+//! * `GET /links`
+//! * `PUT /links/<name>?from=&topics=&command_config=&access=false`
+//! * `DELETE /links/<name>`
+//! * `PUT /links/<name>/promotion?topics=a,b&group=g&as_it_is=true&cancel=true`
+//! * `PUT /links/<name>/reverse?on=true` (or `false`, or `finish`)
+//! * `PUT /links/<name>/access?apply=true`
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, put};
+use axum::{Json, Router};
+
+use super::{access, promotion, status};
+use dohle_base::error::ErrorCode;
+use dohle_controller::command::{ApiError, Command, Reply};
+use dohle_controller::links::{Link, LinkCommand, Promote, Returns, Reverse};
+use dohle_net::http::{HttpState, changed};
+use dohle_net::http_routes::{Authorization, Routes};
+
+/// The timeout for requests to the source cluster.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+type Words = BTreeMap<String, String>;
+
+pub(crate) fn routes() -> Routes {
+    let router = Router::new()
+        .route("/links", get(shown))
+        .route("/links/{link}", put(create).delete(delete))
+        .route("/links/{link}/promotion", put(promote))
+        .route("/links/{link}/reverse", put(reverse))
+        .route("/links/{link}/access", put(access));
+    Routes::new(router).authorize("/links", Authorization::ClusterData)
+}
+
+async fn shown(State(state): State<HttpState>) -> Response {
+    match state.node.get() {
+        Some(node) => Json(status::of(node).await).into_response(),
+        None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+    }
+}
+
+async fn submit(state: &HttpState, command: LinkCommand) -> Response {
+    let Some(metadata) = state.ensemble.get() else {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    };
+    let change = async {
+        match metadata.submit(Command::Link(command)).await? {
+            Reply::Done(done) => done,
+            _ => Err(ApiError::from(ErrorCode::UnknownServerError)),
+        }
+    };
+    changed(change).await
+}
+
+async fn create(
+    State(state): State<HttpState>,
+    Path(name): Path<String>,
+    Query(mut words): Query<Words>,
+) -> Response {
+    let Some(bootstrap) = words.remove("from") else {
+        return (StatusCode::BAD_REQUEST, "expected ?from=host:port\n").into_response();
+    };
+    let link = Link {
+        name,
+        bootstrap,
+        command_config: words.remove("command_config"),
+        topics: words.remove("topics").unwrap_or_else(|| ".*".to_owned()),
+        returns: None,
+        copies_access: Some(words.get("access").is_none_or(|access| access != "false")),
+    };
+    if let Err(why) = dohle_client::servers(&link.bootstrap) {
+        return (StatusCode::BAD_REQUEST, format!("from: {why}\n")).into_response();
+    }
+    if let Some(node) = state.node.get() {
+        let image = node.metadata();
+        let checked = tokio::time::timeout(ANSWER_WITHIN, node.links.check_source(&image, &link));
+        if let Ok(Err(why)) = checked.await {
+            return (StatusCode::CONFLICT, format!("{why}\n")).into_response();
+        }
+    }
+    submit(&state, LinkCommand::Create(link)).await
+}
+
+async fn delete(State(state): State<HttpState>, Path(name): Path<String>) -> Response {
+    submit(&state, LinkCommand::Delete(name)).await
+}
+
+async fn promote(
+    State(state): State<HttpState>,
+    Path(link): Path<String>,
+    Query(words): Query<Vec<(String, String)>>,
+) -> Response {
+    let Some(node) = state.node.get() else {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    };
+    let mut promote = Promote {
+        link,
+        ..Promote::default()
+    };
+    for (key, value) in words {
+        match key.as_str() {
+            "topics" => {
+                let names = value.split(',').filter(|name| !name.is_empty());
+                promote.topics.extend(names.map(str::to_owned));
+            }
+            // The name of a group may have commas.
+            "group" => promote.groups.push(value),
+            "as_it_is" => promote.as_it_is = value == "true",
+            "cancel" => promote.cancels = value == "true",
+            // A word that is mistyped must not promote everything.
+            _ => {
+                return (
+                    StatusCode::BAD_REQUEST,
+                    format!("unknown parameter {key}\n"),
+                )
+                    .into_response();
+            }
+        }
+    }
+    let checked = tokio::time::timeout(ANSWER_WITHIN, promotion::check(node, &promote)).await;
+    let silent =
+        "the source cluster is not responding. If it is permanently unavailable, use --as-it-is";
+    match checked.unwrap_or_else(|_| Err(silent.to_owned())) {
+        Ok(()) => submit(&state, LinkCommand::Promote(promote)).await,
+        Err(why) => (StatusCode::CONFLICT, format!("{why}\n")).into_response(),
+    }
+}
+
+async fn reverse(
+    State(state): State<HttpState>,
+    Path(link): Path<String>,
+    Query(words): Query<Words>,
+) -> Response {
+    let returns = match words.get("on").map(String::as_str) {
+        Some("true") => Returns::Running,
+        Some("finish") => Returns::Finishing,
+        Some("false") => Returns::Stopped,
+        _ => {
+            let expected = "expected ?on=true, ?on=finish or ?on=false\n";
+            return (StatusCode::BAD_REQUEST, expected).into_response();
+        }
+    };
+    submit(&state, LinkCommand::Reverse(Reverse { link, returns })).await
+}
+
+/// What it shows is not for everybody, though it may change nothing.
+async fn access(
+    State(state): State<HttpState>,
+    Path(link): Path<String>,
+    Query(words): Query<Words>,
+) -> Response {
+    let Some(node) = state.node.get() else {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    };
+    let applies = words.get("apply").is_some_and(|apply| apply == "true");
+    match access::of(node, &link, applies).await {
+        Ok(shown) => Json(shown).into_response(),
+        Err(why) => (StatusCode::CONFLICT, format!("{why}\n")).into_response(),
+    }
+}

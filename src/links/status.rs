@@ -1,0 +1,252 @@
+//! The data for `dohle link status` and `/links`, available on any node: each topic's progress and anything that blocks it.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+use super::offset_lookup::{self, Ends};
+use super::promotion::is_at_source;
+use super::reverse_link::{self, Noted};
+use super::source::Source;
+use super::{LinkState, source_client};
+use dohle_base::types::{TopicPartition, Zxid};
+use dohle_client::ClientError;
+use dohle_controller::image::MetadataImage;
+use dohle_controller::links::source::{absent, name_is_taken};
+use dohle_controller::links::{Link, LinkedTopic, MirrorState, Note, Returns};
+use dohle_replication::cutover::SourceEnd;
+use dohle_replication::reverse_link::Written;
+use dohle_runtime::Node;
+
+/// A source that is silent must not keep anybody from seeing the rest.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// Whoever asks more often sees the same: each look asks the source.
+const FRESH_FOR: Duration = Duration::from_millis(100);
+
+/// What was shown last: when, and as of which change of metadata.
+#[derive(Debug, Default)]
+pub(super) struct Shown(Mutex<Option<(Instant, Zxid, Vec<LinkStatus>)>>);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkStatus {
+    pub name: String,
+    pub from: String,
+    pub topics_wanted: String,
+    /// Why it does not get on now, on any node.
+    pub errors: Vec<String>,
+    /// What a promotion, or the end of the way back, waits for.
+    pub waiting: Vec<String>,
+    /// What does not come by the link.
+    pub remarks: Vec<String>,
+    /// Topics of the source that are not made here yet; nothing while the source does not say.
+    pub coming: Option<Vec<String>>,
+    pub returns: Option<Returns>,
+    pub topics: Vec<TopicStatus>,
+    /// Those that are promoted, or are being promoted.
+    pub groups: Vec<GroupStatus>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupStatus {
+    pub name: String,
+    /// `promoting` or `own`.
+    pub state: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicStatus {
+    pub name: String,
+    /// `mirrored`, `promoting` or `own`.
+    pub state: String,
+    pub partitions: usize,
+    /// Records, gaps counted, that are at the source and not here; nothing while the source does not say.
+    pub lag: Option<i64>,
+    /// Records of a promoted topic that are still to be written back.
+    #[serde(default)]
+    pub to_return: Option<i64>,
+    /// For how long nobody could write while it was promoted.
+    pub closed_ms: Option<u64>,
+    /// What was or would be lost, partition by partition.
+    pub troubles: Vec<String>,
+    /// Why it cannot be promoted without a loss.
+    pub stopped: Option<String>,
+}
+
+/// What both clusters say of a link's topics.
+struct Asked {
+    source: Source,
+    there: Ends<SourceEnd>,
+    here: Ends<i64>,
+    /// Where there is a way back.
+    noted: Option<Noted>,
+}
+
+/// Of all links, by name.
+pub async fn of(node: &Arc<Node>) -> Vec<LinkStatus> {
+    let (arrived, wanted) = (Instant::now(), node.metadata().applied());
+    let mut shown = LinkState::of(node).shown.0.lock().await;
+    if let Some((at, applied, known)) = &*shown
+        && *applied >= wanted
+        && arrived.saturating_duration_since(*at) < FRESH_FOR
+    {
+        return known.clone();
+    }
+    let image = node.metadata();
+    let mut asked = Vec::new();
+    for link in image.links().links() {
+        asked.push(of_link(node, link));
+    }
+    let all = futures_util::future::join_all(asked).await;
+    *shown = Some((Instant::now(), image.applied(), all.clone()));
+    all
+}
+
+async fn of_link(node: &Node, link: &Link) -> LinkStatus {
+    let asked = tokio::time::timeout(ANSWER_WITHIN, ask(node, link)).await;
+    let silent = || {
+        Err(format!(
+            "source cluster {} is not responding",
+            link.bootstrap
+        ))
+    };
+    let asked = asked.unwrap_or_else(|_| silent());
+    let image = node.metadata();
+    let mut shown = LinkStatus {
+        name: link.name.clone(),
+        from: link.bootstrap.clone(),
+        topics_wanted: link.topics.clone(),
+        returns: link.returns,
+        errors: asked.as_ref().err().into_iter().cloned().collect(),
+        ..LinkStatus::default()
+    };
+    for broker in image.brokers().filter(|broker| broker.is_active()) {
+        let own = (broker.id == node.id).then(|| LinkState::of(node).notes_of(&link.name));
+        let told = || image.links().notes(&link.name, broker.id).to_vec();
+        for note in own.unwrap_or_else(told) {
+            let (list, text) = match note {
+                Note::Fails(text) => (&mut shown.errors, text),
+                Note::Waits(text) => (&mut shown.waiting, text),
+                Note::Lacks(text) => (&mut shown.remarks, text),
+            };
+            if !list.contains(&text) {
+                list.push(text);
+            }
+        }
+    }
+    let asked = asked.ok();
+    if let Some(asked) = &asked {
+        let absent = absent(&image, link, &asked.source.topics());
+        let taken = absent.taken.iter().map(|topic| name_is_taken(topic));
+        shown.remarks.extend(taken);
+        shown.coming = Some(absent.coming);
+    }
+    for topic in image.links().topics_of(&link.name) {
+        shown.topics.push(of_topic(&image, topic, asked.as_ref()));
+    }
+    let groups = image.links().groups_of(&link.name);
+    for group in groups.filter(|group| group.state != MirrorState::Mirrored) {
+        shown.groups.push(GroupStatus {
+            name: group.name.clone(),
+            state: name_of(group.state),
+        });
+    }
+    shown
+}
+
+async fn ask(node: &Node, link: &Link) -> Result<Asked, String> {
+    let client = source_client(node, &node.metadata(), link)?;
+    let said = |error: ClientError| error.to_string();
+    let source = Source::look(&client).await.map_err(said)?;
+    let image = node.metadata();
+    let topics = image.links().topics_of(&link.name);
+    let names: Vec<&str> = topics.map(|topic| topic.name.as_str()).collect();
+    // What comes meanwhile is not taken for missing, and what is written back not for somebody else's.
+    let there = offset_lookup::at_source(&client, &source, &names).await;
+    let noted = match link.returns {
+        Some(_) => Some(
+            reverse_link::noted(node, &client, link)
+                .await
+                .map_err(said)?,
+        ),
+        None => None,
+    };
+    let partitions = offset_lookup::partitions_of(node, names);
+    Ok(Asked {
+        there: there.map_err(said)?,
+        here: offset_lookup::here(node, partitions).await.map_err(said)?,
+        source,
+        noted,
+    })
+}
+
+fn name_of(state: MirrorState) -> String {
+    let name = match state {
+        MirrorState::Mirrored => "mirrored",
+        MirrorState::Promoting => "promoting",
+        MirrorState::Own => "own",
+    };
+    name.to_owned()
+}
+
+fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&Asked>) -> TopicStatus {
+    let partitions = image.topic(&topic.name).map_or(0, |t| t.partition_count());
+    let keys = (0..).take(partitions);
+    let keys = keys.map(|index| TopicPartition::new(topic.name.as_str(), index));
+    let keys: Vec<TopicPartition> = keys.collect();
+    let troubles = topic.troubles.iter();
+    let troubles = troubles.map(|of| format!("{}-{}: {}", topic.name, of.partition, of.what()));
+    let is_own = topic.state == MirrorState::Own;
+    let mut shown = TopicStatus {
+        name: topic.name.clone(),
+        state: name_of(topic.state),
+        partitions,
+        lag: None,
+        to_return: None,
+        closed_ms: topic.closed_ms,
+        troubles: troubles.collect(),
+        stopped: topic.why_stopped().filter(|_| !is_own),
+    };
+    let Some(asked) = asked else {
+        return shown;
+    };
+    if !is_own {
+        let lag = |key| Some((asked.there.get(key)?.end - asked.here.get(key)?).max(0));
+        // The offsets there are of other records, where it has stopped.
+        if shown.stopped.is_none() {
+            shown.lag = keys.iter().map(lag).sum();
+            let gone = is_at_source(topic, &asked.source).err();
+            shown.troubles.extend(gone);
+        }
+        return shown;
+    }
+    let written = |key: &TopicPartition| {
+        let noted = asked
+            .noted
+            .as_ref()
+            .and_then(|noted| noted.get(key).copied());
+        noted.or(topic.own_from(key.partition).map(Written::at_promotion))
+    };
+    let left = |key: &TopicPartition| Some((asked.here.get(key)? - written(key)?.here).max(0));
+    if asked.noted.is_some() {
+        shown.to_return = keys.iter().map(left).sum();
+    }
+    let link = image.links().link(&topic.link);
+    let writes_back = link.is_some_and(|link| link.writes_back());
+    // What is on its way back is there before it is noted.
+    for key in keys
+        .iter()
+        .filter(|key| !writes_back || left(key) == Some(0))
+    {
+        let ends = asked.there.get(key).zip(written(key));
+        if let Some((there, from)) = ends.filter(|(there, from)| there.end > from.there) {
+            shown.troubles.push(format!(
+                "{key}: the source cluster has records from offset {} onward that are missing on this cluster ({} in total)",
+                from.there,
+                there.end - from.there
+            ));
+        }
+    }
+    shown
+}
