@@ -44,9 +44,9 @@ use dohle_broker::{self as broker, Broker, BrokerError};
 use dohle_runtime::monitoring::readiness::Phase;
 use signals::StopSignals;
 
-/// A drop-in Apache Kafka broker.
+/// A drop-in Apache Kafka broker: one native binary, its own log, an internal ZAB ensemble
 #[derive(Debug, Parser)]
-#[command(version, about, max_term_width = 100)]
+#[command(name = "dohle", version, max_term_width = 100)]
 pub struct Cli {
     /// Same as --config FILE, for compatibility with kafka-server-start.sh
     #[arg(value_name = "FILE", conflicts_with = "config")]
@@ -608,6 +608,21 @@ mod tests {
             health(&config)
                 .unwrap_err()
                 .starts_with("http.listen: 127.0.0.1:1: ")
+        );
+    }
+
+    #[test]
+    fn the_program_is_named_after_the_binary() {
+        let mut command = <Cli as clap::CommandFactory>::command();
+        assert_eq!(
+            command.render_version(),
+            format!("dohle {}\n", env!("CARGO_PKG_VERSION"))
+        );
+        assert!(
+            command
+                .render_help()
+                .to_string()
+                .starts_with("A drop-in Apache Kafka broker")
         );
     }
 }

@@ -179,10 +179,10 @@ mod tests {
             (format!("${{file:{at}/a.properties:pw}}"), "a:bö"),
             (format!("${{dir:{at}:rack}}"), "r1\n"),
             // Cargo sets it for every test.
-            ("${env:CARGO_PKG_NAME}".to_owned(), "dohle"),
+            ("${env:CARGO_PKG_NAME}".to_owned(), "dohle-base"),
             (
                 "a-${env:CARGO_PKG_NAME}${env:CARGO_PKG_NAME}-b".to_owned(),
-                "a-dohledohle-b",
+                "a-dohle-basedohle-base-b",
             ),
             ("${other:key}${} ${env".to_owned(), "${other:key}${} ${env"),
             ("r1".to_owned(), "r1"),

@@ -18,6 +18,8 @@ pub struct DamagedRange {
     pub first: Offset,
     /// Exclusive. Equal to `first` if no record is affected, as with a damaged index.
     pub end: Offset,
+    /// The range is only a gap that may be legitimate. Set in `PartitionLog::damage`, not in the errors of reads.
+    pub is_suspected: bool,
 }
 
 impl DamagedRange {
@@ -27,6 +29,7 @@ impl DamagedRange {
             position: start.position,
             first: start.offset,
             end: end.offset,
+            is_suspected: false,
         }
     }
 

@@ -92,6 +92,7 @@ pub fn verify_stopped(
 
 fn missing(file: PathBuf, first: Offset, end: Offset) -> DamagedRange {
     DamagedRange {
+        is_suspected: false,
         file,
         position: 0,
         first,

@@ -67,6 +67,8 @@ pub struct Repaired {
     /// The other replicas have deleted everything below. To be applied before the swap.
     pub log_start: Option<Offset>,
     pub skipped: Vec<Range<Offset>>,
+    /// A suspected gap was accepted, because no replica has records there.
+    pub has_accepted_gap: bool,
     /// Set if damage remains.
     pub shortfall: Option<Shortfall>,
 }
@@ -430,6 +432,7 @@ impl<'a> Target<'a> {
             Piece::Deleted(log_start) => repaired.log_start = Some(log_start),
             Piece::Gap(offsets) => {
                 let file = self.segment.path(".log");
+                repaired.has_accepted_gap = true;
                 dohle_base::warn!(file = %file.display(), first = offsets.start.0, last = offsets.end.0 - 1, "no replica has these offsets; assuming that compaction or retention removed them");
                 if offsets.start <= repaired.log_start.unwrap_or(self.plan.log_start) {
                     repaired.log_start = Some(offsets.end);

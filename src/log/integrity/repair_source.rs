@@ -48,6 +48,10 @@ pub enum ReplicaAnswer {
     Damaged {
         until: Offset,
     },
+    /// That replica has no batch up to this offset either, and does not know whether it should have one.
+    SuspectsGap {
+        until: Offset,
+    },
     Deleted {
         log_start: Offset,
     },
@@ -89,12 +93,14 @@ impl Replicas<'_> {
     /// `wanted` is `from`, or the log start if that is higher. The damage ends at `end`; `is_suspected` if it is only a suspected gap.
     pub fn ask(&mut self, from: Offset, wanted: Offset, end: Offset, is_suspected: bool) -> Offer {
         let (mut until, mut is_gap, mut deleted) = (end, false, None);
-        let (mut no_better, mut mismatched) = (Vec::new(), Vec::new());
+        let (mut no_better, mut mismatched, mut is_damaged) = (Vec::new(), Vec::new(), false);
         for replica in self.source.replicas() {
             if self.shortfall.unreachable.contains(&replica) {
                 continue;
             }
-            match self.source.read(replica, wanted) {
+            let answer = self.source.read(replica, wanted);
+            is_damaged |= matches!(answer, ReplicaAnswer::Damaged { .. });
+            match answer {
                 ReplicaAnswer::Records { records, aborted } => {
                     match self.accept(&records, aborted, (from, wanted, end)) {
                         Some((batches, next)) if !batches.is_empty() || self.is_compacted => {
@@ -107,7 +113,8 @@ impl Replicas<'_> {
                         None => mismatched.push(replica),
                     }
                 }
-                ReplicaAnswer::Damaged { until: resumes } => {
+                ReplicaAnswer::Damaged { until: resumes }
+                | ReplicaAnswer::SuspectsGap { until: resumes } => {
                     no_better.push(replica);
                     until = if resumes > wanted {
                         until.min(resumes)
@@ -127,7 +134,8 @@ impl Replicas<'_> {
         // A log that ends before the gap is no evidence, unless the offsets were committed: the batches may not have been replicated yet.
         let is_confirmed =
             is_gap || have_all_answered && (!no_better.is_empty() || until <= self.high_watermark);
-        let is_harmless = is_suspected && mismatched.is_empty();
+        // Damaged bytes on another replica prove that the records existed.
+        let is_harmless = is_suspected && mismatched.is_empty() && !is_damaged;
         self.shortfall.no_better.extend(no_better);
         self.shortfall.mismatched.extend(mismatched);
         match deleted.filter(|start| (have_all_answered || is_harmless) && *start > wanted) {

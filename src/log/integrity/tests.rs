@@ -128,6 +128,9 @@ impl ReplicaSource for Others<'_> {
             return ReplicaAnswer::Unreachable;
         };
         match read(log, offset.0, 700) {
+            Err(range) if is_suspected(log, &range) => {
+                ReplicaAnswer::SuspectsGap { until: range.end }
+            }
             Err(range) => ReplicaAnswer::Damaged { until: range.end },
             Ok(records) if records.is_empty() => ReplicaAnswer::Absent,
             Ok(records) => {
@@ -144,6 +147,11 @@ impl ReplicaSource for Others<'_> {
             }
         }
     }
+}
+
+fn is_suspected(log: &PartitionLog, range: &DamagedRange) -> bool {
+    let mut known = log.damage().into_iter().flat_map(|segment| segment.ranges);
+    known.any(|known| known.is_suspected && known.first == range.first)
 }
 
 fn read(log: &PartitionLog, offset: i64, max_bytes: usize) -> Result<Vec<u8>, DamagedRange> {
@@ -666,6 +674,56 @@ fn a_suspected_gap_that_no_replica_can_fill_is_accepted_once() {
         let log = opened(&storage, small_segments(), Stop::Clean);
         log.scrub_now().unwrap();
         assert_eq!(log.damage(), Vec::new());
+    }
+}
+
+#[test]
+fn damage_on_another_replica_confirms_no_gap() {
+    let files = without_manifest(fixture(Stop::Clean));
+    let (other, header) = flipped(&files, 6, 70);
+    let names = segments(&files);
+    let damaged = names
+        .iter()
+        .rfind(|name| stem_of(name).parse::<i64>().unwrap() <= header.base_offset.0)
+        .unwrap();
+    let mut remaining = files.clone();
+    remaining.retain(|name, _| stem_of(name) != stem_of(damaged));
+    let mut log = opened(&storage_with(&remaining), small_segments(), Stop::Clean);
+    assert!(repair(&mut log, &Others(vec![Some(&other)]), None).is_some());
+    assert!(read(&log, header.base_offset.0, 100).is_err());
+}
+
+#[test]
+fn retention_keeps_a_lost_first_segment_until_the_next_one_expires() {
+    let files = without_manifest(fixture(Stop::Clean));
+    let names = segments(&files);
+    let size: usize = names.iter().skip(1).map(|name| files[name].len()).sum();
+    for harm in [Harm::Remove, Harm::Truncate(0)] {
+        for (retention_ms, retention_bytes) in [(1_000, -1), (-1, size as i64)] {
+            let config = LogConfig {
+                retention_ms,
+                retention_bytes,
+                ..small_segments()
+            };
+            let mut log = opened(
+                &storage_with(&harm.apply(&files, &names[0])),
+                config.clone(),
+                Stop::Clean,
+            );
+            assert_eq!(
+                log.delete_old_segments(Offset(END), TimestampMs(1_500))
+                    .unwrap(),
+                None
+            );
+            assert_eq!(log.log_start_offset(), Offset::ZERO);
+            log.set_config(LogConfig {
+                retention_ms: 1,
+                ..config
+            });
+            log.delete_old_segments(Offset(END), TimestampMs(9_000))
+                .unwrap();
+            assert_eq!(log.log_start_offset(), Offset(END));
+        }
     }
 }
 

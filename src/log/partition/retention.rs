@@ -148,7 +148,7 @@ impl PartitionLog {
             return Ok(0);
         }
         let storage = Arc::clone(&self.storage);
-        let mut count = 0;
+        let (mut count, mut expired_count) = (0, 0);
         let last = self.segments.len().saturating_sub(1);
         while let Some(end) = (count < self.segments.len()).then(|| self.end_of(count)) {
             let Some(segment) = self.segments.get_mut(count) else {
@@ -168,8 +168,12 @@ impl PartitionLog {
                 break;
             }
             count += 1;
+            // Lost records expire together with a later segment.
+            if !segment.has_unknown_loss() && (expired || expired_count + 1 == count) {
+                expired_count = count;
+            }
         }
-        Ok(count)
+        Ok(expired_count)
     }
 
     fn count_oversized(&self, bound: Offset) -> usize {
@@ -189,7 +193,9 @@ impl PartitionLog {
                 break;
             }
             excess -= size;
-            count += 1;
+            if !segment.has_unknown_loss() && (size > 0 || count == at) {
+                count = at + 1;
+            }
         }
         count
     }

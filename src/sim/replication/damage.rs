@@ -104,11 +104,10 @@ impl ReplicaSource for Replicas<'_> {
             return ReplicaAnswer::Unreachable;
         };
         let records = read.slice.as_ref().map(bytes_of).unwrap_or_default();
-        let damaged_until = read.diverging.map(|(_, end)| end);
         answer_of(
             offset,
             read.log_start_offset,
-            damaged_until,
+            read.diverging,
             records.into(),
             Vec::new(),
         )

@@ -61,9 +61,16 @@ impl LogSegment {
             .iter_from(0)
             .filter(|(_, block)| block.is_damaged())
         {
-            match ranges.last_mut().filter(|_| previous_end == Some(start)) {
+            let is_suspected = block.is_suspected_gap(start);
+            let continues = |range: &&mut DamagedRange| {
+                previous_end == Some(start) && range.is_suspected == is_suspected
+            };
+            match ranges.last_mut().filter(continues) {
                 Some(range) => range.end = block.end.offset,
-                None => ranges.push(DamagedRange::new(self.path(".log"), start, block.end)),
+                None => ranges.push(DamagedRange {
+                    is_suspected,
+                    ..DamagedRange::new(self.path(".log"), start, block.end)
+                }),
             }
             previous_end = Some(block.end);
         }
@@ -116,6 +123,13 @@ impl LogSegment {
             position: self.size,
             offset: end,
         });
+    }
+
+    /// Whether records of unknown size and age are missing. Retention cannot judge such a segment by itself.
+    pub(crate) fn has_unknown_loss(&self) -> bool {
+        let state = self.state();
+        let mut blocks = state.blocks.iter_from(0);
+        blocks.any(|(start, block)| block.is_damaged() && start.position == block.end.position)
     }
 
     /// Marks the offsets between the last block and `end` as a suspected gap, if there are any.

@@ -9,7 +9,7 @@ use super::FolderContents;
 use crate::integrity::blocks::{Block, BlockState, Point};
 use crate::integrity::manifest::{Manifest, SegmentEntry};
 use crate::partition::partition_log::remove_files;
-use crate::segment::log_segment::LogSegment;
+use crate::segment::log_segment::{LogSegment, file_name};
 use crate::startup::recovery::OpenLog;
 use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::{DirEntry, Storage};
@@ -45,37 +45,47 @@ impl FolderContents<'_> {
         open: &OpenLog,
     ) {
         if self.manifest.is_none() && open.clean {
-            self.add_indexed_segments(dir, entries);
+            self.add_indexed_segments(dir, entries, Offset(i64::MAX));
+        } else if self.manifest.is_none()
+            && self.is_dense
+            && offsets_in_names(entries, ".log.deleted").is_empty()
+        {
+            self.add_indexed_segments(dir, entries, open.recovery_point);
         }
         let listed_end = self.manifest.as_ref().map_or(Offset::ZERO, Manifest::end);
         if listed_end == Offset::ZERO {
             self.add_lost_beginning(dir, entries);
         }
-        if !self.is_dense {
-            return;
-        }
         let mut next = None;
         for segment in self.segments.iter_mut().rev() {
-            segment.state().is_dense = true;
+            segment.state().is_dense = self.is_dense;
             // Above the recovery point, an empty segment is an unfinished write.
             let is_durable = |end: &Offset| open.clean || *end <= open.recovery_point;
             let end = next.replace(segment.base_offset()).filter(is_durable);
+            // The cleaner may empty a segment, but then it empties the index too.
+            let is_indexed = || {
+                let name = file_name(segment.base_offset(), ".index");
+                entries
+                    .iter()
+                    .any(|entry| entry.name == name && entry.len > 0)
+            };
             if let Some(end) =
                 end.filter(|end| segment.size() == 0 && *end > listed_end.max(self.log_start))
+                && (self.is_dense || is_indexed())
             {
                 segment.suspect_gap_until(end);
             }
         }
     }
 
-    /// An offset index without its segment proves a loss, but only after a clean shutdown: a crash during a deletion also leaves one.
-    fn add_indexed_segments(&mut self, dir: &Arc<Path>, entries: &[DirEntry]) {
+    /// An offset index without its segment proves a loss, unless a crash has interrupted a deletion, or the segment was not yet `durable`.
+    fn add_indexed_segments(&mut self, dir: &Arc<Path>, entries: &[DirEntry], durable: Offset) {
         for base in offsets_in_names(entries, ".index").into_iter().rev() {
             let Err(at) = self.index_of(base) else {
                 continue;
             };
             let next = self.segments.get(at).map(LogSegment::base_offset);
-            if let Some(offset) = next.filter(|next| *next > self.log_start) {
+            if let Some(offset) = next.filter(|next| *next > self.log_start && *next <= durable) {
                 let mut segment = LogSegment::new(Arc::clone(dir), base, 0);
                 let (end, state) = (
                     Point {

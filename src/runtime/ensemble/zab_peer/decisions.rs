@@ -83,7 +83,11 @@ impl Driver {
         seq: u64,
         asked: &Asked,
     ) -> Result<(), ZabPeerError> {
-        if !self.peer.is_leading() || self.speculative.is_applied(from, incarnation, seq) {
+        // A handover is never applied, so a later command of its node must not hide it.
+        let is_handover = matches!(asked, Asked::Handover { .. } | Asked::HandoverServed { .. });
+        if !self.peer.is_leading()
+            || !is_handover && self.speculative.is_applied(from, incarnation, seq)
+        {
             // Its node asks the next leader; or hears of it when it applies what was proposed.
             return Ok(());
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::{Partition, ReadOutcome, ReadRequest, State};
 use crate::storage::descriptor_budget::tell_of_limit;
-use crate::storage::repairs::Repairs;
+use crate::storage::repairs::{Repairs, SUSPECTED_GAP};
 use crate::{monotonic_clock, wall_clock};
 use dohle_base::error::ErrorCode;
 use dohle_base::shortfall::Shortfall;
@@ -142,7 +142,10 @@ impl Partition {
         // A repair may have narrowed a range, or moved it within its file.
         let is_known = |range: &DamagedRange| {
             let covers = |old: &DamagedRange| {
-                old.file == range.file && old.first <= range.first && range.end <= old.end
+                old.file == range.file
+                    && old.is_suspected == range.is_suspected
+                    && old.first <= range.first
+                    && range.end <= old.end
             };
             known.ranges.iter().any(covers)
         };
@@ -151,10 +154,14 @@ impl Partition {
             let offsets = range
                 .has_records()
                 .then(|| format!("{}-{}", range.first, range.end.plus(-1)));
-            dohle_base::error!(partition = %self, file = %range.file.display(), position = range.position, offsets, "damaged log file detected; starting repair");
+            if range.is_suspected {
+                dohle_base::warn!(partition = %self, file = %range.file.display(), offsets, "gap in a log that has no checksums yet; asking the other replicas");
+            } else {
+                dohle_base::error!(partition = %self, file = %range.file.display(), position = range.position, offsets, "damaged log file detected; starting repair");
+            }
         }
-        let found = new.len();
-        if found > 0 || is_first {
+        let found = new.iter().filter(|range| !range.is_suspected).count();
+        if !new.is_empty() || is_first {
             known.repair.on_more_damage(now);
             health
                 .repairs
@@ -219,7 +226,19 @@ impl Partition {
         let Some(range) = DamagedRange::of(&error).filter(|range| range.has_records()) else {
             return Err(error.into());
         };
-        outcome.diverging = Some((LeaderEpoch::UNKNOWN, range.end));
+        let mut known = state
+            .log
+            .damage()
+            .into_iter()
+            .flat_map(|segment| segment.ranges);
+        let is_suspected = known
+            .any(|known| known.is_suspected && (known.first..known.end).contains(&range.first));
+        let kind = if is_suspected {
+            SUSPECTED_GAP
+        } else {
+            LeaderEpoch::UNKNOWN
+        };
+        outcome.diverging = Some((kind, range.end));
         self.note_damage(state);
         Ok(())
     }
@@ -262,6 +281,10 @@ impl Partition {
             return false;
         }
         dohle_base::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged records were never replicated or committed; truncating the log");
+        // The high watermark may come from an outdated checkpoint, so the intact records behind the damage are kept.
+        if let Ok(Some(_)) = state.log.copy_to_stray(range.end..state.leading_from) {
+            state.place.dir.strays_added(1);
+        }
         let truncated = self.cut_locked(&mut state, |state| Ok(state.log.cut_to(range.first)?));
         let end = state.log.log_end_offset();
         state.log.assign_epoch_start(epoch, end);
@@ -344,7 +367,8 @@ impl Partition {
                         plan.discard_copy();
                     }
                     swapped?;
-                    self.on_repaired(base_offset, &repaired.skipped, repaired.shortfall.is_none());
+                    let is_complete = repaired.shortfall.is_none() && !repaired.has_accepted_gap;
+                    self.on_repaired(base_offset, &repaired.skipped, is_complete);
                     attempt.skipped.extend(repaired.skipped);
                 }
                 if let Some(shortfall) = repaired.shortfall {

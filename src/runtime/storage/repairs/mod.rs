@@ -22,6 +22,7 @@ use tokio::runtime::Handle;
 
 use self::peers::Peers;
 pub use self::peers::REPAIR_REPLICA_ID;
+pub(crate) use self::peers::SUSPECTED_GAP;
 #[cfg(any(test, feature = "test-hooks"))]
 pub use self::peers::answer_of;
 use crate::node::Node;

@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use crate::node::Node;
 use crate::replicas::partition::Partition;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{NodeId, Offset, ProducerId};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, ProducerId};
 use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
 use dohle_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ReplicaState};
 use dohle_protocol::messages::fetch_response::PartitionData;
@@ -20,6 +20,8 @@ use dohle_protocol::messages::{BrokerId, FetchRequest};
 
 /// Kafka uses -1 to -3.
 pub const REPAIR_REPLICA_ID: NodeId = NodeId(-100);
+/// In place of the diverging epoch in the response to a repair fetch: the range is only a suspected gap.
+pub(crate) const SUSPECTED_GAP: LeaderEpoch = LeaderEpoch(-2);
 const FETCH_BYTES: i32 = 4 << 20;
 const READ_COMMITTED: i8 = 1;
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -104,12 +106,14 @@ impl ReplicaSource for Peers<'_> {
         }
         let aborted = data.aborted_transactions.unwrap_or_default().into_iter();
         let aborted = aborted.map(|txn| (ProducerId(txn.producer_id.0), Offset(txn.first_offset)));
-        let damaged_until = Some(Offset(data.diverging_epoch.end_offset)).filter(|end| end.0 >= 0);
+        let diverging = &data.diverging_epoch;
+        let damage = Some((LeaderEpoch(diverging.epoch), Offset(diverging.end_offset)))
+            .filter(|(_, end)| end.0 >= 0);
         let records = data.records.unwrap_or_default();
         answer_of(
             offset,
             Offset(data.log_start_offset),
-            damaged_until,
+            damage,
             records,
             aborted.collect(),
         )
@@ -124,12 +128,13 @@ impl ReplicaSource for Peers<'_> {
 pub fn answer_of(
     offset: Offset,
     log_start: Offset,
-    damaged_until: Option<Offset>,
+    damage: Option<(LeaderEpoch, Offset)>,
     records: Bytes,
     aborted: Vec<(ProducerId, Offset)>,
 ) -> ReplicaAnswer {
-    match damaged_until {
-        Some(until) => ReplicaAnswer::Damaged { until },
+    match damage {
+        Some((SUSPECTED_GAP, until)) => ReplicaAnswer::SuspectsGap { until },
+        Some((_, until)) => ReplicaAnswer::Damaged { until },
         None if log_start > offset => ReplicaAnswer::Deleted { log_start },
         None if records.is_empty() => ReplicaAnswer::Absent,
         None => ReplicaAnswer::Records { records, aborted },
