@@ -629,10 +629,10 @@ fn closed_segments_that_are_lost_or_shortened_are_repaired_without_a_manifest() 
 #[test]
 fn a_transaction_index_is_checked_against_the_markers_without_a_manifest() {
     let files = without_manifest(fixture(Stop::Clean));
-    for (name, bytes) in files.iter().filter(|(name, _)| name.ends_with(".txnindex")) {
+    for name in files.keys().filter(|name| name.ends_with(".txnindex")) {
         for harm in [
             Harm::Remove,
-            Harm::Truncate(bytes.len() - 34),
+            Harm::Truncate(0),
             Harm::Flip(9, 0),
         ] {
             println!("{name} {harm:?}");
@@ -675,6 +675,23 @@ fn a_suspected_gap_that_no_replica_can_fill_is_accepted_once() {
         log.scrub_now().unwrap();
         assert_eq!(log.damage(), Vec::new());
     }
+}
+
+#[test]
+fn a_lost_first_segment_is_repaired_despite_misleading_files() {
+    let files = without_manifest(fixture(Stop::Crash));
+    let first = &segments(&files)[0];
+    let mut renamed = files.clone();
+    let bytes = renamed.remove(first).unwrap();
+    renamed.insert(format!("{first}.deleted"), bytes);
+    heals(&files, &renamed, Stop::Crash);
+
+    let mut remaining = files.clone();
+    remaining.retain(|name, _| stem_of(name) != stem_of(first) && name != "leader-epoch-checkpoint");
+    let good = opened(&storage_with(&files), small_segments(), Stop::Crash);
+    let mut log = opened(&storage_with(&remaining), small_segments(), Stop::Crash);
+    assert_eq!(repair(&mut log, &Others(vec![Some(&good)]), None), None);
+    assert_eq!(readable(&log), readable(&good));
 }
 
 #[test]

@@ -29,8 +29,8 @@ use dohle_runtime::storage::repairs::answer_of;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mistake {
     None,
-    /// Nothing records what a log should contain, so a missing or shortened segment goes unnoticed.
-    NoManifest,
+    /// A missing first segment moves the log start.
+    LogStartFollowsFiles,
     /// The log start checkpoint has neither a checksum nor a copy.
     UncheckedLogStart,
     /// Bytes from the disk are served without verification.
@@ -181,6 +181,14 @@ impl DamageWorld {
             let node = &mut cluster.nodes[at];
             // Its files are not expected to be complete.
             node.owes = (TopicId::ZERO, 0);
+            if let Some(partition) = node.partition.as_ref().filter(|_| self.mistake == Mistake::LogStartFollowsFiles) {
+                partition.with_log(|log| {
+                    let first = log.damage().into_iter().flat_map(|segment| segment.ranges).next();
+                    if let Some(lost) = first.filter(|range| range.first <= log.log_start_offset()) {
+                        log.delete_records_before(lost.end).unwrap();
+                    }
+                });
+            }
             if let Some(partition) = node
                 .partition
                 .as_ref()

@@ -54,7 +54,7 @@ impl FolderContents<'_> {
         }
         let listed_end = self.manifest.as_ref().map_or(Offset::ZERO, Manifest::end);
         if listed_end == Offset::ZERO {
-            self.add_lost_beginning(dir, entries);
+            self.add_lost_beginning(dir, entries, open);
         }
         let mut next = None;
         for segment in self.segments.iter_mut().rev() {
@@ -102,17 +102,19 @@ impl FolderContents<'_> {
 
     /// The first leader epoch begins at the log start. If the first segment begins later, its predecessors are lost, or retention
     /// deleted them just before a crash. The log start stays where it is until the other replicas have answered.
-    fn add_lost_beginning(&mut self, dir: &Arc<Path>, entries: &[DirEntry]) {
-        let first_segment = self.segments.first().map(LogSegment::base_offset);
-        let (Some(mut end), Some((_, first_epoch))) =
-            (first_segment, self.checkpointed_epochs.first())
-        else {
+    fn add_lost_beginning(&mut self, dir: &Arc<Path>, entries: &[DirEntry], open: &OpenLog) {
+        let Some(mut end) = self.segments.first().map(LogSegment::base_offset) else {
             return;
         };
-        let start = self.log_start.max(*first_epoch);
-        let was_deleted = offsets_in_names(entries, ".log.deleted")
-            .first()
-            .is_some_and(|base| *base < end);
+        let start = match self.checkpointed_epochs.first() {
+            Some((_, first_epoch)) => self.log_start.max(*first_epoch),
+            // A log that was flushed has epochs, so their file is lost too.
+            None if open.recovery_point > end => self.log_start,
+            None => return,
+        };
+        // The cleaner leaves such files too.
+        let is_renamed = |suffix| offsets_in_names(entries, suffix).first().is_some_and(|base| *base <= start);
+        let was_deleted = self.is_dense && is_renamed(".log.deleted") && is_renamed(".index.deleted");
         if was_deleted || self.segments.iter().all(|segment| segment.size() == 0) {
             return;
         }

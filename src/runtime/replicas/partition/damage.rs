@@ -323,7 +323,7 @@ impl Partition {
                 monotonic_clock(),
             );
             if repair.status() != before {
-                self.log_status(&repair.status(), ranges);
+                self.log_status(repair, ranges);
             }
         }
         result.map(|()| attempt.skipped)
@@ -471,15 +471,18 @@ impl Partition {
         Ok(())
     }
 
-    fn log_status(&self, status: &RepairStatus, ranges: &[DamagedRange]) {
+    fn log_status(&self, repair: &Repair, ranges: &[DamagedRange]) {
         let ranges: Vec<String> = ranges
             .iter()
             .take(LOGGED_RANGES)
             .map(ToString::to_string)
             .collect();
         let damage = ranges.join("; ");
-        match status {
+        match repair.status() {
             RepairStatus::Repairing => {}
+            RepairStatus::NoCopy if repair.has_mismatch() => {
+                dohle_base::warn!(partition = %self, damage, "the batches of another replica do not fit into the damaged range");
+            }
             RepairStatus::Waiting(replicas) => {
                 let replicas: Vec<i32> = replicas.iter().map(|node| node.0).collect();
                 dohle_base::warn!(partition = %self, damage, ?replicas, "log repair is waiting for unreachable replicas");

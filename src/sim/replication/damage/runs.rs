@@ -32,7 +32,7 @@ fn one_damaged_node_costs_no_record_and_heals() {
 #[test]
 fn the_faults_of_earlier_releases_are_found() {
     for (mistake, first_seed) in [
-        (Mistake::NoManifest, 1),
+        (Mistake::LogStartFollowsFiles, 1),
         (Mistake::UncheckedLogStart, 1),
         (Mistake::UnverifiedReads, 1),
         (Mistake::FollowersObey, 1),
