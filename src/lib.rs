@@ -21,6 +21,7 @@
 mod embedded;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+#[doc(hidden)]
 mod released;
 #[cfg(test)]
 mod tidy;

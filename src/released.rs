@@ -1,14 +1,22 @@
 //! The module paths of release 0.1, which was a single crate. Programs that use them keep compiling; new code does not add to them.
 
 pub use dohle_api as api;
+#[doc(hidden)]
 pub use dohle_base::config;
+#[doc(hidden)]
 pub use dohle_base::disk;
+#[doc(hidden)]
 pub use dohle_base::error;
+#[doc(hidden)]
 pub use dohle_base::logging;
+#[doc(hidden)]
 pub use dohle_base::metrics;
+#[doc(hidden)]
 pub use dohle_base::parallel;
+#[doc(hidden)]
 pub use dohle_base::types;
 pub use dohle_broker as broker;
+#[doc(hidden)]
 pub use dohle_client::facts;
 pub use dohle_log as log;
 pub use dohle_net as net;
