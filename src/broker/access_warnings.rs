@@ -90,8 +90,7 @@ fn for_this_machine_alone(config: &BrokerConfig) -> Option<String> {
         ));
     }
     Some(format!(
-        "listeners: node {} and its clients cannot reach this node, which advertises the loopback address {}: set \
-         listeners={}://:{} to advertise this machine's host name",
+        "listeners: this node is unreachable from node {} and from remote clients because it advertises the loopback address {}. Set listeners={}://:{} to advertise this machine's host name",
         other.node,
         dialled(listener),
         listener.name,

@@ -69,7 +69,7 @@ pub(crate) fn warn(image: &SecurityImage, config: &BrokerConfig) {
         let unnamed = found.len() - NAMED;
         dohle_base::warn!(
             unnamed,
-            "more users have settings under outdated certificate names that no longer match any client"
+            "additional users have settings that no longer match any client because their certificate names are in the old format"
         );
     }
 }

@@ -133,11 +133,17 @@ pub fn check(config: &BrokerConfig) -> Result<(), BrokerError> {
 /// Starts a node. Blocks on the disk.
 ///
 /// The future is boxed so that the listeners and tasks are compiled in this crate, whatever the caller's optimization level.
-pub fn start(config: BrokerConfig, log_levels: Arc<LogLevels>) -> std::pin::Pin<Box<dyn Future<Output = Result<Broker, BrokerError>> + Send>> {
+pub fn start(
+    config: BrokerConfig,
+    log_levels: Arc<LogLevels>,
+) -> std::pin::Pin<Box<dyn Future<Output = Result<Broker, BrokerError>> + Send>> {
     Box::pin(open_and_start(config, log_levels))
 }
 
-async fn open_and_start(config: BrokerConfig, log_levels: Arc<LogLevels>) -> Result<Broker, BrokerError> {
+async fn open_and_start(
+    config: BrokerConfig,
+    log_levels: Arc<LogLevels>,
+) -> Result<Broker, BrokerError> {
     let config = voters::find(config).await?;
     security::check_first_users(&config)?;
     let pages = security::pages(&config)?;

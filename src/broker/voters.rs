@@ -74,7 +74,7 @@ fn name(config: &mut BrokerConfig, voters: &Voters) -> Result<(), String> {
     let node = NodeId(config.node_id);
     if voters.contains(node) {
         return Err(format!(
-            "node {node} is a voter: either another node uses this node.id, or process.roles is missing controller"
+            "node {node} is already a voter: use a different node.id, or add controller to process.roles"
         ));
     }
     let reached = voters.iter().filter(|(_, voter)| !voter.host.is_empty());

@@ -198,7 +198,7 @@ pub(crate) fn verify(mut args: Verify) -> Result<(), String> {
         })),
         None if rows.is_empty() => {}
         None => problems.push(
-            "damage found. A running broker repairs it from other replicas; without one, restore the files from a backup".to_owned(),
+            "damage found. Start the broker to repair the files from other replicas. If no other replica exists, restore the files from a backup".to_owned(),
         ),
     }
     if !args.output.json {
@@ -316,7 +316,7 @@ pub(crate) fn skip(mut args: Skip) -> Result<(), String> {
     }
     if let Some(state @ RepairState::Waiting(_)) = replica.as_ref().map(|one| &one.state) {
         println_line(&format!(
-            "Warning: {state}. The records are repaired automatically if a good copy comes back."
+            "Warning: {state}. The records are repaired automatically if a replica with a good copy becomes reachable."
         ));
     }
     if !args.yes && !is_confirmed()? {

@@ -61,7 +61,7 @@ impl Node {
             _ => DEFAULT_WORKER_THREADS,
         };
         let runtime = dohle_runtime::build(threads).map_err(|error| error.to_string())?;
-        let starting = Box::pin(dohle_broker::start(self.config.clone(), Arc::new(levels)));
+        let starting = dohle_broker::start(self.config.clone(), Arc::new(levels));
         let started = runtime.block_on(async {
             tokio::select! {
                 started = starting => started.map(Some).map_err(|error| error.to_string()),

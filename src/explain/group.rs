@@ -207,8 +207,7 @@ pub fn explain_shared(facts: &GroupFacts) -> Vec<Finding> {
                 "{group} is making no progress: it has completed no records in {}",
                 span(facts.elapsed_ms)
             ),
-            "check the member and broker logs for a record that is locked by a member, delayed, or waiting for the dead letter queue; the \
-             group cannot get more than share.partition.max.record.locks records ahead of such a record",
+            "one unfinished record blocks the group after share.partition.max.record.locks further records. Check the member and broker logs for a record that is locked, delayed, or waiting for the dead letter queue",
         ),
         _ => (
             format!("{group} processes records more slowly than they are produced"),

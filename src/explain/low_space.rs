@@ -22,7 +22,7 @@ pub fn explain(broker: i32, dir: &LowSpace) -> Finding {
         cause: format!("log directory {} of broker {broker} has too little free space", dir.path),
         evidence: vec![
             format!("free: {free}; minimum: {minimum}"),
-            "the directory rejects producers; in-sync replicas with enough space, if any, lead its partitions".to_owned(),
+            "produce requests to this directory are rejected; leadership moves to in-sync replicas that have enough space, if there are any".to_owned(),
         ],
         next: "free space or enlarge the disk, or lower log.dirs.min.free.bytes and log.dirs.min.free.percent".to_owned(),
     }

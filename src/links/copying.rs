@@ -633,7 +633,7 @@ impl Copying {
                 partition.append_from_source(from(&data, (here, offset)), wall_clock())
             });
             if let Some(Err(error)) = taken {
-                dohle_base::warn!(%partition, %error, "failed to start the mirror log in the middle of a batch");
+                dohle_base::warn!(%partition, %error, "failed to initialize the mirror log at a start offset that is inside a batch");
             }
             partition.mirrored_position()
         });

@@ -432,8 +432,7 @@ impl Refused {
             }
             Self::PasswordAlone => (
                 StatusCode::UNAUTHORIZED,
-                "a password is not sufficient, because every listener that accepts passwords also requires a client certificate: \
-                 use http.token\n",
+                "password login is disabled because this broker's listeners also require a client certificate: use http.token\n",
             ),
             Self::InTheClear => (
                 StatusCode::FORBIDDEN,

@@ -111,7 +111,9 @@ impl Repair {
 
     /// Whether a replica has other batches at the damaged offsets. This log is then copied again, so nothing is lost.
     pub fn has_mismatch(&self) -> bool {
-        self.shortfall.as_ref().is_some_and(|shortfall| !shortfall.mismatched.is_empty())
+        self.shortfall
+            .as_ref()
+            .is_some_and(|shortfall| !shortfall.mismatched.is_empty())
     }
 
     /// Whether this follower asks to stay outside the ISR.

@@ -86,7 +86,7 @@ const NO_HELLO: Refusal = Refusal::quiet("malformed first message for inter-brok
 const NO_SERVER: Refusal = Refusal::quiet("the peer is not a node of this cluster");
 /// Its metadata lacks the key of this server's process, or it is somebody who has read a disk.
 pub const SHOWS_OLD_KEY: Refusal = Refusal::quiet(
-    "the peer used the shared key of earlier releases, but both nodes have their own keys",
+    "the peer authenticated with the shared key of earlier releases, which is not accepted once both nodes have per-node keys",
 );
 
 impl Refusal {

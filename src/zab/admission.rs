@@ -58,7 +58,7 @@ pub enum Refusal {
     },
     #[error(
         "node {0} belongs to a different cluster with the same cluster.id: one of the two clusters was bootstrapped on empty disks. \
-         Reattach the original disks to that cluster's nodes, or restart the nodes whose data you do not need with empty log directories"
+         Reattach the original disks to that cluster's nodes. Alternatively, decide which cluster to discard, and restart its nodes with empty log directories"
     )]
     Founding(NodeId),
     #[error("duplicate node.id {0}: another node is configured with the same ID as this node")]

@@ -105,7 +105,7 @@ impl fmt::Display for Missing {
 pub enum Conflict {
     #[error(
         "ensemble.voters lists node {node}, which belongs to cluster {theirs}, but this node's disk belongs to cluster {ours}. \
-         Correct ensemble.voters, attach this node's own disk, or restart the node whose data you do not need with an empty disk"
+         Correct ensemble.voters, attach this node's own disk, or decide which node's data to discard and restart that node with an empty disk"
     )]
     OtherCluster {
         node: NodeId,
@@ -114,7 +114,7 @@ pub enum Conflict {
     },
     #[error(
         "the nodes in ensemble.voters belong to different clusters ({0} and {1}). \
-         Correct ensemble.voters, or restart the nodes whose data you do not need with empty disks"
+         Correct ensemble.voters, or decide which cluster to discard and restart its nodes with empty disks"
     )]
     Disagreement(String, String),
     #[error(
@@ -141,7 +141,7 @@ pub enum Conflict {
     #[error(
         "this node's disk lists it as the only voter, but node {0} is leading the same cluster without it. Either dohle standalone \
          was run while the other voters still had a quorum, or this disk is an old copy. \
-         Restart the node whose data you do not need with an empty disk"
+         Decide which node's data to discard, and restart that node with an empty disk"
     )]
     LedWithout(NodeId),
 }

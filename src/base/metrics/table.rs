@@ -102,7 +102,7 @@ metrics! {
     CLEANER_MAX_BUFFER_UTILIZATION: Gauge "dohle_log_cleaner_max_buffer_utilization_percent" [] "Highest deduplication buffer usage in the latest run of any compaction thread, in percent";
     CLEANER_RECOPY: Gauge "dohle_log_cleaner_recopy_percent" [] "Percentage of the bytes read that were retained, over the latest run of each compaction thread";
     CLEANER_MAX_CLEAN_TIME: Gauge "dohle_log_cleaner_max_clean_time_seconds" [] "Longest duration of the latest run of any compaction thread";
-    CLEANER_MAX_COMPACTION_DELAY: Gauge "dohle_log_cleaner_max_compaction_delay_seconds" [] "Longest time by which the latest run of any compaction thread overshot max.compaction.lag.ms";
+    CLEANER_MAX_COMPACTION_DELAY: Gauge "dohle_log_cleaner_max_compaction_delay_seconds" [] "Delay of compaction beyond max.compaction.lag.ms: the maximum over the latest run of each compaction thread";
     CLEANER_MAX_DIRTY: Gauge "dohle_log_cleaner_max_dirty_percent" [] "Highest percentage of uncompacted data in any compacted log";
     CLEANER_TIME_SINCE_LAST_RUN: Gauge "dohle_log_cleaner_time_since_last_run_seconds" [] "Time since the log cleaner last checked for logs to compact";
     CLEANER_DEAD_THREADS: Gauge "dohle_log_cleaner_dead_threads" [] "Compaction threads that have stopped because of an internal error";
@@ -112,7 +112,7 @@ metrics! {
     GROUP_OFFSET: Gauge "dohle_group_committed_offset" ["group", "topic", "partition"] "The group's committed offset";
     GROUP_LAG: Gauge "dohle_group_lag" ["group", "topic", "partition"] "Records between the group's committed offset and the high watermark. For partitions led by another broker, the high watermark is refreshed every ten seconds. For a share group, the records that it has not finished processing";
     SHARE_SESSIONS: Gauge "dohle_share_sessions" [] "Share group members fetching from this broker, limited by group.share.max.share.sessions";
-    SHARE_RECORDS_IN_FLIGHT: Gauge "dohle_share_records_in_flight" ["group", "topic", "partition"] "Records from a share group's first unfinished record to the last one delivered. At share.partition.max.record.locks, the group receives no new records";
+    SHARE_RECORDS_IN_FLIGHT: Gauge "dohle_share_records_in_flight" ["group", "topic", "partition"] "Number of records between a share group's first unfinished record and its last delivered record. When it reaches share.partition.max.record.locks, the group receives no new records";
     SHARE_DELIVERIES: Counter "dohle_share_deliveries_total" ["outcome"] "Record deliveries to share groups, by outcome: accepted, released, rejected, expired (the lock or the member timed out) or exhausted (released or expired on the last allowed attempt)";
     DEAD_LETTERS: Counter "dohle_dead_letters_total" ["result"] "Records sent to a dead letter queue, by result: written, without_record (written without the copy, which was too large) or lost";
     TRANSACTIONS: Gauge "dohle_transactional_ids" ["state"] "Transactional ids coordinated by this broker, by transaction state";

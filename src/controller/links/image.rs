@@ -233,8 +233,7 @@ impl PartitionTrouble {
                 to.0 - 1
             ),
             Trouble::Passed => format!(
-                "starting at offset {from}, the source cluster may have records that this cluster lacks; \
-                 the reverse link continued writing after them"
+                "the source cluster may have records from offset {from} onward that are missing on this cluster; the reverse link appended its records after those"
             ),
             Trouble::MadeAgain => {
                 "the topic was deleted and recreated on the source cluster".to_owned()

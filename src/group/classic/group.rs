@@ -555,7 +555,10 @@ impl ClassicGroup {
                 "leader {leader} is not a member"
             );
         } else {
-            assert!(self.members.is_empty(), "members without a leader");
+            assert!(
+                self.members.is_empty(),
+                "the group has members but no leader"
+            );
         }
         let waiting = self.members().filter(|member| member.is_awaiting_join());
         assert_eq!(waiting.count(), self.awaiting_join_count);

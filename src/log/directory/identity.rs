@@ -59,7 +59,7 @@ impl LogManager {
         dohle_base::warn!(
             dir = %dir.display(),
             "cluster metadata (the zab directory) is missing from the first log directory; \
-             this node will copy it from the other nodes and will not vote until then"
+             this node will not vote until it has copied the metadata from the other nodes"
         );
         let path = dir.join(META_PROPERTIES);
         let kept = text

@@ -230,7 +230,7 @@ impl JournalContents {
                     partition = %log.topic_partition(),
                     log_end = %log.log_end_offset(),
                     from = %entry.from,
-                    "gap between the end of the log and its batches in the journal; the records in the gap are lost"
+                    "records are lost: the log ends before the first batch that the journal holds for it"
                 );
                 break;
             }

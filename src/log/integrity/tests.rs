@@ -630,11 +630,7 @@ fn closed_segments_that_are_lost_or_shortened_are_repaired_without_a_manifest() 
 fn a_transaction_index_is_checked_against_the_markers_without_a_manifest() {
     let files = without_manifest(fixture(Stop::Clean));
     for name in files.keys().filter(|name| name.ends_with(".txnindex")) {
-        for harm in [
-            Harm::Remove,
-            Harm::Truncate(0),
-            Harm::Flip(9, 0),
-        ] {
+        for harm in [Harm::Remove, Harm::Truncate(0), Harm::Flip(9, 0)] {
             println!("{name} {harm:?}");
             let damaged = harm.apply(&files, name);
             let log = opened(&storage_with(&damaged), small_segments(), Stop::Clean);
@@ -687,7 +683,8 @@ fn a_lost_first_segment_is_repaired_despite_misleading_files() {
     heals(&files, &renamed, Stop::Crash);
 
     let mut remaining = files.clone();
-    remaining.retain(|name, _| stem_of(name) != stem_of(first) && name != "leader-epoch-checkpoint");
+    remaining
+        .retain(|name, _| stem_of(name) != stem_of(first) && name != "leader-epoch-checkpoint");
     let good = opened(&storage_with(&files), small_segments(), Stop::Crash);
     let mut log = opened(&storage_with(&remaining), small_segments(), Stop::Crash);
     assert_eq!(repair(&mut log, &Others(vec![Some(&good)]), None), None);

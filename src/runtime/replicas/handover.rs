@@ -102,7 +102,7 @@ impl Node {
         }
         dohle_base::warn!(
             timeout_ms = drain_ms,
-            "leadership handover timed out waiting for produces; producers without idempotence may write duplicates"
+            "leadership handover timed out waiting for pending produce requests; producers without idempotence may write duplicates"
         );
         self.metadata.submit(command).await
     }

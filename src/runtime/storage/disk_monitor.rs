@@ -298,7 +298,7 @@ impl Watchdog<'_> {
             if connections > 0 {
                 dohle_base::warn!(
                     connections,
-                    "closed client connections: a write hangs and the lease has expired"
+                    "closed client connections: a disk write is hanging, and this broker's leadership lease has expired"
                 );
             }
         }

@@ -181,10 +181,19 @@ impl DamageWorld {
             let node = &mut cluster.nodes[at];
             // Its files are not expected to be complete.
             node.owes = (TopicId::ZERO, 0);
-            if let Some(partition) = node.partition.as_ref().filter(|_| self.mistake == Mistake::LogStartFollowsFiles) {
+            if let Some(partition) = node
+                .partition
+                .as_ref()
+                .filter(|_| self.mistake == Mistake::LogStartFollowsFiles)
+            {
                 partition.with_log(|log| {
-                    let first = log.damage().into_iter().flat_map(|segment| segment.ranges).next();
-                    if let Some(lost) = first.filter(|range| range.first <= log.log_start_offset()) {
+                    let first = log
+                        .damage()
+                        .into_iter()
+                        .flat_map(|segment| segment.ranges)
+                        .next();
+                    if let Some(lost) = first.filter(|range| range.first <= log.log_start_offset())
+                    {
                         log.delete_records_before(lost.end).unwrap();
                     }
                 });

@@ -149,7 +149,7 @@ impl ReplicaStore {
         if entries.is_empty() {
             return Ok(());
         }
-        self.rename_aside(path, name, "a new log needs the same directory name")
+        self.rename_aside(path, name, "its directory name is needed for a new log")
     }
 
     /// Deletes a replica. Its folder gets another name; its files go after the delay, when nobody reads them any more. Nothing

@@ -113,8 +113,13 @@ impl FolderContents<'_> {
             None => return,
         };
         // The cleaner leaves such files too.
-        let is_renamed = |suffix| offsets_in_names(entries, suffix).first().is_some_and(|base| *base <= start);
-        let was_deleted = self.is_dense && is_renamed(".log.deleted") && is_renamed(".index.deleted");
+        let is_renamed = |suffix| {
+            offsets_in_names(entries, suffix)
+                .first()
+                .is_some_and(|base| *base <= start)
+        };
+        let was_deleted =
+            self.is_dense && is_renamed(".log.deleted") && is_renamed(".index.deleted");
         if was_deleted || self.segments.iter().all(|segment| segment.size() == 0) {
             return;
         }

@@ -492,7 +492,7 @@ impl Request for {name} {{
 fn files() -> BTreeMap<String, String> {
     let mut files = BTreeMap::new();
     let mut modules = String::from(
-        "//! The messages the codec crate lacks. Generated from `schema/messages.txt`: `DOHLE_BLESS=1 cargo test`\n//! writes this folder anew.\n\n",
+        "//! The messages the codec crate lacks. Generated from `schema/messages.txt`: `DOHLE_BLESS=1 cargo test`\n//! regenerates this directory.\n\n",
     );
     for api in apis().iter().filter(|api| KEYS.contains(&api.key)) {
         for (message, is_request) in [(&api.request, true), (&api.response, false)] {

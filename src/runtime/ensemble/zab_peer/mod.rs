@@ -454,8 +454,7 @@ fn compare_voters(peer: &Peer, options: &ZabPeerOptions) -> Result<(), Conflict>
         .all(|(_, named)| !named.host.is_empty());
     if names_places && founding::are_strangers(&options.voters, voters) {
         dohle_base::warn!(
-            "ensemble.voters lists {}, but this node's disk belongs to a cluster{} with the voters {voters}. The node stays in that \
-             cluster unless the listed voters report a different one. If this is the wrong disk, stop the node and attach the right one \
+            "ensemble.voters lists {}, but this node's disk belongs to a cluster{} with the voters {voters}. The node stays in the cluster recorded on its disk, unless the nodes in ensemble.voters belong to a different cluster. If this is the wrong disk, stop the node and attach the right one \
              (set cluster.id to reject disks from other clusters). If the voters have changed, update ensemble.voters",
             options.voters,
             peer.cluster_id()

@@ -52,7 +52,7 @@ impl Waiting {
                 "this node has an empty disk and will not bootstrap a cluster until every voter in ensemble.voters reports an empty disk too"
             }
             (Decision::Wait(_), false, _) if peer.rival().is_some() => {
-                "after dohle standalone, another node led this cluster with a different metadata history. Restart that node with an empty \
+                "the metadata histories have diverged: another node has led this cluster since dohle standalone was run. Restart the other node with an empty \
                  disk, or run dohle standalone on this node"
             }
             (Decision::Wait(_), false, _) => {
@@ -63,8 +63,7 @@ impl Waiting {
                  run dohle standalone on the node with the most recent change"
             }
             _ if peer.doubt().is_some() => {
-                "this node's last metadata write is incomplete and may have been committed, so it waits for a voter that has this write, \
-                 or for all voters. If a voter is permanently lost, run dohle standalone on the node with the most recent change"
+                "this node's last metadata write is incomplete but may have been committed. The node is waiting until a voter with that write, or every voter, is reachable. If a voter is permanently lost, run dohle standalone on the node with the most recent change"
             }
             (_, true, Some(_)) => {
                 "this node has an empty disk, and the ensemble it is joining has no leader. Start a majority of the voters with their \

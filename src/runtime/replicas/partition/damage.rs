@@ -488,7 +488,7 @@ impl Partition {
                 dohle_base::warn!(partition = %self, damage, ?replicas, "log repair is waiting for unreachable replicas");
             }
             RepairStatus::NoCopy => {
-                dohle_base::error!(partition = %self, damage, "no replica has a good copy of the damaged records; restore the file from a backup, or give them up with `dohle log skip`");
+                dohle_base::error!(partition = %self, damage, "no replica has a good copy of the damaged records; restore the file from a backup, or discard the records with `dohle log skip`");
             }
             RepairStatus::Failing(error) => {
                 dohle_base::error!(partition = %self, damage, %error, "log repair failed; retrying")

@@ -75,8 +75,7 @@ impl Partitions {
             .is_some_and(|(ended, last)| ended < last)
         {
             dohle_base::warn!(
-                "the log directories are a stale copy from before this broker's last run; its replicas cannot become leaders until they \
-                 have caught up"
+                "the log directories are older than this broker's last run and may have been restored from a backup; the replicas cannot become leaders until they have caught up"
             );
             self.begun_anew.is_old_copy.store(true, Ordering::Relaxed);
         }
@@ -133,7 +132,7 @@ impl Partitions {
             dohle_base::warn!(
                 topic = %topic.name,
                 ?partitions,
-                "partitions restart with an empty log: their disk is gone, and no other replica has all of their records"
+                "recreating partitions with empty logs: their disk is missing, and no other replica has all of their records"
             );
         }
     }

@@ -151,9 +151,7 @@ impl Harm {
 fn put_back(disk: &SimDisk, folder: &Path, mistake: Mistake) {
     for (path, bytes) in Snapshot::of(disk, folder).0 {
         match mistake {
-            Mistake::UncheckedLogStart if is_named(&path, "manifest") => {
-                remove(disk, &path)
-            }
+            Mistake::UncheckedLogStart if is_named(&path, "manifest") => remove(disk, &path),
             Mistake::UncheckedLogStart if is_named(&path, "checkpoint.copy") => remove(disk, &path),
             Mistake::UncheckedLogStart if is_named(&path, "log-start") => {
                 let text = String::from_utf8_lossy(&bytes);
