@@ -108,7 +108,7 @@ mod tests {
             (4, vec![one.clone(), unknown.clone()], "1@[::1]:9093"),
             (4, vec![unknown], "no address"),
             (4, vec![], "no address"),
-            (2, vec![one, two], "node 2 is a voter"),
+            (2, vec![one, two], "node 2 is already a voter"),
         ] {
             let mut config = BrokerConfig::default();
             let own = node.to_string();

@@ -526,7 +526,7 @@ fn logged(action: impl FnOnce()) -> String {
 
 #[test]
 fn partitions_that_begin_anew_are_named_where_they_lead() {
-    const WORDS: &str = "partitions restart with an empty log";
+    const WORDS: &str = "recreating partitions with empty logs";
     // The only directory is another one.
     let node = filled(&["/a"]);
     let image = node.image.clone();
