@@ -83,14 +83,15 @@ fn for_this_machine_alone(config: &BrokerConfig) -> Option<String> {
         .any(|told| is_here(&told.host))
     {
         return Some(format!(
-            "advertised.listeners: node {} and its clients cannot reach this node, which advertises the loopback address {}: \
+            "advertised.listeners: node {} and remote clients cannot reach this node because it advertises the loopback address {}: \
              advertise this machine's host name instead",
             other.node,
             dialled(listener)
         ));
     }
     Some(format!(
-        "listeners: this node is unreachable from node {} and from remote clients because it advertises the loopback address {}. Set listeners={}://:{} to advertise this machine's host name",
+        "listeners: node {} and remote clients cannot reach this node because it advertises the loopback address {}. \
+         Set listeners={}://:{} to advertise this machine's host name",
         other.node,
         dialled(listener),
         listener.name,

@@ -134,6 +134,7 @@ impl<'a> Reader<'a> {
     }
 
     /// What the next broker answers; nothing where it has nothing new. Whoever takes records says by `seen` how far.
+    #[expect(clippy::should_implement_trait, reason = "it returns a future")]
     pub fn next(&mut self) -> BoxFuture<'_, Result<Vec<Read>, ClientError>> {
         Box::pin(async move {
             self.ask_all();

@@ -548,6 +548,7 @@ impl ClassicGroup {
 
     /// Panics where the group contradicts itself.
     #[cfg(any(test, feature = "test-hooks"))]
+    #[allow(clippy::indexing_slicing, reason = "test code")]
     pub fn check(&self) {
         if let Some(leader) = &self.leader {
             assert!(

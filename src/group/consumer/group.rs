@@ -234,6 +234,7 @@ impl ConsumerGroup {
 
     /// Panics where the group contradicts itself.
     #[cfg(any(test, feature = "test-hooks"))]
+    #[allow(clippy::indexing_slicing, reason = "test code")]
     pub fn check(&self) {
         let mut owners = std::collections::BTreeMap::new();
         for member in self.members() {

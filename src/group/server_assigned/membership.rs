@@ -13,11 +13,12 @@ pub struct Member<Metadata, Current> {
     pub current: Arc<Current>,
 }
 
+pub type Members<Metadata, Current> = OrdMap<Arc<str>, Arc<Member<Metadata, Current>>>;
 pub type MemberOf<G> = Member<<G as Group>::Metadata, <G as Group>::Current>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Membership<G: Group> {
-    pub members: OrdMap<Arc<str>, Arc<Member<G::Metadata, G::Current>>>,
+    pub members: Members<G::Metadata, G::Current>,
     pub targets: OrdMap<Arc<str>, Arc<G::Target>>,
 }
 

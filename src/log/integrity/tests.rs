@@ -598,6 +598,9 @@ fn heals(intact: &Files, damaged: &Files, stop: Stop) {
     log.manifest_update()
         .iter()
         .for_each(|update| update.run().unwrap());
+    if stop == Stop::Clean {
+        log.close_clean().unwrap();
+    }
     let mut log = opened(&storage, small_segments(), stop);
     assert_eq!(repair(&mut log, &Others(vec![Some(&good)]), None), None);
     assert_eq!(observed(&mut log), expected);

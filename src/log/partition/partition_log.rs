@@ -528,7 +528,10 @@ impl PartitionLog {
         if self.has_news_of_epochs() || self.epoch_file.is_under_way() {
             self.write_epochs()?;
         }
-        if self.lacks_snapshot() || self.log_end != Offset::ZERO && self.is_manifest_stale() {
+        // Only a closing manifest records damage in the indexes of the active segment.
+        let needs_manifest =
+            self.is_manifest_stale() || self.active()?.state().damaged_index.is_some();
+        if self.lacks_snapshot() || self.log_end != Offset::ZERO && needs_manifest {
             let storage = Arc::clone(&self.storage);
             let active = self.active_mut()?;
             active.release_reserve(&*storage)?;

@@ -97,6 +97,7 @@ fn shared_bits(one: IpAddr, other: IpAddr) -> u32 {
 }
 
 #[cfg(any(test, feature = "test-hooks"))]
+#[allow(clippy::unwrap_used, reason = "test code")]
 impl Networks {
     pub fn of<const N: usize, const G: usize>(
         networks: [(&str, u32); N],

@@ -133,6 +133,7 @@ impl ColdReads {
     }
 
     #[cfg(any(test, feature = "test-hooks"))]
+    #[allow(clippy::unwrap_used, reason = "test code")]
     pub fn for_tests(threads: i32) -> Self {
         let mut config = BrokerConfig::default();
         let origin = dohle_base::config::broker::Origin::File;
