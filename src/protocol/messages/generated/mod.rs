@@ -1,5 +1,5 @@
 //! The messages the codec crate lacks. Generated from `schema/messages.txt`: `DOHLE_BLESS=1 cargo test`
-//! writes this folder anew.
+//! regenerates this directory.
 
 pub mod list_offsets_request;
 pub mod list_offsets_response;
