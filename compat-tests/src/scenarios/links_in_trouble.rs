@@ -184,7 +184,7 @@ fn behind_a_stray() -> Result<()> {
     ensure!(found == "0 stray 1 2 stray 3", "{found}");
     shows(
         &new,
-        "c-0: starting at offset 1, the source cluster may have records",
+        "c-0: the source cluster may have records from offset 1 onward",
     )?;
     // Offset 3 is the record 2 there, and behind it here.
     spoken::commit(&old.address, "late", "c", 3)?;
