@@ -24,7 +24,7 @@ const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::ObserversCounted, 3, 14),
     (Mutation::TruncationSkipped, 3, 3),
     (Mutation::ReconfigAtCommit, 3, 20_024),
-    (Mutation::ReconfigWhilePending, 3, 21_088),
+    (Mutation::ReconfigWhilePending, 3, 21_517),
     (Mutation::EpochPromisedTwice, 3, 110_538),
     (Mutation::BetterHistoryIgnored, 3, 534),
     (Mutation::AckEpochEarly, 3, 9685),
