@@ -68,7 +68,7 @@ pub enum RequestError {
 /// Which requests of a connection may start while one of this API waits, for replicas and the disk. Kafka lets none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overlap {
-    /// What comes next sees what this one did.
+    /// No request may start, so the next one sees the effects of this one.
     Nothing,
     /// Others of the API: by the time one waits it has its place behind those before it, and it is decided there,
     /// with what they did.
@@ -102,7 +102,7 @@ impl std::fmt::Debug for Api {
     }
 }
 
-/// A decoded request in, a message out; the frame is made here.
+/// Builds a row of the table. A `message` handler takes a decoded request, and the row encodes its response.
 macro_rules! row {
     ($key:literal, $name:ident, $min:literal, $max:literal, $handle:path, message) => {
         row!($key, $name, $min, $max, $handle, message, Nothing)

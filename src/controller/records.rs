@@ -278,7 +278,7 @@ pub struct PartitionChangeRecord {
     /// The same process leads on: its epoch alone is new.
     #[n(13)]
     pub reign_goes_on: Option<bool>,
-    /// What was acknowledged may be in memory only (`durability.rs`).
+    /// Acknowledged records may exist only in memory (`durability.rs`).
     #[n(14)]
     pub volatile: Option<bool>,
     #[n(15)]

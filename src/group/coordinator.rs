@@ -137,8 +137,8 @@ pub trait Coordinator {
     /// When [`Coordinator::on_deadline`] is due next, if ever.
     fn next_deadline(soft: &Self::Soft) -> Option<Tick>;
 
-    /// Acts on one deadline that has passed; the driver calls again while there are more. `heard_since`: since when whoever has a
-    /// deadline could be heard without a break.
+    /// Handles one expired deadline; the driver calls again while more have expired. The coordinator has been continuously
+    /// reachable by clients since `heard_since`.
     fn on_deadline(
         hard: &Self::Hard,
         soft: &mut Self::Soft,

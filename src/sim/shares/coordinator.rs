@@ -1,7 +1,7 @@
 //! The share coordinator on whichever node leads its partition, and the way to it.
 //!
-//! A request that is on its way does not know that its sender has given up, or is dead. Who asks does as `runtime/coordinators/share_state.rs` does: it asks
-//! again for a while, wherever it knows the coordinator to be.
+//! A request in flight can still arrive after its sender has timed out or crashed. Like `runtime/coordinators/share_state.rs`, the sender
+//! retries for a limited time at the coordinator's last known address.
 
 use std::sync::Arc;
 
