@@ -15,7 +15,7 @@ use dohle_runtime::clients::client_activity::Activity;
 use dohle_runtime::clients::client_quotas::Used;
 use dohle_runtime::coordinators::share_partitions::ShareConnection;
 use dohle_runtime::{Node, monotonic_clock};
-use dohle_security::authorizer::{Asker, CLUSTER};
+use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::quota::QuotaKey;
 use dohle_security::{Operation, Principal, ResourceType};
 
@@ -122,8 +122,8 @@ impl RequestContext {
         self.node.quotas.record(&image, monotonic_clock(), used)
     }
 
-    fn asker(&self) -> Asker<'_> {
-        Asker {
+    fn asker(&self) -> Requester<'_> {
+        Requester {
             principal: &self.principal,
             host: self.client.ip(),
         }

@@ -29,7 +29,7 @@ use dohle_protocol::frame::encode_response;
 use dohle_protocol::guard::{self, GuardError};
 use dohle_protocol::schema;
 
-pub use cluster::broker_hosts::{BrokerHosts, Meeting, told};
+pub use cluster::broker_hosts::{BrokerHosts, ConnectionEndpoint, Meeting, told};
 pub use context::{RequestContext, Unsettled};
 pub use records::refused_batches::RefusedBatches;
 pub use response::{FileRange, Response, ResponsePart};

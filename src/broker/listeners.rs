@@ -160,10 +160,10 @@ fn hostname() -> String {
     }
 }
 
-/// A listener, and what is spoken there.
-type Spoken = (ListenerConfig, SecurityProtocol);
+/// A listener and its security protocol.
+type ListenerProtocol = (ListenerConfig, SecurityProtocol);
 
-fn wanted(config: &BrokerConfig) -> Vec<Spoken> {
+fn wanted(config: &BrokerConfig) -> Vec<ListenerProtocol> {
     let listeners = config.listeners.iter().filter_map(|listener| {
         let protocol = config.listener_security_protocol_map.get(&listener.name)?;
         Some((listener.clone(), protocol))
@@ -172,7 +172,10 @@ fn wanted(config: &BrokerConfig) -> Vec<Spoken> {
 }
 
 /// Which of those that are open end, by their places, and which begin.
-fn changes(open: &[Spoken], wanted: &[Spoken]) -> (Vec<usize>, Vec<ListenerConfig>) {
+fn changes(
+    open: &[ListenerProtocol],
+    wanted: &[ListenerProtocol],
+) -> (Vec<usize>, Vec<ListenerConfig>) {
     let ended = open.iter().enumerate();
     let ended = ended.filter(|(_, open)| !wanted.contains(open));
     let begun = wanted.iter().filter(|wanted| !open.contains(wanted));
@@ -275,7 +278,7 @@ impl Service for ClientListeners {
 
 /// A listener that accepts clients.
 struct Running {
-    spoken: Spoken,
+    spoken: ListenerProtocol,
     bound: BoundListener,
     security: Arc<ListenerSecurity>,
     stop: watch::Sender<bool>,
@@ -354,7 +357,7 @@ impl Listeners {
     /// Whether everything is as the options want it.
     async fn follow_options(&mut self) -> bool {
         let config = self.node.config();
-        let open: Vec<Spoken> = self.running.iter().map(|l| l.spoken.clone()).collect();
+        let open: Vec<ListenerProtocol> = self.running.iter().map(|l| l.spoken.clone()).collect();
         let (ended, begun) = changes(&open, &wanted(&config));
         let mut is_settled = true;
         for at in ended.into_iter().rev() {
@@ -479,7 +482,7 @@ mod tests {
 
     #[test]
     fn what_differs_ends_and_begins() {
-        let spoken = |text: &str| -> Vec<Spoken> {
+        let spoken = |text: &str| -> Vec<ListenerProtocol> {
             let listeners = text.split_whitespace().map(|item| {
                 let (name, port) = item.split_once(':').unwrap();
                 let protocol = match name.starts_with('S') {

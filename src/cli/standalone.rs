@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use dohle_base::config::BrokerConfig;
-use dohle_runtime::ensemble::standalone::Survivor;
+use dohle_runtime::ensemble::standalone::RecoveredNode;
 
 use super::{as_owner, print_text, println_line};
 
@@ -18,7 +18,7 @@ pub(crate) fn run(config: &BrokerConfig, confirmed: bool) -> Result<(), String> 
         let words: Vec<_> = std::env::args_os().skip(1).collect();
         return as_owner::run(dir, &words);
     }
-    let survivor = Survivor::open(config).map_err(|error| error.to_string())?;
+    let survivor = RecoveredNode::open(config).map_err(|error| error.to_string())?;
     print_text(&survivor.describe());
     if !confirmed {
         return Err("nothing was changed: confirm with --yes".to_owned());

@@ -11,17 +11,20 @@ use dohle_base::error::ErrorCode;
 const COORDINATOR_WITHIN: Duration = Duration::from_secs(30);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// For one question to a coordinator.
-#[derive(Debug)]
-pub struct Patience(Instant);
+#[doc(hidden)]
+pub use self::RetryDeadline as Patience;
 
-impl Default for Patience {
+/// The retry deadline of one request to a coordinator.
+#[derive(Debug)]
+pub struct RetryDeadline(Instant);
+
+impl Default for RetryDeadline {
     fn default() -> Self {
         Self(Instant::now() + COORDINATOR_WITHIN)
     }
 }
 
-impl Patience {
+impl RetryDeadline {
     /// Whether the question is worth asking again.
     pub fn outlasts(&self, error: &ClientError) -> bool {
         use ErrorCode::{CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator};
@@ -46,8 +49,8 @@ mod tests {
     fn only_a_coordinator_that_is_on_its_way_is_waited_for() {
         let refused = |code| Refusal { code, told: None }.about("g");
         let loading = refused(ErrorCode::NotCoordinator);
-        assert!(Patience::default().outlasts(&loading));
-        assert!(!Patience::default().outlasts(&refused(ErrorCode::GroupIdNotFound)));
-        assert!(!Patience(Instant::now()).outlasts(&loading));
+        assert!(RetryDeadline::default().outlasts(&loading));
+        assert!(!RetryDeadline::default().outlasts(&refused(ErrorCode::GroupIdNotFound)));
+        assert!(!RetryDeadline(Instant::now()).outlasts(&loading));
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::{Instant, sleep};
 
-use super::{Client, ClientError, Patience, Refusal, To};
+use super::{Client, ClientError, Refusal, RetryDeadline, To};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::consumer_protocol::{PROTOCOL_TYPE, decode_assignment};
@@ -88,7 +88,7 @@ impl Client {
     /// Each broker is asked for those that it coordinates.
     pub fn groups(&self) -> BoxFuture<'_, Result<Vec<ListedGroup>, ClientError>> {
         Box::pin(async move {
-            let patience = Patience::default();
+            let patience = RetryDeadline::default();
             loop {
                 match self.groups_once().await {
                     Err(error) if patience.outlasts(&error) => {}
@@ -146,7 +146,7 @@ impl Client {
     /// A group that has to be there.
     pub fn group<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Group, ClientError>> {
         Box::pin(async move {
-            let patience = Patience::default();
+            let patience = RetryDeadline::default();
             loop {
                 match self.group_once(name).await {
                     Err(error) if patience.outlasts(&error) => {}
@@ -373,7 +373,7 @@ impl Client {
         group: &str,
         offsets: &BTreeMap<TopicPartition, Committed>,
     ) -> Result<(), ClientError> {
-        let patience = Patience::default();
+        let patience = RetryDeadline::default();
         loop {
             match self
                 .commit_as(group, (StrBytes::default(), -1), offsets)
@@ -436,7 +436,7 @@ impl Client {
     /// Forgets a group without members, and its offsets.
     pub fn delete_group<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {
-            let patience = Patience::default();
+            let patience = RetryDeadline::default();
             loop {
                 match self.delete_group_once(group).await {
                     Err(error) if patience.outlasts(&error) => {}

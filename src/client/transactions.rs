@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
 
-use super::{Client, ClientError, Patience, Refusal, To};
+use super::{Client, ClientError, Refusal, RetryDeadline, To};
 use crate::own_transaction::Transactions;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
@@ -77,7 +77,7 @@ impl Client {
         id: &'a str,
     ) -> BoxFuture<'a, Result<(i32, DescribedTransaction), ClientError>> {
         Box::pin(async move {
-            let patience = Patience::default();
+            let patience = RetryDeadline::default();
             loop {
                 match self.transaction_once(id).await {
                     Err(error) if patience.outlasts(&error) => {}

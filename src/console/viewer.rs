@@ -13,7 +13,7 @@ use super::{ConsoleState, NoPage};
 use dohle_net::http::Peer;
 use dohle_net::http_access::{Access, Visitor};
 use dohle_net::same_site::{is_of_own_page, is_own_name};
-use dohle_security::authorizer::{Asker, CLUSTER};
+use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::http_login::Shown;
 use dohle_security::{Operation, Principal, ResourceType};
 
@@ -48,7 +48,7 @@ impl Viewer {
             Visitor::User(principal) => {
                 let host = self.from;
                 self.access
-                    .allows(Asker { principal, host }, operation, (kind, name))
+                    .allows(Requester { principal, host }, operation, (kind, name))
             }
         }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::command::{ApiError, ChangeBroker, MarkBrokers, RegisterBroker};
 use crate::decide::Settings;
 use crate::disk_health;
-use crate::durability::PastLife;
+use crate::durability::PreviousIncarnation;
 use crate::elections::{Event, on_event};
 use crate::features::METADATA_VERSION;
 use crate::image::{BrokerRegistration, MetadataImage};
@@ -63,7 +63,10 @@ pub fn register(
     replay_on_scratch(&mut after, &records);
     let before = existing.map_or(&[][..], |existing| existing.directories.as_slice());
     let event = match before.iter().any(|dir| command.directories.contains(dir)) {
-        true => Event::Restarted(command.id, PastLife::of(existing.map(Arc::as_ref), command)),
+        true => Event::Restarted(
+            command.id,
+            PreviousIncarnation::of(existing.map(Arc::as_ref), command),
+        ),
         false => Event::Emptied(command.id),
     };
     records.extend(on_event(&after, event, settings));

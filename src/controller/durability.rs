@@ -17,9 +17,9 @@ use dohle_base::types::NodeId;
 const OF_TOPIC: &str = "durable.acks";
 const OF_BROKER: &str = "log.durable.acks";
 
-/// A process that a broker had, as it is known when the next one registers.
+/// A broker's previous process, as it is known when the next one registers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct PastLife {
+pub(crate) struct PreviousIncarnation {
     /// Its logs were flushed and closed.
     pub ended_cleanly: bool,
     /// `log.durable.acks` of its file. Where it has not told, that of the next one: an older release does not.
@@ -28,7 +28,7 @@ pub(crate) struct PastLife {
     pub lost_directory: bool,
 }
 
-impl PastLife {
+impl PreviousIncarnation {
     pub fn of(past: Option<&BrokerRegistration>, next: &RegisterBroker) -> Self {
         past.map_or_else(Self::default, |past| Self {
             ended_cleanly: next.ended_cleanly == Some(past.epoch),

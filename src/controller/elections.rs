@@ -2,7 +2,7 @@
 //! The rules for each partition are in `partition_change`.
 
 use crate::decide::Settings;
-use crate::durability::{self, PastLife};
+use crate::durability::{self, PreviousIncarnation};
 use crate::elect_leaders;
 use crate::image::MetadataImage;
 use crate::node_list::NodeList;
@@ -23,7 +23,7 @@ pub(crate) enum Event<'a> {
     /// The same of what lies in some of its directories.
     DirectoriesFailed(NodeId, &'a [DirectoryId]),
     /// Another process of it serves. What the one before wrote may have lost its end.
-    Restarted(NodeId, PastLife),
+    Restarted(NodeId, PreviousIncarnation),
     /// The same with no directory that was there before: what it had is gone, or nobody knows of it.
     Emptied(NodeId),
     /// It serves again, with everything it had.
@@ -171,7 +171,7 @@ fn without_eligible(after: &MetadataImage, settings: &Settings) -> Vec<Record> {
 fn is_lost(
     image: &MetadataImage,
     state: &PartitionState,
-    (broker, past): (NodeId, PastLife),
+    (broker, past): (NodeId, PreviousIncarnation),
 ) -> bool {
     let may_be_gone = past.lost_directory && state.directory(broker).is_reserved();
     let mut have_everything = state.isr.iter().chain(state.elr().iter());

@@ -13,11 +13,17 @@ use crate::image::MetadataImage;
 use crate::records::Record;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 
-pub type ReignsByLeader = BTreeMap<NodeId, BTreeSet<Reign>>;
+#[doc(hidden)]
+pub use self::TermsByLeader as ReignsByLeader;
 
-/// One leader's reign over one partition.
+pub type TermsByLeader = BTreeMap<NodeId, BTreeSet<LeadershipTerm>>;
+
+#[doc(hidden)]
+pub use self::LeadershipTerm as Reign;
+
+/// One broker's uninterrupted leadership of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct Reign {
+pub struct LeadershipTerm {
     #[n(0)]
     pub topic: TopicId,
     #[n(1)]
@@ -26,7 +32,7 @@ pub struct Reign {
     pub since: LeaderEpoch,
 }
 
-impl Reign {
+impl LeadershipTerm {
     pub fn continues_in(&self, image: &MetadataImage) -> bool {
         let topic = image.topic_by_id(self.topic);
         let state = topic.and_then(|topic| topic.partition(self.partition));
@@ -55,10 +61,10 @@ pub fn check_drained(
     image: &MetadataImage,
     command: &Command,
     records: &mut Vec<Record>,
-    drained: &BTreeSet<Reign>,
-) -> Result<(), ReignsByLeader> {
+    drained: &BTreeSet<LeadershipTerm>,
+) -> Result<(), TermsByLeader> {
     let ending = |record: &Record| ending_reign(image, command, record);
-    let (mut undrained, mut ends_drained) = (ReignsByLeader::new(), false);
+    let (mut undrained, mut ends_drained) = (TermsByLeader::new(), false);
     for (leader, reign) in records.iter().filter_map(ending) {
         if drained.contains(&reign) {
             ends_drained = true;
@@ -81,7 +87,7 @@ fn ending_reign(
     image: &MetadataImage,
     command: &Command,
     record: &Record,
-) -> Option<(NodeId, Reign)> {
+) -> Option<(NodeId, LeadershipTerm)> {
     let Record::PartitionChange(change) = record else {
         return None;
     };
@@ -98,7 +104,7 @@ fn ending_reign(
         && image.may_lead(state, state.leader)
         && !disk_health::is_stalled(image, state, state.leader)
         && !yields();
-    let reign = Reign {
+    let reign = LeadershipTerm {
         topic,
         partition,
         since: state.reign(),
@@ -140,7 +146,7 @@ mod tests {
         partition_of(&mut image, &[1, 2], &[1, 2], 2);
         for (command, expected) in table {
             assert!(is_planned(&command));
-            let check = |drained: &BTreeSet<Reign>| {
+            let check = |drained: &BTreeSet<LeadershipTerm>| {
                 let mut records = decided(&image, &command).records;
                 let checked = check_drained(&image, &command, &mut records, drained);
                 checked.err().unwrap_or_default()
@@ -151,7 +157,7 @@ mod tests {
 
             let reigns = || undrained.values().flatten().copied();
             assert!(check(&reigns().collect()).is_empty(), "{command:?}");
-            let earlier = reigns().map(|reign| Reign {
+            let earlier = reigns().map(|reign| LeadershipTerm {
                 since: LeaderEpoch(reign.since.0 - 1),
                 ..reign
             });

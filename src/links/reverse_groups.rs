@@ -28,7 +28,7 @@ const LOOKING_SHARE: u32 = 4;
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 const HURRY: Duration = Duration::from_millis(100);
 
-struct Telling<'a> {
+struct OffsetCopy<'a> {
     node: &'a Node,
     there: &'a Client,
     link: &'a Link,
@@ -41,7 +41,7 @@ struct Telling<'a> {
 
 /// Ends with what does not go away by itself.
 pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError {
-    let mut telling = Telling {
+    let mut telling = OffsetCopy {
         node,
         there,
         link,
@@ -74,7 +74,7 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
     }
 }
 
-impl Telling<'_> {
+impl OffsetCopy<'_> {
     /// The cutover, the other way round: nothing new here for a while, all of it there, and then the groups.
     async fn finish(&mut self) -> Result<Vec<Note>, ClientError> {
         let image = self.node.metadata();

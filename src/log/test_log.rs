@@ -151,7 +151,7 @@ pub(crate) struct TestHost<'a> {
     pub(crate) log: std::cell::RefCell<&'a mut PartitionLog>,
     pub(crate) now: TimestampMs,
     pub(crate) meanwhile: Box<dyn Fn(&mut PartitionLog) + 'a>,
-    pub(crate) doomed: std::cell::RefCell<Vec<super::DoomedFiles>>,
+    pub(crate) doomed: std::cell::RefCell<Vec<super::FilesToDelete>>,
 }
 
 impl crate::cleaner::CleaningHost for TestHost<'_> {

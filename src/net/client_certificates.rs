@@ -8,7 +8,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::tls;
 use dohle_security::certificate;
-use dohle_security::certification_path::{Trusted, Unbelieved};
+use dohle_security::certification_path::{CertificateRejection, Trusted};
 
 #[derive(Debug)]
 pub(crate) struct ClientCertificates {
@@ -43,7 +43,7 @@ impl ClientCertificates {
         own: &CertificateDer<'_>,
         above: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<(), Unbelieved> {
+    ) -> Result<(), CertificateRejection> {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         self.trusted.check(own, above, now)
     }

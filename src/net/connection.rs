@@ -11,8 +11,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::failed_login::KeptOut;
-use crate::login::{Heard, Login};
+use crate::failed_login::FailedLogin;
+use crate::login::{FrameOutcome, Login};
 use crate::outbox::Outbox;
 use crate::pipeline::Pipeline;
 use crate::throttle::throttle;
@@ -76,7 +76,7 @@ pub enum Closed {
     #[error("{0}")]
     Request(#[from] RequestError),
     #[error("{0}")]
-    Login(Box<KeptOut>),
+    Login(Box<FailedLogin>),
     #[error("TLS handshake failed: {0}")]
     Handshake(io::Error),
 }
@@ -101,7 +101,7 @@ impl Closed {
     }
 
     /// What the log says of who could not log in.
-    pub(crate) fn kept_out(&self) -> Option<&KeptOut> {
+    pub(crate) fn kept_out(&self) -> Option<&FailedLogin> {
         match self {
             Closed::Login(kept_out) => Some(kept_out),
             _ => None,
@@ -378,8 +378,8 @@ impl Connection {
         };
         let len = frame.len();
         let frame = match self.login.hear(&self.node, self.transport.peer, frame)? {
-            Heard::Request(frame) => frame,
-            Heard::Answered(answered) => {
+            FrameOutcome::Request(frame) => frame,
+            FrameOutcome::Answered(answered) => {
                 if let Some(is) = answered.is {
                     self.principal = is;
                     let client_id = self.last_client_id.as_ref();

@@ -5,7 +5,7 @@ use std::fmt;
 const LONGEST: usize = 200;
 
 #[derive(Debug, Default)]
-pub struct KeptOut {
+pub struct FailedLogin {
     pub(crate) why: &'static str,
     pub(crate) user: Option<String>,
     pub(crate) mechanism: Option<String>,
@@ -13,7 +13,7 @@ pub struct KeptOut {
     pub(crate) certificate: Option<String>,
 }
 
-impl KeptOut {
+impl FailedLogin {
     pub(crate) fn new(why: &'static str) -> Self {
         Self {
             why,
@@ -23,7 +23,7 @@ impl KeptOut {
 }
 
 /// Names who it was, as far as that is known.
-impl fmt::Display for KeptOut {
+impl fmt::Display for FailedLogin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.user, &self.certificate) {
             (Some(user), _) => write!(f, "user {user}")?,

@@ -33,7 +33,7 @@ use dohle_log::ZAB_DIR;
 use dohle_runtime::authorizer;
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 use dohle_runtime::monitoring::log_limit::Repeated;
-use dohle_security::authorizer::{Asker, CLUSTER};
+use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::http_login::Shown;
 use dohle_security::sasl::Mechanism;
 use dohle_security::scram::ScramMechanism;
@@ -59,13 +59,13 @@ pub trait Users: Send + Sync {
     fn are_asked(&self) -> bool;
     fn allow(&self, principal: &Principal, from: IpAddr, operation: Operation) -> bool;
     /// Whether somebody may do something to a topic.
-    fn allow_topic(&self, _: Asker<'_>, _: Operation, _topic: &str) -> bool {
+    fn allow_topic(&self, _: Requester<'_>, _: Operation, _topic: &str) -> bool {
         false
     }
     /// The same of whatever there is.
     fn allow_on(
         &self,
-        asker: Asker<'_>,
+        asker: Requester<'_>,
         operation: Operation,
         (kind, name): (ResourceType, &str),
     ) -> bool {
@@ -220,7 +220,7 @@ impl Access {
     /// Whether a user may do this by the cluster's ACLs.
     pub fn allows(
         &self,
-        asker: Asker<'_>,
+        asker: Requester<'_>,
         operation: Operation,
         resource: (ResourceType, &str),
     ) -> bool {
@@ -361,19 +361,19 @@ impl Users for NodeUsers {
 
     fn allow(&self, principal: &Principal, host: IpAddr, operation: Operation) -> bool {
         let image = self.metadata.image();
-        let asker = Asker { principal, host };
+        let asker = Requester { principal, host };
         let cluster = (ResourceType::Cluster, CLUSTER);
         self.authorizer
             .allows(image.security().acls(), asker, operation, cluster)
     }
 
-    fn allow_topic(&self, asker: Asker<'_>, operation: Operation, topic: &str) -> bool {
+    fn allow_topic(&self, asker: Requester<'_>, operation: Operation, topic: &str) -> bool {
         self.allow_on(asker, operation, (ResourceType::Topic, topic))
     }
 
     fn allow_on(
         &self,
-        asker: Asker<'_>,
+        asker: Requester<'_>,
         operation: Operation,
         resource: (ResourceType, &str),
     ) -> bool {
@@ -732,7 +732,7 @@ mod tests {
         }
         fn allow(&self, principal: &Principal, host: IpAddr, operation: Operation) -> bool {
             let super_users = Authorizer::standard("User:admin;Server:1", false);
-            let asker = Asker { principal, host };
+            let asker = Requester { principal, host };
             let cluster = (ResourceType::Cluster, CLUSTER);
             assert!(!principal.is_server());
             super_users.allows(&AclSet::default(), asker, operation, cluster)

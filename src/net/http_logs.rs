@@ -26,7 +26,7 @@ use dohle_runtime::Node;
 use dohle_runtime::replicas::partition::Partition;
 use dohle_runtime::storage::repairs::jobs::{MAX_RUNNING_JOBS, Task};
 use dohle_runtime::storage::repairs::status::{damaged_ranges, damaged_replicas};
-use dohle_security::authorizer::{Asker, CLUSTER};
+use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::http_login::Shown;
 use dohle_security::{Operation, ResourceType};
 
@@ -97,7 +97,7 @@ impl Operator {
         match &self.visitor {
             Visitor::Anybody | Visitor::Owner => true,
             Visitor::User(principal) => {
-                let asker = Asker {
+                let asker = Requester {
                     principal,
                     host: self.host,
                 };

@@ -18,11 +18,11 @@ use crate::listener_security::ListenerSecurity;
 const AT_ONCE: usize = 64;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-type Shaken = (TlsStream<TcpStream>, Peer);
+type Handshaken = (TlsStream<TcpStream>, Peer);
 
 pub(crate) struct HttpsListener {
     address: SocketAddr,
-    shaken: mpsc::Receiver<Shaken>,
+    shaken: mpsc::Receiver<Handshaken>,
 }
 
 impl HttpsListener {
@@ -38,7 +38,7 @@ impl HttpsListener {
 async fn shake_hands(
     socket: TcpListener,
     security: Arc<ListenerSecurity>,
-    shaken: mpsc::Sender<Shaken>,
+    shaken: mpsc::Sender<Handshaken>,
 ) {
     let places = Arc::new(Semaphore::new(AT_ONCE));
     while let Ok(place) = Arc::clone(&places).acquire_owned().await {
@@ -75,7 +75,7 @@ impl axum::serve::Listener for HttpsListener {
     type Io = TlsStream<TcpStream>;
     type Addr = Peer;
 
-    async fn accept(&mut self) -> Shaken {
+    async fn accept(&mut self) -> Handshaken {
         match self.shaken.recv().await {
             Some(shaken) => shaken,
             None => std::future::pending().await,

@@ -8,7 +8,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConnection, StreamOwned};
 
-use crate::server_certificates::{Authorities, Judge, Judged};
+use crate::server_certificates::{Authorities, ServerTrust, TrustVerifier};
 use crate::server_key::ServerKeys;
 use crate::tls::{TlsError, explained};
 use dohle_base::config::{BrokerConfig, PAGES};
@@ -59,7 +59,7 @@ fn shake_hands_with(
     }
     if let Some(known) = known {
         let mut client = client.dangerous();
-        client.set_certificate_verifier(Arc::new(Judged(known)));
+        client.set_certificate_verifier(Arc::new(TrustVerifier(known)));
     }
     let name = ServerName::try_from(host(config).to_owned()).map_err(io::Error::other)?;
     let mut connection = ClientConnection::new(Arc::new(client), name).map_err(io::Error::other)?;
@@ -116,7 +116,7 @@ impl Known {
     }
 }
 
-impl Judge for Known {
+impl ServerTrust for Known {
     fn judge(
         &self,
         shown: &CertificateDer<'_>,

@@ -17,7 +17,7 @@ use crate::connection::{Closed, Connection, Limits};
 use crate::listener_security::ListenerSecurity;
 use crate::login::Login;
 use crate::transport::Transport;
-use dohle_api::{BrokerHosts, Meeting};
+use dohle_api::{BrokerHosts, ConnectionEndpoint};
 use dohle_base::config::BrokerConfig;
 use dohle_runtime::clients::networks::Networks;
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
@@ -330,7 +330,7 @@ impl Listener {
             ),
         };
         let here = stream.local_addr().map(|here| here.ip().to_canonical());
-        let meeting = Meeting {
+        let meeting = ConnectionEndpoint {
             listener: &self.name,
             client: peer.ip(),
             // Where the kernel cannot say, the client has gone.

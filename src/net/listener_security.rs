@@ -18,9 +18,9 @@ use tokio_rustls::server::TlsStream;
 use super::failed_login::{self};
 use super::tls::{self};
 use crate::connection::Closed;
-use crate::failed_login::KeptOut;
+use crate::failed_login::FailedLogin;
 use crate::oauth_keys::{Authority, Roots};
-use crate::tls::{HandshakeThread, Tls, TlsError, Visitors, authorities};
+use crate::tls::{HandshakeThread, ListenerUsers, Tls, TlsError, authorities};
 use dohle_base::config::{
     BrokerConfig, BrokerOptions, ClientAuth, Origin, PAGES, SecurityProtocol,
 };
@@ -295,9 +295,9 @@ impl ListenerSecurity {
         let name = certificate::parse(certificate);
         let name = name.and_then(|shown| subject::name(shown.subject().as_raw()));
         let kept_out = |name: Option<&str>, why| {
-            Closed::Login(Box::new(KeptOut {
+            Closed::Login(Box::new(FailedLogin {
                 certificate: name.map(failed_login::shown),
-                ..KeptOut::new(why)
+                ..FailedLogin::new(why)
             }))
         };
         let name =
@@ -319,12 +319,12 @@ pub fn signers_of_clients(config: &BrokerConfig, listener: &str) -> Vec<Certific
     }
 }
 
-fn visitors(config: &BrokerConfig, listener: &str) -> Visitors {
+fn visitors(config: &BrokerConfig, listener: &str) -> ListenerUsers {
     match (config.is_for_brokers(listener), config.expects_brokers()) {
-        _ if listener == PAGES => Visitors::Probes,
-        (true, true) => Visitors::Brokers,
-        (true, false) => Visitors::PerhapsBrokers,
-        (false, _) => Visitors::Clients,
+        _ if listener == PAGES => ListenerUsers::Probes,
+        (true, true) => ListenerUsers::Brokers,
+        (true, false) => ListenerUsers::PerhapsBrokers,
+        (false, _) => ListenerUsers::Clients,
     }
 }
 

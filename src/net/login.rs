@@ -17,7 +17,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 use super::failed_login::{self};
 use crate::connection::Closed;
-use crate::failed_login::KeptOut;
+use crate::failed_login::FailedLogin;
 use crate::listener_security::{ListenerSecurity, Sasl};
 use dohle_api::{self as api, Api, Response, ServedRequest};
 use dohle_base::error::ErrorCode;
@@ -77,8 +77,8 @@ pub(crate) struct Login {
     binding: Vec<u8>,
 }
 
-/// What became of a frame.
-pub(crate) enum Heard {
+/// The outcome of handling a frame.
+pub(crate) enum FrameOutcome {
     /// It is a request like any other.
     Request(Bytes),
     Answered(Answered),
@@ -215,10 +215,10 @@ impl Login {
             }
             Stage::Inside(inside) => (Some(inside.mechanism), Some(inside.is.name())),
         };
-        Closed::Login(Box::new(KeptOut {
+        Closed::Login(Box::new(FailedLogin {
             user: user.map(failed_login::shown),
             mechanism: mechanism.map(|mechanism| mechanism.name().to_owned()),
-            ..KeptOut::new(why)
+            ..FailedLogin::new(why)
         }))
     }
 
@@ -228,7 +228,7 @@ impl Login {
         node: &Node,
         from: SocketAddr,
         frame: Bytes,
-    ) -> Result<Heard, Closed> {
+    ) -> Result<FrameOutcome, Closed> {
         if matches!(&self.stage, Stage::Tokens(tokens) if !tokens.framed) {
             return self.on_bare_token(node, from, &frame);
         }
@@ -236,10 +236,10 @@ impl Login {
             .first_chunk()
             .map_or(-1, |key| i16::from_be_bytes(*key));
         match (&self.stage, key) {
-            (Stage::Open, key) if key != SASL_HANDSHAKE => Ok(Heard::Request(frame)),
+            (Stage::Open, key) if key != SASL_HANDSHAKE => Ok(FrameOutcome::Request(frame)),
             (Stage::Outside, API_VERSIONS) => {
                 self.learn_software(&frame);
-                Ok(Heard::Request(frame))
+                Ok(FrameOutcome::Request(frame))
             }
             (Stage::Open | Stage::Outside, SASL_HANDSHAKE) => self.on_handshake(frame),
             (Stage::Inside(inside), SASL_HANDSHAKE) if inside.may_renew => self.on_handshake(frame),
@@ -247,7 +247,7 @@ impl Login {
                 Some(until) if until < Instant::now() => {
                     Err(self.kept_out("the SASL session has expired"))
                 }
-                _ => Ok(Heard::Request(frame)),
+                _ => Ok(FrameOutcome::Request(frame)),
             },
             (Stage::Tokens(_), SASL_AUTHENTICATE) => self.on_token(node, from, frame),
             _ => Err(self.kept_out("unexpected request before authentication completed")),
@@ -268,7 +268,7 @@ impl Login {
         }
     }
 
-    fn on_handshake(&mut self, frame: Bytes) -> Result<Heard, Closed> {
+    fn on_handshake(&mut self, frame: Bytes) -> Result<FrameOutcome, Closed> {
         let (header, body) = RequestHeader::parse(frame.clone())?;
         let version = header.api_version;
         let (api, request) = api::read::<SaslHandshakeRequest>(SASL_HANDSHAKE, version, body)?;
@@ -284,7 +284,7 @@ impl Login {
         };
         if wanted.is_none() && matches!(self.stage, Stage::Open) {
             // Nobody logs in here: its API says so.
-            return Ok(Heard::Request(frame));
+            return Ok(FrameOutcome::Request(frame));
         }
         let names = enabled
             .iter()
@@ -306,14 +306,14 @@ impl Login {
             }
             None => {
                 response.error_code = ErrorCode::UnsupportedSaslMechanism.code();
-                refused = Some(Closed::Login(Box::new(KeptOut {
+                refused = Some(Closed::Login(Box::new(FailedLogin {
                     mechanism: Some(failed_login::shown(&request.mechanism)),
-                    ..KeptOut::new("the SASL mechanism is not enabled")
+                    ..FailedLogin::new("the SASL mechanism is not enabled")
                 })));
             }
         }
         let response = api::answer(api, version, header.correlation_id, &response)?;
-        Ok(Heard::Answered(Answered {
+        Ok(FrameOutcome::Answered(Answered {
             api,
             version,
             served: ready(response),
@@ -419,7 +419,12 @@ impl Login {
         limit.unwrap_or_default()
     }
 
-    fn on_token(&mut self, node: &Node, from: SocketAddr, frame: Bytes) -> Result<Heard, Closed> {
+    fn on_token(
+        &mut self,
+        node: &Node,
+        from: SocketAddr,
+        frame: Bytes,
+    ) -> Result<FrameOutcome, Closed> {
         let (header, body) = RequestHeader::parse(frame)?;
         let version = header.api_version;
         let (api, request) =
@@ -446,7 +451,7 @@ impl Login {
             }
         }
         let response = api::answer(api, version, header.correlation_id, &response)?;
-        Ok(Heard::Answered(Answered {
+        Ok(FrameOutcome::Answered(Answered {
             api,
             version,
             served: match delay {
@@ -481,7 +486,7 @@ impl Login {
         node: &Node,
         from: SocketAddr,
         token: &[u8],
-    ) -> Result<Heard, Closed> {
+    ) -> Result<FrameOutcome, Closed> {
         let step = self.step(node, from, token)?;
         let step = step.map_err(|refusal| self.kept_out(refusal.why))?;
         if let Some(who) = &step.is {
@@ -492,7 +497,7 @@ impl Login {
         let mut answer = BytesMut::with_capacity(4 + step.answer.len());
         answer.put_u32(u32::try_from(step.answer.len()).unwrap_or(0));
         answer.put_slice(&step.answer);
-        Ok(Heard::Answered(Answered {
+        Ok(FrameOutcome::Answered(Answered {
             api,
             version: 0,
             served: ready(answer.freeze().into()),

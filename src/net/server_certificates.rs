@@ -15,7 +15,7 @@ use crate::server_key::ServerKeys;
 use crate::tls::{TlsError, authorities, error, provider, text, versions};
 use dohle_base::config::BrokerOptions;
 use dohle_security::certificate;
-use dohle_security::certification_path::{Trusted, Unbelieved};
+use dohle_security::certification_path::{CertificateRejection, Trusted};
 use dohle_security::names::is_of_host;
 
 /// Where systems keep theirs, beside `SSL_CERT_FILE`: Debian and Alpine, Red Hat, SUSE, others.
@@ -68,7 +68,7 @@ impl Authorities {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         let checked = trusted.check_server(shown, above, now);
         checked.map_err(|why| match why {
-            Unbelieved::Unknown if !self.has_store => {
+            CertificateRejection::Unknown if !self.has_store => {
                 "the certificate is not signed by any of the system's CAs: set ssl.truststore.location to trust another CA"
                     .to_owned()
             }
@@ -85,8 +85,8 @@ impl Authorities {
     }
 }
 
-/// Whether a server that shows this is believed, or why not.
-pub(crate) trait Judge: Debug + Send + Sync {
+/// Decides whether a server's certificate is trusted.
+pub(crate) trait ServerTrust: Debug + Send + Sync {
     fn judge(
         &self,
         shown: &CertificateDer<'_>,
@@ -98,9 +98,9 @@ pub(crate) trait Judge: Debug + Send + Sync {
 
 /// Asks a judge in the handshakes of rustls.
 #[derive(Debug)]
-pub(crate) struct Judged<J>(pub(crate) J);
+pub(crate) struct TrustVerifier<J>(pub(crate) J);
 
-impl<J: Judge> ServerCertVerifier for Judged<J> {
+impl<J: ServerTrust> ServerCertVerifier for TrustVerifier<J> {
     fn verify_server_cert(
         &self,
         shown: &CertificateDer<'_>,
@@ -148,7 +148,7 @@ struct Broker {
     checks_host: bool,
 }
 
-impl Judge for Broker {
+impl ServerTrust for Broker {
     fn judge(
         &self,
         shown: &CertificateDer<'_>,
@@ -177,7 +177,7 @@ pub fn client_config(
         .with_protocol_versions(&versions(options)?)
         .map_err(|why| error("ssl.enabled.protocols", why))?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Judged(broker)));
+        .with_custom_certificate_verifier(Arc::new(TrustVerifier(broker)));
     let has_key =
         options.ssl_keystore_location.is_some() || text(&options.ssl_keystore_key).is_some();
     Ok(Arc::new(match has_key {

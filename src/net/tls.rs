@@ -27,7 +27,7 @@ use crate::kernel_tls::Offer;
 use crate::keystore::{Contents, Passwords};
 use crate::server_key::ServerKeys;
 use dohle_base::config::{BrokerOptions, ClientAuth, Password};
-use dohle_security::certification_path::Unbelieved;
+use dohle_security::certification_path::CertificateRejection;
 use dohle_security::{certificate, subject};
 
 /// Why there is no TLS; the option, and one line.
@@ -69,12 +69,12 @@ pub struct Tls {
     served: ArcSwap<Served>,
     /// `ssl.kernel.enable`
     kernel_may: AtomicBool,
-    visitors: Visitors,
+    visitors: ListenerUsers,
     made: Mutex<Made>,
 }
 
 impl Tls {
-    pub(crate) fn new(options: BrokerOptions, visitors: Visitors) -> Result<Self, TlsError> {
+    pub(crate) fn new(options: BrokerOptions, visitors: ListenerUsers) -> Result<Self, TlsError> {
         let stamps = stamps(&options);
         Ok(Self {
             served: ArcSwap::from_pointee(served(&options, visitors)?),
@@ -194,7 +194,7 @@ tokio::task_local! {
 }
 
 /// A client's certificate is not taken in the handshake that this is called in.
-pub(crate) fn note_refused(shown: &CertificateDer<'_>, why: Unbelieved) {
+pub(crate) fn note_refused(shown: &CertificateDer<'_>, why: CertificateRejection) {
     let shown = certificate::parse(shown);
     let told = |name: Option<String>| failed_login::shown(name.as_deref().unwrap_or("unnamed"));
     let issuer = shown.as_ref().map(|shown| shown.issuer().as_raw());
@@ -202,7 +202,7 @@ pub(crate) fn note_refused(shown: &CertificateDer<'_>, why: Unbelieved) {
     let name = told(name.and_then(subject::name));
     // A client that leaves an authority out that is between looks like a stranger otherwise.
     let why = match why {
-        Unbelieved::Unknown => format!(
+        CertificateRejection::Unknown => format!(
             "{why}; its issuer is {}",
             told(issuer.and_then(subject::name))
         ),
@@ -278,7 +278,7 @@ pub(crate) fn authorities(
 /// Those that the trust store leads to, and some more.
 fn client_certificates(
     options: &BrokerOptions,
-    visitors: Visitors,
+    visitors: ListenerUsers,
     more: Vec<CertificateDer<'static>>,
 ) -> Result<ClientCertificates, TlsError> {
     let mut trusted = authorities(options)?.unwrap_or_default();
@@ -295,7 +295,7 @@ fn client_certificates(
     trusted.extend(more);
     // Who has none to show on the pages is told so by them (`http`), or has a token.
     let is_mandatory =
-        options.ssl_client_auth == ClientAuth::Required && visitors != Visitors::Probes;
+        options.ssl_client_auth == ClientAuth::Required && visitors != ListenerUsers::Probes;
     let takes_weak = options.ssl_weak_certificates_allowed;
     let known = ClientCertificates::new(&trusted, is_mandatory, takes_weak);
     known.map_err(|why| error(TRUST_STORE, why))
@@ -353,9 +353,9 @@ pub(crate) fn provider(options: &BrokerOptions) -> Result<CryptoProvider, TlsErr
     }
 }
 
-/// Who comes by a listener. Brokers show the key of their own listener of the same name.
+/// The kinds of peers that use a listener. Brokers present the key of their own listener of the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Visitors {
+pub(crate) enum ListenerUsers {
     Brokers,
     /// There are none yet.
     PerhapsBrokers,
@@ -364,7 +364,7 @@ pub(crate) enum Visitors {
     Probes,
 }
 
-fn served(options: &BrokerOptions, visitors: Visitors) -> Result<Served, TlsError> {
+fn served(options: &BrokerOptions, visitors: ListenerUsers) -> Result<Served, TlsError> {
     let builder = ServerConfig::builder_with_provider(Arc::new(provider(options)?))
         .with_protocol_versions(&versions(options)?)
         .map_err(|why| error("ssl.enabled.protocols", why))?;
@@ -374,13 +374,13 @@ fn served(options: &BrokerOptions, visitors: Visitors) -> Result<Served, TlsErro
         ClientAuth::None => builder.with_no_client_auth(),
         ClientAuth::Requested | ClientAuth::Required => {
             let own = match visitors {
-                Visitors::Probes => keys.certificates(),
+                ListenerUsers::Probes => keys.certificates(),
                 _ => Vec::new(),
             };
             let believed = client_certificates(options, visitors, own)?;
             match (visitors, refused_broker(&believed, &keys)) {
-                (Visitors::Brokers, Some(why)) => return Err(error(KEY_STORE, why)),
-                (Visitors::PerhapsBrokers, Some(why)) => note = Some(why),
+                (ListenerUsers::Brokers, Some(why)) => return Err(error(KEY_STORE, why)),
+                (ListenerUsers::PerhapsBrokers, Some(why)) => note = Some(why),
                 _ => {}
             }
             builder.with_client_cert_verifier(Arc::new(believed))
@@ -426,7 +426,7 @@ fn refused_broker(believed: &ClientCertificates, keys: &ServerKeys) -> Option<St
 }
 
 /// What is wrong with each of these options: no fault hides another one.
-pub(crate) fn faults(options: &BrokerOptions, visitors: Visitors) -> Vec<TlsError> {
+pub(crate) fn faults(options: &BrokerOptions, visitors: ListenerUsers) -> Vec<TlsError> {
     let asks = options.ssl_client_auth != ClientAuth::None;
     let parts = [
         versions(options).err(),

@@ -133,15 +133,15 @@ pub fn seal(mut header: BatchHeader, codec: Compression, payload: &[u8]) -> Vec<
     bytes
 }
 
-/// What a walk tells, and the same records made anew.
-struct Told {
+/// The result of a walk, and the same records encoded again.
+struct WalkResult {
     header: BatchHeader,
     shapes: Vec<RecordShape>,
     bytes: usize,
     anew: RebuiltBatch,
 }
 
-impl Told {
+impl WalkResult {
     fn new(header: &BatchHeader) -> Self {
         // One of the codecs: making something of all five would be most of the work.
         let codec = Compression::from_id((header.crc % 5) as u8).unwrap();
@@ -154,7 +154,7 @@ impl Told {
     }
 }
 
-impl RecordSink for Told {
+impl RecordSink for WalkResult {
     fn head(&mut self, head: RecordHead) {
         let time = self.header.record_timestamp(head.timestamp_delta);
         self.anew.head(head, time);
@@ -174,7 +174,7 @@ fn records_of(header: &BatchHeader, bytes: &[u8]) {
     if header.records_count > 100_000 {
         return;
     }
-    let mut told = Told::new(header);
+    let mut told = WalkResult::new(header);
     let walked = walk_records(bytes, header, LIMIT, &mut told);
     let decoded = Records::new(bytes, LIMIT);
     let decoded = match &decoded {
@@ -222,7 +222,7 @@ fn records_of(header: &BatchHeader, bytes: &[u8]) {
         }
         // Only the walk limits the size of a record, so the error must go away without that limit.
         (Err(_), Ok(_)) => {
-            let unlimited = walk_records(bytes, header, usize::MAX, &mut Told::new(header));
+            let unlimited = walk_records(bytes, header, usize::MAX, &mut WalkResult::new(header));
             assert_ne!(unlimited, walked);
         }
         (Err(_), Err(_)) => {}

@@ -25,7 +25,7 @@ use crate::links::Links;
 use crate::monitoring::rates::Rates;
 use crate::peers::broker_connection::OwnKeys;
 use crate::peers::broker_pool::BrokerPool;
-use crate::quorum_wait::Patience;
+use crate::quorum_wait::QuorumWait;
 use crate::replicas::isolation::IsolatedPartitions;
 use crate::replicas::partition::Partition;
 use crate::replicas::partitions::Partitions;
@@ -118,8 +118,8 @@ pub struct Node {
     config: Arc<ArcSwap<BrokerConfig>>,
     pub metadata: MetadataHandle,
     producer_ids: ProducerIdManager,
-    side_effects: Patience,
-    changes: Patience,
+    side_effects: QuorumWait,
+    changes: QuorumWait,
     check_listeners: CheckListeners,
     stopping: watch::Sender<bool>,
 }
@@ -176,8 +176,8 @@ impl Node {
             config,
             metadata,
             producer_ids: ProducerIdManager::default(),
-            side_effects: Patience::for_a_side_effect(),
-            changes: Patience::for_a_change(),
+            side_effects: QuorumWait::for_a_side_effect(),
+            changes: QuorumWait::for_a_change(),
             check_listeners,
             stopping: watch::Sender::new(false),
         }

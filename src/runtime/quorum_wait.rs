@@ -13,8 +13,11 @@ const ELECTION: Duration = Duration::from_secs(1);
 /// Longer than it takes to miss a leader that has fallen silent, and to elect another.
 const SILENCE: Duration = Duration::from_secs(5);
 
+#[doc(hidden)]
+pub use self::QuorumWait as Patience;
+
 #[derive(Debug)]
-pub struct Patience {
+pub struct QuorumWait {
     within: Duration,
     /// A leader that takes longer is waited for.
     while_led: bool,
@@ -22,7 +25,7 @@ pub struct Patience {
     in_vain: AtomicBool,
 }
 
-impl Patience {
+impl QuorumWait {
     /// Of a client that did not ask for the change: its look-up makes a topic, its producer needs a block of ids.
     pub fn for_a_side_effect() -> Self {
         Self::new(ELECTION, false)
@@ -73,7 +76,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_waits_and_those_behind_it_hear_of_it() {
-        let patience = Patience::for_a_side_effect();
+        let patience = QuorumWait::for_a_side_effect();
         let table = [
             // Whether somebody leads, whether he decides; how long that took.
             (true, true, Duration::ZERO),
@@ -100,7 +103,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_leader_is_waited_for_by_who_asked_it() {
-        let patience = Patience::for_a_change();
+        let patience = QuorumWait::for_a_change();
         let slow = async {
             tokio::time::sleep(SILENCE * 3).await;
             Ok(())

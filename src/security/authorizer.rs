@@ -121,9 +121,12 @@ pub enum Authorizer {
     },
 }
 
-/// Who asks.
+#[doc(hidden)]
+pub use self::Requester as Asker;
+
+/// The client whose request is being authorized.
 #[derive(Debug, Clone, Copy)]
-pub struct Asker<'a> {
+pub struct Requester<'a> {
     pub principal: &'a Principal,
     pub host: IpAddr,
 }
@@ -160,7 +163,7 @@ impl Authorizer {
     pub fn allows(
         &self,
         acls: &AclSet,
-        asker: Asker<'_>,
+        asker: Requester<'_>,
         operation: Operation,
         resource: (ResourceType, &str),
     ) -> bool {
@@ -178,7 +181,7 @@ impl Authorizer {
     pub fn allows_any(
         &self,
         acls: &AclSet,
-        asker: Asker<'_>,
+        asker: Requester<'_>,
         operation: Operation,
         resource: ResourceType,
     ) -> bool {
@@ -191,7 +194,7 @@ impl Authorizer {
 
     fn judge(
         &self,
-        asker: Asker<'_>,
+        asker: Requester<'_>,
         operation: Operation,
         by_acls: impl FnOnce(&Asked<'_>, bool) -> bool,
     ) -> bool {
@@ -221,7 +224,7 @@ impl Authorizer {
     pub fn authorized_operations(
         &self,
         acls: &AclSet,
-        asker: Asker<'_>,
+        asker: Requester<'_>,
         resource: (ResourceType, &str),
     ) -> i32 {
         let operations = resource.0.operations().iter();
@@ -240,7 +243,7 @@ mod tests {
 
     #[test]
     fn allowed_operations_are_a_bit_each() {
-        let asker = Asker {
+        let asker = Requester {
             principal: &Principal::anonymous(),
             host: HOST,
         };
@@ -263,7 +266,7 @@ mod tests {
             permission: Permission::Allow,
         });
         let may = |authorizer: &Authorizer, principal: Principal, topic| {
-            let asker = Asker {
+            let asker = Requester {
                 principal: &principal,
                 host: HOST,
             };

@@ -20,9 +20,12 @@ use crate::certificate::{is_authority, is_for_servers, parse};
 use crate::names::{Folded, may_name};
 use crate::signature::Signed;
 
-/// Why a certificate is not believed.
+#[doc(hidden)]
+pub use self::CertificateRejection as Unbelieved;
+
+/// Why a certificate is not trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Unbelieved {
+pub enum CertificateRejection {
     #[error("the certificate cannot be parsed")]
     Unreadable,
     #[error("the certificate's key is of an unsupported type or is shorter than 1024 bits")]
@@ -55,22 +58,22 @@ pub enum Unbelieved {
 }
 
 /// What the other side is told is one word of these; the rest is for the log.
-impl From<Unbelieved> for Error {
-    fn from(why: Unbelieved) -> Self {
+impl From<CertificateRejection> for Error {
+    fn from(why: CertificateRejection) -> Self {
         match why {
-            Unbelieved::Unreadable => CertificateError::BadEncoding.into(),
-            Unbelieved::Unknown => CertificateError::UnknownIssuer.into(),
-            Unbelieved::Early => CertificateError::NotValidYet.into(),
-            Unbelieved::Ended => CertificateError::Expired.into(),
-            Unbelieved::OtherUse | Unbelieved::NotOfServers => {
+            CertificateRejection::Unreadable => CertificateError::BadEncoding.into(),
+            CertificateRejection::Unknown => CertificateError::UnknownIssuer.into(),
+            CertificateRejection::Early => CertificateError::NotValidYet.into(),
+            CertificateRejection::Ended => CertificateError::Expired.into(),
+            CertificateRejection::OtherUse | CertificateRejection::NotOfServers => {
                 CertificateError::InvalidPurpose.into()
             }
-            Unbelieved::Extension => CertificateError::UnhandledCriticalExtension.into(),
-            Unbelieved::Key
-            | Unbelieved::NoAuthority
-            | Unbelieved::Name
-            | Unbelieved::Policy
-            | Unbelieved::Weak => Error::Other(OtherError(Arc::new(why))),
+            CertificateRejection::Extension => CertificateError::UnhandledCriticalExtension.into(),
+            CertificateRejection::Key
+            | CertificateRejection::NoAuthority
+            | CertificateRejection::Name
+            | CertificateRejection::Policy
+            | CertificateRejection::Weak => Error::Other(OtherError(Arc::new(why))),
         }
     }
 }
@@ -93,7 +96,7 @@ struct Search<'a> {
     now: i64,
     signatures_left: usize,
     /// What was wrong with the best path so far.
-    why: Unbelieved,
+    why: CertificateRejection,
 }
 
 impl Trusted {
@@ -118,7 +121,7 @@ impl Trusted {
         own: &CertificateDer<'_>,
         above: &[CertificateDer<'_>],
         now: i64,
-    ) -> Result<(), Unbelieved> {
+    ) -> Result<(), CertificateRejection> {
         self.check_for(check_use, own, above, now)
     }
 
@@ -128,7 +131,7 @@ impl Trusted {
         own: &CertificateDer<'_>,
         above: &[CertificateDer<'_>],
         now: i64,
-    ) -> Result<(), Unbelieved> {
+    ) -> Result<(), CertificateRejection> {
         self.check_for(check_use_by_server, own, above, now)
     }
 
@@ -138,10 +141,10 @@ impl Trusted {
         own: &CertificateDer<'_>,
         above: &[CertificateDer<'_>],
         now: i64,
-    ) -> Result<(), Unbelieved> {
-        let client = parse(own).ok_or(Unbelieved::Unreadable)?;
+    ) -> Result<(), CertificateRejection> {
+        let client = parse(own).ok_or(CertificateRejection::Unreadable)?;
         if !signature::is_known(client.public_key()) {
-            return Err(Unbelieved::Key);
+            return Err(CertificateRejection::Key);
         }
         let namesakes = self.by_name.get(&Folded::of(client.subject()));
         if namesakes.is_some_and(|certificates| certificates.contains(own)) {
@@ -152,7 +155,7 @@ impl Trusted {
             shown: above.iter().take(LONGEST).filter_map(parse).collect(),
             now,
             signatures_left: MOST_SIGNATURES,
-            why: Unbelieved::Unknown,
+            why: CertificateRejection::Unknown,
         };
         match search.leads_up(&[&client], &[]) {
             true => check_use(&client),
@@ -219,26 +222,28 @@ impl Search<'_> {
     }
 }
 
-fn check_time(certificate: &X509Certificate<'_>, now: i64) -> Result<(), Unbelieved> {
+fn check_time(certificate: &X509Certificate<'_>, now: i64) -> Result<(), CertificateRejection> {
     let validity = certificate.validity();
     if now < validity.not_before.timestamp() {
-        return Err(Unbelieved::Early);
+        return Err(CertificateRejection::Early);
     }
     match now > validity.not_after.timestamp() {
-        true => Err(Unbelieved::Ended),
+        true => Err(CertificateRejection::Ended),
         false => Ok(()),
     }
 }
 
-type CheckUse = fn(&X509Certificate<'_>) -> Result<(), Unbelieved>;
+type CheckUse = fn(&X509Certificate<'_>) -> Result<(), CertificateRejection>;
 
-fn check_use_by_server(certificate: &X509Certificate<'_>) -> Result<(), Unbelieved> {
+fn check_use_by_server(certificate: &X509Certificate<'_>) -> Result<(), CertificateRejection> {
     let is_fit = is_for_servers(certificate);
-    is_fit.then_some(()).ok_or(Unbelieved::NotOfServers)
+    is_fit
+        .then_some(())
+        .ok_or(CertificateRejection::NotOfServers)
 }
 
 /// Whether it is for a client that shakes hands.
-pub fn check_use(certificate: &X509Certificate<'_>) -> Result<(), Unbelieved> {
+pub fn check_use(certificate: &X509Certificate<'_>) -> Result<(), CertificateRejection> {
     let mut extensions = certificate.extensions().iter();
     let is_fit = extensions.all(|extension| match extension.parsed_extension() {
         ParsedExtension::KeyUsage(usage) => usage.digital_signature(),
@@ -246,7 +251,7 @@ pub fn check_use(certificate: &X509Certificate<'_>) -> Result<(), Unbelieved> {
         ParsedExtension::NSCertType(kind) => kind.ssl_client(),
         _ => true,
     });
-    is_fit.then_some(()).ok_or(Unbelieved::OtherUse)
+    is_fit.then_some(()).ok_or(CertificateRejection::OtherUse)
 }
 
 fn is_known(extension: &ParsedExtension<'_>) -> bool {
@@ -292,14 +297,14 @@ fn check_path(
     anchor: &X509Certificate<'_>,
     now: i64,
     takes_weak: bool,
-) -> Result<(), Unbelieved> {
+) -> Result<(), CertificateRejection> {
     if !is_authority(anchor) {
-        return Err(Unbelieved::NoAuthority);
+        return Err(CertificateRejection::NoAuthority);
     }
     let mut all = path.iter();
     let is_weak = has_weak_key(anchor) || all.any(|one| has_weak_key(one) || is_signed_weakly(one));
     if is_weak && !takes_weak {
-        return Err(Unbelieved::Weak);
+        return Err(CertificateRejection::Weak);
     }
     let mut left = Left {
         authorities: None,
@@ -312,12 +317,12 @@ fn check_path(
         let is_unknown = extensions.any(|one| one.critical && !is_known(one.parsed_extension()));
         // Of two that say different things one would be overlooked.
         if is_unknown || certificate.extensions_map().is_err() {
-            return Err(Unbelieved::Extension);
+            return Err(CertificateRejection::Extension);
         }
         let is_its_own = certificate.subject().as_raw() == certificate.issuer().as_raw();
         let is_named = |names: &&NameConstraints<'_>| may_name(names, certificate);
         if (below == 0 || !is_its_own) && !left.names.iter().all(is_named) {
-            return Err(Unbelieved::Name);
+            return Err(CertificateRejection::Name);
         }
         left.policies.narrow(certificate, is_its_own, below == 0)?;
         if below > 0 {
@@ -332,13 +337,13 @@ fn authority<'a>(
     certificate: &'a X509Certificate<'_>,
     is_its_own: bool,
     left: &mut Left<'a>,
-) -> Result<(), Unbelieved> {
+) -> Result<(), CertificateRejection> {
     if certificate.version() != X509Version::V3 || !is_authority(certificate) {
-        return Err(Unbelieved::NoAuthority);
+        return Err(CertificateRejection::NoAuthority);
     }
     if !is_its_own {
         left.authorities = match left.authorities {
-            Some(0) => return Err(Unbelieved::NoAuthority),
+            Some(0) => return Err(CertificateRejection::NoAuthority),
             some => some.map(|some| some - 1),
         };
     }
@@ -366,7 +371,7 @@ impl Policies {
         certificate: &X509Certificate<'_>,
         is_its_own: bool,
         is_last: bool,
-    ) -> Result<(), Unbelieved> {
+    ) -> Result<(), CertificateRejection> {
         let mut own = BTreeSet::new();
         let mut asked = None;
         for extension in certificate.extensions() {
@@ -388,7 +393,7 @@ impl Policies {
         }
         let has_none = |policies: &Self| policies.valid.as_ref().is_some_and(BTreeSet::is_empty);
         if self.needed_in == Some(0) && has_none(self) {
-            return Err(Unbelieved::Policy);
+            return Err(CertificateRejection::Policy);
         }
         if !is_its_own || is_last {
             self.needed_in = self.needed_in.map(|left| left.saturating_sub(1));
@@ -397,7 +402,7 @@ impl Policies {
         let asked = asked.filter(|asked| !is_last || *asked == 0);
         self.needed_in = [self.needed_in, asked].into_iter().flatten().min();
         match is_last && self.needed_in == Some(0) && has_none(self) {
-            true => Err(Unbelieved::Policy),
+            true => Err(CertificateRejection::Policy),
             false => Ok(()),
         }
     }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crate::app::App;
 use crate::chance::Chance;
-use crate::disk::{Luck, SimDisk};
+use crate::disk::{CrashOutcome, SimDisk};
 use crate::history::{Property, Violation, violated};
 use crate::plan::{Beginning, Fault, Plan};
 use crate::run::Run;
@@ -127,15 +127,15 @@ impl World {
     fn damage_file(&mut self, node: NodeId) {
         let damage = self.chance.pick(&DAMAGES).expect("there are some");
         match damage {
-            Damage::FlippedTail => self.crash(node, Luck::Nothing),
+            Damage::FlippedTail => self.crash(node, CrashOutcome::Nothing),
             Damage::FlippedBit if self.chance.permille(500) => self.cut_power(node),
-            _ => self.crash(node, Luck::Everything),
+            _ => self.crash(node, CrashOutcome::Everything),
         }
         // The other holders of the newest changes are often away when the damaged node returns.
         if self.chance.permille(500) {
             let nodes = self.nodes();
             let other = self.chance.pick(&nodes).expect("there are servers");
-            self.crash(other, Luck::Everything);
+            self.crash(other, CrashOutcome::Everything);
         }
         let files = self.files_of(node);
         let paths: Vec<&PathBuf> = files.keys().collect();
@@ -203,7 +203,7 @@ impl World {
         self.keep_away(intact, self.now + 8 * timeout);
         // Observers that ran on would refuse to follow the restored voters.
         for node in self.nodes() {
-            self.crash(node, Luck::Everything);
+            self.crash(node, CrashOutcome::Everything);
         }
         let disk = SimDisk::default();
         disk.create_dir_all(Path::new(DIR)).expect("the disk works");
@@ -214,7 +214,7 @@ impl World {
     }
 
     fn keep_away(&mut self, node: NodeId, until: u64) {
-        self.crash(node, Luck::Everything);
+        self.crash(node, CrashOutcome::Everything);
         self.server(node).away_until = until;
         self.schedule(until, Event::Start(node));
     }
@@ -259,7 +259,7 @@ impl World {
         if self.chance.permille(200) {
             disk.stop_after(self.chance.below(40) as usize);
             let _ = attempt(&disk);
-            disk = disk.after_crash(Luck::Some, &mut self.chance);
+            disk = disk.after_crash(CrashOutcome::Some, &mut self.chance);
             self.server(node).disk = disk.clone();
         }
         let inspection = match attempt(&disk) {

@@ -20,9 +20,9 @@ use dohle_base::disk::storage::{DirEntry, File, Lock, OpenMode, Space, Storage};
 
 const SECTOR_BYTES: usize = 512;
 
-/// What a crash leaves of the unsynced.
+/// Which unflushed writes survive a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Luck {
+pub(crate) enum CrashOutcome {
     /// The process ended, the machine goes on.
     Everything,
     /// The power went, and nothing was on its way.
@@ -232,12 +232,12 @@ impl SimDisk {
     }
 
     /// What is left when it starts again; files that were open before see nothing of it.
-    pub(crate) fn after_crash(&self, luck: Luck, chance: &mut Chance) -> Self {
+    pub(crate) fn after_crash(&self, luck: CrashOutcome, chance: &mut Chance) -> Self {
         let mut disk = self.0.lock();
         let mut survives = || match luck {
-            Luck::Everything => true,
-            Luck::Nothing => false,
-            Luck::Some => chance.permille(500),
+            CrashOutcome::Everything => true,
+            CrashOutcome::Nothing => false,
+            CrashOutcome::Some => chance.permille(500),
         };
         let mut names = std::mem::take(&mut disk.durable_names);
         let mut lost = BTreeSet::new();
@@ -459,18 +459,18 @@ mod tests {
         file.sync_data().unwrap();
         file.write_at(&mut [IoSlice::new(b"two")], 3).unwrap();
         disk.rename(Path::new("/d/f"), Path::new("/d/g")).unwrap();
-        let cut = disk.after_crash(Luck::Nothing, &mut chance);
+        let cut = disk.after_crash(CrashOutcome::Nothing, &mut chance);
         assert_eq!(text(&cut, "/d/f"), Some(b"one".to_vec()));
         assert_eq!(text(&cut, "/d/g"), None);
 
         let (disk, _file) = with_file(b"one");
         disk.rename(Path::new("/d/f"), Path::new("/d/g")).unwrap();
-        let killed = disk.after_crash(Luck::Everything, &mut chance);
+        let killed = disk.after_crash(CrashOutcome::Everything, &mut chance);
         assert_eq!(text(&killed, "/d/f"), None);
         assert_eq!(text(&killed, "/d/g"), Some(b"one".to_vec()));
 
         // And then it is on the disk for good.
-        let again = killed.after_crash(Luck::Nothing, &mut chance);
+        let again = killed.after_crash(CrashOutcome::Nothing, &mut chance);
         assert_eq!(text(&again, "/d/g"), Some(b"one".to_vec()));
     }
 
@@ -479,7 +479,7 @@ mod tests {
         let mut chance = Chance::new(2);
         let torn = (0..50).filter(|_| {
             let (disk, _file) = with_file(&[7; 2000]);
-            let left = text(&disk.after_crash(Luck::Some, &mut chance), "/d/f").unwrap();
+            let left = text(&disk.after_crash(CrashOutcome::Some, &mut chance), "/d/f").unwrap();
             left.contains(&7) && (left.contains(&0) || left.len() < 2000)
         });
         assert!(torn.count() > 20);
@@ -493,7 +493,7 @@ mod tests {
         assert!(file.sync_data().is_err());
         assert!(disk.open(Path::new("/d/h"), OpenMode::Create).is_err());
         let mut chance = Chance::new(3);
-        let after = disk.after_crash(Luck::Everything, &mut chance);
+        let after = disk.after_crash(CrashOutcome::Everything, &mut chance);
         assert_eq!(text(&after, "/d/f"), Some(b"two".to_vec()));
         assert!(after.open(Path::new("/d/h"), OpenMode::Create).is_ok());
     }

@@ -1,6 +1,6 @@
 //! Everything that goes wrong, and the end of it.
 
-use crate::disk::Luck;
+use crate::disk::CrashOutcome;
 use crate::history::{Property, Violation, violated};
 use crate::network::Notice;
 use crate::plan::{Beginning, Fault};
@@ -58,7 +58,7 @@ impl World {
     fn apply(&mut self, fault: Fault, node: NodeId) -> Result<(), Violation> {
         let other = self.another(node);
         match fault {
-            Fault::Kill => self.crash(node, Luck::Everything),
+            Fault::Kill => self.crash(node, CrashOutcome::Everything),
             Fault::PowerCut => self.cut_power(node),
             Fault::PowerCutOfAll => {
                 for node in self.nodes() {
@@ -132,12 +132,17 @@ impl World {
     }
 
     pub(crate) fn cut_power(&mut self, node: NodeId) {
-        let luck = [Luck::Some, Luck::Some, Luck::Nothing, Luck::Everything];
+        let luck = [
+            CrashOutcome::Some,
+            CrashOutcome::Some,
+            CrashOutcome::Nothing,
+            CrashOutcome::Everything,
+        ];
         let luck = self.chance.pick(&luck).expect("there are some");
         self.crash(node, luck);
     }
 
-    pub(crate) fn crash(&mut self, node: NodeId, luck: Luck) {
+    pub(crate) fn crash(&mut self, node: NodeId, luck: CrashOutcome) {
         if self.servers[&node].running.is_none() {
             return;
         }
@@ -252,7 +257,7 @@ impl World {
         }
         self.stats.wipes += 1;
         self.note(|| format!("{node} loses its disk"));
-        self.crash(node, Luck::Nothing);
+        self.crash(node, CrashOutcome::Nothing);
         self.history.forget(node);
         let mut chance = self.chance.clone();
         self.server(node).wipe(&mut chance);

@@ -5,7 +5,7 @@
 //! is enough that there never was a second cluster, and that nothing was taken back. Otherwise all must be well in the end without
 //! anybody's help.
 
-use crate::disk::Luck;
+use crate::disk::CrashOutcome;
 use crate::history::{History, Violation};
 use crate::plan::Beginning;
 use crate::run::Run;
@@ -48,7 +48,7 @@ impl World {
     /// The first server is told of the others, and starts again.
     pub(crate) fn grow(&mut self) {
         self.note(|| "1 is one of several from now on".into());
-        self.crash(NodeId(1), Luck::Everything);
+        self.crash(NodeId(1), CrashOutcome::Everything);
     }
 
     /// The first server was stopped before its first proposal reached any disk: there has been no cluster, and its epoch is free.
@@ -121,7 +121,7 @@ impl World {
         self.stats.wipes += 1;
         let is_put_back = !self.servers[&node].shelf.is_empty() && self.chance.permille(400);
         self.note(|| format!("{node} has another disk, one that it had before: {is_put_back}"));
-        self.crash(node, Luck::Everything);
+        self.crash(node, CrashOutcome::Everything);
         self.history.forget(node);
         let mut chance = self.chance.clone();
         match is_put_back {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
-use crate::disk::Luck;
+use crate::disk::CrashOutcome;
 use crate::history::{History, Observation, Property, Violation, violated};
 use crate::network::Notice;
 use crate::plan::Beginning;
@@ -32,7 +32,7 @@ impl World {
     pub(crate) fn refound(&mut self) {
         self.note(|| "all voters get empty disks".into());
         for node in self.nodes() {
-            self.crash(node, Luck::Everything);
+            self.crash(node, CrashOutcome::Everything);
             if self.configured.contains(node) || self.servers[&node].founding.is_none() {
                 self.empty_disk(node);
             } else {
@@ -67,7 +67,7 @@ impl World {
     /// Somebody has read why the servers of the former cluster are refused.
     pub(crate) fn empty_former_disks(&mut self) {
         for node in std::mem::take(&mut self.former.servers) {
-            self.crash(node, Luck::Everything);
+            self.crash(node, CrashOutcome::Everything);
             self.empty_disk(node);
         }
     }

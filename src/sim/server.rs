@@ -13,7 +13,7 @@ use uuid::Uuid;
 use crate::app::App;
 use crate::chance::Chance;
 use crate::clients::Wish;
-use crate::disk::{Luck, SimDisk};
+use crate::disk::{CrashOutcome, SimDisk};
 use crate::history::RequestId;
 use dohle_base::disk::storage::Storage;
 use dohle_base::state_machine::Tick;
@@ -177,7 +177,7 @@ impl Server {
     }
 
     /// The process ends; what it was writing is written up to somewhere.
-    pub(crate) fn crash(&mut self, luck: Luck, chance: &mut Chance) {
+    pub(crate) fn crash(&mut self, luck: CrashOutcome, chance: &mut Chance) {
         if let Some(mut running) = self.running.take() {
             if chance.permille(500) {
                 self.disk.stop_after(chance.below(16) as usize);
@@ -189,7 +189,7 @@ impl Server {
     }
 
     pub(crate) fn wipe(&mut self, chance: &mut Chance) {
-        self.crash(Luck::Nothing, chance);
+        self.crash(CrashOutcome::Nothing, chance);
         self.shelf
             .push((self.directory, std::mem::take(&mut self.disk)));
         self.directory = Uuid::from_u64_pair(chance.next(), chance.next());
@@ -204,7 +204,7 @@ impl Server {
 
     /// The disk that was taken out last comes back, and the one there is goes.
     pub(crate) fn put_back(&mut self, chance: &mut Chance) {
-        self.crash(Luck::Nothing, chance);
+        self.crash(CrashOutcome::Nothing, chance);
         if let Some((directory, disk)) = self.shelf.pop() {
             let present = std::mem::replace(&mut self.directory, directory);
             let disk = std::mem::replace(&mut self.disk, disk);

@@ -121,9 +121,12 @@ pub fn is_of_same_founding(theirs: &Hello, own: &Hello) -> Result<(), Refusal> {
     }
 }
 
-/// What a server's own disk says of its cluster, and what it does now.
+#[doc(hidden)]
+pub use self::LocalMembership as Belonging;
+
+/// The cluster that a node's disk belongs to, and the node's current role.
 #[derive(Debug, Clone, Copy)]
-pub struct Belonging<'a> {
+pub struct LocalMembership<'a> {
     pub cluster_id: Option<&'a str>,
     pub founding: Option<u64>,
     /// It leads, or is elected to.
@@ -134,7 +137,7 @@ pub struct Belonging<'a> {
 /// Why a link that is up has to end. A server that was new at the handshake had nothing to compare, so it compares when it knows its cluster.
 ///
 /// Until then it leads no observer that has one: it may be founding another. Voters stay, for the founding needs them and they have said that they were new.
-pub fn why_link_ends(theirs: &Hello, own: Belonging<'_>) -> Option<&'static str> {
+pub fn why_link_ends(theirs: &Hello, own: LocalMembership<'_>) -> Option<&'static str> {
     let Some(ours) = own.cluster_id else {
         let is_observer = theirs.cluster_id.is_some() && !own.voters.contains(theirs.node);
         let why =
@@ -180,7 +183,7 @@ mod tests {
                 is_voter: false,
                 incarnation: Uuid::nil(),
             };
-            let own = Belonging {
+            let own = LocalMembership {
                 cluster_id,
                 founding,
                 leads,

@@ -12,9 +12,12 @@ use dohle_base::types::NodeId;
 use dohle_controller::records::BrokerEndpoint;
 use dohle_runtime::clients::networks::Networks;
 
-/// Where a client and this broker meet.
+#[doc(hidden)]
+pub use self::ConnectionEndpoint as Meeting;
+
+/// The address at which a client has reached this broker.
 #[derive(Debug, Clone, Copy)]
-pub struct Meeting<'a> {
+pub struct ConnectionEndpoint<'a> {
     /// The listener's name.
     pub listener: &'a str,
     pub client: IpAddr,
@@ -37,7 +40,7 @@ impl BrokerHosts {
     /// `networks` is asked only where it matters.
     pub fn told(
         config: &BrokerConfig,
-        meeting: Meeting<'_>,
+        meeting: ConnectionEndpoint<'_>,
         networks: impl FnOnce() -> Networks,
     ) -> Self {
         let Some(published) = config.advertised_published_host.as_deref() else {
@@ -87,7 +90,7 @@ mod tests {
         for (name, value) in options {
             config.set_static(name, value, Origin::Environment).unwrap();
         }
-        let meeting = Meeting {
+        let meeting = ConnectionEndpoint {
             listener: "PLAINTEXT",
             client: client.parse().unwrap(),
             here: "172.18.0.2".parse().unwrap(),

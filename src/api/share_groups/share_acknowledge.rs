@@ -5,7 +5,7 @@
 
 use kafka_protocol::messages::BrokerId;
 
-use super::share_acks::{Batch, Speaker, acknowledge, check, lock_ms};
+use super::share_acks::{AckSender, Batch, acknowledge, check, lock_ms};
 use crate::RequestContext;
 use crate::groups::group_text::wire;
 use dohle_base::error::ErrorCode;
@@ -40,7 +40,7 @@ async fn serve(
     };
     let epoch = request.share_session_epoch;
     ctx.node.shares.sessions.lock().step_on(&key, epoch)?;
-    let speaker = Speaker {
+    let speaker = AckSender {
         group: &group,
         member: &member,
         renews: request.is_renew_ack,

@@ -38,8 +38,8 @@ impl From<ErrorCode> for Acknowledged {
     }
 }
 
-/// Who says it.
-pub(crate) struct Speaker<'a> {
+/// The member that sent the acknowledgements.
+pub(crate) struct AckSender<'a> {
     pub(crate) group: &'a Arc<str>,
     pub(crate) member: &'a Arc<str>,
     /// The request says that it has words that ask for more time.
@@ -96,7 +96,7 @@ pub(crate) fn may_read(ctx: &RequestContext, (id, index): Place) -> Result<(), E
 /// Each partition is taken or refused by itself; the answer comes when all is stored.
 pub(crate) async fn acknowledge(
     ctx: &RequestContext,
-    speaker: &Speaker<'_>,
+    speaker: &AckSender<'_>,
     said: Vec<(Place, Vec<Batch>)>,
 ) -> BTreeMap<Place, Acknowledged> {
     let answers = said.into_iter().map(async |(place, batches)| {
@@ -112,7 +112,7 @@ pub(crate) async fn acknowledge(
 
 async fn acknowledge_one(
     ctx: &RequestContext,
-    speaker: &Speaker<'_>,
+    speaker: &AckSender<'_>,
     place: Place,
     words: &[Acknowledgement],
 ) -> Acknowledged {
@@ -139,7 +139,7 @@ async fn acknowledge_one(
 }
 
 /// What a request must say.
-fn words(speaker: &Speaker<'_>, batches: &[Batch]) -> Result<Vec<Acknowledgement>, ErrorCode> {
+fn words(speaker: &AckSender<'_>, batches: &[Batch]) -> Result<Vec<Acknowledgement>, ErrorCode> {
     let mut behind = -1;
     let words = batches.iter().map(|(first, last, types)| {
         let count = i64::try_from(types.len()).unwrap_or(i64::MAX);
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn words_are_in_order_and_as_many_as_they_are_for() {
         let (group, member) = ("g".into(), "m".into());
-        let speaker = |renews| Speaker {
+        let speaker = |renews| AckSender {
             group: &group,
             member: &member,
             renews,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::BrokerId;
 
-use super::share_acks::{Acknowledged, Batch, Speaker, acknowledge, check, lock_ms, may_read};
+use super::share_acks::{AckSender, Acknowledged, Batch, acknowledge, check, lock_ms, may_read};
 use crate::groups::group_text::wire;
 use crate::{Asked, RequestContext, RequestError, Response, decode};
 use dohle_base::error::ErrorCode;
@@ -59,14 +59,14 @@ pub(crate) async fn handle(
     Ok(answer)
 }
 
-/// What of a request is about sessions and words.
-struct Said {
+/// The session and acknowledgement fields of a request.
+struct SessionFields {
     listed: Vec<Listed>,
     forgotten: Vec<Place>,
     words: Vec<(Place, Vec<Batch>)>,
 }
 
-fn said(request: &mut ShareFetchRequest) -> Said {
+fn said(request: &mut ShareFetchRequest) -> SessionFields {
     let (mut listed, mut words) = (Vec::new(), Vec::new());
     for topic in std::mem::take(&mut request.topics) {
         for partition in topic.partitions {
@@ -88,7 +88,7 @@ fn said(request: &mut ShareFetchRequest) -> Said {
         let id = TopicId(topic.topic_id);
         topic.partitions.iter().map(move |index| (id, *index))
     });
-    Said {
+    SessionFields {
         listed,
         forgotten: forgotten.collect(),
         words,
@@ -111,7 +111,7 @@ async fn serve(
     let said = said(&mut request);
     let epoch = request.share_session_epoch;
     begin(ctx, &key, (epoch, request.max_wait_ms), &said).await?;
-    let speaker = Speaker {
+    let speaker = AckSender {
         group: &key.group,
         member: &key.member,
         renews: request.is_renew_ack,
@@ -134,7 +134,7 @@ async fn begin(
     ctx: &RequestContext,
     key: &SessionKey,
     (epoch, max_wait_ms): (i32, i32),
-    said: &Said,
+    said: &SessionFields,
 ) -> Result<(), ErrorCode> {
     open_or_go_on(ctx, key, (epoch, max_wait_ms), said).await?;
     let (shares, partitions) = (&ctx.node.shares, ctx.node.metadata().partition_count());
@@ -146,7 +146,7 @@ async fn open_or_go_on(
     ctx: &RequestContext,
     key: &SessionKey,
     (epoch, max_wait_ms): (i32, i32),
-    said: &Said,
+    said: &SessionFields,
 ) -> Result<(), ErrorCode> {
     let shares = &ctx.node.shares;
     if epoch == INITIAL_EPOCH {

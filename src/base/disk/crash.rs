@@ -25,22 +25,22 @@ use super::storage::{DirEntry, File, FileSystem, Lock, OpenMode, Space, Storage}
 
 const SECTOR_BYTES: usize = 512;
 
-/// What survives of the unsynced.
+/// Which unflushed writes survive a crash.
 #[derive(Debug, Clone, Copy)]
-pub enum Luck {
+pub enum CrashOutcome {
     Nothing,
     Everything,
     /// Some of it, the same for the same seed.
     Seed(u64),
 }
 
-impl Luck {
+impl CrashOutcome {
     /// Whether the next thing survives.
     fn strikes(&mut self) -> bool {
         match self {
-            Luck::Nothing => false,
-            Luck::Everything => true,
-            Luck::Seed(state) => {
+            CrashOutcome::Nothing => false,
+            CrashOutcome::Everything => true,
+            CrashOutcome::Seed(state) => {
                 // xorshift: any state but 0.
                 *state ^= *state << 13;
                 *state ^= *state >> 7;
@@ -169,7 +169,7 @@ impl Disk {
         }
         match &step {
             Step::Content(inode, change) => {
-                change.apply(&mut self.contents[*inode], &mut Luck::Everything)
+                change.apply(&mut self.contents[*inode], &mut CrashOutcome::Everything)
             }
             Step::Naming(naming) => self.names.apply(naming),
             Step::SyncDir(_) | Step::SyncAll => {}
@@ -180,7 +180,7 @@ impl Disk {
 }
 
 impl Change {
-    fn apply(&self, to: &mut Vec<u8>, luck: &mut Luck) {
+    fn apply(&self, to: &mut Vec<u8>, luck: &mut CrashOutcome) {
         match self {
             Change::SyncData => {}
             Change::Truncate(len) => {
@@ -245,7 +245,7 @@ impl CrashStorage {
     }
 
     /// What a crash after the first `steps` steps leaves.
-    pub fn after_crash(&self, steps: usize, mut luck: Luck) -> MemStorage {
+    pub fn after_crash(&self, steps: usize, mut luck: CrashOutcome) -> MemStorage {
         let disk = self.0.lock();
         let taken = &disk.steps[..steps];
         let names = surviving_names(taken, &mut luck);
@@ -265,7 +265,7 @@ impl CrashStorage {
     }
 }
 
-fn surviving_names(steps: &[Step], luck: &mut Luck) -> Names {
+fn surviving_names(steps: &[Step], luck: &mut CrashOutcome) -> Names {
     let mut names = Names::default();
     let mut disks: BTreeMap<PathBuf, Vec<&Naming>> = BTreeMap::new();
     for step in steps {
@@ -307,7 +307,7 @@ fn disk_of(path: &Path) -> PathBuf {
     path.components().take(2).collect()
 }
 
-fn surviving_bytes(steps: &[Step], wanted: usize, luck: &mut Luck) -> Vec<u8> {
+fn surviving_bytes(steps: &[Step], wanted: usize, luck: &mut CrashOutcome) -> Vec<u8> {
     let changes: Vec<&Change> = steps
         .iter()
         .filter_map(|step| match step {
@@ -323,7 +323,7 @@ fn surviving_bytes(steps: &[Step], wanted: usize, luck: &mut Luck) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (at, change) in changes.iter().enumerate() {
         let luck = if at < synced {
-            &mut Luck::Everything
+            &mut CrashOutcome::Everything
         } else {
             &mut *luck
         };
@@ -515,7 +515,7 @@ mod tests {
         let file = disk.open(Path::new("/d/f"), OpenMode::Create).unwrap();
         file.write_at(&mut [IoSlice::new(b"one")], 0).unwrap();
         file.sync_data().unwrap();
-        let nothing = |disk: &CrashStorage| disk.after_crash(disk.steps(), Luck::Nothing);
+        let nothing = |disk: &CrashStorage| disk.after_crash(disk.steps(), CrashOutcome::Nothing);
         assert_eq!(
             text(&nothing(&disk), "/d/f"),
             None,
@@ -524,7 +524,7 @@ mod tests {
         disk.sync_dir(dir).unwrap();
         file.write_at(&mut [IoSlice::new(b"two")], 3).unwrap();
         assert_eq!(text(&nothing(&disk), "/d/f"), Some(b"one".to_vec()));
-        let everything = disk.after_crash(disk.steps(), Luck::Everything);
+        let everything = disk.after_crash(disk.steps(), CrashOutcome::Everything);
         assert_eq!(text(&everything, "/d/f"), Some(b"onetwo".to_vec()));
         disk.rename(Path::new("/d/f"), Path::new("/d/g")).unwrap();
         assert_eq!(text(&nothing(&disk), "/d/g"), None);
@@ -541,7 +541,7 @@ mod tests {
             drop(disk.open(&file, OpenMode::Create).unwrap());
         }
         disk.sync_dir(Path::new("/b")).unwrap();
-        let left = disk.after_crash(disk.steps(), Luck::Nothing);
+        let left = disk.after_crash(disk.steps(), CrashOutcome::Nothing);
         assert_eq!(text(&left, "/a/f"), None);
         assert_eq!(text(&left, "/b/f"), Some(Vec::new()));
     }
@@ -554,7 +554,7 @@ mod tests {
         disk.sync_dir(Path::new("/d")).unwrap();
         file.write_at(&mut [IoSlice::new(&[7; 2000])], 0).unwrap();
         let torn = (1..50).filter(|seed| {
-            let storage = disk.after_crash(disk.steps(), Luck::Seed(*seed * 7919));
+            let storage = disk.after_crash(disk.steps(), CrashOutcome::Seed(*seed * 7919));
             let bytes = text(&storage, "/d/f").unwrap_or_default();
             bytes.contains(&7) && (bytes.contains(&0) || bytes.len() < 2000)
         });

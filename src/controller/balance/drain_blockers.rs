@@ -4,17 +4,20 @@ use super::Plan;
 use crate::image::MetadataImage;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
-/// Replicas of one broker, in the order of their topics.
+#[doc(hidden)]
+pub use self::DrainBlockers as Staying;
+
+/// Replicas of one broker that cannot move, in topic order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Staying {
+pub struct DrainBlockers {
     /// All other brokers have one, or take none.
     pub nowhere: Vec<(TopicId, PartitionId)>,
     /// Nobody leads the partition: there is nothing to copy from.
     pub leaderless: Vec<(TopicId, PartitionId)>,
 }
 
-pub fn staying(image: &MetadataImage, plan: &Plan, broker: NodeId) -> Staying {
-    let mut staying = Staying::default();
+pub fn staying(image: &MetadataImage, plan: &Plan, broker: NodeId) -> DrainBlockers {
+    let mut staying = DrainBlockers::default();
     for topic in image.topics() {
         for (partition, state) in topic.partitions() {
             if !state.replicas.contains(&broker) {

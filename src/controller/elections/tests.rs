@@ -14,18 +14,18 @@ fn events_move_leadership_among_those_who_have_everything() {
     use Event::{DirectoriesFailed, Emptied, Returned};
     let n = NodeId;
     let left = |id| Event::Left(n(id), &[]);
-    let restarted = |id| Event::Restarted(n(id), PastLife::default());
+    let restarted = |id| Event::Restarted(n(id), PreviousIncarnation::default());
     let lost_its_end = |id| {
-        let past = PastLife {
+        let past = PreviousIncarnation {
             durable_acks: Some(false),
-            ..PastLife::default()
+            ..PreviousIncarnation::default()
         };
         Event::Restarted(n(id), past)
     };
     let lost_a_directory = |id| {
-        let past = PastLife {
+        let past = PreviousIncarnation {
             lost_directory: true,
-            ..PastLife::default()
+            ..PreviousIncarnation::default()
         };
         Event::Restarted(n(id), past)
     };

@@ -31,17 +31,20 @@ impl MemberSpec {
     }
 }
 
+#[doc(hidden)]
+pub use self::AssignorOptions as Wishes;
+
 #[derive(Debug, Clone, Copy)]
-pub struct Wishes {
+pub struct AssignorOptions {
     /// For each task with state.
     pub standby_replicas: usize,
     /// In the whole group at a time.
     pub warmup_replicas: usize,
 }
 
-/// A member, and its place among all.
+/// A member and its index among all members.
 #[derive(Clone, Copy)]
-struct Seat<'a> {
+struct RankedMember<'a> {
     /// The first threads of all processes come before the second ones: who takes turns takes them by process.
     turn: usize,
     at: usize,
@@ -52,21 +55,21 @@ struct Seat<'a> {
 struct Slot<'a> {
     task: &'a Task,
     has_state: bool,
-    owner: Option<Seat<'a>>,
-    warming: Option<Seat<'a>>,
+    owner: Option<RankedMember<'a>>,
+    warming: Option<RankedMember<'a>>,
     /// Those with a standby task first.
-    copies: Vec<Seat<'a>>,
-    given: Vec<(Role, Seat<'a>)>,
+    copies: Vec<RankedMember<'a>>,
+    given: Vec<(Role, RankedMember<'a>)>,
 }
 
 impl Slot<'_> {
-    fn is_beside(&self, seat: Seat<'_>) -> bool {
+    fn is_beside(&self, seat: RankedMember<'_>) -> bool {
         let mut given = self.given.iter();
         given.any(|(_, other)| other.spec.process_id == seat.spec.process_id)
     }
 
     /// In how many tags the member is like one that has the task.
-    fn likeness(&self, seat: Seat<'_>) -> usize {
+    fn likeness(&self, seat: RankedMember<'_>) -> usize {
         let others = self.given.iter().filter(|(role, _)| *role != Role::Warmup);
         let pairs = others.flat_map(|(_, other)| other.spec.tags.iter().zip(&seat.spec.tags));
         pairs.filter(|(a, b)| a.is_some() && a == b).count()
@@ -76,22 +79,22 @@ impl Slot<'_> {
 /// How much each member has.
 struct Loads<'a> {
     by_turn: Vec<usize>,
-    by_load: BTreeMap<(usize, usize), Seat<'a>>,
+    by_load: BTreeMap<(usize, usize), RankedMember<'a>>,
 }
 
 impl<'a> Loads<'a> {
-    fn new(seats: &[Seat<'a>]) -> Self {
+    fn new(seats: &[RankedMember<'a>]) -> Self {
         Self {
             by_turn: vec![0; seats.len()],
             by_load: seats.iter().map(|seat| ((0, seat.turn), *seat)).collect(),
         }
     }
 
-    fn of(&self, seat: Seat<'_>) -> usize {
+    fn of(&self, seat: RankedMember<'_>) -> usize {
         self.by_turn.get(seat.turn).copied().unwrap_or(0)
     }
 
-    fn give(&mut self, slot: &mut Slot<'a>, role: Role, seat: Seat<'a>) {
+    fn give(&mut self, slot: &mut Slot<'a>, role: Role, seat: RankedMember<'a>) {
         if let Some(load) = self.by_turn.get_mut(seat.turn) {
             self.by_load.remove(&(*load, seat.turn));
             *load += 1;
@@ -100,13 +103,17 @@ impl<'a> Loads<'a> {
         slot.given.push((role, seat));
     }
 
-    fn least_first(&self) -> impl Iterator<Item = Seat<'a>> {
+    fn least_first(&self) -> impl Iterator<Item = RankedMember<'a>> {
         self.by_load.values().copied()
     }
 }
 
 /// What each of the members is to have of `tasks`, each of which has state or none.
-pub fn assign(members: &[MemberSpec], tasks: &BTreeMap<Task, bool>, wishes: Wishes) -> Vec<Duties> {
+pub fn assign(
+    members: &[MemberSpec],
+    tasks: &BTreeMap<Task, bool>,
+    wishes: AssignorOptions,
+) -> Vec<Duties> {
     let mut assignment = vec![Duties::new(); members.len()];
     if members.is_empty() {
         return assignment;
@@ -129,7 +136,7 @@ pub fn assign(members: &[MemberSpec], tasks: &BTreeMap<Task, bool>, wishes: Wish
     assignment
 }
 
-fn seats(members: &[MemberSpec]) -> Vec<Seat<'_>> {
+fn seats(members: &[MemberSpec]) -> Vec<RankedMember<'_>> {
     let mut threads: BTreeMap<&str, usize> = BTreeMap::new();
     let mut order = BTreeMap::new();
     for (at, spec) in members.iter().enumerate() {
@@ -138,12 +145,12 @@ fn seats(members: &[MemberSpec]) -> Vec<Seat<'_>> {
         *thread += 1;
     }
     let seats = order.into_iter().enumerate();
-    let seats = seats.map(|(turn, ((_, at), spec))| Seat { turn, at, spec });
+    let seats = seats.map(|(turn, ((_, at), spec))| RankedMember { turn, at, spec });
     seats.collect()
 }
 
 /// By subtopology and partition.
-fn slots<'a>(seats: &[Seat<'a>], tasks: &'a BTreeMap<Task, bool>) -> Vec<Slot<'a>> {
+fn slots<'a>(seats: &[RankedMember<'a>], tasks: &'a BTreeMap<Task, bool>) -> Vec<Slot<'a>> {
     let slots = tasks.iter().map(|(task, has_state)| {
         let slot = Slot {
             task,
@@ -183,7 +190,7 @@ fn assign_active<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>) {
     // Who has too much gives up the last partitions of all subtopologies, not all of the last subtopology.
     let mut open: Vec<&mut Slot<'a>> = slots.iter_mut().collect();
     open.sort_by_key(|slot| slot.task.partition);
-    let mut offer = |pick: &dyn Fn(&Slot<'a>) -> Vec<Seat<'a>>, takes_spare: bool| {
+    let mut offer = |pick: &dyn Fn(&Slot<'a>) -> Vec<RankedMember<'a>>, takes_spare: bool| {
         for slot in open.iter_mut().filter(|slot| slot.given.is_empty()) {
             let most = share + usize::from(takes_spare && spare > 0);
             let mut seats = pick(slot).into_iter();
@@ -238,7 +245,7 @@ fn assign_standby<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>, replicas: u
         let standby = slot.given.iter().filter(|(role, _)| *role == Role::Standby);
         slot.has_state && standby.count() < replicas
     };
-    let with_copies = |slot: &Slot<'a>| -> Vec<Seat<'a>> {
+    let with_copies = |slot: &Slot<'a>| -> Vec<RankedMember<'a>> {
         let copies = slot.copies.iter().copied();
         copies.chain(slot.owner).chain(slot.warming).collect()
     };
@@ -255,7 +262,7 @@ fn assign_standby<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>, replicas: u
             let kept = with_copies(slot).into_iter();
             let kept = kept.filter(|seat| loads.of(*seat) < share);
             let seats = kept.chain(loads.least_first());
-            let mut best: Option<(usize, Seat<'a>)> = None;
+            let mut best: Option<(usize, RankedMember<'a>)> = None;
             for seat in seats.filter(|seat| !slot.is_beside(*seat)).take(LOOKED_AT) {
                 let likeness = slot.likeness(seat);
                 if best.is_none_or(|(least, _)| likeness < least) {

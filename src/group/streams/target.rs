@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::assignor::{self, MemberSpec, Wishes};
+use super::assignor::{self, AssignorOptions, MemberSpec};
 use super::command::{Status, StatusCode};
 use super::draft::Draft;
 use super::group::Member;
@@ -42,7 +42,7 @@ pub(super) fn update(draft: &mut Draft, topology: &Topology, plan: &Plan) -> Opt
     }
     let members: Vec<Arc<Member>> = draft.group.members().cloned().collect();
     let specs: Vec<MemberSpec> = members.iter().map(|one| spec(draft, one)).collect();
-    let wishes = Wishes {
+    let wishes = AssignorOptions {
         standby_replicas: usize::try_from(draft.settings.standby_replicas).unwrap_or(0),
         warmup_replicas: usize::try_from(draft.settings.warmup_replicas).unwrap_or(0),
     };

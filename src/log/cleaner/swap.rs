@@ -16,7 +16,7 @@ use std::sync::Arc;
 use super::clean::CleanError;
 use crate::integrity::ManifestUpdate;
 use crate::partition::partition_log::{PartitionLog, remove_files};
-use crate::partition::retention::{DELETED, DoomedFiles};
+use crate::partition::retention::{DELETED, FilesToDelete};
 use crate::segment::batch_scan::BatchScan;
 use crate::segment::log_segment::{LogSegment, file_name};
 use dohle_base::disk::storage::{DirEntry, File, OpenMode, Storage, read_exact_at};
@@ -100,7 +100,7 @@ impl PartitionLog {
         &mut self,
         cleaned: CleanedSegment,
         now: TimestampMs,
-    ) -> Result<DoomedFiles, CleanError> {
+    ) -> Result<FilesToDelete, CleanError> {
         let at = self.find_replaced(&cleaned)?;
         self.require_replacement(
             cleaned.segment.manifest_entry(),
@@ -113,7 +113,7 @@ impl PartitionLog {
         let retired = self.segments.iter().rev().skip(1);
         self.retired_bytes = retired.map(|segment| u64::from(segment.size())).sum();
         let delay = self.config.file_delete_delay_ms;
-        Ok(DoomedFiles {
+        Ok(FilesToDelete {
             paths,
             remove_at: TimestampMs(now.0.saturating_add(delay)),
         })

@@ -27,9 +27,9 @@ pub struct Admitted {
     pub lost_metadata: bool,
 }
 
-/// Who starts.
+/// The node that is starting.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Claimant<'a> {
+pub(crate) struct StartingNode<'a> {
     pub(crate) node: NodeId,
     /// `None` before it has joined one.
     pub(crate) cluster: Option<&'a str>,
@@ -100,7 +100,7 @@ pub(crate) fn look(storage: &dyn Storage, dir: &Path) -> Result<Seen, OpenError>
 
 /// Whether all of them together, the first of `log.dirs` first, can be this node's. Nothing was written yet, and nothing is if
 /// they cannot.
-pub(crate) fn judge(dirs: &[Seen], claimant: Claimant<'_>) -> Result<(), OpenError> {
+pub(crate) fn judge(dirs: &[Seen], claimant: StartingNode<'_>) -> Result<(), OpenError> {
     for (at, dir) in dirs.iter().enumerate() {
         if let Some(found) = dir.kafkas {
             let dir = dir.path.clone();
@@ -182,7 +182,7 @@ fn judge_metadata(dirs: &[Seen], admitted: Admitted) -> Result<(), OpenError> {
 pub(crate) fn mark(
     storage: &dyn Storage,
     dir: &Seen,
-    claimant: Claimant<'_>,
+    claimant: StartingNode<'_>,
 ) -> Result<TopicId, OpenError> {
     let (node, cluster) = (claimant.node, claimant.cluster);
     let new_cluster = cluster.filter(|_| dir.value("cluster.id").is_none());

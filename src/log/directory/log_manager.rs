@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::claim::{self, Admitted, Claimant};
+use super::claim::{self, Admitted, StartingNode};
 use super::replica_store::{FoundLog, Opening, ReplicaStore};
 use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::PartitionLog;
-use crate::partition::retention::DoomedFiles;
+use crate::partition::retention::FilesToDelete;
 use crate::startup::recovery_progress::RecoveryProgress;
 use dohle_base::disk::log_dir::{LogDir, LogDirFailureChannel};
 use dohle_base::disk::log_dir_storage::{LogDirStorage, in_words};
@@ -223,7 +223,7 @@ impl LogManager {
     /// Checks that the directories are this node's and this cluster's, and marks new ones so (`meta.properties`). Without a
     /// cluster, before the node has joined one: that they can be. Returns the ids of those that are online.
     pub fn claim(&self, node: NodeId, cluster_id: Option<&str>) -> Result<Vec<TopicId>, OpenError> {
-        let claimant = Claimant {
+        let claimant = StartingNode {
             node,
             cluster: cluster_id,
             admitted: self.admitted,
@@ -330,7 +330,7 @@ impl LogManager {
     }
 
     /// Files that retention renamed.
-    pub fn doom(&self, files: DoomedFiles) {
+    pub fn doom(&self, files: FilesToDelete) {
         let first = files.paths.first().map(|path| self.store_of(path));
         if let Some(Ok(store)) = first {
             store.doom(files);

@@ -13,7 +13,7 @@ use crate::cleaner::Cleaner;
 use crate::test_log::{DIR, batch, clean, config, flush, open_log, read_bytes};
 use crate::test_txn::{txn_batch, txn_marker};
 use crate::{AppendOrigin, LogConfig, PartitionLog, ReadError, open};
-use dohle_base::disk::crash::{CrashStorage, Luck};
+use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::fault::{FaultStorage, Op};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
@@ -520,7 +520,12 @@ fn a_crash_at_any_step_of_a_repair_leaves_the_damage_known_or_repaired() {
         );
         repair(&mut log, &Others(vec![Some(&good)]), None);
         for (step, luck) in (from..=disk.steps()).flat_map(|step| {
-            [Luck::Nothing, Luck::Everything, Luck::Seed(step as u64)].map(|luck| (step, luck))
+            [
+                CrashOutcome::Nothing,
+                CrashOutcome::Everything,
+                CrashOutcome::Seed(step as u64),
+            ]
+            .map(|luck| (step, luck))
         }) {
             println!("{harm:?} {step} {luck:?}");
             let mut log = opened(

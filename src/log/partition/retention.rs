@@ -12,9 +12,12 @@ use crate::segment::log_segment::{LogSegment, file_name};
 use dohle_base::disk::log_dir_storage::is_disk_full;
 use dohle_base::types::{Offset, TimestampMs};
 
-/// Files that have a new name and may be removed once their time has come.
+#[doc(hidden)]
+pub use self::FilesToDelete as DoomedFiles;
+
+/// Renamed files that may be deleted after the deletion delay.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DoomedFiles {
+pub struct FilesToDelete {
     pub paths: Vec<PathBuf>,
     pub remove_at: TimestampMs,
 }
@@ -40,7 +43,7 @@ impl PartitionLog {
         &mut self,
         bound: Offset,
         now: TimestampMs,
-    ) -> io::Result<Option<DoomedFiles>> {
+    ) -> io::Result<Option<FilesToDelete>> {
         // Nothing was ever in it, or what it holds is being replaced.
         if self.log_end == Offset::ZERO || self.cleaning.is_running() {
             return Ok(None);
@@ -90,7 +93,7 @@ impl PartitionLog {
         for segment in &gone {
             paths.extend(self.rename_doomed(segment.base_offset(), &[".txnindex"])?);
         }
-        Ok(Some(DoomedFiles {
+        Ok(Some(FilesToDelete {
             paths,
             remove_at: TimestampMs(now.0.saturating_add(self.config.file_delete_delay_ms)),
         }))
@@ -201,7 +204,7 @@ impl PartitionLog {
     }
 }
 
-impl DoomedFiles {
+impl FilesToDelete {
     pub fn remove(&self, storage: &dyn dohle_base::disk::storage::Storage) -> io::Result<()> {
         remove_files(storage, &self.paths)
     }

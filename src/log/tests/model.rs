@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use crate::directory::journal_replay;
 use crate::test_log::*;
 use crate::{AppendOrigin, Journal, LogConfig, OpenLog, PartitionLog, open};
-use dohle_base::disk::crash::{CrashStorage, Luck};
+use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
 use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
@@ -520,7 +520,7 @@ proptest! {
         for moment in 1..moments.len() {
             let (before, after) = (&moments[moment - 1], &moments[moment]);
             for steps in before.0..=after.0 {
-                for luck in [Luck::Nothing, Luck::Everything, Luck::Seed(seed ^ steps as u64 | 1)] {
+                for luck in [CrashOutcome::Nothing, CrashOutcome::Everything, CrashOutcome::Seed(seed ^ steps as u64 | 1)] {
                     let left: Arc<dyn Storage> = Arc::new(disk.after_crash(steps, luck));
                     recover_and_check(&left, dir, [&before.1, &after.1]);
                 }

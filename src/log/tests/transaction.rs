@@ -330,7 +330,7 @@ fn an_index_is_on_disk_before_recovery_passes_its_segment() {
     disk.sync_dir(Path::new("/data")).unwrap();
     flush(&mut log);
     let left: Arc<dyn Storage> =
-        Arc::new(disk.after_crash(disk.steps(), dohle_base::disk::crash::Luck::Nothing));
+        Arc::new(disk.after_crash(disk.steps(), dohle_base::disk::crash::CrashOutcome::Nothing));
     let log = reopen(&left, false, 6);
     assert_eq!(aborted(&log, 0, 4), [txn(2, 1, 2, 0), txn(1, 0, 5, 4)]);
 }
@@ -352,7 +352,7 @@ fn an_entry_that_was_cut_off_does_not_come_back() {
     send(&mut log, 2, 0);
     flush(&mut log);
     let left: Arc<dyn Storage> =
-        Arc::new(disk.after_crash(disk.steps(), dohle_base::disk::crash::Luck::Nothing));
+        Arc::new(disk.after_crash(disk.steps(), dohle_base::disk::crash::CrashOutcome::Nothing));
     let log = reopen(&left, false, 3);
     assert_eq!(log.log_end_offset(), Offset(3));
     assert_eq!(aborted(&log, 0, 2), []);

@@ -75,7 +75,7 @@ fn cases() -> Vec<Case> {
     cases
 }
 
-fn check(case: &Case, takes_weak: bool) -> Result<(), Unbelieved> {
+fn check(case: &Case, takes_weak: bool) -> Result<(), CertificateRejection> {
     let known = ClientCertificates::new(&case.trusted, true, takes_weak).unwrap();
     let (own, above) = case.shown.split_first().unwrap();
     known.check(
@@ -105,7 +105,7 @@ fn who_gets_in_at_apache_kafka_gets_in_here_and_nobody_else() {
 fn weak_keys_and_signatures_are_refused_where_that_is_wanted() {
     let cases = cases();
     let refused = cases.iter().filter(|case| {
-        let is_weak = check(case, false) == Err(Unbelieved::Weak);
+        let is_weak = check(case, false) == Err(CertificateRejection::Weak);
         assert!(!is_weak || check(case, true).is_ok(), "{}", case.name);
         is_weak
     });

@@ -35,7 +35,7 @@ fn options(pairs: &[(&str, &str)]) -> BrokerOptions {
 }
 
 fn told(pairs: &[(&str, &str)]) -> String {
-    match Tls::new(options(pairs), Visitors::Clients) {
+    match Tls::new(options(pairs), ListenerUsers::Clients) {
         Ok(_) => "ok".to_owned(),
         Err(error) => error.to_string(),
     }
@@ -157,7 +157,7 @@ fn a_changed_file_is_taken_and_a_bad_one_is_not() {
     };
     let store = write_new(&one());
     let options = || options(&[("ssl.keystore.location", &store)]);
-    let tls = Tls::new(options(), Visitors::Clients).unwrap();
+    let tls = Tls::new(options(), ListenerUsers::Clients).unwrap();
     assert!(!tls.refresh(options()).unwrap());
     let mut others = options();
     others.log_retention_hours += 1;
@@ -191,7 +191,7 @@ fn a_certificate_that_keeps_clients_away_replaces_none_that_serves_them() {
     };
     let store = write_new("old", 2000, 2020);
     let options = || options(&[("ssl.keystore.location", &store)]);
-    let tls = Tls::new(options(), Visitors::Clients).unwrap();
+    let tls = Tls::new(options(), ListenerUsers::Clients).unwrap();
     write_new("localhost", 2001, 2900);
     assert!(tls.refresh(options()).unwrap(), "the one before had ended");
     let good = tls.certificates();
@@ -231,7 +231,7 @@ fn a_certificate_ends_with_the_authority_between_it_and_the_root() {
     };
     let store = write(dir.path(), "server.pem", &chain(2900).concat());
     let options = || options(&[("ssl.keystore.location", &store)]);
-    let tls = Tls::new(options(), Visitors::Clients).unwrap();
+    let tls = Tls::new(options(), ListenerUsers::Clients).unwrap();
     assert_eq!(
         tls.expires(),
         rcgen::date_time_ymd(2900, 1, 1).unix_timestamp()
@@ -282,20 +282,20 @@ fn a_certificate_that_keeps_brokers_out_is_refused() {
     };
     let (of_any, roots) = own(None);
     let (of_servers, roots_of_servers) = own(Some(ExtendedKeyUsagePurpose::ServerAuth));
-    assert_eq!(told((&of_any, &roots), Visitors::Brokers), Ok(0));
+    assert_eq!(told((&of_any, &roots), ListenerUsers::Brokers), Ok(0));
     for (store, roots, why) in [
         (&of_servers, &roots_of_servers, "extendedKeyUsage"),
         (&of_any, &roots_of_servers, "not signed by any CA"),
     ] {
-        let refused = told((store, roots), Visitors::Brokers).unwrap_err();
+        let refused = told((store, roots), ListenerUsers::Brokers).unwrap_err();
         assert!(
             refused.contains("brokers present") && refused.contains(why),
             "{refused}"
         );
-        assert_eq!(told((store, roots), Visitors::PerhapsBrokers), Ok(1));
-        assert_eq!(told((store, roots), Visitors::Clients), Ok(0));
+        assert_eq!(told((store, roots), ListenerUsers::PerhapsBrokers), Ok(1));
+        assert_eq!(told((store, roots), ListenerUsers::Clients), Ok(0));
         // `dohle health` shows the pages their own certificate.
-        assert_eq!(told((store, roots), Visitors::Probes), Ok(0));
+        assert_eq!(told((store, roots), ListenerUsers::Probes), Ok(0));
     }
 }
 
@@ -362,7 +362,7 @@ fn an_authority_that_clients_are_not_shown_is_named() {
                 .iter()
                 .map(|pem| ("ssl.truststore.certificates", *pem)),
         );
-        let tls = Tls::new(options(&pairs), Visitors::Clients).unwrap();
+        let tls = Tls::new(options(&pairs), ListenerUsers::Clients).unwrap();
         tls.notes().concat()
     };
     let elsewhere = elsewhere.pem();
@@ -387,12 +387,12 @@ fn the_log_hears_who_has_signed_the_certificate_of_a_stranger() {
         };
         REFUSED.sync_scope(Cell::default(), noted)
     };
-    let of_stranger = told(Unbelieved::Unknown);
+    let of_stranger = told(CertificateRejection::Unknown);
     assert!(
         of_stranger.ends_with(
             "any CA in ssl.truststore.location; its issuer is CN=rcgen self signed cert"
         ),
         "{of_stranger}"
     );
-    assert!(told(Unbelieved::Ended).ends_with("the certificate has expired"));
+    assert!(told(CertificateRejection::Ended).ends_with("the certificate has expired"));
 }

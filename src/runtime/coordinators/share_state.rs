@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::node::Node;
 use crate::peers::broker_connection::Asks;
-use crate::peers::request_batcher::Gathered;
+use crate::peers::request_batcher::RequestBatcher;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::topics::SHARE_GROUP_STATE;
@@ -31,7 +31,7 @@ use dohle_protocol::messages::{
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Those of one group and one kind go together.
-pub(crate) type Questions = Gathered<(Arc<str>, Discriminant<Asked>), Request, Reply>;
+pub(crate) type Questions = RequestBatcher<(Arc<str>, Discriminant<Asked>), Request, Reply>;
 
 impl Asks for InitializeShareGroupStateRequest {
     const VERSION: i16 = 0;

@@ -30,9 +30,12 @@ pub enum StandaloneError {
     Epochs,
 }
 
-/// The disk, which no server can use meanwhile.
+#[doc(hidden)]
+pub use self::RecoveredNode as Survivor;
+
+/// The node's metadata directory, locked against other processes.
 #[derive(Debug)]
-pub struct Survivor {
+pub struct RecoveredNode {
     node: NodeId,
     directory: TopicId,
     cluster: Option<String>,
@@ -43,7 +46,7 @@ pub struct Survivor {
     logs: LogManager,
 }
 
-impl Survivor {
+impl RecoveredNode {
     pub fn open(config: &BrokerConfig) -> Result<Self, StandaloneError> {
         let node = NodeId(config.node_id);
         let storage: Arc<dyn Storage> = Arc::new(RealStorage);
@@ -195,15 +198,15 @@ mod tests {
             "ensemble.voters=1@a:1,2@b:1".to_owned(),
         ];
         let config = load(None, &set).unwrap();
-        let survivor = Survivor::open(&config).unwrap();
+        let survivor = RecoveredNode::open(&config).unwrap();
         let told = survivor.describe();
         assert!(
             told.contains("without asking the other voters (2)"),
             "{told}"
         );
-        assert!(Survivor::open(&config).is_err(), "one at a time");
+        assert!(RecoveredNode::open(&config).is_err(), "one at a time");
         survivor.stand_alone().unwrap();
-        let survivor = Survivor::open(&config).unwrap();
+        let survivor = RecoveredNode::open(&config).unwrap();
         let voters = survivor.inspection.recovered.newest_voters().unwrap();
         assert_eq!(voters.nodes().collect::<Vec<_>>(), [NodeId(1)]);
         let told = survivor.describe();

@@ -12,12 +12,12 @@ use tokio::net::unix::pipe::Receiver;
 
 /// Dropped, it lets what was said be heard, and then nothing more.
 #[derive(Debug)]
-pub(crate) struct Bell<T> {
+pub(crate) struct WakeupRelay<T> {
     said: Arc<Mutex<Vec<T>>>,
     pipe: PipeWriter,
 }
 
-impl<T: Send + 'static> Bell<T> {
+impl<T: Send + 'static> WakeupRelay<T> {
     /// A task of the caller's runtime calls `hear` with each thing, in the order in which they were said.
     pub(crate) fn start(hear: impl FnMut(T) + Send + 'static) -> io::Result<Self> {
         let (reader, pipe) = io::pipe()?;
@@ -70,9 +70,9 @@ mod tests {
 
     use super::*;
 
-    fn bell() -> (Bell<u32>, mpsc::UnboundedReceiver<u32>) {
+    fn bell() -> (WakeupRelay<u32>, mpsc::UnboundedReceiver<u32>) {
         let (to, heard) = mpsc::unbounded_channel();
-        let bell = Bell::start(move |news| {
+        let bell = WakeupRelay::start(move |news| {
             let _ = to.send(news);
         });
         (bell.unwrap(), heard)

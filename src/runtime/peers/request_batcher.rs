@@ -22,24 +22,24 @@ struct Request<Q, A> {
     answers: OnceCell<Vec<A>>,
 }
 
-/// The way to one broker.
+/// The requests for one broker.
 #[derive(Debug)]
-struct Way<K, Q, A> {
+struct BrokerQueue<K, Q, A> {
     turns: Arc<Semaphore>,
     /// Those that take more questions, by what theirs have in common.
     open: HashMap<K, Weak<Request<Q, A>>>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Gathered<K, Q, A>(Mutex<HashMap<NodeId, Way<K, Q, A>>>);
+pub(crate) struct RequestBatcher<K, Q, A>(Mutex<HashMap<NodeId, BrokerQueue<K, Q, A>>>);
 
-impl<K, Q, A> Default for Gathered<K, Q, A> {
+impl<K, Q, A> Default for RequestBatcher<K, Q, A> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> Gathered<K, Q, A> {
+impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> RequestBatcher<K, Q, A> {
     /// `send` answers questions of one kind in their order; `None` where it has left this one out.
     pub(crate) async fn ask<F: Future<Output = Vec<A>>>(
         &self,
@@ -61,7 +61,7 @@ impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> Gathered<K, Q, A> {
     /// The request that has the question now, where, and what it has to wait for.
     fn join(&self, to: NodeId, kind: &K, question: Q) -> Joined<Q, A> {
         let mut ways = self.0.lock();
-        let way = ways.entry(to).or_insert_with(|| Way {
+        let way = ways.entry(to).or_insert_with(|| BrokerQueue {
             turns: Arc::new(Semaphore::new(IDLE)),
             open: HashMap::new(),
         });
@@ -114,7 +114,7 @@ mod tests {
     /// A broker that doubles numbers, and the sizes of the requests that it has got.
     #[derive(Default)]
     struct Doubler {
-        gathered: Gathered<usize, usize, usize>,
+        gathered: RequestBatcher<usize, usize, usize>,
         requests: Mutex<Vec<usize>>,
     }
 

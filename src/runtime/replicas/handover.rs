@@ -19,7 +19,7 @@ use crate::node::Node;
 use crate::{long_work, monotonic_clock};
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::command::{Command, Reply};
-use dohle_controller::handover::{Reign, ReignsByLeader};
+use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
 use dohle_controller::image::MetadataImage;
 use dohle_replication::admission::HandoverId;
 
@@ -36,7 +36,7 @@ const MAX_SERVED: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct HandoverRequest {
     #[n(0)]
-    reigns: Vec<Reign>,
+    reigns: Vec<LeadershipTerm>,
     /// How long to wait for produces. `None` cancels the handover.
     #[n(1)]
     drain_ms: Option<u32>,
@@ -52,7 +52,7 @@ impl Node {
         &self,
         command: Command,
     ) -> Result<Reply, SubmitError> {
-        let (id, mut paused) = (HandoverId(rand::random()), ReignsByLeader::new());
+        let (id, mut paused) = (HandoverId(rand::random()), TermsByLeader::new());
         let reply = self.drain_and_submit(command, id, &mut paused).await;
         let image = self.metadata();
         paused.retain(|_, reigns| {
@@ -68,7 +68,7 @@ impl Node {
         &self,
         command: Command,
         id: HandoverId,
-        paused: &mut ReignsByLeader,
+        paused: &mut TermsByLeader,
     ) -> Result<Reply, SubmitError> {
         let drain_ms = match command {
             // Half of the time that a stopping broker has for its handover.
@@ -78,7 +78,7 @@ impl Node {
         };
         let mut remaining = Duration::from_millis(drain_ms.into());
         for _ in 0..MAX_DRAINS {
-            let drained: BTreeSet<Reign> = paused.values().flatten().copied().collect();
+            let drained: BTreeSet<LeadershipTerm> = paused.values().flatten().copied().collect();
             let submitted = self.metadata.submit_if_drained(command.clone(), drained);
             let undrained = match submitted.await {
                 Ok(Ok(reply)) => return Ok(reply),
@@ -107,12 +107,7 @@ impl Node {
         self.metadata.submit(command).await
     }
 
-    async fn send_to_leaders(
-        &self,
-        reigns: &ReignsByLeader,
-        id: HandoverId,
-        drain_ms: Option<u32>,
-    ) {
+    async fn send_to_leaders(&self, reigns: &TermsByLeader, id: HandoverId, drain_ms: Option<u32>) {
         let applied = self.metadata().applied();
         let requests = reigns.iter().map(|(leader, reigns)| {
             let request = HandoverRequest {

@@ -503,7 +503,7 @@ impl Partition {
     pub fn delete_old_segments(
         &self,
         now: TimestampMs,
-    ) -> io::Result<Option<dohle_log::DoomedFiles>> {
+    ) -> io::Result<Option<dohle_log::FilesToDelete>> {
         let mut state = self.state.lock();
         let bound = state.high_watermark;
         state.log.release_unwanted_reserve()?;

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
-use self::lost_replicas::BegunAnew;
+use self::lost_replicas::RecreatedReplicas;
 use super::isr_changes::IsrChanges;
 use super::lease::HeldLease;
 use super::partition::{Partition, TopicCounters};
@@ -88,7 +88,7 @@ pub struct Partitions {
     altering: Mutex<()>,
     /// Copies that a former life has left unfinished.
     futures: Mutex<HashMap<TopicPartition, FoundLog>>,
-    begun_anew: BegunAnew,
+    begun_anew: RecreatedReplicas,
     deleted: deleted::Deleted,
     /// What comes from here on is new: metadata that was there at the start has been applied.
     started: AtomicBool,
@@ -126,7 +126,7 @@ impl Partitions {
             repairs: Arc::default(),
             altering: Mutex::default(),
             futures: Mutex::new(futures),
-            begun_anew: BegunAnew::default(),
+            begun_anew: RecreatedReplicas::default(),
             deleted: Arc::default(),
             started: AtomicBool::new(false),
         }

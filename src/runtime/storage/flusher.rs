@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-use self::first_flushes::Newcomers;
+use self::first_flushes::FirstFlushes;
 use super::disk_monitor::DiskMonitor;
 use super::journal_release::Settling;
 use crate::replicas::partition::{FlushStep, Partition};
@@ -115,7 +115,7 @@ impl Flusher {
         let journal = self.journal.clone();
         let mut journaling = journal.map(|journal| Journaling::new(journal, metrics));
         let file_system = journaling.as_ref().and_then(|j| j.file_system.clone());
-        let newcomers = Newcomers::default();
+        let newcomers = FirstFlushes::default();
         let flush_newcomers = || newcomers.flush(self, file_system.as_deref(), metrics);
         std::thread::scope(|scope| {
             let mut gathered = Instant::now();

@@ -81,7 +81,7 @@ impl Settling {
         let mut members: Vec<_> = members.collect();
         // Neighbours on the disk behind each other.
         members.sort_by_cached_key(|member| member.upgrade().map(|member| member.to_string()));
-        let settler = Settler {
+        let settler = JournalFlusher {
             members,
             file_system,
             pace: Arc::clone(&pace),
@@ -133,14 +133,14 @@ fn spawn(settle: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
 }
 
 #[derive(Debug, Clone)]
-struct Settler {
+struct JournalFlusher {
     members: Vec<Weak<Partition>>,
     file_system: Option<Arc<dyn FileSystem>>,
     pace: Arc<Pace>,
     metrics: Arc<Metrics>,
 }
 
-impl Settler {
+impl JournalFlusher {
     fn run(&self) {
         let total = self.members.len();
         for (done, member) in self.members.iter().enumerate() {

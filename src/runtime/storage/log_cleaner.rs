@@ -148,7 +148,7 @@ impl LogCleaner {
         let this = Arc::clone(self);
         let thread = std::thread::Builder::new().name(format!("log-cleaner-{id}"));
         let spawned = thread.spawn(move || {
-            let _life = Life { cleaner: &this, id };
+            let _life = WorkerGuard { cleaner: &this, id };
             this.work(id);
         });
         spawned
@@ -297,13 +297,13 @@ impl LogCleaner {
     }
 }
 
-/// Tells the supervisor when a worker has ended, however it did.
-struct Life<'a> {
+/// Notifies the supervisor when a worker exits, even by a panic.
+struct WorkerGuard<'a> {
     cleaner: &'a LogCleaner,
     id: usize,
 }
 
-impl Drop for Life<'_> {
+impl Drop for WorkerGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.cleaner.state.lock();
         state.running.remove(&self.id);

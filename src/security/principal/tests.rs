@@ -12,7 +12,7 @@ use ring::{digest, hmac, pbkdf2};
 
 use super::*;
 use crate::acl::AclSet;
-use crate::authorizer::{Asker, Authorizer, Operation, ResourceType};
+use crate::authorizer::{Authorizer, Operation, Requester, ResourceType};
 use crate::delegation_token::{DelegationToken, TokenUser, credentials};
 use crate::jaas::PlainUsers;
 use crate::jwt::{Bearer, Refused};
@@ -178,7 +178,7 @@ fn by_scram(accounts: &Everybody, name: &str, extension: &str) -> Option<Princip
 }
 
 fn may_do_everything(principal: &Principal) -> bool {
-    let asker = Asker {
+    let asker = Requester {
         principal,
         host: core::net::Ipv4Addr::LOCALHOST.into(),
     };

@@ -72,8 +72,9 @@ impl CoordinatorLog for SimLog {
 
 type Shard = RunningShard<GroupCoordinator, SimLog>;
 
+/// One broker's uninterrupted leadership of one partition.
 #[derive(Debug)]
-struct Reign {
+struct LeadershipTerm {
     since: LeaderEpoch,
     /// `None` while it loads.
     shard: Option<Shard>,
@@ -83,7 +84,7 @@ struct Reign {
 pub(super) struct Coordinators {
     config: BrokerConfig,
     image: Arc<MetadataImage>,
-    reigns: Vec<Option<Reign>>,
+    reigns: Vec<Option<LeadershipTerm>>,
     mutation: Mutation,
     pub(super) loads: u64,
 }
@@ -201,7 +202,7 @@ impl Coordinators {
             if let Some(shard) = reign.take().and_then(|before| before.shard) {
                 shard.unload();
             }
-            *reign = since.map(|since| Reign { since, shard: None });
+            *reign = since.map(|since| LeadershipTerm { since, shard: None });
         }
         let (Some(reign), Some(partition)) = (reign, partition) else {
             return;

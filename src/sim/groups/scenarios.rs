@@ -7,7 +7,7 @@ use super::mutation::Mutation;
 use super::patterns::{PATTERNS, Pattern};
 use super::world::SESSION_MS;
 use crate::chance::Chance;
-use crate::disk::Luck;
+use crate::disk::CrashOutcome;
 use crate::replication::cluster::{self, Cluster};
 use crate::replication::mutation::Mutation as ClusterMutation;
 use dohle_base::error::ErrorCode;
@@ -155,11 +155,13 @@ fn reads(partitions: i32) -> impl Fn(&Member) -> bool {
 fn two_coordinators_die(scene: &mut Scene) -> Result<(), String> {
     scene.commits(1, 5);
     scene.cluster.copies(2);
-    scene.cluster.fails(1, Luck::Everything);
+    scene.cluster.fails(1, CrashOutcome::Everything);
     for leader in [2, 3] {
         assert_eq!(scene.cluster.leader(), leader);
         scene.fetches(leader as usize)?;
-        scene.cluster.fails(leader as usize, Luck::Everything);
+        scene
+            .cluster
+            .fails(leader as usize, CrashOutcome::Everything);
     }
     Ok(())
 }
@@ -187,7 +189,7 @@ fn a_topic_is_made_again(scene: &mut Scene) -> Result<(), String> {
     (2..=3).for_each(|follower| scene.cluster.copies(follower));
     assert_eq!(scene.fetches(1)?, Some(10));
     scene.coordinators.died(0);
-    scene.cluster.fails(1, Luck::Everything);
+    scene.cluster.fails(1, CrashOutcome::Everything);
     scene.coordinators.make_topic_again();
     let leader = scene.cluster.leader() as usize;
     scene.fetches(leader)?;

@@ -9,7 +9,7 @@ use super::mutation::Mutation;
 use super::node::{Fetch, SimNode};
 use super::versions::{TOPIC, Version, state_in};
 use crate::chance::Chance;
-use crate::disk::Luck;
+use crate::disk::CrashOutcome;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId, TimestampMs, TopicId};
 use dohle_controller::command::{Command, RegisterBroker, Reply};
@@ -340,12 +340,14 @@ impl Cluster {
     /// Or stops, without anybody's being told before.
     fn crash(&mut self, at: usize) {
         let luck = match self.is_durable() {
-            true => self
-                .chance
-                .pick(&[Luck::Nothing, Luck::Some, Luck::Everything]),
+            true => self.chance.pick(&[
+                CrashOutcome::Nothing,
+                CrashOutcome::Some,
+                CrashOutcome::Everything,
+            ]),
             false => None,
         };
-        let luck = luck.unwrap_or(Luck::Everything);
+        let luck = luck.unwrap_or(CrashOutcome::Everything);
         if self.chance.permille(150) {
             return self.stop(at, luck);
         }
@@ -356,7 +358,7 @@ impl Cluster {
     }
 
     /// Its process ends as it should, whatever becomes of the machine.
-    pub(super) fn stop(&mut self, at: usize, luck: Luck) {
+    pub(super) fn stop(&mut self, at: usize, luck: CrashOutcome) {
         self.note(at, "stops");
         let known = &self.versions[self.nodes[at].applied].image;
         let epoch = known.broker(NodeId(self.nodes[at].id));
@@ -364,7 +366,7 @@ impl Cluster {
         self.nodes[at].stop(epoch, luck, &mut self.chance);
     }
 
-    pub(crate) fn lose_power(&mut self, at: usize, luck: Luck) {
+    pub(crate) fn lose_power(&mut self, at: usize, luck: CrashOutcome) {
         let offsets = self.nodes[at].partition.as_ref();
         let offsets = offsets.map(|partition| partition.offsets());
         self.note(at, &format!("loses its power at {offsets:?}"));

@@ -18,7 +18,7 @@ use super::mutation::Mutation;
 use super::node::{Fetch, bytes_of};
 use super::world::World;
 use crate::chance::Chance;
-use crate::disk::Luck;
+use crate::disk::CrashOutcome;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, TopicId};
 use dohle_log::CheckpointKind;
 use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
@@ -305,7 +305,7 @@ impl DamageWorld {
                 partition.repair(broker.partitions().logs(), &Replicas { cluster, at }, None);
             self.counts.repairs += u64::from(!partition.look_for_damage());
             match is_interrupted {
-                true => cluster.lose_power(at, Luck::Some),
+                true => cluster.lose_power(at, CrashOutcome::Some),
                 false => drop(repaired.unwrap()),
             }
         }
@@ -349,11 +349,10 @@ impl DamageWorld {
         }
         match occasion {
             Occasion::Running => {}
-            Occasion::Stopped => cluster.stop(at, Luck::Everything),
-            Occasion::Killed => cluster.lose_power(at, Luck::Some),
-            Occasion::AllKilled => {
-                (0..cluster.nodes.len()).for_each(|at| cluster.lose_power(at, Luck::Everything))
-            }
+            Occasion::Stopped => cluster.stop(at, CrashOutcome::Everything),
+            Occasion::Killed => cluster.lose_power(at, CrashOutcome::Some),
+            Occasion::AllKilled => (0..cluster.nodes.len())
+                .for_each(|at| cluster.lose_power(at, CrashOutcome::Everything)),
         }
         let harm = Harm::inflict(
             &cluster.nodes[at].disk,
@@ -368,7 +367,7 @@ impl DamageWorld {
         self.counts.harms += 1;
         if occasion == Occasion::Running && harm.is_of_identity {
             // These files are read only at startup.
-            cluster.stop(at, Luck::Everything);
+            cluster.stop(at, CrashOutcome::Everything);
         } else if occasion == Occasion::Running {
             // The page cache has dropped the file.
             partition.with_log(|log| log.distrust_files());

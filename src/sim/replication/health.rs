@@ -21,7 +21,7 @@ use dohle_base::types::NodeId;
 use dohle_controller::PartitionState;
 use dohle_controller::command::Command;
 use dohle_controller::disk_health::{self, DiskHealth, Room, Speed};
-use dohle_controller::handover::{Reign, check_drained};
+use dohle_controller::handover::{LeadershipTerm, check_drained};
 use dohle_controller::testing::{SETTINGS, decided};
 use dohle_log::MinFree;
 use dohle_replication::admission::{HandoverId, Standing};
@@ -73,7 +73,7 @@ struct Disk {
 struct Handover {
     id: HandoverId,
     command: Command,
-    paused: Vec<(usize, Reign)>,
+    paused: Vec<(usize, LeadershipTerm)>,
     commits: Vec<Receiver<CommitOutcome>>,
     deadline: u64,
     /// The command does not reach the controller before this time.
@@ -227,7 +227,8 @@ impl HealthWorld {
             return false;
         }
         let cluster = &self.world.cluster;
-        let drained: BTreeSet<Reign> = handover.paused.iter().map(|(_, reign)| *reign).collect();
+        let drained: BTreeSet<LeadershipTerm> =
+            handover.paused.iter().map(|(_, reign)| *reign).collect();
         let mut records = decided(&cluster.image, &handover.command).records;
         let checked = check_drained(&cluster.image, &handover.command, &mut records, &drained);
         let Err(undrained) = checked else {

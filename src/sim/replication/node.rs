@@ -11,7 +11,7 @@ use super::broker::{SimBroker, delete_strangers, forget_numbers, format, has_alb
 use super::mutation::Mutation;
 use super::versions::{TOPIC, Version};
 use crate::chance::{Chance, digest};
-use crate::disk::{Luck, SimDisk};
+use crate::disk::{CrashOutcome, SimDisk};
 use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
@@ -285,13 +285,13 @@ impl SimNode {
     }
 
     /// The process is gone, and its machine may be without power.
-    pub(super) fn crash(&mut self, luck: Luck, chance: &mut Chance) {
+    pub(super) fn crash(&mut self, luck: CrashOutcome, chance: &mut Chance) {
         self.end();
         self.disk = self.disk.after_crash(luck, chance);
     }
 
     /// Everything is flushed, and said to be; whatever becomes of the machine.
-    pub(super) fn stop(&mut self, epoch: Option<Zxid>, luck: Luck, chance: &mut Chance) {
+    pub(super) fn stop(&mut self, epoch: Option<Zxid>, luck: CrashOutcome, chance: &mut Chance) {
         if let Some(broker) = &self.broker {
             broker.stop(epoch);
         }

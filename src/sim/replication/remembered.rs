@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::mutation::Mutation;
 use super::world::World;
 use crate::chance::Chance;
-use crate::disk::Luck;
+use crate::disk::CrashOutcome;
 
 impl World {
     /// The leader's followers get all that it has, and it hears of it.
@@ -30,7 +30,7 @@ impl World {
 }
 
 /// A leader writes records that nobody else gets, and cuts them as a follower of the next one.
-fn cut_records(world: &mut World, luck: Luck) -> Result<(), String> {
+fn cut_records(world: &mut World, luck: CrashOutcome) -> Result<(), String> {
     world.writes(1);
     world.is_copied();
     world.hear()?;
@@ -54,7 +54,7 @@ fn cut_records(world: &mut World, luck: Luck) -> Result<(), String> {
 }
 
 /// What was written down of the old topic says more than there is of the new one.
-fn topic_made_again(world: &mut World, luck: Luck) -> Result<(), String> {
+fn topic_made_again(world: &mut World, luck: CrashOutcome) -> Result<(), String> {
     (0..5).for_each(|_| world.writes(1));
     world.is_copied();
     world.hear()?;
@@ -83,11 +83,11 @@ fn topic_made_again(world: &mut World, luck: Luck) -> Result<(), String> {
 struct Scenario {
     name: &'static str,
     old_rule: Mutation,
-    play: fn(&mut World, Luck) -> Result<(), String>,
+    play: fn(&mut World, CrashOutcome) -> Result<(), String>,
 }
 
 /// A server starts again beside what was never its own.
-fn album_beside_the_logs(world: &mut World, luck: Luck) -> Result<(), String> {
+fn album_beside_the_logs(world: &mut World, luck: CrashOutcome) -> Result<(), String> {
     world.cluster.fails(2, luck);
     world.cluster.starts(2);
     Ok(())
@@ -113,7 +113,11 @@ const SCENARIOS: [Scenario; 3] = [
 
 /// With every luck, and a few seeds.
 fn play(scenario: &Scenario, mutation: Mutation) -> Result<(), String> {
-    for luck in [Luck::Everything, Luck::Nothing, Luck::Some] {
+    for luck in [
+        CrashOutcome::Everything,
+        CrashOutcome::Nothing,
+        CrashOutcome::Some,
+    ] {
         for seed in 1..=5 {
             let mut cluster = Cluster::new(Chance::new(seed), true, mutation);
             cluster.is_calm = true;

@@ -7,7 +7,7 @@ use super::mutation::Mutation;
 use super::node::Fetch;
 use super::world::World;
 use crate::chance::Chance;
-use crate::disk::Luck;
+use crate::disk::CrashOutcome;
 use dohle_base::types::NodeId;
 
 struct Scenario {
@@ -129,12 +129,12 @@ fn leader_dies_before_followers_hear(world: &mut World) -> Result<(), String> {
     world.cluster.copies(2);
     world.cluster.copies(3);
     world.hear()?;
-    world.cluster.fails(1, Luck::Everything);
+    world.cluster.fails(1, CrashOutcome::Everything);
     assert_eq!(
         (world.history.acknowledged(), world.cluster.leader()),
         (1, 2)
     );
-    world.cluster.fails(2, Luck::Everything);
+    world.cluster.fails(2, CrashOutcome::Everything);
     assert_eq!(world.cluster.leader(), 3);
     Ok(())
 }
@@ -144,7 +144,7 @@ fn everybody_starts_again(world: &mut World) -> Result<(), String> {
     world.cluster.copies(2);
     world.cluster.copies(3);
     world.hear()?;
-    (0..3).for_each(|at| world.cluster.lose_power(at, Luck::Nothing));
+    (0..3).for_each(|at| world.cluster.lose_power(at, CrashOutcome::Nothing));
     [2, 3, 1]
         .into_iter()
         .for_each(|node| world.cluster.starts(node));
@@ -152,7 +152,7 @@ fn everybody_starts_again(world: &mut World) -> Result<(), String> {
         (world.history.acknowledged(), world.cluster.leader()),
         (1, 1)
     );
-    world.cluster.fails(1, Luck::Everything);
+    world.cluster.fails(1, CrashOutcome::Everything);
     assert_eq!(world.cluster.leader(), 2);
     Ok(())
 }
@@ -164,10 +164,10 @@ fn leaders_in_quick_succession(world: &mut World) -> Result<(), String> {
     // Of the second record 2 has nothing, and writes another one there, of which 3 has nothing.
     world.writes(1);
     world.cluster.copies(3);
-    world.cluster.fails(1, Luck::Everything);
+    world.cluster.fails(1, CrashOutcome::Everything);
     world.writes(2);
     world.cluster.nodes[1].flush();
-    world.cluster.fails(2, Luck::Everything);
+    world.cluster.fails(2, CrashOutcome::Everything);
     assert_eq!(world.cluster.leader(), 3);
     world.writes(3);
     Ok(())
@@ -201,7 +201,7 @@ fn late_fetch(world: &mut World) -> Result<(), String> {
     world.cluster.nodes[2].fetch = late;
     world.cluster.fetch(2);
     world.hear()?;
-    world.cluster.fails(1, Luck::Everything);
+    world.cluster.fails(1, CrashOutcome::Everything);
     assert_eq!(world.cluster.leader(), 3);
     Ok(())
 }
@@ -236,7 +236,7 @@ fn last_replica_standing(world: &mut World) -> Result<(), String> {
     world.cluster.is_gone(2);
     world.cluster.is_gone(3);
     assert_eq!(world.cluster.leader(), 1);
-    world.cluster.fails(1, Luck::Nothing);
+    world.cluster.fails(1, CrashOutcome::Nothing);
     world.cluster.starts(1);
     Ok(())
 }
@@ -253,7 +253,7 @@ fn less_is_enough(world: &mut World) -> Result<(), String> {
         (world.history.acknowledged(), world.cluster.leader()),
         (1, 1)
     );
-    world.cluster.fails(1, Luck::Everything);
+    world.cluster.fails(1, CrashOutcome::Everything);
     world.cluster.fence(2, false);
     Ok(())
 }
@@ -271,8 +271,8 @@ fn isr_unanswered(world: &mut World) -> Result<(), String> {
     world.writes(1);
     world.cluster.copies(3);
     world.hear()?;
-    world.cluster.fails(3, Luck::Everything);
-    world.cluster.fails(1, Luck::Everything);
+    world.cluster.fails(3, CrashOutcome::Everything);
+    world.cluster.fails(1, CrashOutcome::Everything);
     assert_eq!(world.cluster.leader(), 2);
     Ok(())
 }
@@ -283,11 +283,11 @@ fn switched_on_too_late(world: &mut World) -> Result<(), String> {
     world.cluster.is_gone(3);
     world.hear()?;
     assert_eq!(world.history.acknowledged(), 1);
-    world.cluster.fails(2, Luck::Nothing);
+    world.cluster.fails(2, CrashOutcome::Nothing);
     world.cluster.switch_durable_acks_on();
     world.cluster.all_but(2);
     world.cluster.nodes[0].flush();
-    world.cluster.fails(1, Luck::Nothing);
+    world.cluster.fails(1, CrashOutcome::Nothing);
     world.cluster.starts(2);
     Ok(())
 }
@@ -298,7 +298,7 @@ fn log_is_gone(world: &mut World) -> Result<(), String> {
     world.cluster.copies(3);
     world.hear()?;
     assert_eq!(world.history.acknowledged(), 1);
-    (0..3).for_each(|at| world.cluster.lose_power(at, Luck::Nothing));
+    (0..3).for_each(|at| world.cluster.lose_power(at, CrashOutcome::Nothing));
     world.cluster.nodes[0].lose_logs();
     (1..=3).for_each(|node| world.cluster.starts(node));
     world.cluster.all_but(0);
@@ -313,11 +313,13 @@ fn log_is_gone(world: &mut World) -> Result<(), String> {
 }
 
 fn one_stays_away(world: &mut World) -> Result<(), String> {
-    two_of_three_come_back(world, |cluster, at| cluster.lose_power(at, Luck::Nothing))
+    two_of_three_come_back(world, |cluster, at| {
+        cluster.lose_power(at, CrashOutcome::Nothing)
+    })
 }
 
 fn one_stays_away_after_a_stop(world: &mut World) -> Result<(), String> {
-    two_of_three_come_back(world, |cluster, at| cluster.stop(at, Luck::Nothing))
+    two_of_three_come_back(world, |cluster, at| cluster.stop(at, CrashOutcome::Nothing))
 }
 
 fn two_of_three_come_back(
@@ -352,7 +354,7 @@ fn unclean_election(world: &mut World) -> Result<(), String> {
     world.cluster.nodes[0].flush();
     world.hear()?;
     assert_eq!(world.history.acknowledged(), 1);
-    world.cluster.fails(1, Luck::Everything);
+    world.cluster.fails(1, CrashOutcome::Everything);
     (1..3).for_each(|at| world.cluster.fence(at, false));
     assert_eq!(world.cluster.leader(), -1);
     world.cluster.allow_unclean_elections();
@@ -382,7 +384,7 @@ fn follower_stops(world: &mut World) -> Result<(), String> {
     world.cluster.all_but(0);
     world.hear()?;
     let acknowledged = world.history.acknowledged();
-    world.cluster.stop(2, Luck::Everything);
+    world.cluster.stop(2, CrashOutcome::Everything);
     match acknowledged {
         1 => Ok(()),
         _ => Err("a producer waits for the end of a follower".to_owned()),
@@ -396,7 +398,7 @@ fn leads_on(world: &mut World) -> Result<(), String> {
     world.writes(1);
     world.cluster.copies_from_memory(2);
     world.cluster.copies_from_memory(3);
-    world.cluster.lose_power(0, Luck::Nothing);
+    world.cluster.lose_power(0, CrashOutcome::Nothing);
     world.cluster.start(0);
     world.writes(1);
     Ok(())
@@ -418,7 +420,7 @@ fn unclean_election_after_deletion(world: &mut World) -> Result<(), String> {
     while world.history.start(world.cluster.topic()) < 2 {
         world.delete_records(0);
     }
-    world.cluster.fails(1, Luck::Everything);
+    world.cluster.fails(1, CrashOutcome::Everything);
     (1..3).for_each(|at| world.cluster.fence(at, false));
     world.cluster.allow_unclean_elections();
     is_led(world)?;

@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::node::Fetch;
-use crate::disk::Luck;
+use crate::disk::CrashOutcome;
 
 impl Cluster {
     /// A follower gets all that its leader has, and its leader hears that it has it; what it answers does not come any more.
@@ -39,7 +39,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn fails(&mut self, node: usize, luck: Luck) {
+    pub(crate) fn fails(&mut self, node: usize, luck: CrashOutcome) {
         self.lose_power(node - 1, luck);
         self.is_gone(node);
     }

@@ -27,7 +27,8 @@ const REQUEST_MS: u64 = 500;
 const WRITE_MS: u64 = 800;
 const RETRY_MS: u64 = 50;
 
-struct Reign {
+/// One broker's uninterrupted leadership of one partition.
+struct LeadershipTerm {
     since: LeaderEpoch,
     /// `None` while it loads.
     shard: Option<Shard<ShareCoordinator>>,
@@ -53,7 +54,7 @@ pub(super) struct Coordinators {
     config: BrokerConfig,
     image: Arc<MetadataImage>,
     key: ShareKey,
-    reigns: Vec<Option<Reign>>,
+    reigns: Vec<Option<LeadershipTerm>>,
     exchanges: Vec<Exchange>,
     mutation: Mutation,
     /// A coordinator has been asked, or was loaded, since somebody looked.
@@ -127,7 +128,7 @@ impl Coordinators {
             if let Some(shard) = reign.take().and_then(|before| before.shard) {
                 shard.unload();
             }
-            *reign = since.map(|since| Reign { since, shard: None });
+            *reign = since.map(|since| LeadershipTerm { since, shard: None });
         }
         let (Some(reign), Some(partition)) = (reign, partition) else {
             return;

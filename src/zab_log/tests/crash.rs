@@ -72,20 +72,20 @@ impl Change {
     }
 }
 
-/// What survives of the unsynced.
+/// Which unflushed writes survive a crash.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Luck {
+pub(crate) enum CrashOutcome {
     Nothing,
     Everything,
     Some(u64),
 }
 
-impl Luck {
+impl CrashOutcome {
     pub(crate) fn next(&mut self) -> bool {
         match self {
-            Luck::Nothing => false,
-            Luck::Everything => true,
-            Luck::Some(state) => {
+            CrashOutcome::Nothing => false,
+            CrashOutcome::Everything => true,
+            CrashOutcome::Some(state) => {
                 *state = state
                     .wrapping_mul(6364136223846793005)
                     .wrapping_add(1442695040888963407);
@@ -113,7 +113,7 @@ impl CrashingDisk {
     }
 
     /// The same disk after the machine's crash.
-    pub(crate) fn crash(&self, mut luck: Luck, stops_at: usize) -> Self {
+    pub(crate) fn crash(&self, mut luck: CrashOutcome, stops_at: usize) -> Self {
         let mut disk = self.0.lock().clone();
         for content in &mut disk.contents {
             let mut left = std::mem::take(&mut content.durable);
@@ -373,9 +373,9 @@ fn every_prefix_of_a_life_can_be_recovered() {
     let mut crashes = 0;
     for stops_at in 0.. {
         let mut finished = false;
-        for luck in [Luck::Nothing, Luck::Everything]
+        for luck in [CrashOutcome::Nothing, CrashOutcome::Everything]
             .into_iter()
-            .chain((0..12).map(|seed| Luck::Some(seed * 7919 + stops_at as u64)))
+            .chain((0..12).map(|seed| CrashOutcome::Some(seed * 7919 + stops_at as u64)))
         {
             let mut world = World::default();
             let disk = CrashingDisk::new(stops_at);
@@ -400,7 +400,7 @@ fn a_crash_while_recovering_from_a_crash_loses_nothing_either() {
     for first in (0..whole_life).step_by(3) {
         for second in 0..40 {
             let mut world = World::default();
-            let luck = |salt: usize| Luck::Some((first * 1000 + second * 10 + salt) as u64);
+            let luck = |salt: usize| CrashOutcome::Some((first * 1000 + second * 10 + salt) as u64);
             let disk = CrashingDisk::new(first);
             let _ = start_and_work(&disk, &mut world);
             let disk = disk.crash(luck(1), second);
@@ -413,7 +413,10 @@ fn a_crash_while_recovering_from_a_crash_loses_nothing_either() {
 
 #[test]
 fn removed_files_may_come_back_in_any_number() {
-    for luck in (0..50).map(Luck::Some).chain([Luck::Nothing]) {
+    for luck in (0..50)
+        .map(CrashOutcome::Some)
+        .chain([CrashOutcome::Nothing])
+    {
         let mut world = World::default();
         let disk = CrashingDisk::new(usize::MAX);
         for _ in 0..4 {
@@ -432,7 +435,7 @@ fn what_a_killed_process_left_unflushed_is_flushed_before_it_counts() {
         let _ = start_and_work(&disk, &mut world);
         let disk = disk.killed(usize::MAX);
         check(&disk, &mut world);
-        let disk = disk.crash(Luck::Nothing, usize::MAX);
+        let disk = disk.crash(CrashOutcome::Nothing, usize::MAX);
         check(&disk, &mut world);
     }
 }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::crash::{CrashingDisk, Luck};
+use super::crash::{CrashOutcome, CrashingDisk};
 use super::voters;
 use crate::*;
 use dohle_zab::{ProposalKind, Snapshot, follows};
@@ -249,9 +249,11 @@ fn script(follower: &mut Follower) -> Result<(), ZabLogError> {
     follower.append(1, false)
 }
 
-fn lucks(salt: usize) -> impl Iterator<Item = Luck> {
-    let seeds = (0..10).map(move |seed| Luck::Some(seed * 7919 + salt as u64));
-    [Luck::Nothing, Luck::Everything].into_iter().chain(seeds)
+fn lucks(salt: usize) -> impl Iterator<Item = CrashOutcome> {
+    let seeds = (0..10).map(move |seed| CrashOutcome::Some(seed * 7919 + salt as u64));
+    [CrashOutcome::Nothing, CrashOutcome::Everything]
+        .into_iter()
+        .chain(seeds)
 }
 
 #[test]
@@ -292,7 +294,7 @@ fn every_prefix_of_a_followers_life_is_its_history_before_or_after() {
 
 /// Random writes, crashes at random steps, some of them while recovering from the one before.
 fn life(seed: u64) {
-    let mut random = Luck::Some(seed);
+    let mut random = CrashOutcome::Some(seed);
     let mut upto = |limit: usize| {
         let bits = (0..16).fold(0, |bits, _| bits << 1 | usize::from(random.next()));
         bits % limit.max(1)
@@ -313,14 +315,14 @@ fn life(seed: u64) {
             }
             Err(error) => assert!(is_crash(&error), "seed {seed}: {error}"),
         }
-        let luck = Luck::Some(seed * 31 + crash);
+        let luck = CrashOutcome::Some(seed * 31 + crash);
         let stops_at = if crash == 6 { usize::MAX } else { upto(120) };
         disk = match upto(4) {
             0 => disk.killed(stops_at),
             _ => disk.crash(luck, stops_at),
         };
     }
-    restart(&disk.crash(Luck::Nothing, usize::MAX), &allowed, 0).unwrap();
+    restart(&disk.crash(CrashOutcome::Nothing, usize::MAX), &allowed, 0).unwrap();
 }
 
 fn work(follower: &mut Follower, upto: &mut impl FnMut(usize) -> usize) -> Result<(), ZabLogError> {

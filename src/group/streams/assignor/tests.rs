@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-const NO_COPIES: Wishes = Wishes {
+const NO_COPIES: AssignorOptions = AssignorOptions {
     standby_replicas: 0,
     warmup_replicas: 2,
 };
@@ -55,7 +55,7 @@ proptest! {
         standby_replicas in 0..3usize,
     ) {
         let tasks = tasks(&sizes);
-        let wishes = Wishes { standby_replicas, ..NO_COPIES };
+        let wishes = AssignorOptions { standby_replicas, ..NO_COPIES };
         let mut members: Vec<_> = processes.into_iter().map(member).collect();
         let first = assign(&members, &tasks, wishes);
         adopt(&mut members, &first);
@@ -90,7 +90,7 @@ proptest! {
 #[test]
 fn the_tasks_of_who_is_gone_go_to_their_standbys() {
     let tasks = tasks(&[6]);
-    let wishes = Wishes {
+    let wishes = AssignorOptions {
         standby_replicas: 1,
         ..NO_COPIES
     };
@@ -127,7 +127,7 @@ fn standbys_are_in_other_zones() {
     };
     let members: Vec<_> = (0..6).map(zoned).collect();
     let tasks = tasks(&[30]);
-    let wishes = Wishes {
+    let wishes = AssignorOptions {
         standby_replicas: 2,
         ..NO_COPIES
     };

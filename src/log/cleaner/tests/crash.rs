@@ -16,8 +16,8 @@ use super::model::{
 use crate::cleaner::clean::tests::cleaner;
 use crate::cleaner::{CleanError, CleanedSegment, CleaningHost};
 use crate::test_log::{DIR, open_log};
-use crate::{DoomedFiles, LogConfig, PartitionLog, open};
-use dohle_base::disk::crash::{CrashStorage, Luck};
+use crate::{FilesToDelete, LogConfig, PartitionLog, open};
+use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::storage::Storage;
 use dohle_base::types::{Offset, TimestampMs};
 
@@ -28,7 +28,7 @@ struct Watching<'a> {
     log: RefCell<&'a mut PartitionLog>,
     disk: CrashStorage,
     moments: RefCell<Vec<Moment>>,
-    doomed: RefCell<Vec<DoomedFiles>>,
+    doomed: RefCell<Vec<FilesToDelete>>,
 }
 
 impl CleaningHost for Watching<'_> {
@@ -120,9 +120,12 @@ fn check_every_crash(
             continue;
         };
         for steps in *from..=*to {
-            let seeds =
-                [seed, seed.rotate_left(17) ^ steps as u64].map(|seed| Luck::Seed(seed | 1));
-            for luck in [Luck::Nothing, Luck::Everything].into_iter().chain(seeds) {
+            let seeds = [seed, seed.rotate_left(17) ^ steps as u64]
+                .map(|seed| CrashOutcome::Seed(seed | 1));
+            for luck in [CrashOutcome::Nothing, CrashOutcome::Everything]
+                .into_iter()
+                .chain(seeds)
+            {
                 let left: Arc<dyn Storage> = Arc::new(disk.after_crash(steps, luck));
                 let found = recover_and_check(&left, config, end);
                 assert!(
@@ -208,7 +211,7 @@ fn a_recovery_may_be_cut_off_too() {
     assert_eq!(moments.len(), 3, "one group");
     let mut between = 0;
     for steps in first..=last {
-        let left = disk.after_crash(steps, Luck::Everything);
+        let left = disk.after_crash(steps, CrashOutcome::Everything);
         // The same files on a disk that is going to crash once more.
         let second = CrashStorage::default();
         second.create_dir_all(Path::new(DIR)).unwrap();
@@ -237,9 +240,9 @@ fn a_recovery_may_be_cut_off_too() {
         .unwrap();
         for steps in begun..=second.steps() {
             for luck in [
-                Luck::Nothing,
-                Luck::Everything,
-                Luck::Seed(steps as u64 * 31 + 1),
+                CrashOutcome::Nothing,
+                CrashOutcome::Everything,
+                CrashOutcome::Seed(steps as u64 * 31 + 1),
             ] {
                 let left: Arc<dyn Storage> = Arc::new(second.after_crash(steps, luck));
                 let found = recover_and_check(&left, &small(), end);

@@ -83,7 +83,7 @@ fn all_directories_are_judged_together() {
             .zip(dirs)
             .map(|(at, what)| seen(at, what))
             .collect();
-        let claimant = Claimant {
+        let claimant = StartingNode {
             node: NodeId(1),
             cluster: None,
             admitted,

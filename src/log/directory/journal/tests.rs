@@ -5,7 +5,7 @@ use super::super::journal_replay;
 use super::*;
 use crate::test_log::*;
 use crate::{LogConfig, OpenLog, PartitionLog, open};
-use dohle_base::disk::crash::{CrashStorage, Luck};
+use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::types::{LeaderEpoch, TimestampMs, TopicPartition};
 
@@ -75,7 +75,7 @@ fn one_sync_makes_many_logs_safe() {
         assert_eq!(log.recovery_point(), Offset(1), "the files have no more");
         append(log, &batch(9, 1, 10));
     }
-    let left: Arc<dyn Storage> = Arc::new(disk.after_crash(disk.steps(), Luck::Nothing));
+    let left: Arc<dyn Storage> = Arc::new(disk.after_crash(disk.steps(), CrashOutcome::Nothing));
     let contents = journal_replay::read(&*left, &dir()).unwrap();
     for log in &logs {
         let mut after = recovered(&left, log);

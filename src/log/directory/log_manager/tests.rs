@@ -238,7 +238,7 @@ fn whose_data_it_is_is_on_disk_with_the_first_flush() {
     append(&mut log, &batch(0, 1, 1));
     let unflushed = disk.steps();
     flush(&mut log);
-    let luck = dohle_base::disk::crash::Luck::Nothing;
+    let luck = dohle_base::disk::crash::CrashOutcome::Nothing;
     let after: Arc<dyn Storage> = Arc::new(disk.after_crash(disk.steps(), luck));
     let found = load(&manager(&after));
     assert_eq!(found[0].log.topic_id(), id(9));
@@ -246,7 +246,7 @@ fn whose_data_it_is_is_on_disk_with_the_first_flush() {
 
     // Before, the crash may leave an empty file: the log is put aside, and the broker starts.
     let before: Arc<dyn Storage> =
-        Arc::new(disk.after_crash(unflushed, dohle_base::disk::crash::Luck::Everything));
+        Arc::new(disk.after_crash(unflushed, dohle_base::disk::crash::CrashOutcome::Everything));
     let log_dir = Path::new(DIR).join("t-0");
     let cut_to_nothing = |name: &str| {
         let file = before.open(&log_dir.join(name), OpenMode::Write).unwrap();
@@ -399,7 +399,7 @@ fn a_clean_mark_is_not_written_before_what_it_stands_for() {
     let from = disk.steps();
     logs.mark_clean(&logs.dirs()[0], None).unwrap();
     let marked = (from..=disk.steps()).filter(|steps| {
-        let luck = dohle_base::disk::crash::Luck::Nothing;
+        let luck = dohle_base::disk::crash::CrashOutcome::Nothing;
         let left: Arc<dyn Storage> = Arc::new(disk.after_crash(*steps, luck));
         let marked = left.exists(&Path::new(DIR).join(checkpoint::CLEAN_SHUTDOWN));
         let times = Path::new(DIR).join("t-0/00000000000000000000.timeindex");

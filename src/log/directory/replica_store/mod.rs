@@ -37,16 +37,16 @@ use super::checkpoint::PARTITION_METADATA;
 use super::journal::{Journal, JournalError};
 use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::PartitionLog;
-use crate::partition::retention::DoomedFiles;
+use crate::partition::retention::FilesToDelete;
 use crate::startup::recovery;
 use dohle_base::disk::log_dir::{LogDir, LogDirOffline};
 use dohle_base::disk::storage::{FileSystem, Storage};
 use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
 
-/// Files and folders that have another name already, and go when nobody reads them any more.
+/// Renamed files and directories that are deleted after their last reader has finished.
 #[derive(Debug, Default)]
-struct Doomed {
-    files: Vec<DoomedFiles>,
+struct PendingDeletions {
+    files: Vec<FilesToDelete>,
     folders: Vec<(PathBuf, TimestampMs)>,
 }
 
@@ -60,7 +60,7 @@ pub struct ReplicaStore {
     /// Known since before anything was written, so that it knows of every error since; `None` where it cannot be synced as a
     /// whole.
     file_system: OnceLock<Option<Arc<dyn FileSystem>>>,
-    doomed: Mutex<Doomed>,
+    doomed: Mutex<PendingDeletions>,
     /// Logs that had committed records and are missing, each with its topic's fingerprint if the checkpoint has one.
     vanished: Mutex<HashMap<TopicPartition, (Offset, Option<Offset>)>>,
 }
@@ -201,7 +201,7 @@ impl ReplicaStore {
     }
 
     /// Files that retention renamed.
-    pub fn doom(&self, files: DoomedFiles) {
+    pub fn doom(&self, files: FilesToDelete) {
         self.doomed.lock().files.push(files);
     }
 

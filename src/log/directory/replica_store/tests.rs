@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::*;
 use crate::test_log::{all_batches, append, batch, config, flush};
 use crate::{LogManager, RecoveryProgress};
-use dohle_base::disk::crash::{CrashStorage, Luck};
+use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, write_atomically};
 use dohle_base::types::{Offset, TopicId};
@@ -167,7 +167,7 @@ fn a_log_that_starts_within_a_batch_of_the_journal_is_whole_after_a_crash() {
     log.finish_journal(part.up_to);
     log.delete_records_before(Offset(6)).unwrap();
     write_checkpoints(&logs, &log);
-    for luck in [Luck::Nothing, Luck::Everything] {
+    for luck in [CrashOutcome::Nothing, CrashOutcome::Everything] {
         let left: Arc<dyn Storage> = Arc::new(disk.after_crash(disk.steps(), luck));
         for _ in 0..2 {
             let (_, found) = start(&left);
@@ -338,7 +338,7 @@ fn a_cut_loses_nothing_that_it_leaves() {
     let gather = |draft: &mut CheckpointDraft| draft.add(&log, log.log_end_offset());
     store.settle_cuts(&[&cut], &gather).unwrap();
     let ends = (before..=disk.steps()).map(|steps| {
-        let left: Arc<dyn Storage> = Arc::new(disk.after_crash(steps, Luck::Nothing));
+        let left: Arc<dyn Storage> = Arc::new(disk.after_crash(steps, CrashOutcome::Nothing));
         start(&left).1[0].log.log_end_offset().0
     });
     let ends: Vec<i64> = ends.collect();
@@ -376,7 +376,7 @@ fn many_logs_are_cut_by_a_few_syncs() {
     let cuts: Vec<&CutLog> = cuts.iter().collect();
     store.settle_cuts(&cuts, &|_| ()).unwrap();
     assert!(disk.syncs() - before <= 10, "{}", disk.syncs() - before);
-    let left: Arc<dyn Storage> = Arc::new(disk.after_crash(disk.steps(), Luck::Nothing));
+    let left: Arc<dyn Storage> = Arc::new(disk.after_crash(disk.steps(), CrashOutcome::Nothing));
     let found = start(&left).1;
     assert_eq!(found.len(), 100);
     assert!(

@@ -610,7 +610,7 @@ fn an_idle_clean_log_is_closed_without_a_write() {
 
 #[test]
 fn a_flush_that_overtakes_another_leaves_nothing_to_it() {
-    use dohle_base::disk::crash::{CrashStorage, Luck};
+    use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
     let disk = CrashStorage::default();
     let storage: Arc<dyn Storage> = Arc::new(disk.clone());
     let one_batch_each = LogConfig {
@@ -624,7 +624,7 @@ fn a_flush_that_overtakes_another_leaves_nothing_to_it() {
     let slow = log.begin_flush().unwrap().unwrap();
     flush(&mut log);
     assert_eq!(log.recovery_point(), Offset(2));
-    let left = Arc::new(disk.after_crash(disk.steps(), Luck::Nothing));
+    let left = Arc::new(disk.after_crash(disk.steps(), CrashOutcome::Nothing));
     let recovered = open(left, Path::new(DIR), open_log(config(), false, 0), &|_| {});
     assert_eq!(recovered.unwrap().log_end_offset(), Offset(2));
 

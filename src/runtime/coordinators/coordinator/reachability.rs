@@ -15,7 +15,7 @@ const ANSWER_COUNTS_MS: i64 = 1_000;
 const ASK_AGAIN_MS: i64 = 100;
 
 #[derive(Debug, Default)]
-pub(super) struct Hearing {
+pub(super) struct Reachability {
     since: Tick,
     /// Whether the replicas have confirmed it, and when that was.
     answer: Option<(bool, Tick)>,
@@ -23,7 +23,7 @@ pub(super) struct Hearing {
     rests_until: Tick,
 }
 
-impl Hearing {
+impl Reachability {
     pub(super) fn rests_until(&self) -> Tick {
         self.rests_until
     }
@@ -143,7 +143,7 @@ mod tests {
             ),
         ];
         for (case, steps) in table {
-            let mut hearing = Hearing::default();
+            let mut hearing = Reachability::default();
             for (now, step) in steps {
                 let at = Tick(*now);
                 match step {

@@ -22,7 +22,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::ShardMachine;
-use super::reachability::Hearing;
+use super::reachability::Reachability;
 use crate::{clock, long_work};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::{Now, Tick};
@@ -103,7 +103,7 @@ struct State<M: ShardMachine> {
     held: VecDeque<Held<M>>,
     waiting: HashMap<ReplyToken, oneshot::Sender<M::Reply>>,
     next_token: u64,
-    hearing: Hearing,
+    hearing: Reachability,
     unloaded: bool,
 }
 
@@ -136,7 +136,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                 held: VecDeque::new(),
                 waiting: HashMap::new(),
                 next_token: 0,
-                hearing: Hearing::default(),
+                hearing: Reachability::default(),
                 unloaded: false,
             }),
             options,

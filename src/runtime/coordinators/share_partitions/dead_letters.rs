@@ -30,7 +30,7 @@ const IS_QUEUE: &str = "errors.deadletterqueue.group.enable";
 pub(super) type Dead = (i64, i64, i16);
 
 #[derive(Debug, thiserror::Error)]
-enum NotBuried {
+enum DeadLetterError {
     #[error("invalid dead letter queue {0}: the name must not start with __")]
     Internal(String),
     #[error(
@@ -55,7 +55,7 @@ enum NotBuried {
     TooLong,
 }
 
-impl NotBuried {
+impl DeadLetterError {
     /// Whether the same may go well later, without anybody setting anything right.
     fn is_passing(&self) -> bool {
         match self {
@@ -70,16 +70,16 @@ impl NotBuried {
     }
 }
 
-/// What became of a record that was meant for the queue.
+/// The outcome for a record that was bound for the dead-letter queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Buried {
+pub(super) enum DeadLetterOutcome {
     Written,
     /// The letter says where it is: it is gone, or with its copy the letter was too large.
     WithoutRecord,
     Lost,
 }
 
-impl Buried {
+impl DeadLetterOutcome {
     pub(super) const ALL: [Self; 3] = [Self::Written, Self::WithoutRecord, Self::Lost];
 
     pub(super) fn name(self) -> &'static str {
@@ -135,13 +135,13 @@ impl Queue<'_> {
     }
 
     /// `None`: they are to be sent in smaller parts, so that one that is refused takes no other along.
-    async fn take(&mut self, letters: &[Letter]) -> Result<Option<Buried>, ClientError> {
+    async fn take(&mut self, letters: &[Letter]) -> Result<Option<DeadLetterOutcome>, ClientError> {
         let copies = letters.iter().filter_map(|letter| letter.copy.as_ref());
         let bytes: usize = copies.map(Copy::bytes).sum();
         let are_several = letters.len() > 1;
         if bytes <= self.max_bytes && !(are_several && bytes > BATCH_BYTES) {
             let Err(error) = self.send(letters, true).await else {
-                return Ok(Some(Buried::Written));
+                return Ok(Some(DeadLetterOutcome::Written));
             };
             match error.code() {
                 Some(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge) => {}
@@ -154,9 +154,9 @@ impl Queue<'_> {
             return Ok(None);
         }
         match self.send(letters, false).await {
-            Ok(()) => Ok(Some(Buried::WithoutRecord)),
+            Ok(()) => Ok(Some(DeadLetterOutcome::WithoutRecord)),
             Err(error) if error.code().is_some_and(|code| !code.is_retriable()) => {
-                Ok(Some(Buried::Lost))
+                Ok(Some(DeadLetterOutcome::Lost))
             }
             Err(error) => Err(error),
         }
@@ -176,7 +176,7 @@ impl LedShare {
         }
         let written = tokio::time::timeout(WITHIN, self.write_letters(node, &options, &dead));
         let group = &*self.key.group;
-        match written.await.unwrap_or(Err(NotBuried::TooLong)) {
+        match written.await.unwrap_or(Err(DeadLetterError::TooLong)) {
             Ok(()) => {}
             Err(error) if error.is_passing() => {
                 if let Some(unlogged) = node.shares.unburied.admit(std::time::Instant::now()) {
@@ -192,7 +192,7 @@ impl LedShare {
                 dohle_base::warn!(group, partition = %self.partition, %error, "archiving undeliverable records without writing them to the \
                  share group's dead letter queue");
                 for (first, last, _) in dead {
-                    self.buried(node, (first, last), Buried::Lost);
+                    self.buried(node, (first, last), DeadLetterOutcome::Lost);
                 }
             }
         }
@@ -211,7 +211,7 @@ impl LedShare {
         count.ok().flatten().unwrap_or(0)
     }
 
-    fn buried(&self, node: &Node, (first, last): (i64, i64), how: Buried) {
+    fn buried(&self, node: &Node, (first, last): (i64, i64), how: DeadLetterOutcome) {
         let count = self.archive(first, last);
         *node.shares.letters.lock().entry(how).or_default() += count;
     }
@@ -221,7 +221,7 @@ impl LedShare {
         node: &Arc<Node>,
         options: &ShareOptions,
         dead: &[Dead],
-    ) -> Result<(), NotBuried> {
+    ) -> Result<(), DeadLetterError> {
         let name = queue(node, &options.config.errors_deadletterqueue_topic_name).await?;
         let image = node.metadata();
         let partitions = image.topic(&name).map_or(1, |one| one.partition_count());
@@ -252,7 +252,7 @@ impl LedShare {
                             (next, last),
                             queue.max_bytes,
                         );
-                        read.await.map_err(NotBuried::Unread)?
+                        read.await.map_err(DeadLetterError::Unread)?
                     }
                     false => Copies::default(),
                 };
@@ -289,13 +289,15 @@ impl LedShare {
                 parts.extend([back, front]);
                 continue;
             };
-            lost += usize::from(how == Buried::Lost);
+            lost += usize::from(how == DeadLetterOutcome::Lost);
             for row in
                 part.chunk_by(|a, b| a.offset + 1 == b.offset && a.lacks_copy == b.lacks_copy)
             {
                 if let (Some(first), Some(last)) = (row.first(), row.last()) {
                     let how = match how {
-                        Buried::Written if first.lacks_copy => Buried::WithoutRecord,
+                        DeadLetterOutcome::Written if first.lacks_copy => {
+                            DeadLetterOutcome::WithoutRecord
+                        }
                         how => how,
                     };
                     self.buried(node, (first.offset, last.offset), how);
@@ -322,37 +324,37 @@ impl LedShare {
     }
 }
 
-fn carrier(node: &Node) -> Result<Arc<Client>, NotBuried> {
+fn carrier(node: &Node) -> Result<Arc<Client>, DeadLetterError> {
     let mut kept = node.shares.carrier.lock();
     if let Some(client) = &*kept {
         return Ok(Arc::clone(client));
     }
     let client = node.client();
-    let client = client.map_err(|error| NotBuried::NoWay(error.to_string()))?;
+    let client = client.map_err(|error| DeadLetterError::NoWay(error.to_string()))?;
     Ok(Arc::clone(kept.insert(Arc::new(client))))
 }
 
 /// The topic, which is made where that is allowed.
-async fn queue(node: &Node, name: &str) -> Result<String, NotBuried> {
+async fn queue(node: &Node, name: &str) -> Result<String, DeadLetterError> {
     let name = name.to_owned();
     let config = node.config();
     if name.starts_with("__") {
-        return Err(NotBuried::Internal(name));
+        return Err(DeadLetterError::Internal(name));
     }
     let prefix = &config.errors_deadletterqueue_topic_name_prefix;
     if !name.starts_with(prefix.as_str()) {
-        return Err(NotBuried::Prefix(name, prefix.clone()));
+        return Err(DeadLetterError::Prefix(name, prefix.clone()));
     }
     let image = node.metadata();
     if image.topic(&name).is_some() {
         let own = image.configs(ConfigResourceType::Topic, &name);
         return match topic::resolve(&config, own).errors_deadletterqueue_group_enable {
             true => Ok(name),
-            false => Err(NotBuried::NoQueue(name)),
+            false => Err(DeadLetterError::NoQueue(name)),
         };
     }
     if !config.errors_deadletterqueue_auto_create_topics_enable {
-        return Err(NotBuried::Missing(name));
+        return Err(DeadLetterError::Missing(name));
     }
     let mut topic = node.creatable_topic(&name);
     topic.configs.push(ConfigEntry {
@@ -360,7 +362,7 @@ async fn queue(node: &Node, name: &str) -> Result<String, NotBuried> {
         value: Some("true".into()),
     });
     let made = node.make_topic(topic).await;
-    made.map_err(|error| NotBuried::NotMade(name.clone(), error))?;
+    made.map_err(|error| DeadLetterError::NotMade(name.clone(), error))?;
     Ok(name)
 }
 
@@ -370,19 +372,19 @@ mod tests {
 
     #[test]
     fn a_queue_is_waited_for_unless_somebody_has_to_set_it_right() {
-        let not_made = |code| NotBuried::NotMade("dlq.t".into(), ApiError::new(code, ""));
+        let not_made = |code| DeadLetterError::NotMade("dlq.t".into(), ApiError::new(code, ""));
         let restarted = ClientError::Connection {
             address: "broker-2:9092".into(),
             error: dohle_client::connection::ConnectionError::message("it is another server"),
         };
         let table = [
             (restarted.into(), true),
-            (NotBuried::TooLong, true),
+            (DeadLetterError::TooLong, true),
             (ClientError::NoBroker(2).into(), true),
             (not_made(ErrorCode::RequestTimedOut), true),
             (not_made(ErrorCode::InvalidTopicException), false),
-            (NotBuried::Missing("dlq.t".into()), false),
-            (NotBuried::NoQueue("dlq.t".into()), false),
+            (DeadLetterError::Missing("dlq.t".into()), false),
+            (DeadLetterError::NoQueue("dlq.t".into()), false),
         ];
         for (error, is_passing) in table {
             assert_eq!(error.is_passing(), is_passing, "{error}");

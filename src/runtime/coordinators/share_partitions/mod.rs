@@ -23,7 +23,7 @@ pub use connection::ShareConnection;
 pub use fetch::{Fetched, ShareFetch, share_fetch};
 pub use share_partition::LedShare;
 
-use self::dead_letters::Buried;
+use self::dead_letters::DeadLetterOutcome;
 use crate::clock;
 use crate::monitoring::log_limit::LogLimit;
 use crate::node::Node;
@@ -53,7 +53,7 @@ pub struct SharePartitions {
     pub sessions: Mutex<ShareSessions>,
     led: Mutex<BTreeMap<ShareKey, Arc<LedShare>>>,
     tally: Mutex<Tally>,
-    letters: Mutex<BTreeMap<Buried, u64>>,
+    letters: Mutex<BTreeMap<DeadLetterOutcome, u64>>,
     /// Of share partitions that cannot be loaded.
     unloaded: LogLimit,
     /// Carries dead letters, until it fails or the brokers change.
@@ -69,7 +69,7 @@ impl SharePartitions {
             sessions: Mutex::default(),
             led: Mutex::default(),
             tally: Mutex::default(),
-            letters: Mutex::new(Buried::ALL.map(|buried| (buried, 0)).into()),
+            letters: Mutex::new(DeadLetterOutcome::ALL.map(|buried| (buried, 0)).into()),
             unloaded: LogLimit::default(),
             carrier: Mutex::default(),
             unburied: LogLimit::default(),

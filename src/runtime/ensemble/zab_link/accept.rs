@@ -32,11 +32,11 @@ const BACKLOG: i32 = 128;
 const TELL_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const MOST_TOLD: usize = 1000;
 
-/// Who was refused of late, and why.
+/// Recently rejected peers, with the reason.
 #[derive(Default)]
-struct Told(BTreeMap<(IpAddr, String), Instant>);
+struct LoggedRejections(BTreeMap<(IpAddr, String), Instant>);
 
-impl Told {
+impl LoggedRejections {
     fn is_new(&mut self, from: IpAddr, reason: String, now: Instant) -> bool {
         self.0
             .retain(|_, told| now.duration_since(*told) < TELL_AGAIN_AFTER);
@@ -77,7 +77,7 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
     let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     let mut connections = JoinSet::new();
     let not_accepted = LogLimit::seldom();
-    let told = Arc::new(Mutex::new(Told::default()));
+    let told = Arc::new(Mutex::new(LoggedRejections::default()));
     // Whom other machines reach believes whoever comes, which the start has said.
     let is_local = socket.local_addr().is_ok_and(|own| own.ip().is_loopback());
     let knows_accounts = is_local && !shared.options.is_secured();
@@ -129,7 +129,7 @@ fn report<E: From<LinkEvent> + Send + 'static>(
     shared: &Shared<E>,
     (node, address): (Option<NodeId>, SocketAddr),
     failure: &Failure,
-    told: &Mutex<Told>,
+    told: &Mutex<LoggedRejections>,
 ) {
     let (from, reason) = (address.ip(), failure.to_string());
     if failure.is_passing() {
@@ -141,13 +141,13 @@ fn report<E: From<LinkEvent> + Send + 'static>(
 }
 
 /// `None`: it has only asked who votes or looked at this server's certificate, or it is a tool.
-type Welcomed = Result<Option<(Claim, Opening, Stream)>, (Option<NodeId>, Failure)>;
+type AcceptResult = Result<Option<(Claim, Opening, Stream)>, (Option<NodeId>, Failure)>;
 
 async fn welcome<E: From<LinkEvent> + Send + 'static>(
     shared: &Shared<E>,
     tcp: TcpStream,
     knows_accounts: bool,
-) -> Welcomed {
+) -> AcceptResult {
     let mut node = None;
     let welcomed = in_time(async {
         connection::configure(&tcp, shared.options.silence)?;
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn a_reason_is_told_once_a_minute() {
-        let (mut told, began) = (Told::default(), Instant::now());
+        let (mut told, began) = (LoggedRejections::default(), Instant::now());
         let mut is_new = |from: &str, reason: &str, after: u64| {
             let now = began + Duration::from_secs(after);
             told.is_new(from.parse().unwrap(), reason.to_owned(), now)

@@ -13,7 +13,7 @@ use crate::ensemble::zab_settings;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
-use dohle_security::authorizer::{Asker, CLUSTER};
+use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::principal_mapping::PrincipalMapping;
 use dohle_security::server_certificate::{self, KnownServer, NoServer, Refused, Right, Shown};
 use dohle_security::{Authorizer, Operation, Principal, ResourceType, certificate, names, subject};
@@ -36,7 +36,7 @@ pub struct Gate {
 }
 
 #[derive(Debug)]
-pub(super) struct KeptOut {
+pub(super) struct Rejections {
     pub(super) why: NoServer,
     /// For both sides.
     pub(super) told: String,
@@ -76,8 +76,8 @@ impl Gate {
         shown: &CertificateDer<'_>,
         (hello, from): (&Hello, IpAddr),
         known: Known<'_>,
-    ) -> Result<(), KeptOut> {
-        let unreadable = || KeptOut {
+    ) -> Result<(), Rejections> {
+        let unreadable = || Rejections {
             why: NoServer::WithoutHost,
             told: format!("the certificate of node {} cannot be read", hello.node),
         };
@@ -100,7 +100,7 @@ impl Gate {
                 why,
             };
             let told = refused.to_string();
-            KeptOut { why, told }
+            Rejections { why, told }
         })
     }
 
@@ -147,7 +147,7 @@ impl Gate {
         let asked = (ResourceType::Cluster, CLUSTER);
         let may = |authorizer: &Authorizer, principal: &Principal| {
             let host = from.to_canonical();
-            let asker = Asker { principal, host };
+            let asker = Requester { principal, host };
             authorizer.allows(
                 image.security().acls(),
                 asker,

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::handshake::{LinkId, Opening, Refusal};
 use super::outbound::{Closed, Limits, Outbound};
-use super::pairs::{self, Newcomer, Standing};
+use super::pairs::{self, ConnectingPeer, Standing};
 use dohle_base::metrics::Metrics;
 use dohle_base::types::NodeId;
 
@@ -123,7 +123,7 @@ impl Links {
 
     /// On the server that decides.
     pub(super) fn decide(self: &Arc<Self>, theirs: &Opening) -> Result<Claim, Refusal> {
-        let newcomer = Newcomer {
+        let newcomer = ConnectingPeer {
             incarnation: theirs.hello.incarnation,
             ended: theirs.ended,
         };

@@ -18,9 +18,12 @@ pub struct Standing {
     pub incarnation: Uuid,
 }
 
-/// What the other server says of itself when it wants a link.
+#[doc(hidden)]
+pub use self::ConnectingPeer as Newcomer;
+
+/// How a peer identifies itself when it connects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Newcomer {
+pub struct ConnectingPeer {
     pub incarnation: Uuid,
     pub ended: LinkId,
 }
@@ -30,7 +33,7 @@ pub fn decides(own: NodeId, other: NodeId) -> bool {
 }
 
 /// Whether the newcomer's connection takes the place of the one there is.
-pub fn replaces(standing: Option<Standing>, newcomer: Newcomer) -> bool {
+pub fn replaces(standing: Option<Standing>, newcomer: ConnectingPeer) -> bool {
     standing.is_none_or(|standing| {
         standing.incarnation != newcomer.incarnation || standing.link == newcomer.ended
     })
@@ -42,7 +45,7 @@ mod tests {
 
     #[test]
     fn a_link_that_is_dead_on_the_other_side_is_replaced_and_one_that_crossed_is_not() {
-        let newcomer = |incarnation, ended| Newcomer {
+        let newcomer = |incarnation, ended| ConnectingPeer {
             incarnation: Uuid::from_u128(incarnation),
             ended: LinkId(ended),
         };

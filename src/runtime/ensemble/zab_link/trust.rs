@@ -6,7 +6,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use dohle_security::certification_path::{Trusted, Unbelieved};
+use dohle_security::certification_path::{CertificateRejection, Trusted};
 use dohle_security::{certificate, names};
 
 #[derive(Debug)]
@@ -46,19 +46,19 @@ fn is_of(shown: &CertificateDer<'_>, host: &str) -> bool {
 }
 
 /// The options of listeners have no say here.
-fn words(why: Unbelieved) -> String {
+fn words(why: CertificateRejection) -> String {
     match why {
-        Unbelieved::Unknown => "the certificate is not signed by a CA in ensemble.tls.ca.file".to_owned(),
-        Unbelieved::Weak => {
+        CertificateRejection::Unknown => "the certificate is not signed by a CA in ensemble.tls.ca.file".to_owned(),
+        CertificateRejection::Weak => {
             "the certificate or one of its issuers has an RSA key shorter than 2048 bits or a SHA-1 signature".to_owned()
         }
         why => why.to_string(),
     }
 }
 
-fn refusal(why: Unbelieved) -> Error {
+fn refusal(why: CertificateRejection) -> Error {
     match why {
-        Unbelieved::Weak => Error::General(words(why)),
+        CertificateRejection::Weak => Error::General(words(why)),
         why => why.into(),
     }
 }

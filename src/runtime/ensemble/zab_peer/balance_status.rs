@@ -8,7 +8,7 @@ use super::MetadataHandle;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_controller::balance::coordinators::without_spare;
-use dohle_controller::balance::drain_blockers::{Staying, staying};
+use dohle_controller::balance::drain_blockers::{DrainBlockers, staying};
 use dohle_controller::balance::steps;
 use dohle_controller::command::{
     AlterConfigOp, AlterResourceConfigs, ApiError, Command, IncrementalAlterConfigs, MarkBrokers,
@@ -92,7 +92,7 @@ fn shown(image: &MetadataImage, leader: Option<NodeId>, by_file: bool) -> Spread
         let load = image.load(broker.id);
         let staying = match broker.draining {
             true => staying(image, &steps.plan, broker.id),
-            false => Staying::default(),
+            false => DrainBlockers::default(),
         };
         BrokerShare {
             id: broker.id.0,

@@ -15,7 +15,7 @@ use super::leader_requests::{AddVoter, Answered, Asked, Quorum, Relayed, RemoveV
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, TopicId, Zxid};
 use dohle_controller::command::{ApiError, Command, FormatCluster};
-use dohle_controller::handover::{Reign, check_drained};
+use dohle_controller::handover::{LeadershipTerm, check_drained};
 use dohle_controller::lease;
 use dohle_controller::records::{Record, RequestRecord};
 use dohle_controller::snapshot::encode_records;
@@ -178,7 +178,7 @@ impl Driver {
     fn propose(
         &mut self,
         command: &Command,
-        drained: Option<&BTreeSet<Reign>>,
+        drained: Option<&BTreeSet<LeadershipTerm>>,
         asked: Option<(NodeId, Uuid, u64)>,
     ) -> Result<Option<Answered>, ZabPeerError> {
         if self.must_skip_producer_ids && matches!(command, Command::AllocateProducerIds(_)) {

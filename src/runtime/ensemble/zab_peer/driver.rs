@@ -28,7 +28,7 @@ use super::{
     ZabPeerError, ZabPeerOptions,
 };
 use crate::clock::clock_with_sleep;
-use crate::ensemble::wakeup_relay::Bell;
+use crate::ensemble::wakeup_relay::WakeupRelay;
 use crate::ensemble::zab_link::{Outbound, ZabLink};
 use crate::monitoring::log_limit::LogLimit;
 use crate::replicas::lease::HeldLease;
@@ -105,8 +105,8 @@ pub(super) struct Driver {
     pub(super) violations: LogLimit,
     pub(super) scratch: Scratch,
     /// Not yet said.
-    pub(super) told: Vec<Told>,
-    pub(super) bell: Bell<Told>,
+    pub(super) told: Vec<Response>,
+    pub(super) bell: WakeupRelay<Response>,
     /// By when, whatever is still open.
     pub(super) closing: Option<Tick>,
 }
@@ -131,18 +131,18 @@ impl Syncs {
 
 type SyncWaiter = oneshot::Sender<Result<(), SubmitError>>;
 
-/// What somebody who asked is told.
-pub(super) enum Told {
+/// The response to a request.
+pub(super) enum Response {
     Answer(Waiter, Result<Answered, SubmitError>),
     Synced(SyncWaiter, Result<(), SubmitError>),
 }
 
-impl Told {
+impl Response {
     pub(super) fn tell(self) {
         // Who asked may be gone.
         match self {
-            Told::Answer(waiter, answer) => drop(waiter.send(answer)),
-            Told::Synced(waiter, synced) => drop(waiter.send(synced)),
+            Response::Answer(waiter, answer) => drop(waiter.send(answer)),
+            Response::Synced(waiter, synced) => drop(waiter.send(synced)),
         }
     }
 }
@@ -211,7 +211,7 @@ impl Driver {
                 let payload = encode_request(self.incarnation, &asked, &mut self.scratch);
                 if let Err(waiter) = self.requests.ask(*asked, payload, waiter, deadline) {
                     self.told
-                        .push(Told::Answer(waiter, Err(SubmitError::TooLarge)));
+                        .push(Response::Answer(waiter, Err(SubmitError::TooLarge)));
                 }
             }
             Ask::Sync(waiter) => {
@@ -313,10 +313,10 @@ impl Driver {
         }
         let expired = self.requests.expired(now).into_iter();
         self.told
-            .extend(expired.map(|waiter| Told::Answer(waiter, Err(SubmitError::TimedOut))));
+            .extend(expired.map(|waiter| Response::Answer(waiter, Err(SubmitError::TimedOut))));
         let expired = self.syncs.take(|_, by| by <= now).into_iter();
         self.told
-            .extend(expired.map(|waiter| Told::Synced(waiter, Err(SubmitError::TimedOut))));
+            .extend(expired.map(|waiter| Response::Synced(waiter, Err(SubmitError::TimedOut))));
         self.bell.say(&mut self.told);
         if self.snapshots.is_due() && self.diverged_from.is_none() {
             let image = self.published.load_full();
@@ -512,7 +512,7 @@ impl Driver {
         self.learn_cluster();
         let answered = answered.into_iter();
         self.told.extend(
-            answered.map(|(waiter, reply)| Told::Answer(waiter, Ok(Answered::Reply(reply)))),
+            answered.map(|(waiter, reply)| Response::Answer(waiter, Ok(Answered::Reply(reply)))),
         );
         Ok(())
     }
@@ -549,7 +549,7 @@ impl Driver {
         if let Some(last) = mine.filter(|last| last.incarnation == self.incarnation) {
             let skipped = self.requests.on_skipped(last.seq).into_iter();
             self.told
-                .extend(skipped.map(|waiter| Told::Answer(waiter, Err(SubmitError::TimedOut))));
+                .extend(skipped.map(|waiter| Response::Answer(waiter, Err(SubmitError::TimedOut))));
         }
         Ok(())
     }
@@ -577,12 +577,14 @@ impl Driver {
         }
         let due = self.requests.on_applied(applied).into_iter();
         self.told
-            .extend(due.map(|(waiter, reply)| Told::Answer(waiter, Ok(reply))));
+            .extend(due.map(|(waiter, reply)| Response::Answer(waiter, Ok(reply))));
         let due = self
             .syncs
             .take(|after, _| after.is_some_and(|z| z <= applied));
-        self.told
-            .extend(due.into_iter().map(|waiter| Told::Synced(waiter, Ok(()))));
+        self.told.extend(
+            due.into_iter()
+                .map(|waiter| Response::Synced(waiter, Ok(()))),
+        );
     }
 
     fn show(&mut self) {

@@ -10,7 +10,7 @@ use super::leader_requests::{Answered, Asked, Relayed, Submitter};
 use super::{MetadataHandle, SubmitError};
 use crate::replicas::handover::HandoverRequest;
 use dohle_base::types::NodeId;
-use dohle_controller::handover::{Reign, ReignsByLeader};
+use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
 use dohle_controller::{Command, Reply};
 
 /// Relayed requests that wait for this broker. Beyond this they are dropped, and their drains time out.
@@ -21,8 +21,8 @@ impl MetadataHandle {
     pub(crate) async fn submit_if_drained(
         &self,
         command: Command,
-        drained: BTreeSet<Reign>,
-    ) -> Result<Result<Reply, ReignsByLeader>, SubmitError> {
+        drained: BTreeSet<LeadershipTerm>,
+    ) -> Result<Result<Reply, TermsByLeader>, SubmitError> {
         if let Some(node) = self.image().too_old_for(&command) {
             return Err(SubmitError::TooOld(node));
         }

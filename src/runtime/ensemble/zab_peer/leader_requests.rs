@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::replicas::handover::HandoverRequest;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::command::{ApiError, Command, Reply};
-use dohle_controller::handover::{Reign, ReignsByLeader};
+use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
 use dohle_controller::records::uuid_bytes;
 use dohle_zab::{Status, Voters};
 
@@ -21,7 +21,7 @@ use dohle_zab::{Status, Voters};
 pub(super) enum Asked {
     /// With the drained reigns, if the command may end no others (`controller::handover`). An earlier release ignores them.
     #[n(0)]
-    Command(#[n(0)] Command, #[n(1)] Option<BTreeSet<Reign>>),
+    Command(#[n(0)] Command, #[n(1)] Option<BTreeSet<LeadershipTerm>>),
     #[n(1)]
     DescribeQuorum,
     #[n(2)]
@@ -46,7 +46,7 @@ pub(super) enum Answered {
     VotersChanged(#[n(0)] Result<(), ApiError>),
     /// Nothing was proposed. Only for a command that lists its drained reigns, so an earlier release never receives it.
     #[n(3)]
-    Undrained(#[n(0)] ReignsByLeader),
+    Undrained(#[n(0)] TermsByLeader),
     /// Not a response: the leader relays another node's request.
     #[n(4)]
     Handover(#[n(0)] Relayed),

@@ -37,7 +37,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use uuid::Uuid;
 
 use self::disconnected::LostServers;
-use self::driver::{Driver, Told};
+use self::driver::{Driver, Response};
 pub use self::leader_requests::{AddVoter, Quorum, QuorumMember, RemoveVoter};
 use self::leader_requests::{Answered, Asked, Relayed};
 use self::log_writer::{LogWriter, Written};
@@ -45,7 +45,7 @@ use self::outage::Outage;
 use self::requests::Requests;
 use self::snapshots::Snapshots;
 pub use self::waiting::{Contact, Waiting};
-use crate::ensemble::wakeup_relay::Bell;
+use crate::ensemble::wakeup_relay::WakeupRelay;
 use crate::ensemble::zab_link::{LinkError, LinkEvent, LinkOptions};
 use crate::monotonic_clock;
 use crate::replicas::lease::HeldLease;
@@ -589,7 +589,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         has_ever_joined: false,
         scratch: Default::default(),
         told: Vec::new(),
-        bell: Bell::start(Told::tell).map_err(ZabPeerError::Thread)?,
+        bell: WakeupRelay::start(Response::tell).map_err(ZabPeerError::Thread)?,
         closing: None,
         options,
     };

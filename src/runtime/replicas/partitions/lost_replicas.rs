@@ -18,7 +18,7 @@ use dohle_log::FoundLog;
 use dohle_replication::trust::Doubt;
 
 #[derive(Debug, Default)]
-pub(super) struct BegunAnew {
+pub(super) struct RecreatedReplicas {
     /// Of which it is not known yet whether another replica has everything.
     waiting: Mutex<BTreeMap<TopicId, BTreeSet<PartitionId>>>,
     /// The process before had none of the disks that this one has.
@@ -27,7 +27,7 @@ pub(super) struct BegunAnew {
     is_old_copy: AtomicBool,
 }
 
-impl BegunAnew {
+impl RecreatedReplicas {
     fn add(&self, topic: TopicId, index: PartitionId) {
         self.waiting.lock().entry(topic).or_default().insert(index);
     }

@@ -48,12 +48,12 @@ type TaskId = (NodeId, usize);
 #[derive(Debug, Default)]
 struct Table {
     tasks: HashMap<TaskId, mpsc::UnboundedSender<Change>>,
-    followed: HashMap<FollowedPartition, Told>,
+    followed: HashMap<FollowedPartition, AssignedState>,
 }
 
-/// What a task was told of a partition: a change of the ISR alone is no news there.
+/// The partition state that a task last received. A change of the ISR alone is not sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Told {
+struct AssignedState {
     task: TaskId,
     reign: LeaderEpoch,
     epoch: LeaderEpoch,
@@ -134,7 +134,7 @@ impl ReplicaFetchers {
                 state.leader,
                 self.first_task(&partition, state, each) + spread(key, each.max(1)),
             );
-            let told = Told {
+            let told = AssignedState {
                 task,
                 reign: state.reign(),
                 epoch: state.leader_epoch,

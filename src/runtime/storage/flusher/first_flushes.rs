@@ -15,7 +15,7 @@ use dohle_base::metrics::Metrics;
 use dohle_log::flushed_together;
 
 #[derive(Debug, Default)]
-pub(super) struct Newcomers(Mutex<State>);
+pub(super) struct FirstFlushes(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -30,7 +30,7 @@ fn address(partition: &Arc<Partition>) -> usize {
     Arc::as_ptr(partition) as usize
 }
 
-impl Newcomers {
+impl FirstFlushes {
     /// Takes them out of a round, unless they are few. True: somebody has to call `flush`.
     pub(super) fn take_from(&self, dirty: &mut Vec<Arc<Partition>>) -> bool {
         let mut state = self.0.lock();

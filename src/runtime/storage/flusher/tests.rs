@@ -324,7 +324,7 @@ fn the_first_flushes_of_many_logs_hold_up_no_other() {
     for partition in &world.partitions[1..] {
         partition.with_log(|log| log.roll()).unwrap();
     }
-    let newcomers = Newcomers::default();
+    let newcomers = FirstFlushes::default();
     let round = |begins| {
         world.append_to_all(10);
         let mut dirty = world.queued();

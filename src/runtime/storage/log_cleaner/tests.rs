@@ -391,7 +391,7 @@ fn a_worker_that_panics_is_counted_and_its_log_left() {
     let cleaner = Arc::clone(&node.cleaner);
     let held = Arc::clone(&partition);
     let died = std::thread::spawn(move || {
-        let _life = Life {
+        let _life = WorkerGuard {
             cleaner: &cleaner,
             id: 0,
         };

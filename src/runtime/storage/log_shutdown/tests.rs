@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::*;
 use dohle_base::config::{BrokerConfig, topic};
-use dohle_base::disk::crash::{CrashStorage, Luck};
+use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::storage::Storage;
 use dohle_base::types::{NodeId, Offset, TimestampMs};
 use dohle_controller::command::Command;
@@ -59,7 +59,10 @@ fn many_logs_are_closed_with_a_few_syncs() {
     assert!(disk.syncs() - before < FEW_SYNCS);
     let dir = &partitions.logs().dirs()[0];
     partitions.logs().mark_clean(dir, None).unwrap();
-    let after = start(disk.after_crash(disk.steps(), Luck::Nothing), &image);
+    let after = start(
+        disk.after_crash(disk.steps(), CrashOutcome::Nothing),
+        &image,
+    );
     assert_eq!(ends(&after), [Offset(1); MANY_LOGS]);
     let is_recovered = |one: &Arc<Partition>| one.with_log(|log| log.lacks_snapshot());
     assert!(!after.all().iter().any(is_recovered));
@@ -72,7 +75,10 @@ fn many_logs_are_recovered_with_a_few_syncs() {
     let before = disk.syncs();
     let _recovered = start(disk.clone(), &image);
     assert!(disk.syncs() - before < FEW_SYNCS);
-    let after = start(disk.after_crash(disk.steps(), Luck::Nothing), &image);
+    let after = start(
+        disk.after_crash(disk.steps(), CrashOutcome::Nothing),
+        &image,
+    );
     assert_eq!(ends(&after), [Offset(1); MANY_LOGS]);
 }
 

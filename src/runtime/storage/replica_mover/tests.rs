@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::*;
 use crate::replicas::partition::CommitOutcome;
 use dohle_base::config::BrokerConfig;
-use dohle_base::disk::crash::{CrashStorage, Luck};
+use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::fault::{EIO, FaultStorage, Op};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::Storage;
@@ -601,11 +601,11 @@ fn at_no_moment_of_a_move_does_a_crash_lose_the_log_or_leave_it_in_two_places() 
         let durable = history.promised(steps);
         for image in history.images(steps) {
             for luck in [
-                Luck::Nothing,
-                Luck::Everything,
-                Luck::Seed(7 + steps as u64),
-                Luck::Seed(99_991),
-                Luck::Seed(1 + 31 * steps as u64),
+                CrashOutcome::Nothing,
+                CrashOutcome::Everything,
+                CrashOutcome::Seed(7 + steps as u64),
+                CrashOutcome::Seed(99_991),
+                CrashOutcome::Seed(1 + 31 * steps as u64),
             ] {
                 for lost in [None, Some("/a"), Some("/b")] {
                     let disk = history.disk.after_crash(steps, luck);

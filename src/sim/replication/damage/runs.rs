@@ -2,7 +2,7 @@
 
 use super::harm::overwrite;
 use super::{Counts, DamageWorld, Mistake};
-use crate::disk::Luck;
+use crate::disk::CrashOutcome;
 use crate::soak::{self, from_environment};
 use dohle_protocol::record_batch::Batches;
 
@@ -73,8 +73,8 @@ fn replicas_that_are_all_damaged_in_different_places_lose_nothing() {
             .0;
         for (rank, (at, folder)) in replicas.iter().zip(&folders).enumerate() {
             match seed % 2 {
-                0 => cluster.stop(*at, Luck::Everything),
-                _ => cluster.lose_power(*at, Luck::Everything),
+                0 => cluster.stop(*at, CrashOutcome::Everything),
+                _ => cluster.lose_power(*at, CrashOutcome::Everything),
             }
             cluster.nodes[*at].owes.1 = 0;
             let disk = &cluster.nodes[*at].disk;

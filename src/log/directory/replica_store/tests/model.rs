@@ -13,7 +13,7 @@ use uuid::Uuid;
 use crate::directory::replica_store::{CheckpointDraft, CheckpointKind, CutLog, FoundLog};
 use crate::test_log::{config, read_bytes};
 use crate::{LogConfig, LogManager, PartitionLog, RecoveryProgress};
-use dohle_base::disk::crash::{CrashStorage, Luck};
+use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
 use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
@@ -617,9 +617,9 @@ proptest! {
             node.act(action);
             for at in steps..=disk.steps() {
                 let luck = match at % 3 {
-                    0 => Luck::Nothing,
-                    1 => Luck::Everything,
-                    _ => Luck::Seed(seed ^ at as u64 | 1),
+                    0 => CrashOutcome::Nothing,
+                    1 => CrashOutcome::Everything,
+                    _ => CrashOutcome::Seed(seed ^ at as u64 | 1),
                 };
                 check_crash(disk.after_crash(at, luck), action, [&before, &node.model]);
             }
