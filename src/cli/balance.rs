@@ -25,8 +25,10 @@ pub(crate) fn balance(
     Ok(())
 }
 
-/// Comes back when nothing is left on the broker; ended before, it goes on all the same. Where the broker cannot become empty it says so, and leaves it as
-/// it was.
+/// Returns when the broker is empty. The drain continues if the command is interrupted.
+///
+/// The controller rejects a drain that cannot finish. The loop handles a drain that becomes blocked later, and a controller of an
+/// earlier release, which accepts every drain.
 pub(crate) fn drain(
     config: &BrokerConfig,
     (node, cancel): (i32, bool),
@@ -65,7 +67,7 @@ pub(crate) fn drain(
             }
             admin_http::changed(config, &format!("DELETE {path}"), user)?;
             return Err(format!(
-                "{why}\nThe drain of node {node} was canceled. Add another node first, or reduce the replication factor of these topics (kafka-reassign-partitions.sh)"
+                "{why}\nThe drain of node {node} was canceled; replicas that have already moved stay where they are. Add another node first, or reduce the replication factor of these topics (kafka-reassign-partitions.sh)"
             ));
         }
         std::thread::sleep(LOOK_EVERY);

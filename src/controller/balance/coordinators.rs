@@ -171,8 +171,8 @@ fn next_replica(
 mod tests {
     use super::*;
     use crate::balance::{Scope, plan};
-    use crate::command::{ConfigEntry, MarkBrokers};
-    use crate::records::{PartitionChangeRecord, Record};
+    use crate::command::ConfigEntry;
+    use crate::records::{BrokerChangeRecord, PartitionChangeRecord, Record};
     use crate::testing::{cluster_of, commit, make, registration, run, topic};
 
     #[test]
@@ -232,14 +232,18 @@ mod tests {
             };
             let row = format!("{other_copies} copies of the other, {min_isr} in sync");
             assert_eq!(stuck(&image).0, None, "{row}: nobody has asked for it");
-            run(
-                &mut image,
-                Command::MarkBrokers(MarkBrokers {
-                    ids: vec![NodeId(2)],
-                    draining: Some(true),
-                    unsettled: None,
-                }),
-            );
+            // Not through the command, which rejects the drains that cannot finish.
+            let draining = BrokerChangeRecord {
+                id: NodeId(2),
+                epoch: image.broker(NodeId(2)).unwrap().epoch,
+                fenced: None,
+                in_controlled_shutdown: None,
+                directories: None,
+                cordoned_directories: None,
+                draining: Some(true),
+                unsettled: None,
+            };
+            commit(&mut image, &[Record::BrokerChange(draining)]);
             let command = stuck(&image).0;
             assert_eq!(command.is_some(), copies_left.is_some(), "{row}");
             // The four of one topic.

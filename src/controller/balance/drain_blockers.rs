@@ -1,8 +1,16 @@
 //! Reports which replicas cannot leave a draining broker, and why.
 
-use super::Plan;
+use std::collections::BTreeSet;
+
+use super::coordinators::without_spare;
+use super::{Plan, Scope, plan, steps};
+use crate::command::ApiError;
 use crate::image::MetadataImage;
+use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
+
+/// The number of partitions that an error lists.
+const MAX_LISTED: usize = 10;
 
 #[doc(hidden)]
 pub use self::DrainBlockers as Staying;
@@ -10,9 +18,9 @@ pub use self::DrainBlockers as Staying;
 /// Replicas of one broker that cannot move, in topic order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DrainBlockers {
-    /// All other brokers have one, or take none.
+    /// Every other broker already has a replica, or accepts no new ones.
     pub nowhere: Vec<(TopicId, PartitionId)>,
-    /// Nobody leads the partition: there is nothing to copy from.
+    /// The partition has no leader to copy from.
     pub leaderless: Vec<(TopicId, PartitionId)>,
 }
 
@@ -33,12 +41,65 @@ pub fn staying(image: &MetadataImage, plan: &Plan, broker: NodeId) -> DrainBlock
     staying
 }
 
+/// Fails if one of `brokers`, which are draining in `image`, has a replica that no other broker can take.
+pub(crate) fn check(image: &MetadataImage, brokers: &[NodeId]) -> Result<(), ApiError> {
+    let Some(task) = steps::task(image, &BTreeSet::new(), false) else {
+        return Ok(());
+    };
+    let mut plan = plan(image, &task.leaving, Scope::Leaving, &|_, _| 0);
+    plan.stuck = without_spare(image, plan.stuck);
+    for broker in brokers {
+        let stuck = staying(image, &plan, *broker).nowhere;
+        if stuck.is_empty() {
+            continue;
+        }
+        let names = stuck.iter().take(MAX_LISTED).filter_map(|(id, partition)| {
+            Some(format!("{}-{partition}", image.topic_by_id(*id)?.name))
+        });
+        let names = names.collect::<Vec<_>>().join(", ");
+        let more = if stuck.len() > MAX_LISTED {
+            ", …"
+        } else {
+            ""
+        };
+        let message = format!(
+            "{} replicas of node {broker} cannot be moved, because every other node already has a replica or accepts no new ones: {names}{more}. The drain was not started. Add another node first, or reduce the replication factor of these topics",
+            stuck.len()
+        );
+        return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::balance::{Scope, plan};
+    use crate::command::MarkBrokers;
     use crate::records::{PartitionChangeRecord, Record};
     use crate::testing::{cluster_of, commit, make, topic};
+
+    #[test]
+    fn a_drain_that_cannot_finish_is_rejected() {
+        let drain = |image: &MetadataImage, id| {
+            let command = MarkBrokers {
+                ids: vec![NodeId(id)],
+                draining: Some(true),
+                unsettled: None,
+            };
+            crate::brokers::mark(image, &command)
+        };
+        let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
+        make(&mut image, vec![topic("pairs", 3, 2)]);
+        let mut full = image.clone();
+        make(&mut full, vec![topic("all", 1, 3)]);
+        let error = drain(&full, 3).unwrap_err().to_string();
+        assert!(error.contains("no new ones: all-0. The drain"), "{error}");
+
+        let records = drain(&image, 3).unwrap();
+        commit(&mut image, &records);
+        assert_eq!(drain(&image, 3), Ok(Vec::new()), "repeating is allowed");
+        assert!(drain(&image, 2).is_err(), "one broker would remain");
+    }
 
     #[test]
     fn a_replica_stays_for_want_of_a_place_or_of_a_leader() {
