@@ -146,6 +146,10 @@ fn milliseconds(name: &str, text: &str) -> Result<Duration, InvalidOption> {
 /// `host:port`, several by commas; without a port Kafka's own.
 pub fn servers(text: &str) -> Result<Vec<(String, u16)>, String> {
     const PORT: u16 = 9092;
+    // The errors below, and those of the connection, would quote the password.
+    if text.contains('@') {
+        return Err("a broker address cannot contain credentials: use sasl.jaas.config".to_owned());
+    }
     let mut servers = Vec::new();
     for server in text
         .split(',')

@@ -78,3 +78,51 @@ fn nor_is_one_that_is_wrong() {
         );
     }
 }
+
+#[test]
+fn a_malformed_file_does_not_reveal_a_secret() {
+    let jaas = format!("sasl.jaas.config=a.PlainLoginModule required password=\"{SECRET}\";");
+    let clients = [
+        format!("security.protocol=SASL_SSL\\\n{jaas}"),
+        format!("security.protocol=SASL_SSL sasl.password={SECRET}"),
+        format!("bootstrap.servers=127.0.0.1:1,\\\n{jaas}"),
+        format!("bootstrap.servers=alice:{SECRET}@127.0.0.1:1"),
+        format!("request.timeout.ms=1\\\nssl.key.password : {SECRET}"),
+        format!("security.protocol=SSL\nssl.ca.location=/a\\\nssl.key.password={SECRET}"),
+    ];
+    let properties = [
+        format!("num.partitions=1\\\nssl.key.password={SECRET}"),
+        format!("listeners=SSL://127.0.0.1:0,\\\n{jaas}"),
+        format!("ssl.keystore.location='/a' http.token='{SECRET}'"),
+        format!("ssl.keystore.key=-----BEGIN PRIVATE KEY-----\nAAAA\n{SECRET}==\n"),
+        format!("ssl.key.password=\n{SECRET} and more"),
+    ];
+    let tables = [
+        format!("ssl.key.password = {SECRET}"),
+        format!("ssl.key.password = \"{SECRET}"),
+        format!("ssl.key.password = \"\\q{SECRET}\""),
+        format!("ssl.key.password \"{SECRET}\""),
+    ];
+    let dir = tempfile::tempdir().unwrap();
+    for (command, name, texts) in [
+        ("topics delete t --command-config", "c", &clients[..]),
+        ("check", "s.properties", &properties),
+        ("config", "s.properties", &properties),
+        ("check", "s.toml", &tables),
+    ] {
+        let file = dir.path().join(name);
+        for text in texts {
+            // No case may fall back to the default broker.
+            let address = (name == "c").then_some("bootstrap.servers=127.0.0.1:1\n");
+            std::fs::write(&file, address.unwrap_or_default().to_owned() + text).unwrap();
+            let args: Vec<&str> = command.split(' ').chain(file.to_str()).collect();
+            let shown = said(&args);
+            assert!(
+                !shown.is_empty() && !shown.contains(SECRET),
+                "{text}\n{shown}"
+            );
+        }
+    }
+    let shown = said(&["config", "--set", &format!("http.token:{SECRET}")]);
+    assert_eq!(shown, "dohle: --set http.token: expected key=value\n");
+}

@@ -9,6 +9,7 @@ use super::environment::FromEnvironment;
 use super::kafka_only::{self, WithoutEffect};
 use super::options::InvalidConfig;
 use super::settings::{Setting, Settings};
+use super::stray_secrets;
 use super::text::{self, Unmarked};
 use super::toml_file::{self, TomlError};
 use super::value::items;
@@ -43,7 +44,7 @@ pub enum ConfigError {
     Syntax { path: PathBuf, error: String },
     #[error("{key}: {reason}")]
     Option { key: String, reason: String },
-    #[error("--set {0}: expected key=value")]
+    #[error("--set {}: expected key=value", stray_secrets::leading_name(.0))]
     NotAPair(String),
 }
 
@@ -75,8 +76,11 @@ pub fn examine(
     let mut faults = Vec::new();
     if let Some(path) = file {
         match read(path) {
-            Ok((found, pairs)) => {
+            Ok((found, mut pairs)) => {
                 format = found;
+                if format == Format::Properties {
+                    stray_secrets::rename_fragments(&mut pairs);
+                }
                 for (key, value) in pairs {
                     settings.set(&key, &value, Origin::File);
                 }
@@ -103,6 +107,7 @@ pub fn examine(
             settings.set(key, value, Origin::Environment);
         }
     }
+    faults.extend(stray_secrets::take_joined(&mut settings));
     faults.extend(providers::fetch(&mut settings));
     let controllers = settings.text("controller.listener.names");
     let controllers = controllers.unwrap_or_default().to_ascii_lowercase();
@@ -151,7 +156,9 @@ pub fn client_options(file: &Path) -> Result<Vec<(String, String)>, ConfigError>
     for (key, value) in read(file)?.1 {
         settings.set(&key, &value, Origin::File);
     }
-    match providers::fetch(&mut settings).into_iter().next() {
+    let mut faults = stray_secrets::take_joined(&mut settings);
+    faults.extend(providers::fetch(&mut settings));
+    match faults.into_iter().next() {
         Some(fault) => Err(fault),
         None => Ok(settings
             .iter()
@@ -282,7 +289,7 @@ fn without_effect(key: &str, is_kafkas: bool) -> Result<WithoutEffect, String> {
 }
 
 /// The most similar name of an option, and how different it is.
-fn nearest(key: &str) -> Option<(usize, &'static str)> {
+pub(super) fn nearest(key: &str) -> Option<(usize, &'static str)> {
     let ours = BROKER_OPTIONS.iter().map(|spec| spec.name);
     let names = ours.chain(kafka_only::names());
     names.map(|name| (distance(name, key), name)).min()

@@ -25,6 +25,7 @@ mod providers;
 pub mod reference;
 mod security;
 mod settings;
+mod stray_secrets;
 mod stream_tokenizer;
 mod text;
 mod toml_file;

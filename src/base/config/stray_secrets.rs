@@ -1,0 +1,98 @@
+//! Keeps secrets out of error messages when a malformed file has moved them into another option's value or into a key.
+//!
+//! Messages quote keys, and the values of options that are not secrets. A surplus backslash joins a secret's line to the value before
+//! it, and a missing backslash turns the rest of a secret into keys.
+
+use super::broker::spec;
+use super::broker_options::BROKER_OPTIONS;
+use super::kafka_only;
+use super::load::{ConfigError, nearest};
+use super::security::own_option;
+use super::settings::Settings;
+use super::value::ConfigType;
+
+/// The endings of the names of secrets that only clients and plug-ins have.
+const SECRET_ENDINGS: [&str; 4] = [".password", ".passphrase", ".secret", ".user.info"];
+
+/// The beginnings of the client options whose values may be quoted in an error.
+const CLIENT_PREFIXES: [&str; 9] = [
+    "bootstrap.",
+    "client.",
+    "config.providers",
+    "metadata.broker.",
+    "request.",
+    "sasl.",
+    "security.",
+    "socket.",
+    "ssl.",
+];
+
+fn secret_names() -> impl Iterator<Item = &'static str> {
+    let options = BROKER_OPTIONS.iter();
+    let secrets = options.filter(|spec| spec.config_type == ConfigType::Password);
+    secrets.map(|spec| spec.name).chain(SECRET_ENDINGS)
+}
+
+fn is_secret(key: &str) -> bool {
+    secret_names().any(|name| key.ends_with(name))
+}
+
+fn is_known(key: &str) -> bool {
+    spec(key).is_some() || own_option(key).is_some()
+}
+
+/// Whether the value contains the assignment of a secret option, or part of a login module or of a private key.
+fn contains_secret(value: &str) -> bool {
+    let assigns = |name: &str| {
+        let mut rests = value.split(name).skip(1);
+        rests.any(|rest| rest.trim_start().starts_with(['=', ':']))
+    };
+    let markers = ["LoginModule ", " password=", "password=\"", "PRIVATE KEY-"];
+    secret_names().any(assigns) || markers.iter().any(|marker| value.contains(marker))
+}
+
+/// Removes the options that are not secrets but whose values contain one, and returns an error for each.
+pub(super) fn take_joined(settings: &mut Settings) -> Vec<ConfigError> {
+    let is_quoted =
+        |key: &str| is_known(key) || CLIENT_PREFIXES.iter().any(|start| key.starts_with(start));
+    let joined = settings.iter().filter(|setting| {
+        is_quoted(&setting.name) && !is_secret(&setting.name) && contains_secret(&setting.value)
+    });
+    let keys: Vec<String> = joined.map(|setting| setting.name.clone()).collect();
+    settings.retain(|setting| !keys.contains(&setting.name));
+    let reason = "the value is not shown because it appears to contain a secret. Put each option on its own line, and check for a surplus backslash at the end of this one";
+    let fault = |key| ConfigError::Option {
+        key,
+        reason: reason.to_owned(),
+    };
+    keys.into_iter().map(fault).collect()
+}
+
+/// Renames the keys of a properties file that follow a secret and do not look like option names.
+pub(super) fn rename_fragments(pairs: &mut [(String, String)]) {
+    let mut secret: Option<String> = None;
+    for (key, _) in pairs {
+        match &secret {
+            Some(secret) if !looks_like_an_option(key) => *key = format!("(a line after {secret})"),
+            _ => secret = is_secret(key).then(|| key.clone()),
+        }
+    }
+}
+
+fn looks_like_an_option(key: &str) -> bool {
+    let is_word = |word: &str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_lowercase());
+    let is_dotted = key.split_once('.').is_some_and(|(first, _)| is_word(first));
+    is_dotted && key.chars().all(is_name_char) && !key.ends_with("LoginModule")
+        || is_known(key)
+        || kafka_only::without_effect(key).is_some()
+        || nearest(key).is_some_and(|(distance, _)| distance <= 2)
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || ['.', '_', '-'].contains(&c)
+}
+
+/// The option name at the start of an argument. The rest may be a secret after a wrong separator.
+pub(super) fn leading_name(argument: &str) -> &str {
+    argument.split(|c| !is_name_char(c)).next().unwrap_or("")
+}
