@@ -1,19 +1,57 @@
 //! Notifies systemd (`Type=notify`) when the node is ready, why it is still waiting, and when it is stopping.
 
-use sd_notify::NotifyState;
+use std::ffi::OsStr;
+use std::io;
+#[cfg(target_os = "linux")]
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Units that wait for this one begin now.
+/// Lets the units that wait for this one start.
 pub fn started(status: &str) {
-    tell(&[NotifyState::Ready, NotifyState::Status(status)]);
+    notify(&format!("READY=1\nSTATUS={status}\n"));
 }
 
 pub fn stopping() {
-    tell(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
+    notify("STOPPING=1\nSTATUS=stopping\n");
 }
 
-/// Nobody hears it where no supervisor asked to be told.
-fn tell(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
+/// Does nothing unless a supervisor has set `NOTIFY_SOCKET`.
+fn notify(state: &str) {
+    if let Some(socket) = std::env::var_os("NOTIFY_SOCKET")
+        && let Err(error) = send(&socket, state)
+    {
         dohle_base::warn!(%error, "cannot notify systemd of this node's state");
+    }
+}
+
+/// `socket` is a path, or `@` and the name of an abstract socket (sd_notify(3)).
+fn send(socket: &OsStr, state: &str) -> io::Result<usize> {
+    let address = match socket.as_encoded_bytes().strip_prefix(b"@") {
+        #[cfg(target_os = "linux")]
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        _ => SocketAddr::from_pathname(socket)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn the_socket_may_be_a_path_or_an_abstract_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify").display().to_string();
+        for (socket, address) in [
+            (path.clone(), SocketAddr::from_pathname(&path)),
+            (format!("@{path}"), SocketAddr::from_abstract_name(&path)),
+        ] {
+            let supervisor = UnixDatagram::bind_addr(&address.unwrap()).unwrap();
+            send(socket.as_ref(), "READY=1").unwrap();
+            let mut received = [0; 7];
+            supervisor.recv(&mut received).unwrap();
+            assert_eq!(&received, b"READY=1");
+        }
     }
 }
