@@ -178,6 +178,33 @@ fn log_lines_have_stable_logger_names() {
     );
 }
 
+/// `cli/terminal.rs` and the log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
+#[test]
+fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
+    const WRITERS: [&str; 3] = ["cli/terminal.rs", "base/logging.rs", "tidy.rs"];
+    const CALLS: [&str; 6] = [
+        "stdout()",
+        "stderr()",
+        "io::stdout",
+        "io::stderr",
+        "/dev/std",
+        "/dev/tty",
+    ];
+    let mut broken = Vec::new();
+    for source in sources() {
+        let is_writer = WRITERS.iter().any(|path| source.path == Path::new(path));
+        if is_writer || source.is_test() || source.module() == "sim" {
+            continue;
+        }
+        for (line, text) in source.code_lines() {
+            if CALLS.iter().any(|call| text.contains(call)) {
+                broken.push(format!("src/{}:{line}", source.path.display()));
+            }
+        }
+    }
+    report("print with the functions of `cli/terminal.rs`", broken);
+}
+
 /// Cargo enables the features of dev-dependencies only when it builds tests.
 #[test]
 fn only_tests_enable_test_hooks() {

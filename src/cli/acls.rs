@@ -11,8 +11,9 @@ use serde_json::json;
 use super::acl_bindings::{self};
 use super::println_line;
 use crate::acl_bindings::{ALLOW, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED};
-use crate::connect::{ConnectArgs, Failure, all_well};
+use crate::connect::{Failure, all_well};
 use crate::output::{OutputArgs, Rows};
+use crate::selection::Cluster;
 
 #[derive(Debug, Args)]
 pub struct Acls {
@@ -45,29 +46,21 @@ enum Action {
         principal: Option<Principal>,
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Allow a principal to perform operations on a resource
     Allow {
         #[command(flatten)]
         rule: Rule,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Deny a principal operations on a resource. A deny ACL overrides any allow ACL
     Deny {
         #[command(flatten)]
         rule: Rule,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Remove the matching allow and deny ACLs
     Remove {
         #[command(flatten)]
         rule: Rule,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
 }
 
@@ -166,17 +159,16 @@ impl Rule {
     }
 }
 
-pub fn run(acls: Acls) -> Result<(), String> {
+pub fn run(acls: Acls, cluster: &Cluster) -> Result<(), String> {
     match acls.action {
         Action::List {
             resource,
             principal,
             output,
-            connect,
-        } => connect.run(async |client| list(client, resource, principal, output).await),
-        Action::Allow { rule, connect } => add(&connect, &rule, ALLOW),
-        Action::Deny { rule, connect } => add(&connect, &rule, DENY),
-        Action::Remove { rule, connect } => connect.run(async |client| remove(client, &rule).await),
+        } => cluster.run(async |client| list(client, resource, principal, output).await),
+        Action::Allow { rule } => add(cluster, &rule, ALLOW),
+        Action::Deny { rule } => add(cluster, &rule, DENY),
+        Action::Remove { rule } => cluster.run(async |client| remove(client, &rule).await),
     }
 }
 
@@ -225,8 +217,8 @@ fn shown(kind: i8, name: &str, pattern: i8) -> String {
     }
 }
 
-fn add(connect: &ConnectArgs, rule: &Rule, permission: i8) -> Result<(), String> {
-    connect.run(async |client| {
+fn add(cluster: &Cluster, rule: &Rule, permission: i8) -> Result<(), String> {
+    cluster.run(async |client| {
         let results = acl_bindings::create(client, &rule.bindings(permission)).await?;
         let results = rule.operations.0.iter().zip(results);
         let failed = results.filter_map(|(operation, result)| {

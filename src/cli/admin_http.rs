@@ -12,7 +12,6 @@ use dohle_net::https;
 use dohle_security::http_login;
 use serde::de::DeserializeOwned;
 
-use super::complain;
 use transport::Stream;
 
 const WITHIN: Duration = Duration::from_secs(5);
@@ -168,21 +167,7 @@ fn password(config: &BrokerConfig, user: &str) -> Result<String, String> {
             config.http_listen
         ));
     }
-    read_password(user)
-}
-
-/// Of the environment, else a line of the input.
-pub(crate) fn read_password(user: &str) -> Result<String, String> {
-    if let Ok(password) = std::env::var("DOHLE_PASSWORD") {
-        return Ok(password);
-    }
-    if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
-        complain(&format!("password for {user}:"));
-    }
-    let mut line = String::new();
-    let read = std::io::stdin().read_line(&mut line);
-    read.map_err(|error| error.to_string())?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    crate::terminal::password::read(user)
 }
 
 fn failed(address: &str, error: &std::io::Error) -> String {

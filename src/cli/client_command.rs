@@ -6,6 +6,7 @@ use super::{
     acls, configs, consume, explain, groups, log, produce, quotas, reassign, topics, transactions,
     users,
 };
+use crate::selection::Cluster;
 
 #[derive(Debug, Subcommand)]
 pub enum ClientCommand {
@@ -36,19 +37,19 @@ pub enum ClientCommand {
     Explain(explain::Explain),
 }
 
-pub fn run(command: ClientCommand) -> Result<(), String> {
+pub fn run(command: ClientCommand, cluster: &Cluster) -> Result<(), String> {
     match command {
-        ClientCommand::Topics(topics) => topics::run(topics),
-        ClientCommand::Produce(produce) => produce::run(produce),
-        ClientCommand::Consume(consume) => consume::run(consume),
-        ClientCommand::Groups(groups) => groups::run(groups),
-        ClientCommand::Configs(configs) => configs::run(configs),
-        ClientCommand::Acls(acls) => acls::run(acls),
-        ClientCommand::Users(users) => users::run(users),
-        ClientCommand::Quotas(quotas) => quotas::run(quotas),
-        ClientCommand::Reassign(reassign) => reassign::run(reassign),
-        ClientCommand::Transactions(transactions) => transactions::run(transactions),
-        ClientCommand::Log(log) => log::run(log),
-        ClientCommand::Explain(explain) => explain::run(explain),
+        ClientCommand::Topics(topics) => topics::run(topics, cluster),
+        ClientCommand::Produce(produce) => produce::run(produce, cluster),
+        ClientCommand::Consume(consume) => consume::run(consume, cluster),
+        ClientCommand::Groups(groups) => groups::run(groups, cluster),
+        ClientCommand::Configs(configs) => configs::run(configs, cluster),
+        ClientCommand::Acls(acls) => acls::run(acls, cluster),
+        ClientCommand::Users(users) => users::run(users, cluster),
+        ClientCommand::Quotas(quotas) => quotas::run(quotas, cluster),
+        ClientCommand::Reassign(reassign) => reassign::run(reassign, cluster),
+        ClientCommand::Transactions(transactions) => transactions::run(transactions, cluster),
+        ClientCommand::Log(log) => log::run(log, cluster),
+        ClientCommand::Explain(explain) => explain::run(explain, cluster),
     }
 }

@@ -4,6 +4,8 @@
 //! `node-N` holds the configuration, data, log and process id of node N. Any command given the same directory therefore finds the nodes.
 //! A process is signaled only if its command line contains the node's configuration file.
 
+mod node_options;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
@@ -19,10 +21,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
-use dohle_base::config;
 use dohle_base::disk::private;
 
 use super::{admin_http, output, print_text, println_line, status};
+use node_options::{check_options, options};
 
 const NODES: u16 = 3;
 const PORT: u16 = 9092;
@@ -111,6 +113,22 @@ impl Layout {
     }
 }
 
+impl ClusterArgs {
+    pub(crate) fn starts(&self) -> bool {
+        self.action.is_none()
+    }
+
+    /// One of the given flags that apply only when the cluster starts.
+    pub(crate) fn layout_flag(&self) -> Option<&'static str> {
+        let flags = [
+            ("--nodes", self.nodes),
+            ("--controllers", self.controllers),
+            ("--port", self.port),
+        ];
+        flags.iter().find_map(|(flag, value)| value.map(|_| *flag))
+    }
+}
+
 pub(crate) fn run(args: ClusterArgs, set: &[String]) -> Result<(), String> {
     let dir = std::path::absolute(&args.dir).map_err(|error| at(&args.dir, &error))?;
     match args.action {
@@ -132,9 +150,16 @@ fn layout_file(dir: &Path) -> PathBuf {
 fn read_layout(dir: &Path) -> Result<Option<Layout>, String> {
     let path = layout_file(dir);
     match fs::read_to_string(&path) {
-        Ok(text) => toml::from_str(&text)
-            .map(Some)
-            .map_err(|error| at(&path, &error)),
+        // The parser's error quotes the file, whose options may be secrets.
+        Ok(text) => toml::from_str(&text).map(Some).map_err(|error| {
+            let start = error.span().map_or(0, |span| span.start);
+            let line = text.bytes().take(start).filter(|byte| *byte == b'\n');
+            let line = line.count() + 1;
+            at(
+                &path,
+                &format!("line {line} is invalid; correct it, or use another --dir"),
+            )
+        }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(at(&path, &error)),
     }
@@ -311,42 +336,6 @@ fn wait_until_ready(
     Ok(())
 }
 
-/// The options of a node, as its file has them.
-fn options(node: &Node, layout: &Layout) -> Result<String, String> {
-    let voters = layout.voters();
-    let voters =
-        voters.map(|id| format!("{id}@localhost:{}", layout.port + id - 1 + ENSEMBLE_OFFSET));
-    let mut options = toml::Table::new();
-    for (key, value) in [
-        ("http.listen", node.http.clone()),
-        ("log.dirs", node.data().display().to_string()),
-        ("ensemble.voters", voters.collect::<Vec<_>>().join(",")),
-    ] {
-        options.insert(key.to_owned(), value.into());
-    }
-    let mut set = layout.set.iter();
-    if let Some(dir) = node.dir.parent().filter(|_| !set.any(|one| is_secret(one))) {
-        let secret = secret_file(dir).display().to_string();
-        options.insert("ensemble.secret.file".to_owned(), secret.into());
-    }
-    if node.serves {
-        let listener = format!("PLAINTEXT://{}", node.kafka());
-        options.insert("listeners".to_owned(), listener.into());
-    }
-    if layout.controllers > 0 {
-        let role = if node.serves { "broker" } else { "controller" };
-        options.insert("process.roles".to_owned(), role.into());
-    }
-    options.insert("node.id".to_owned(), i64::from(node.id).into());
-    for option in &layout.set {
-        let (key, value) = option
-            .split_once('=')
-            .ok_or_else(|| format!("--set {option}: expected KEY=VALUE"))?;
-        options.insert(key.trim().to_owned(), value.trim().into());
-    }
-    Ok(options.to_string())
-}
-
 /// `ensemble.secret` or `ensemble.secret.file`: one is enough.
 fn is_secret(option: &str) -> bool {
     option.trim_start().starts_with("ensemble.secret")
@@ -512,6 +501,9 @@ fn start(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<(), String> {
     // Before anything is written.
     let ports = nodes.iter().try_for_each(Node::check_ports);
     ports.map_err(|why| format!("{why}; for a new cluster, choose other ports with --port"))?;
+    nodes
+        .iter()
+        .try_for_each(|node| check_options(node, &layout))?;
     fs::create_dir_all(dir).map_err(|error| at(dir, &error))?;
     make_secret(dir)?;
     for node in &nodes {
@@ -519,8 +511,6 @@ fn start(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<(), String> {
         private::create_dir(&node.dir).map_err(|error| at(&node.dir, &error))?;
         private::write(&node.config(), options(node, &layout)?.as_bytes())
             .map_err(|error| at(&node.config(), &error))?;
-        // Before the cluster is said to be one with these options.
-        config::load(Some(&node.config()), &[]).map_err(|error| error.to_string())?;
     }
     let text = toml::to_string(&layout).map_err(|error| error.to_string())?;
     private::write(&layout_file(dir), text.as_bytes())
@@ -688,6 +678,8 @@ fn is_kafkas(variable: &std::ffi::OsStr) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use dohle_base::config;
+
     use std::io::BufRead as _;
 
     use super::*;
@@ -747,6 +739,7 @@ mod tests {
             Ok(None),
             "the next start has none of it"
         );
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 
     #[test]

@@ -13,8 +13,8 @@ use dohle_protocol::messages::{IncrementalAlterConfigsRequest, StrBytes};
 use serde_json::{Value, json};
 
 use super::println_line;
-use crate::connect::ConnectArgs;
 use crate::output::{OutputArgs, Rows};
+use crate::selection::Cluster;
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;
@@ -104,8 +104,6 @@ enum Action {
         all: bool,
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Set options; the changes take effect immediately
     Set {
@@ -114,8 +112,6 @@ enum Action {
         /// The options to change
         #[arg(required = true, value_name = "KEY=VALUE")]
         configs: Vec<String>,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Reset options to their defaults
     Reset {
@@ -124,42 +120,31 @@ enum Action {
         /// The options to change
         #[arg(required = true, value_name = "KEY")]
         configs: Vec<String>,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
 }
 
-pub fn run(configs: Configs) -> Result<(), String> {
+pub fn run(configs: Configs, cluster: &Cluster) -> Result<(), String> {
     match configs.action {
         Action::Describe {
             resource,
             all,
             output,
-            connect,
-        } => connect.run(async |client| {
+        } => cluster.run(async |client| {
             let configs = describe(client, &resource).await?;
             rows(&configs, all).print(output);
             Ok(())
         }),
-        Action::Set {
-            resource,
-            configs,
-            connect,
-        } => change(&connect, &resource, changes(&configs, &[])?),
-        Action::Reset {
-            resource,
-            configs,
-            connect,
-        } => change(&connect, &resource, changes(&[], &configs)?),
+        Action::Set { resource, configs } => change(cluster, &resource, changes(&configs, &[])?),
+        Action::Reset { resource, configs } => change(cluster, &resource, changes(&[], &configs)?),
     }
 }
 
 fn change(
-    connect: &ConnectArgs,
+    cluster: &Cluster,
     resource: &Resource,
     changes: Vec<AlterableConfig>,
 ) -> Result<(), String> {
-    connect.run(async |client| {
+    cluster.run(async |client| {
         alter(client, resource, changes).await?;
         println_line(&format!("altered {resource}"));
         Ok(())

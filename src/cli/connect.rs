@@ -1,80 +1,22 @@
-//! The connection and authentication flags shared by all client commands.
+//! Creates the Kafka client of a command, and runs the command on it.
 
 use std::future::Future;
-use std::path::PathBuf;
 use std::pin::Pin;
 
-use clap::Args;
-use dohle_base::config;
 use dohle_client::{Client, ClientError, ClientOptions, servers};
 use dohle_net::server_certificates;
 
-const DEFAULT_SERVER: &str = "localhost:9092";
+use crate::selection::Cluster;
 
-#[derive(Debug, Clone, Default, Args)]
-pub struct ConnectArgs {
-    /// Comma-separated brokers to connect to [default: bootstrap.servers from the client properties, or localhost:9092]
-    #[arg(long, value_name = "HOST:PORT", help_heading = "Cluster")]
-    pub bootstrap_server: Option<String>,
-    /// A client properties file, as used by Kafka's tools: security.protocol, sasl.jaas.config, ssl.truststore.location, …
-    #[arg(long, value_name = "FILE", help_heading = "Cluster")]
-    pub command_config: Option<PathBuf>,
-    /// Read the client properties from ~/.config/dohle/NAME.properties [default: DOHLE_CONTEXT]
-    #[arg(
-        long,
-        value_name = "NAME",
-        help_heading = "Cluster",
-        conflicts_with = "command_config"
-    )]
-    pub context: Option<String>,
-}
-
-impl ConnectArgs {
-    fn file(&self) -> Result<Option<PathBuf>, String> {
-        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-        if self.command_config.is_some() {
-            return Ok(self.command_config.clone());
-        }
-        // An address on the command line is another cluster than that of the environment.
-        let of_environment =
-            || variable("DOHLE_CONTEXT").filter(|_| self.bootstrap_server.is_none());
-        let name = self.context.as_deref().map(Into::into);
-        let Some(name) = name.or_else(of_environment) else {
-            return Ok(None);
-        };
-        let home = variable("XDG_CONFIG_HOME").map(PathBuf::from);
-        let home = home.or_else(|| Some(PathBuf::from(variable("HOME")?).join(".config")));
-        let home = home.ok_or("--context: neither HOME nor XDG_CONFIG_HOME is set")?;
-        let file = home
-            .join("dohle")
-            .join(name)
-            .with_added_extension("properties");
-        match file.exists() {
-            true => Ok(Some(file)),
-            false => Err(format!(
-                "--context: {} does not exist; create it with bootstrap.servers and any other client properties, as for --command-config",
-                file.display()
-            )),
-        }
-    }
-
-    /// Connects to nobody yet.
-    pub fn client(&self) -> Result<Client, String> {
-        let file = self.file()?;
-        let pairs = match &file {
-            Some(file) => config::client_options(file).map_err(|error| error.to_string())?,
-            None => Vec::new(),
-        };
-        let named = file.map_or(String::new(), |file| format!("{}: ", file.display()));
-        client(&pairs, &named, self.bootstrap_server.as_deref())
-    }
-
-    /// Runs what a command has to ask the cluster.
+impl Cluster {
+    /// Runs a command with a client of this cluster.
     pub fn run<T>(
         &self,
         command: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
     ) -> Result<T, String> {
-        let client = self.client()?;
+        let file = self.file.as_ref();
+        let prefix = file.map_or(String::new(), |file| format!("{}: ", file.display()));
+        let client = client(&self.properties, &prefix, Some(&self.servers))?;
         block_on(command(&client)).map_err(|failure| failure.0)
     }
 }
@@ -89,8 +31,6 @@ pub fn client(
     let mut options = ClientOptions::parse(pairs).map_err(|error| format!("{prefix}{error}"))?;
     if let Some(server) = server {
         options.bootstrap = servers(server).map_err(|why| format!("--bootstrap-server: {why}"))?;
-    } else if options.bootstrap.is_empty() {
-        options.bootstrap = servers(DEFAULT_SERVER)?;
     }
     let tls = match options.protocol.has_tls() {
         true => {
@@ -121,7 +61,7 @@ fn block_on_boxed<T>(
     outcome
 }
 
-/// What a command has to say when it fails: a line for each thing that went wrong.
+/// The error of a command: one line for each failed operation.
 #[derive(Debug)]
 pub struct Failure(pub String);
 
@@ -149,7 +89,7 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// Fails with all of these, if there are any.
+/// Fails with all of these errors, if there are any.
 pub fn all_well(failed: &[String]) -> Result<(), Failure> {
     match failed.is_empty() {
         true => Ok(()),

@@ -1,6 +1,6 @@
 //! `dohle consume`: prints the records of topics from any offset or time, with optional filters.
 
-use std::io::{self, BufWriter, StdoutLock, Write};
+use std::io::{self, Write};
 use std::ops::ControlFlow;
 
 use clap::Args;
@@ -11,9 +11,10 @@ use dohle_protocol::record::Record;
 use regex::bytes::Regex;
 
 use super::complain;
-use crate::connect::{ConnectArgs, Failure};
-use crate::output::plain;
+use crate::connect::Failure;
 use crate::progress::{Progress, records};
+use crate::selection::Cluster;
+use crate::terminal::{DataOutput, Notation, note_lost_output, plain};
 
 #[derive(Debug, Args)]
 pub struct Consume {
@@ -63,8 +64,6 @@ pub struct Consume {
     /// Print one JSON object per line, in the format that `dohle produce --json` reads
     #[arg(long)]
     json: bool,
-    #[command(flatten)]
-    connect: ConnectArgs,
 }
 
 #[derive(Debug, Clone)]
@@ -84,12 +83,18 @@ fn parse_header(text: &str) -> Result<WantedHeader, regex::Error> {
     })
 }
 
-pub fn run(consume: Consume) -> Result<(), String> {
-    let connect = consume.connect.clone();
-    connect.run(async |client| show(client, &consume).await)
+pub fn run(consume: Consume, cluster: &Cluster) -> Result<(), String> {
+    cluster.run(async |client| show(client, &consume).await)
 }
 
 impl Consume {
+    fn notation(&self) -> Notation {
+        match self.json {
+            true => Notation::Json,
+            false => Notation::Text,
+        }
+    }
+
     fn wants(&self, record: &Record<'_>) -> bool {
         let fits = |wanted: &Option<Regex>, found: Option<&[u8]>| {
             let mut wanted = wanted.iter();
@@ -131,7 +136,7 @@ async fn show(client: &Client, consume: &Consume) -> Result<(), Failure> {
     let mut progress = Progress::new();
     let mut reader = Reader::new(client, positions, consume.committed);
     let mut output = Output {
-        lines: BufWriter::with_capacity(64 << 10, io::stdout().lock()),
+        lines: DataOutput::new(consume.notation()),
         widths: [0; 4],
         consume,
     };
@@ -170,12 +175,12 @@ async fn show(client: &Client, consume: &Consume) -> Result<(), Failure> {
                     fetched.partition
                 )
             })?;
-            if !output.lines.buffer().is_empty() {
+            if output.lines.has_unflushed() {
                 progress.clear();
             }
             seen += next - fetched.from;
             if let Err(error) = written.and_then(|()| output.lines.flush()) {
-                super::note_lost_output(&error);
+                note_lost_output(&error);
                 return Ok(());
             }
             reader.seen(&fetched.partition, next);
@@ -194,7 +199,7 @@ async fn show(client: &Client, consume: &Consume) -> Result<(), Failure> {
 }
 
 struct Output<'a> {
-    lines: BufWriter<StdoutLock<'static>>,
+    lines: DataOutput,
     /// Columns grow with what is shown in them, up to a limit, and never shrink.
     widths: [usize; 4],
     consume: &'a Consume,

@@ -1,8 +1,6 @@
 //! `dohle explain`: diagnoses problems and prints the cause, the evidence and the next step. The facts are collected over the Kafka
 //! protocol, so it works with any cluster; dohle brokers report additional details.
 
-use std::io::IsTerminal as _;
-
 use clap::{Args, Subcommand};
 use dohle_client::Client;
 use dohle_client::facts;
@@ -13,8 +11,10 @@ use dohle_explain::{
 use serde_json::json;
 
 use super::{complain, print_text, println_line};
-use crate::connect::{ConnectArgs, Failure};
+use crate::connect::Failure;
 use crate::output::{OutputArgs, Rows};
+use crate::selection::Cluster;
+use crate::terminal::{plain, stderr_is_terminal};
 
 /// Topics with trouble that are looked into.
 const TOPICS: usize = 100;
@@ -26,17 +26,15 @@ pub struct Explain {
     /// A topic or partition (orders-0) to check for a missing leader or out-of-sync replicas. If omitted, the whole cluster is checked
     #[arg(value_name = "TOPIC[-PARTITION]")]
     partition: Option<String>,
-    #[command(flatten)]
-    asked: Asked,
+    /// Print one JSON object per line instead of a table
+    #[arg(long, global = true)]
+    json: bool,
 }
 
-/// The output and connection flags.
-#[derive(Debug, Args)]
-struct Asked {
-    #[command(flatten)]
+/// The cluster to examine, and the output format.
+struct Asked<'a> {
+    cluster: &'a Cluster,
     output: OutputArgs,
-    #[command(flatten)]
-    connect: ConnectArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -45,42 +43,29 @@ enum What {
     Group {
         /// The group id
         group: String,
-        #[command(flatten)]
-        asked: Asked,
     },
     /// Explain why partitions have no leader or are under-replicated. Specify TOPIC for all partitions, or TOPIC-0 for one
     #[command(visible_alias = "topic")]
     Partition {
         /// A topic (orders) or one of its partitions (orders-0)
         partition: String,
-        #[command(flatten)]
-        asked: Asked,
     },
     /// Check a broker for problems, including slow produce requests
     Broker {
         /// The broker id
         id: i32,
-        #[command(flatten)]
-        asked: Asked,
     },
     /// Show which topics use the most disk space, and how to free it
-    Disk {
-        #[command(flatten)]
-        asked: Asked,
-    },
+    Disk,
     /// Explain why old records of a topic have not been deleted
     Retention {
         /// The topic name
         topic: String,
-        #[command(flatten)]
-        asked: Asked,
     },
     /// Show the activity of a client, identified by its client.id, and whether it is throttled
     Client {
         /// The client id
         client: String,
-        #[command(flatten)]
-        asked: Asked,
     },
     /// List active producers and consumers with their client id, user, address, library and throughput
     Clients {
@@ -90,55 +75,27 @@ enum What {
         /// Also show clients that are connected but idle
         #[arg(long)]
         all: bool,
-        #[command(flatten)]
-        asked: Asked,
     },
 }
 
-pub fn run(explain: Explain) -> Result<(), String> {
+pub fn run(explain: Explain, cluster: &Cluster) -> Result<(), String> {
+    let output = OutputArgs { json: explain.json };
+    let asked = &Asked { cluster, output };
     match (explain.what, explain.partition) {
         (Some(_), Some(topic)) => Err(format!(
             "{topic}: specify either a topic or a subcommand, not both"
         )),
-        (Some(mut what), None) => {
-            what.asked().take_from(explain.asked);
-            run_one(what)
-        }
-        (None, Some(partition)) => partitions(&partition, &explain.asked),
-        (None, None) => all(&explain.asked),
+        (Some(what), None) => run_one(what, asked),
+        (None, Some(partition)) => partitions(&partition, asked),
+        (None, None) => all(asked),
     }
 }
 
-impl What {
-    fn asked(&mut self) -> &mut Asked {
-        match self {
-            Self::Group { asked, .. }
-            | Self::Partition { asked, .. }
-            | Self::Broker { asked, .. }
-            | Self::Disk { asked }
-            | Self::Retention { asked, .. }
-            | Self::Client { asked, .. }
-            | Self::Clients { asked, .. } => asked,
-        }
-    }
-}
-
-impl Asked {
-    /// Options may stand before the question, too.
-    fn take_from(&mut self, before: Self) {
-        let (own, other) = (&mut self.connect, before.connect);
-        own.bootstrap_server = own.bootstrap_server.take().or(other.bootstrap_server);
-        own.command_config = own.command_config.take().or(other.command_config);
-        own.context = own.context.take().or(other.context);
-        self.output.json |= before.output.json;
-    }
-}
-
-fn run_one(what: What) -> Result<(), String> {
+fn run_one(what: What, asked: &Asked<'_>) -> Result<(), String> {
     match what {
-        What::Group { group, asked } => tell(&asked, async |client| {
+        What::Group { group } => tell(asked, async |client| {
             let waits = || {
-                if std::io::stderr().is_terminal() {
+                if stderr_is_terminal() {
                     complain(&format!(
                         "watching {group} for {} s",
                         facts::LOOK_FOR.as_secs()
@@ -152,8 +109,8 @@ fn run_one(what: What) -> Result<(), String> {
             };
             Ok(behind_quorum(client, findings, group::well(&found)).await)
         }),
-        What::Partition { partition, asked } => partitions(&partition, &asked),
-        What::Broker { id, asked } => tell(&asked, async |client| {
+        What::Partition { partition } => partitions(&partition, asked),
+        What::Broker { id } => tell(asked, async |client| {
             let found = facts::broker(client, id).await?;
             let damaged = facts::damage_on_brokers(client, std::slice::from_ref(&found)).await;
             let findings = damage::explain(damaged, broker::explain(&found));
@@ -162,21 +119,21 @@ fn run_one(what: What) -> Result<(), String> {
             let findings = facts::with_stalled_disks(client, &found, findings).await;
             Ok(Answer::of(findings, broker::well(id)))
         }),
-        What::Disk { asked } => tell(&asked, async |client| {
+        What::Disk => tell(asked, async |client| {
             let (dirs, topics) = facts::disks(client).await?;
             let findings = disk::explain(&dirs, &topics);
             let findings = facts::with_low_space(client, &[], &dirs, findings).await;
             Ok(Answer::of(findings, disk::well(&dirs)))
         }),
-        What::Retention { topic, asked } => tell(&asked, async |client| {
+        What::Retention { topic } => tell(asked, async |client| {
             let found = facts::retention(client, &topic).await?;
             Ok(Answer::of(
                 retention::explain(&found),
                 retention::well(&topic),
             ))
         }),
-        What::Client { client, asked } => one_client(&client, &asked),
-        What::Clients { topic, all, asked } => asked.connect.run(async |client| {
+        What::Client { client } => one_client(&client, asked),
+        What::Clients { topic, all } => asked.cluster.run(async |client| {
             let mut found = clients(client).await?;
             for one in &mut found {
                 let is_throttled = one.throttled_percent > 0;
@@ -194,7 +151,7 @@ fn run_one(what: What) -> Result<(), String> {
     }
 }
 
-fn all(asked: &Asked) -> Result<(), String> {
+fn all(asked: &Asked<'_>) -> Result<(), String> {
     tell(asked, async |client| {
         let brokers = facts::brokers(client).await?;
         let partitions = facts::troubled(client, TOPICS).await?;
@@ -207,7 +164,7 @@ fn all(asked: &Asked) -> Result<(), String> {
     })
 }
 
-fn partitions(asked_for: &str, asked: &Asked) -> Result<(), String> {
+fn partitions(asked_for: &str, asked: &Asked<'_>) -> Result<(), String> {
     tell(asked, async |client| {
         let facts = facts::partitions(client, asked_for).await?;
         let findings = facts.iter().flat_map(partition::explain).collect();
@@ -224,10 +181,10 @@ async fn behind_quorum(client: &Client, findings: Vec<Finding>, well: String) ->
 }
 
 fn tell(
-    asked: &Asked,
+    asked: &Asked<'_>,
     explain: impl AsyncFnOnce(&Client) -> Result<Answer, Failure>,
 ) -> Result<(), String> {
-    print(&asked.connect.run(explain)?, asked.output);
+    print(&asked.cluster.run(explain)?, asked.output);
     Ok(())
 }
 
@@ -245,8 +202,18 @@ fn print(Answer { findings, well }: &Answer, output: OutputArgs) {
     }
     match well {
         Some(well) => println_line(well),
-        None => print_text(&findings.iter().map(ToString::to_string).collect::<String>()),
+        None => print_text(&findings.iter().map(shown).collect::<String>()),
     }
+}
+
+/// A finding quotes clients' ids, which may contain newlines.
+fn shown(finding: &Finding) -> String {
+    let mut finding = finding.clone();
+    let lines = finding.evidence.iter_mut();
+    for line in lines.chain([&mut finding.cause, &mut finding.next]) {
+        *line = plain(line);
+    }
+    finding.to_string()
 }
 
 async fn clients(client: &Client) -> Result<Vec<ClientActivity>, Failure> {
@@ -256,8 +223,8 @@ async fn clients(client: &Client) -> Result<Vec<ClientActivity>, Failure> {
     })
 }
 
-fn one_client(name: &str, asked: &Asked) -> Result<(), String> {
-    asked.connect.run(async |client| {
+fn one_client(name: &str, asked: &Asked<'_>) -> Result<(), String> {
+    asked.cluster.run(async |client| {
         let mut found = clients(client).await?;
         found.retain(|one| one.client_id == name);
         let answer = Answer::of(client::explain(name, &found), client::well(name));
@@ -329,7 +296,7 @@ mod tests {
         ));
         assert!(parse("x").unwrap().partition.is_none());
         let before = parse("x --json topic a").unwrap();
-        assert!(before.asked.output.json && matches!(before.what, Some(What::Partition { .. })));
+        assert!(before.json && matches!(before.what, Some(What::Partition { .. })));
     }
 
     #[test]

@@ -10,8 +10,10 @@ use regex::Regex;
 use serde_json::{Value, json};
 
 use super::{print_text, println_line};
-use crate::connect::{ConnectArgs, Failure, all_well};
+use crate::connect::{Failure, all_well};
 use crate::output::{OutputArgs, Rows};
+use crate::selection::Cluster;
+use crate::terminal::plain;
 
 #[derive(Debug, Args)]
 pub struct Groups {
@@ -27,8 +29,6 @@ enum Action {
         pattern: Option<Regex>,
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Show the committed offset, lag and assigned member for each partition
     Describe {
@@ -37,8 +37,6 @@ enum Action {
         groups: Vec<String>,
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Reset the offsets of a group. The group must have no active members
     Reset {
@@ -58,31 +56,23 @@ enum Action {
         yes: bool,
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Delete groups and their committed offsets. The groups must have no active members
     Delete {
         /// The group ids
         #[arg(required = true)]
         groups: Vec<String>,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
 }
 
-pub fn run(groups: Groups) -> Result<(), String> {
+pub fn run(groups: Groups, cluster: &Cluster) -> Result<(), String> {
     match groups.action {
-        Action::List {
-            pattern,
-            output,
-            connect,
-        } => connect.run(async |client| list(client, pattern, output).await),
-        Action::Describe {
-            groups,
-            output,
-            connect,
-        } => connect.run(async |client| describe(client, &groups, output).await),
+        Action::List { pattern, output } => {
+            cluster.run(async |client| list(client, pattern, output).await)
+        }
+        Action::Describe { groups, output } => {
+            cluster.run(async |client| describe(client, &groups, output).await)
+        }
         Action::Reset {
             group,
             to,
@@ -90,20 +80,19 @@ pub fn run(groups: Groups) -> Result<(), String> {
             partition,
             yes,
             output,
-            connect,
         } => {
             let what = What {
                 topics: topic,
                 partitions: partition,
                 to,
             };
-            connect.run(async |client| reset(client, &group, &what, (yes, output)).await)
+            cluster.run(async |client| reset(client, &group, &what, (yes, output)).await)
         }
-        Action::Delete { groups, connect } => connect.run(async |client| {
+        Action::Delete { groups } => cluster.run(async |client| {
             let mut failed = Vec::new();
             for group in &groups {
                 match client.delete_group(group).await {
-                    Ok(()) => println_line(&format!("deleted {group}")),
+                    Ok(()) => println_line(&format!("deleted {}", plain(group))),
                     Err(error) => failed.push(error.to_string()),
                 }
             }
@@ -217,7 +206,7 @@ fn head(group: &Group, progress: &[Progress<'_>]) -> String {
     };
     format!(
         "{}  {}, {members} member{plural}{idle}, lag {lag}, coordinated by broker {}",
-        group.group,
+        plain(&group.group),
         group.state.to_lowercase(),
         group.coordinator
     )

@@ -15,6 +15,7 @@ mod as_owner;
 mod balance;
 mod client_command;
 mod cluster;
+mod command_line;
 mod configs;
 mod connect;
 mod consume;
@@ -30,19 +31,25 @@ mod produce;
 mod progress;
 mod quotas;
 mod reassign;
+mod selection;
 mod shell;
 mod signals;
 mod standalone;
 mod status;
+mod terminal;
 mod topics;
 mod transactions;
 mod users;
 
+use client_command::ClientCommand;
+use command_line::Process;
 use dohle_base::config::{self, BrokerConfig, LogFormat, Origin, kafka_only};
 use dohle_base::logging::STARTED;
 use dohle_broker::{self as broker, Broker, BrokerError};
 use dohle_runtime::monitoring::readiness::Phase;
+use selection::{Inputs as _, Invocation, Target};
 use signals::StopSignals;
+use terminal::{complain, print_text, println_line};
 
 /// A drop-in Apache Kafka broker: one native binary, its own log, an internal ZAB ensemble
 #[derive(Debug, Parser)]
@@ -76,14 +83,6 @@ struct NodeArgs {
     file: Option<PathBuf>,
     #[command(flatten)]
     options: OptionArgs,
-}
-
-impl NodeArgs {
-    fn take(&mut self) -> OptionArgs {
-        let mut options = std::mem::take(&mut self.options);
-        options.config = options.config.or(self.file.take());
-        options
-    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -155,7 +154,7 @@ enum Command {
         args: Vec<OsString>,
     },
     #[command(flatten)]
-    Client(client_command::ClientCommand),
+    Client(ClientCommand),
     /// Create symbolic links to dohle in a directory, named after Kafka's tools: kafka-topics, kafka-console-consumer, …
     InstallTools { dir: PathBuf },
     /// Print a shell completion script, for example: dohle completions bash > /etc/bash_completion.d/dohle
@@ -164,119 +163,14 @@ enum Command {
     ManPages { dir: PathBuf },
 }
 
-impl Cli {
-    /// What was said before the command, then what was said behind it.
-    fn options(&mut self) -> OptionArgs {
-        let mut options = std::mem::take(&mut self.options);
-        options.config = options.config.or(self.file.take());
-        if let Some(Command::Client(client_command::ClientCommand::Log(log))) = &mut self.command
-            && let Some(node) = log.node()
-        {
-            let behind = node.take();
-            options.set.extend(behind.set);
-            options.config = behind.config.or(options.config);
-            node.options = std::mem::take(&mut options);
-        }
-        let behind = match &mut self.command {
-            // The options of a client are its own.
-            None
-            | Some(
-                Command::Client(_)
-                | Command::AsOwnerOf { .. }
-                | Command::InstallTools { .. }
-                | Command::Completions { .. }
-                | Command::ManPages { .. },
-            ) => return options,
-            Some(Command::Cluster(args)) => {
-                options.set.append(&mut args.set);
-                return options;
-            }
-            Some(Command::Check { options, .. }) => std::mem::take(options),
-            Some(Command::Link(link)) => link.action.node().take(),
-            Some(Command::Import(import)) => import.options.take(),
-            Some(
-                Command::Run(behind)
-                | Command::Config(behind)
-                | Command::Health(behind)
-                | Command::Status(behind)
-                | Command::Balance {
-                    options: behind, ..
-                }
-                | Command::Drain {
-                    options: behind, ..
-                }
-                | Command::Standalone {
-                    options: behind, ..
-                },
-            ) => behind.take(),
-        };
-        options.set.extend(behind.set);
-        options.config = behind.config.or(options.config);
-        options
-    }
-}
-
-/// Runs what was asked for. Errors are one line each.
+/// Runs the command. Each error is one line on standard error.
 pub fn run() -> ExitCode {
-    if let Some(ended) = kafka::run(std::env::args_os()) {
-        return ended;
+    if let Some(status) = kafka::run(std::env::args_os()) {
+        return status;
     }
-    let mut cli = Cli::parse();
-    if let Some(word) = cli.file.as_deref().filter(|file| !file.exists()) {
-        let word = word.display();
-        complain(&format!(
-            "{word}: no such file or command; see `dohle --help`"
-        ));
-        return ExitCode::FAILURE;
-    }
-    let options = cli.options();
-    let outcome = match cli.command {
-        Some(Command::Client(command)) => client_command::run(command)
-            .and_then(|()| LOST_OUTPUT.get().cloned().map_or(Ok(()), Err)),
-        Some(Command::InstallTools { dir }) => kafka::install(&dir),
-        Some(Command::Completions { shell }) => shell::completions(shell),
-        Some(Command::ManPages { dir }) => shell::man_pages(&dir),
-        Some(Command::Check { file, .. }) => {
-            check(&file.or(options.config).unwrap_or_default(), &options.set)
-        }
-        Some(Command::AsOwnerOf { dir, args }) => as_owner::run(&dir, &args),
-        Some(Command::Cluster(args)) => {
-            if options.config.is_some() {
-                complain(
-                    "--config has no effect: `dohle cluster` generates a configuration file for each node; use --set to set an option on all nodes",
-                );
-            }
-            cluster::run(args, &options.set)
-        }
-        command => match config::examine(options.config.as_deref(), &options.set, &variables()) {
-            (_, faults) if !faults.is_empty() => Err(lines(&faults)),
-            (config, _) => match command {
-                Some(Command::Config(_)) => {
-                    print_text(&config::reference::listing(&config));
-                    Ok(())
-                }
-                Some(Command::Health(_)) => health(&config),
-                Some(Command::Status(_)) => status::show(&config),
-                Some(Command::Balance {
-                    pause,
-                    resume,
-                    user,
-                    ..
-                }) => {
-                    let paused = (pause || resume).then_some(pause);
-                    balance::balance(&config, paused, user.as_deref())
-                }
-                Some(Command::Drain {
-                    node, cancel, user, ..
-                }) => balance::drain(&config, (node, cancel), user.as_deref()),
-                Some(Command::Standalone { yes, .. }) => standalone::run(&config, yes),
-                Some(Command::Link(link)) => link::run(&config, link),
-                Some(Command::Import(args)) => import::run(config, &args),
-                _ => serve(config),
-            },
-        },
-    };
-    match outcome {
+    let (cli, invocation) = command_line::parse(std::env::args_os())
+        .unwrap_or_else(|error| terminal::exit_with_usage(&error));
+    match dispatch(cli, &invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             complain(&error);
@@ -285,12 +179,85 @@ pub fn run() -> ExitCode {
     }
 }
 
+fn dispatch(cli: Cli, invocation: &Invocation) -> Result<(), String> {
+    if let Some(word) = cli.file.as_deref().filter(|file| !file.exists()) {
+        let word = word.display();
+        return Err(format!(
+            "{word}: no such file or command; see `dohle --help`"
+        ));
+    }
+    let target = selection::decide(invocation, &Process)?;
+    if let Some(announcement) = target.announcement(&invocation.command) {
+        complain(&announcement);
+    }
+    match (cli.command, target) {
+        (Some(Command::Client(command)), Target::Cluster(cluster)) => {
+            client_command::run(command, &cluster).and_then(|()| terminal::check_output())
+        }
+        (Some(command), Target::RunningNode(config)) => run_on_node(command, &config),
+        (Some(Command::Check { .. }), Target::LocalNode { file, set }) => {
+            check(&file.unwrap_or_default(), &set)
+        }
+        (command, Target::LocalNode { file, set }) => {
+            run_locally(command, Process.node_config(file.as_deref(), &set)?)
+        }
+        (Some(Command::Cluster(args)), Target::LocalCluster { set }) => cluster::run(args, &set),
+        (Some(Command::InstallTools { dir }), _) => kafka::install(&dir),
+        (Some(Command::Completions { shell }), _) => shell::completions(shell),
+        (Some(Command::ManPages { dir }), _) => shell::man_pages(&dir),
+        (Some(Command::AsOwnerOf { dir, args }), _) => as_owner::run(&dir, &args),
+        _ => Err(wrong_target()),
+    }
+}
+
+fn run_on_node(command: Command, config: &BrokerConfig) -> Result<(), String> {
+    match command {
+        Command::Health(_) => health(config),
+        Command::Status(_) => status::show(config),
+        Command::Balance {
+            pause,
+            resume,
+            user,
+            ..
+        } => {
+            let paused = (pause || resume).then_some(pause);
+            balance::balance(config, paused, user.as_deref())
+        }
+        Command::Drain {
+            node, cancel, user, ..
+        } => balance::drain(config, (node, cancel), user.as_deref()),
+        Command::Link(link) => link::run(config, link),
+        Command::Client(ClientCommand::Log(log)) => {
+            log::run_on_node(log, config).and_then(|()| terminal::check_output())
+        }
+        _ => Err(wrong_target()),
+    }
+}
+
+fn run_locally(command: Option<Command>, config: BrokerConfig) -> Result<(), String> {
+    match command {
+        None | Some(Command::Run(_)) => serve(config),
+        Some(Command::Config(_)) => {
+            print_text(&config::reference::listing(&config));
+            Ok(())
+        }
+        Some(Command::Standalone { yes, .. }) => standalone::run(&config, yes),
+        Some(Command::Import(args)) => import::run(config, &args),
+        _ => Err(wrong_target()),
+    }
+}
+
+/// The error for a command whose kind in `command_line` does not match the function that runs it.
+fn wrong_target() -> String {
+    "internal error (this is a bug): the command received the wrong kind of target".to_owned()
+}
+
 fn lines(faults: &[impl std::fmt::Display]) -> String {
     let lines: Vec<String> = faults.iter().map(ToString::to_string).collect();
     lines.join("\n")
 }
 
-/// Says all that is wrong with a file, and what its reader should know if nothing is.
+/// Reports all errors and warnings of a configuration file.
 fn check(file: &Path, set: &[String]) -> Result<(), String> {
     let (config, refused) = config::examine(Some(file), set, &variables());
     let mut found = broker::examine(&config);
@@ -314,7 +281,7 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
     }
 }
 
-/// The environment; what is no text is no option.
+/// The environment variables that are valid UTF-8.
 fn variables() -> Vec<(String, String)> {
     let text = |(name, value): (OsString, OsString)| {
         Some((name.into_string().ok()?, value.into_string().ok()?))
@@ -368,10 +335,10 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
         dohle_base::info!(ms, "stopped");
         failed.map_or(Ok(()), Err)
     });
-    // What is still parked on a blocking thread is nobody's any more.
+    // Do not wait for blocking tasks that are still running.
     runtime.shutdown_background();
     match outcome {
-        // Who reads the log by a program has it there.
+        // Keep standard error parseable as JSON.
         Err(error) if is_json => {
             dohle_base::error!("{error}");
             Err(String::new())
@@ -380,7 +347,7 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
     }
 }
 
-/// A terminal that is closed, or somebody who expects options to be read again, ends no broker.
+/// SIGHUP, from a closed terminal or a reload attempt, must not stop a broker.
 async fn outlive_hangups() {
     use tokio::signal::unix::{SignalKind, signal};
     let Ok(mut hangups) = signal(SignalKind::hangup()) else {
@@ -393,7 +360,7 @@ async fn outlive_hangups() {
     }
 }
 
-/// Says so and ends the process; the next start does what the stop has not.
+/// Exits without a clean shutdown. The next start recovers the logs.
 fn end_unfinished(why: &str) {
     dohle_base::error!(
         "{why}: logs that were not closed cleanly will be recovered at the next start"
@@ -401,7 +368,7 @@ fn end_unfinished(why: &str) {
     std::process::exit(1);
 }
 
-/// For whoever does not want to wait until all is stopped in good order. On a thread of its own: others may be busy with that.
+/// Uses its own thread, because the shutdown may block all others.
 fn on_next_ctrl_c(act: impl FnOnce() + Send + 'static) {
     std::thread::spawn(move || {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -418,7 +385,7 @@ fn on_next_ctrl_c(act: impl FnOnce() + Send + 'static) {
     });
 }
 
-/// Until what it returns is dropped. On a thread of its own: a stop blocks on a disk that may not answer.
+/// Calls `end` unless the returned sender is dropped within `limit`. Uses its own thread, because a shutdown can block on a disk.
 fn unless_stopped_within(limit: Duration, end: impl FnOnce() + Send + 'static) -> mpsc::Sender<()> {
     let (stopped, stopping) = mpsc::channel();
     std::thread::spawn(move || {
@@ -445,7 +412,7 @@ fn banner(broker: &Broker) -> String {
     let config = broker.node.config();
     for listener in &broker.listeners {
         let mut told = listener.advertised.clone();
-        // Who reads this is hardly in a container.
+        // The banner is usually read outside the container.
         let published = config.advertised_published_host.clone();
         told.host = published.unwrap_or(told.host);
         let _ = writeln!(text, "  kafka  {told}  (listening on {})", listener.address);
@@ -468,7 +435,7 @@ fn banner(broker: &Broker) -> String {
     text
 }
 
-/// A signal, or why the node cannot go on.
+/// Returns `None` for a signal, or the error that stopped the node.
 async fn wait_for_the_end(broker: &Broker, signals: &mut StopSignals) -> Option<String> {
     tokio::select! {
         () = signals.next() => None,
@@ -476,7 +443,7 @@ async fn wait_for_the_end(broker: &Broker, signals: &mut StopSignals) -> Option<
     }
 }
 
-/// Asks `/health/ready` where these options say it is served.
+/// Requests `/health/ready` from the configured node.
 fn health(config: &BrokerConfig) -> Result<(), String> {
     let answer = admin_http::page(config, "/health/ready")?;
     println_line(answer.body.trim());
@@ -487,83 +454,22 @@ fn health(config: &BrokerConfig) -> Result<(), String> {
     }
 }
 
-/// Why standard output has lost something: the first cause.
-static LOST_OUTPUT: std::sync::OnceLock<String> = std::sync::OnceLock::new();
-
-/// That nobody reads it any more is no error: `| head` has what it wanted. A full disk is one.
-fn note_lost_output(error: &std::io::Error) {
-    if error.kind() != std::io::ErrorKind::BrokenPipe {
-        LOST_OUTPUT.get_or_init(|| format!("cannot write to standard output: {error}"));
-    }
-}
-
-/// What was asked for goes to standard output.
-fn print_text(text: &str) {
-    use std::io::Write as _;
-    let mut out = std::io::stdout().lock();
-    if let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        note_lost_output(&error);
-    }
-}
-
-fn println_line(line: &str) {
-    print_text(&format!("{line}\n"));
-}
-
-fn complain(error: &str) {
-    use std::io::Write as _;
-    let mut out = std::io::stderr().lock();
-    for line in error.lines() {
-        // In one write, so that no line of the log lands in the middle of it.
-        let _ = out.write_all(format!("dohle: {line}\n").as_bytes());
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{Read as _, Write as _};
-
-    use clap::CommandFactory as _;
 
     use super::*;
 
     #[test]
     fn the_command_line_is_sound() {
-        Cli::command().debug_assert();
-        let mut cli = Cli::parse_from(["dohle", "--set", "a=1", "config", "--set", "b=2"]);
-        assert!(matches!(cli.command, Some(Command::Config(_))));
-        assert_eq!(cli.options().set, ["a=1", "b=2"]);
-        let mut cli = Cli::parse_from(["dohle", "--set", "a=1", "cluster", "--set", "b=2"]);
-        assert_eq!(cli.options().set, ["a=1", "b=2"]);
-        let mut cli = Cli::parse_from(["dohle", "--config", "x.toml"]);
-        assert!(cli.command.is_none());
-        assert_eq!(cli.options().config, Some("x.toml".into()));
-        let mut cli = Cli::parse_from(["dohle", "--config", "x", "health", "--config", "y"]);
-        assert_eq!(cli.options().config, Some("y".into()));
-        for words in [
-            &["status", "x"][..],
-            &["balance", "--pause", "x"],
-            &["drain", "2", "x"],
-            &["standalone", "x", "--yes"],
-            &["run", "x"],
+        command_line::definition().debug_assert();
+        for line in [
+            "dohle status x --config y",
+            "dohle check",
+            "dohle a --config b",
         ] {
-            let mut cli = Cli::parse_from([&["dohle"], words].concat());
-            assert_eq!(cli.options().config, Some("x".into()), "{words:?}");
+            assert!(command_line::parse(line.split(' ')).is_err(), "{line}");
         }
-        assert!(Cli::try_parse_from(["dohle", "status", "x", "--config", "y"]).is_err());
-        assert!(Cli::try_parse_from(["dohle", "check"]).is_err());
-        let started = [
-            "dohle",
-            "server.properties",
-            "--override",
-            "a=1",
-            "--override",
-            "b=2",
-        ];
-        let options = Cli::parse_from(started).options();
-        assert_eq!(options.config, Some("server.properties".into()));
-        assert_eq!(options.set, ["a=1", "b=2"]);
-        assert!(Cli::try_parse_from(["dohle", "a", "--config", "b"]).is_err());
     }
 
     #[test]

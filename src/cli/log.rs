@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
+use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_client::log_position::Moment;
@@ -13,9 +14,10 @@ use dohle_protocol::messages::delete_records_request::{
 use dohle_protocol::messages::{DeleteRecordsRequest, StrBytes, TopicName};
 use serde_json::json;
 
-use super::{NodeArgs, log_damage};
-use crate::connect::{ConnectArgs, Failure, all_well};
+use super::{NodeArgs, log_damage, wrong_target};
+use crate::connect::{Failure, all_well};
 use crate::output::{OutputArgs, Rows};
+use crate::selection::Cluster;
 
 const WITHIN_MS: i32 = 30_000;
 
@@ -31,15 +33,11 @@ enum Action {
     Dirs {
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Show the disk usage of each topic, largest first
     Sizes {
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Delete the records of a topic before an offset or a timestamp
     Trim {
@@ -53,8 +51,6 @@ enum Action {
         partition: Vec<i32>,
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Check the segments and indexes of one broker for damage; fails while damage remains
     ///
@@ -77,15 +73,23 @@ impl Log {
     }
 }
 
-pub fn run(log: Log) -> Result<(), String> {
+/// Runs a subcommand for which [`Log::node`] returns options.
+pub fn run_on_node(log: Log, config: &BrokerConfig) -> Result<(), String> {
     match log.action {
-        Action::Verify(verify) => log_damage::verify(verify),
-        Action::Skip(skip) => log_damage::skip(skip),
-        Action::Dirs { output, connect } => connect.run(async |client| {
+        Action::Verify(verify) => log_damage::verify(verify, config),
+        Action::Skip(skip) => log_damage::skip(skip, config),
+        Action::Dirs { .. } | Action::Sizes { .. } | Action::Trim { .. } => Err(wrong_target()),
+    }
+}
+
+pub fn run(log: Log, cluster: &Cluster) -> Result<(), String> {
+    match log.action {
+        Action::Verify(_) | Action::Skip(_) => Err(wrong_target()),
+        Action::Dirs { output } => cluster.run(async |client| {
             dirs(&read(client).await?).print(output);
             Ok(())
         }),
-        Action::Sizes { output, connect } => connect.run(async |client| {
+        Action::Sizes { output } => cluster.run(async |client| {
             sizes(&read(client).await?).print(output);
             Ok(())
         }),
@@ -94,7 +98,6 @@ pub fn run(log: Log) -> Result<(), String> {
             before,
             partition,
             output,
-            connect,
         } => {
             let range = Range {
                 from: before,
@@ -102,7 +105,7 @@ pub fn run(log: Log) -> Result<(), String> {
                 partitions: partition,
                 committed: false,
             };
-            connect.run(async |client| trim(client, &topic, &range, output).await)
+            cluster.run(async |client| trim(client, &topic, &range, output).await)
         }
     }
 }
@@ -241,13 +244,13 @@ async fn trim(
     output: OutputArgs,
 ) -> Result<(), Failure> {
     let positions = client.positions(&[topic], range).await?;
-    // It was meant as something else, and would delete everything.
+    // An offset beyond the end is probably a timestamp, and would delete all records.
     if let Moment::Offset(offset) = range.from
         && let Some((partition, at)) = positions.iter().find(|(_, at)| at.until < offset)
     {
         let end = at.until;
         return Err(format!(
-            "{partition} ends at offset {end}, before {offset}: nothing was deleted. Use --before end to delete all records, or @{offset} for a timestamp in milliseconds"
+            "--before {offset} is past the end of partition {partition} (offset {end}), so nothing was deleted. If {offset} is a timestamp in milliseconds, write --before @{offset}. To delete all records, write --before end"
         ).into());
     }
     let positions = positions.into_iter();

@@ -6,14 +6,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use dohle_base::config::{self, BrokerConfig, Origin};
+use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::disk::storage::RealStorage;
 use dohle_explain::damage::{
     DamagedFile, DamagedReplica, JobReport, OffsetRange, RepairState, Scope,
 };
 use serde_json::json;
 
-use super::{NodeArgs, complain, lines, println_line, variables};
+use super::{NodeArgs, complain, lines, println_line};
 use crate::admin_http::Session;
 use crate::link::quoted;
 use crate::output::{OutputArgs, Rows};
@@ -62,14 +62,6 @@ pub(crate) struct Skip {
     user: Option<String>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-}
-
-fn load(node: &mut NodeArgs) -> Result<BrokerConfig, String> {
-    let options = node.take();
-    match config::examine(options.config.as_deref(), &options.set, &variables()) {
-        (config, faults) if faults.is_empty() => Ok(config),
-        (_, faults) => Err(lines(&faults)),
-    }
 }
 
 /// Releases the lock at once, so that a verification never keeps a broker from starting.
@@ -162,17 +154,16 @@ fn remaining_damage(session: &Session<'_>, scope: &Scope) -> Result<Vec<DamagedR
     }
 }
 
-pub(crate) fn verify(mut args: Verify) -> Result<(), String> {
-    let config = load(&mut args.node)?;
+pub(crate) fn verify(args: Verify, config: &BrokerConfig) -> Result<(), String> {
     let scope = Scope {
         topic: args.topic,
         partition: args.partition,
     };
     let mut progress = Progress::new();
-    let (report, remaining) = if args.offline || is_stopped_here(&config) {
-        (verify_files(&config, &scope, &mut progress)?, None)
+    let (report, remaining) = if args.offline || is_stopped_here(config) {
+        (verify_files(config, &scope, &mut progress)?, None)
     } else {
-        let session = Session::open(&config, args.user.as_deref())?;
+        let session = Session::open(config, args.user.as_deref())?;
         let request = format!("POST /logs/verify?{}", query(&scope));
         let report = run_job(&session, &request, |report| {
             show_progress(&mut progress, report)
@@ -299,13 +290,12 @@ fn rows(report: &JobReport, remaining: Option<&[DamagedReplica]>) -> Rows {
     rows
 }
 
-pub(crate) fn skip(mut args: Skip) -> Result<(), String> {
-    let config = load(&mut args.node)?;
+pub(crate) fn skip(args: Skip, config: &BrokerConfig) -> Result<(), String> {
     let scope = Scope {
         topic: Some(args.topic),
         partition: Some(args.partition),
     };
-    let session = Session::open(&config, args.user.as_deref())?;
+    let session = Session::open(config, args.user.as_deref())?;
     let replica = remaining_damage(&session, &scope)?.pop();
     let ranges = ranges_to_skip(replica.as_ref(), &scope, args.offsets)?;
     println_line(&format!(

@@ -4,7 +4,7 @@ use clap::Args;
 use dohle_client::record_json::object;
 use serde_json::Value;
 
-use super::print_text;
+use crate::terminal::{plain, print_json, print_text};
 
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct OutputArgs {
@@ -37,10 +37,10 @@ impl Rows {
     }
 
     pub fn print(&self, output: OutputArgs) {
-        print_text(&match output.json {
-            true => self.json(),
-            false => self.table(),
-        });
+        match output.json {
+            true => print_json(&self.json()),
+            false => print_text(&self.table()),
+        }
     }
 
     pub fn json(&self) -> String {
@@ -71,22 +71,6 @@ fn cell(value: &Value) -> String {
         Value::Array(items) => items.iter().map(cell).collect::<Vec<_>>().join(","),
         other => other.to_string(),
     }
-}
-
-/// Text that does nothing to a terminal, in one line: control characters are written as escapes.
-pub fn plain(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            // What turns the direction of writing hides what is written, too.
-            '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
-                shown.extend(c.escape_unicode());
-            }
-            c if c.is_control() => shown.extend(c.escape_default()),
-            c => shown.push(c),
-        }
-    }
-    shown
 }
 
 /// Columns as wide as they must be.
@@ -129,14 +113,6 @@ mod tests {
         assert_eq!(
             rows.json(),
             "{\"topic\":\"a\",\"in_sync\":[1,2]}\n{\"topic\":\"b\\u001b[2J\",\"in_sync\":[]}\n"
-        );
-    }
-
-    #[test]
-    fn text_cannot_move_the_cursor() {
-        assert_eq!(
-            plain("a\tb\r\n\u{9b}1m\u{202e}ö"),
-            "a\\tb\\r\\n\\u{9b}1m\\u{202e}ö"
         );
     }
 }

@@ -10,10 +10,13 @@ use dohle_protocol::compression::Compression;
 use tokio::sync::mpsc;
 
 use super::println_line;
-use crate::connect::{ConnectArgs, Failure};
+use crate::connect::Failure;
 use crate::progress::{Progress, records};
+use crate::selection::Cluster;
 
-/// Nobody means a record that is longer.
+/// Windows programs write this at the start of a UTF-8 file.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+/// Limits the memory that input without newlines can take.
 const LONGEST_LINE: u64 = 256 << 20;
 /// Lines that are handed over together.
 const AT_ONCE: usize = 1000;
@@ -51,8 +54,6 @@ pub struct Produce {
     /// Create the topic if it does not exist and the brokers allow automatic topic creation
     #[arg(long)]
     create: bool,
-    #[command(flatten)]
-    connect: ConnectArgs,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -76,9 +77,12 @@ fn parse_header(text: &str) -> Result<(String, String), String> {
     Ok((pair.0.to_owned(), pair.1.to_owned()))
 }
 
-pub fn run(produce: Produce) -> Result<(), String> {
-    let connect = produce.connect.clone();
-    connect.run(async |client| write(client, &produce).await)
+pub fn run(produce: Produce, cluster: &Cluster) -> Result<(), String> {
+    // Reject a malformed argument before any record is written or the topic is created.
+    for (number, value) in (1..).zip(&produce.values) {
+        produce.parse(number, value.as_bytes())?;
+    }
+    cluster.run(async |client| write(client, &produce).await)
 }
 
 impl Produce {
@@ -98,6 +102,19 @@ impl Produce {
             },
             creates_topic: self.create,
         }
+    }
+
+    /// `None` for a blank line between JSON objects.
+    fn parse(&self, number: u64, mut line: &[u8]) -> Result<Option<OwnedRecord>, String> {
+        if self.json {
+            // Concatenated files have a mark on later lines too.
+            line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
+            if line.trim_ascii().is_empty() {
+                return Ok(None);
+            }
+        }
+        let record = self.record(line).map(Some);
+        record.map_err(|why| format!("record {number}: {why}"))
     }
 
     fn record(&self, line: &[u8]) -> Result<OwnedRecord, String> {
@@ -178,12 +195,7 @@ async fn write(client: &Client, produce: &Produce) -> Result<(), Failure> {
         .await?
         .telling(waits);
     let mut summary = Summary::default();
-    let parse = |number, line: &[u8]| {
-        let record = produce.record(line);
-        record
-            .map(Some)
-            .map_err(|why| format!("record {number}: {why}"))
-    };
+    let parse = |number, line: &[u8]| produce.parse(number, line);
     let mut progress = Progress::new();
     let placed = |placed| {
         summary.add(placed);

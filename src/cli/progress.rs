@@ -1,7 +1,8 @@
 //! Shows a progress line for long-running commands. Prints nothing unless standard error is a terminal.
 
-use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
+
+use crate::terminal::{replace_status_line, stderr_is_terminal};
 
 /// Short work says nothing, and long work no more often.
 const EVERY: Duration = Duration::from_millis(500);
@@ -18,7 +19,7 @@ impl Progress {
     pub fn new() -> Self {
         let now = Instant::now();
         Self {
-            is_shown: std::io::stderr().is_terminal(),
+            is_shown: stderr_is_terminal(),
             began: now,
             told: now,
             stands: false,
@@ -30,15 +31,14 @@ impl Progress {
         if self.is_shown && self.told.elapsed() >= EVERY {
             self.told = Instant::now();
             self.stands = true;
-            // Over the last one.
-            let _ = write!(std::io::stderr(), "\r\x1b[K{}", line(self.began.elapsed()));
+            replace_status_line(&line(self.began.elapsed()));
         }
     }
 
     /// Before something else is written.
     pub fn clear(&mut self) {
         if std::mem::take(&mut self.stands) {
-            let _ = write!(std::io::stderr(), "\r\x1b[K");
+            replace_status_line("");
         }
     }
 }

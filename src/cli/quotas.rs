@@ -9,8 +9,9 @@ use dohle_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasReq
 use serde_json::{Value, json};
 
 use super::println_line;
-use crate::connect::{ConnectArgs, Failure};
+use crate::connect::Failure;
 use crate::output::{OutputArgs, Rows};
+use crate::selection::Cluster;
 
 #[derive(Debug, Args)]
 pub struct Quotas {
@@ -39,8 +40,6 @@ enum Action {
     List {
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Set quotas, for example produce=10MiB consume=20MiB requests=50
     Set {
@@ -49,8 +48,6 @@ enum Action {
         /// produce or consume (bytes per second), requests (percent of one thread), mutations (partitions created or deleted per second), or connections (new connections per second)
         #[arg(required = true, value_name = "QUOTA=VALUE")]
         quotas: Vec<Quota>,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Remove quotas
     Reset {
@@ -59,8 +56,6 @@ enum Action {
         /// The quotas to remove: produce, consume, requests, mutations or connections
         #[arg(required = true, value_name = "QUOTA", value_parser = parse_name)]
         quotas: Vec<&'static str>,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
 }
 
@@ -109,30 +104,22 @@ impl FromStr for Quota {
     }
 }
 
-pub fn run(quotas: Quotas) -> Result<(), String> {
+pub fn run(quotas: Quotas, cluster: &Cluster) -> Result<(), String> {
     match quotas.action {
-        Action::List { output, connect } => connect.run(async |client| list(client, output).await),
-        Action::Set {
-            entity,
-            quotas,
-            connect,
-        } => {
+        Action::List { output } => cluster.run(async |client| list(client, output).await),
+        Action::Set { entity, quotas } => {
             let ops = quotas.iter().map(|quota| {
                 let op = OpData::default().with_key(text(quota.name));
                 op.with_value(quota.value)
             });
-            connect.run(async |client| alter(client, &entity, ops.collect()).await)
+            cluster.run(async |client| alter(client, &entity, ops.collect()).await)
         }
-        Action::Reset {
-            entity,
-            quotas,
-            connect,
-        } => {
+        Action::Reset { entity, quotas } => {
             let ops = quotas.iter().map(|quota| {
                 let op = OpData::default().with_key(text(quota));
                 op.with_remove(true)
             });
-            connect.run(async |client| alter(client, &entity, ops.collect()).await)
+            cluster.run(async |client| alter(client, &entity, ops.collect()).await)
         }
     }
 }

@@ -15,8 +15,9 @@ use dohle_protocol::messages::{
 use serde_json::json;
 
 use super::println_line;
-use crate::connect::{ConnectArgs, Failure, all_well};
+use crate::connect::{Failure, all_well};
 use crate::output::{OutputArgs, Rows};
+use crate::selection::Cluster;
 
 const WITHIN_MS: i32 = 30_000;
 
@@ -32,8 +33,6 @@ enum Action {
     List {
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Move a topic's partitions to the specified brokers. The partitions remain available during the move
     Move {
@@ -48,8 +47,6 @@ enum Action {
         /// Move only this partition. May be repeated
         #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
         partition: Vec<i32>,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Cancel a topic's reassignments in progress, keeping the original replicas
     Cancel {
@@ -58,14 +55,12 @@ enum Action {
         /// Cancel only this partition. May be repeated
         #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
         partition: Vec<i32>,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
 }
 
-pub fn run(reassign: Reassign) -> Result<(), String> {
+pub fn run(reassign: Reassign, cluster: &Cluster) -> Result<(), String> {
     match reassign.action {
-        Action::List { output, connect } => connect.run(async |client| {
+        Action::List { output } => cluster.run(async |client| {
             let mut rows = Rows::new(&["topic", "partition", "replicas", "adding", "removing"]);
             let ids = |ids: &[BrokerId]| json!(ids.iter().map(|id| id.0).collect::<Vec<_>>());
             for moving in moving(client).await? {
@@ -85,7 +80,6 @@ pub fn run(reassign: Reassign) -> Result<(), String> {
             to,
             replicas,
             partition,
-            connect,
         } => {
             let count = replicas.unwrap_or(to.len());
             if count == 0 || count > to.len() {
@@ -94,7 +88,7 @@ pub fn run(reassign: Reassign) -> Result<(), String> {
                     to.len()
                 ));
             }
-            connect.run(async |client| {
+            cluster.run(async |client| {
                 let partitions = partitions(client, &topic, &partition).await?;
                 let places = spread(&partitions, &to, count).into_iter();
                 let places = places.map(|(partition, brokers)| {
@@ -106,11 +100,7 @@ pub fn run(reassign: Reassign) -> Result<(), String> {
                 alter_topic(client, &topic, &places.collect()).await
             })
         }
-        Action::Cancel {
-            topic,
-            partition,
-            connect,
-        } => connect.run(async |client| {
+        Action::Cancel { topic, partition } => cluster.run(async |client| {
             let moving = moving(client).await?.into_iter();
             let of_topic = moving.filter(|moving| moving.topic == topic);
             let chosen = of_topic

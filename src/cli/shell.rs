@@ -2,18 +2,14 @@
 
 use std::path::Path;
 
-use clap::{Command, CommandFactory as _};
 use clap_complete::Shell;
 
-use super::{Cli, print_text};
-
-fn command() -> Command {
-    Cli::command().name("dohle")
-}
+use super::command_line::definition;
+use super::print_text;
 
 pub fn completions(shell: Shell) -> Result<(), String> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut command(), "dohle", &mut script);
+    clap_complete::generate(shell, &mut definition(), "dohle", &mut script);
     print_text(&String::from_utf8_lossy(&script));
     Ok(())
 }
@@ -21,6 +17,6 @@ pub fn completions(shell: Shell) -> Result<(), String> {
 /// `dohle.1` and one page for each command.
 pub fn man_pages(dir: &Path) -> Result<(), String> {
     std::fs::create_dir_all(dir)
-        .and_then(|()| clap_mangen::generate_to(command(), dir))
+        .and_then(|()| clap_mangen::generate_to(definition(), dir))
         .map_err(|error| format!("{}: {error}", dir.display()))
 }

@@ -22,8 +22,9 @@ use serde_json::{Value, json};
 use super::configs::{self};
 use super::{print_text, println_line};
 use crate::configs::Resource;
-use crate::connect::{ConnectArgs, Failure, all_well};
+use crate::connect::{Failure, all_well};
 use crate::output::{OutputArgs, Rows};
+use crate::selection::Cluster;
 
 /// How long the brokers may take to make or delete topics.
 const WITHIN_MS: i32 = 30_000;
@@ -44,8 +45,6 @@ enum Action {
         pattern: Option<Regex>,
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Show partitions with their leaders, replicas and offsets, and the options set on the topic
     Describe {
@@ -54,8 +53,6 @@ enum Action {
         topics: Vec<String>,
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Create topics
     Create {
@@ -76,8 +73,6 @@ enum Action {
         if_not_exists: bool,
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Delete topics and all of their records
     Delete {
@@ -87,8 +82,6 @@ enum Action {
         /// Skip topics that do not exist
         #[arg(long)]
         if_exists: bool,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Add partitions, or change options
     Alter {
@@ -103,23 +96,17 @@ enum Action {
         /// An option to reset to its default. May be repeated
         #[arg(long, value_name = "KEY")]
         reset: Vec<String>,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
 }
 
-pub fn run(topics: Topics) -> Result<(), String> {
+pub fn run(topics: Topics, cluster: &Cluster) -> Result<(), String> {
     match topics.action {
-        Action::List {
-            pattern,
-            output,
-            connect,
-        } => connect.run(async |client| list(client, pattern, output).await),
-        Action::Describe {
-            topics,
-            output,
-            connect,
-        } => connect.run(async |client| describe(client, &topics, output).await),
+        Action::List { pattern, output } => {
+            cluster.run(async |client| list(client, pattern, output).await)
+        }
+        Action::Describe { topics, output } => {
+            cluster.run(async |client| describe(client, &topics, output).await)
+        }
         Action::Create {
             topics,
             partitions,
@@ -127,26 +114,22 @@ pub fn run(topics: Topics) -> Result<(), String> {
             config,
             if_not_exists,
             output,
-            connect,
         } => {
             let wanted = CreatableTopic::default()
                 .with_num_partitions(partitions.unwrap_or(-1))
                 .with_replication_factor(replicas.unwrap_or(-1))
                 .with_configs(creatable(&config)?);
-            connect
+            cluster
                 .run(async |client| create(client, &topics, wanted, (if_not_exists, output)).await)
         }
-        Action::Delete {
-            topics,
-            if_exists,
-            connect,
-        } => connect.run(async |client| delete(client, &topics, if_exists).await),
+        Action::Delete { topics, if_exists } => {
+            cluster.run(async |client| delete(client, &topics, if_exists).await)
+        }
         Action::Alter {
             topic,
             partitions,
             config,
             reset,
-            connect,
         } => {
             let changes = configs::changes(&config, &reset)?;
             if partitions.is_none() && changes.is_empty() {
@@ -154,7 +137,7 @@ pub fn run(topics: Topics) -> Result<(), String> {
                     "nothing to change: specify --partitions, --config or --reset".to_owned(),
                 );
             }
-            connect.run(async |client| alter(client, &topic, partitions, changes).await)
+            cluster.run(async |client| alter(client, &topic, partitions, changes).await)
         }
     }
 }

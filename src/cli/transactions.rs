@@ -7,8 +7,9 @@ use dohle_protocol::messages::ListTransactionsRequest;
 use dohle_protocol::messages::describe_transactions_response::TransactionState as Described;
 use serde_json::json;
 
-use crate::connect::{ConnectArgs, Failure};
+use crate::connect::Failure;
 use crate::output::{OutputArgs, Rows};
+use crate::selection::Cluster;
 
 #[derive(Debug, Args)]
 pub struct Transactions {
@@ -22,8 +23,6 @@ enum Action {
     List {
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Show the state, start time and partitions of a transaction
     Describe {
@@ -31,19 +30,15 @@ enum Action {
         id: String,
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
 }
 
-pub fn run(transactions: Transactions) -> Result<(), String> {
+pub fn run(transactions: Transactions, cluster: &Cluster) -> Result<(), String> {
     match transactions.action {
-        Action::List { output, connect } => connect.run(async |client| list(client, output).await),
-        Action::Describe {
-            id,
-            output,
-            connect,
-        } => connect.run(async |client| describe(client, &id, output).await),
+        Action::List { output } => cluster.run(async |client| list(client, output).await),
+        Action::Describe { id, output } => {
+            cluster.run(async |client| describe(client, &id, output).await)
+        }
     }
 }
 

@@ -14,9 +14,9 @@ use dohle_security::scram::{MAX_ITERATIONS, MIN_ITERATIONS, ScramMechanism};
 use serde_json::json;
 
 use super::println_line;
-use crate::admin_http::read_password;
-use crate::connect::ConnectArgs;
 use crate::output::{OutputArgs, Rows};
+use crate::selection::Cluster;
+use crate::terminal::password;
 
 #[derive(Debug, Args)]
 pub struct Users {
@@ -47,8 +47,6 @@ enum Action {
     List {
         #[command(flatten)]
         output: OutputArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Create a user or change a password. The password is read from DOHLE_PASSWORD or the first line of standard input
     Set {
@@ -60,8 +58,6 @@ enum Action {
         /// The SCRAM iteration count. Higher values make password guessing slower
         #[arg(long, default_value_t = MIN_ITERATIONS, value_parser = clap::value_parser!(i32).range(i64::from(MIN_ITERATIONS)..=i64::from(MAX_ITERATIONS)))]
         iterations: i32,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
     /// Delete a user's SCRAM credentials
     Delete {
@@ -70,14 +66,12 @@ enum Action {
         /// Delete only the credential for this mechanism
         #[arg(long, value_enum)]
         mechanism: Option<Mechanism>,
-        #[command(flatten)]
-        connect: ConnectArgs,
     },
 }
 
-pub fn run(users: Users) -> Result<(), String> {
+pub fn run(users: Users, cluster: &Cluster) -> Result<(), String> {
     match users.action {
-        Action::List { output, connect } => connect.run(async |client| {
+        Action::List { output } => cluster.run(async |client| {
             let mut rows = Rows::new(&["user", "mechanism", "iterations"]);
             for (user, mechanism, iterations) in credentials(client, None).await? {
                 rows.push(vec![
@@ -93,26 +87,21 @@ pub fn run(users: Users) -> Result<(), String> {
             user,
             mechanism,
             iterations,
-            connect,
         } => {
-            let password = read_password(&user)?;
+            let password = password::read(&user)?;
             if password.is_empty() {
                 return Err("the password is empty".to_owned());
             }
             let credential = credential(&user, mechanism.into(), iterations, &password);
             let request =
                 AlterUserScramCredentialsRequest::default().with_upsertions(vec![credential]);
-            connect.run(async |client| {
+            cluster.run(async |client| {
                 alter(client, &request).await?;
                 println_line(&format!("altered {user}"));
                 Ok(())
             })
         }
-        Action::Delete {
-            user,
-            mechanism,
-            connect,
-        } => connect.run(async |client| {
+        Action::Delete { user, mechanism } => cluster.run(async |client| {
             let known = credentials(client, Some(&user)).await?.into_iter();
             let wanted = mechanism.map(ScramMechanism::from);
             let deletions = known.map(|(_, mechanism, _)| mechanism);

@@ -201,6 +201,9 @@ fn start_script(_shared: &str) -> Result<()> {
     fs::write(dir.join("mounted/meta.properties"), "")?;
     has(&["config"], "cluster.id", "")?;
 
+    // A command that does not work on a node would reject the node's configuration.
+    ensure!(script(dir, "run", &["completions", "bash"])?.contains("dohle"));
+
     // The system has programs of these names, too.
     for command in ["groups", "link", "users"] {
         let help = script(dir, "run", &[command, "--help"])?;

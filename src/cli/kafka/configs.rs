@@ -128,7 +128,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
             _ => alter(&client, &entities, &change).await,
         }
     });
-    done.map_err(|ended| match ended.told.starts_with("org.apache") {
+    done.map_err(|ended| match ended.broker_message.is_some() {
         // As Java shows what a broker has refused.
         true => Ended::failed(format!(
             "Error while executing config command with args '{}'\njava.util.concurrent.ExecutionException: {}",

@@ -20,6 +20,7 @@ use super::reading::{Reading, Wanted};
 use super::reset_offsets::duration_ms;
 use super::{Ended, Properties, ask, client, complain_plainly, properties};
 use crate::println_line;
+use crate::terminal::{DataOutput, Notation};
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),
@@ -245,7 +246,7 @@ async fn show(
     format: &Format,
     count: &mut u64,
 ) -> Result<(), Ended> {
-    let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout().lock());
+    let mut out = DataOutput::new(Notation::Text);
     let mut heard = Instant::now();
     while *count < wanted.most {
         let left = wanted.silence.saturating_sub(heard.elapsed());

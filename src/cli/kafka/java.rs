@@ -5,7 +5,7 @@ use dohle_client::{ClientError, Refusal};
 
 const PACKAGE: &str = "org.apache.kafka.common.errors.";
 
-/// The classes that are not called as their codes are.
+/// The exception classes whose names do not follow from their error codes.
 const CLASSES: &[(ErrorCode, &str)] = &[
     (ErrorCode::UnknownServerError, "UnknownServer"),
     (ErrorCode::CorruptMessage, "CorruptRecord"),
@@ -37,7 +37,7 @@ const CLASSES: &[(ErrorCode, &str)] = &[
     (ErrorCode::FetchSessionTopicIdError, "FetchSessionTopicId"),
 ];
 
-/// What Java's client says where the broker has sent a code alone, as far as tools print it.
+/// The Java client's default messages, for the error codes that tools print.
 const MEANINGS: &[(ErrorCode, &str)] = &[
     (ErrorCode::GroupIdNotFound, "The group id does not exist."),
     (ErrorCode::NonEmptyGroup, "The group is not empty."),
@@ -87,7 +87,7 @@ fn capitalized(word: &str) -> String {
     first.to_owned() + &rest.to_lowercase()
 }
 
-/// What a broker says, or what Java's client would say for it.
+/// The broker's message, or else the Java client's default for the error code.
 pub fn message(refusal: &Refusal) -> String {
     let known = MEANINGS.iter().find(|(code, _)| *code == refusal.code);
     let known = known.map(|(_, meaning)| (*meaning).to_owned());
@@ -100,7 +100,7 @@ pub fn exception(refusal: &Refusal) -> String {
     format!("{}: {}", class(refusal.code), message(refusal))
 }
 
-/// What is no broker's refusal is said in our own words, which name the cause.
+/// A broker's error as a Java exception. Other errors keep dohle's wording, which names the cause.
 pub fn error(error: &ClientError) -> String {
     match error {
         ClientError::Refused { refusal, .. } => exception(refusal),
@@ -108,11 +108,12 @@ pub fn error(error: &ClientError) -> String {
     }
 }
 
-/// The message of a text that begins with a class.
-pub fn without_class(text: &str) -> &str {
-    let rest = text.strip_prefix(PACKAGE);
-    let rest = rest.and_then(|rest| rest.split_once(": "));
-    rest.map_or(text, |(_, message)| message)
+/// Like [`error`], without the exception class.
+pub fn error_message(error: &ClientError) -> String {
+    match error {
+        ClientError::Refused { refusal, .. } => message(refusal),
+        error => error.to_string(),
+    }
 }
 
 /// Where a `HashMap` that has grown to so many entries lists this ASCII key: tools print some maps as they come.
@@ -165,8 +166,9 @@ mod tests {
         assert_eq!(message(&refusal(None)), "The group is not empty.");
         let whole = exception(&refusal(Some("No: it is busy")));
         assert!(whole.ends_with("GroupNotEmptyException: No: it is busy"));
-        assert_eq!(without_class(&whole), "No: it is busy");
-        assert_eq!(without_class("a: b"), "a: b");
+        let refused = refusal(Some("No: it is busy")).about("group g");
+        assert_eq!(error(&refused), whole);
+        assert_eq!(error_message(&refused), "No: it is busy");
     }
 
     #[test]

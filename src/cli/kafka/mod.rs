@@ -42,6 +42,7 @@ use regex::Regex;
 use super::connect::{self};
 use super::{complain, println_line};
 use crate::connect::{Failure, block_on};
+use crate::terminal;
 use flags::{Given, Takes};
 
 /// How a tool ends that does not simply succeed.
@@ -49,6 +50,8 @@ use flags::{Given, Takes};
 pub struct Ended {
     /// For the standard error; empty: everything is said.
     pub told: String,
+    /// A broker's error message, without the exception class that `told` starts with.
+    broker_message: Option<String>,
     is_usage: bool,
     status: u8,
 }
@@ -58,6 +61,7 @@ impl Ended {
     pub fn usage(told: impl Into<String>) -> Self {
         Self {
             told: told.into(),
+            broker_message: None,
             is_usage: true,
             status: 1,
         }
@@ -70,10 +74,17 @@ impl Ended {
         }
     }
 
-    /// Everything is said already.
+    /// For the errors that Kafka's tools print without their exception class.
+    pub fn without_class(mut self) -> Self {
+        self.told = self.broker_message.take().unwrap_or(self.told);
+        self
+    }
+
+    /// The error has already been printed.
     pub fn quietly(status: u8) -> Self {
         Self {
             told: String::new(),
+            broker_message: None,
             is_usage: false,
             status,
         }
@@ -88,7 +99,11 @@ impl From<Failure> for Ended {
 
 impl From<ClientError> for Ended {
     fn from(error: ClientError) -> Self {
-        Self::failed(java::error(&error))
+        let is_refusal = matches!(error, ClientError::Refused { .. });
+        Self {
+            broker_message: is_refusal.then(|| java::error_message(&error)),
+            ..Self::failed(java::error(&error))
+        }
     }
 }
 
@@ -138,6 +153,7 @@ fn tool(program: &Path) -> Option<&'static Tool> {
 pub fn run(mut words: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     let program = words.next()?;
     let tool = tool(Path::new(&program))?;
+    terminal::leave_piped_text_unchanged();
     let words: Vec<String> = words
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
@@ -172,8 +188,7 @@ pub fn run(mut words: impl Iterator<Item = OsString>) -> Option<ExitCode> {
 
 /// Without the name of this program: scripts look for Kafka's words.
 fn complain_plainly(text: &str) {
-    use std::io::Write as _;
-    let _ = writeln!(std::io::stderr(), "{text}");
+    terminal::eprint_text(&format!("{text}\n"));
 }
 
 /// Whole names that fit a regular expression; a comma separates several.
@@ -225,6 +240,16 @@ fn client(given: &Given) -> Result<Client, Ended> {
     let properties = properties(given)?;
     // Here every server that is asked passes on what controllers do.
     let servers = ["bootstrap-server", "bootstrap-controller"];
+    for name in servers {
+        // Like Kafka's tools, do not guess which of two clusters is meant.
+        if given
+            .all(name)
+            .iter()
+            .any(|server| Some(server.as_str()) != given.text(name))
+        {
+            given.once(&[name])?;
+        }
+    }
     let server = servers.iter().find_map(|name| given.text(name));
     if server.is_none() && !properties.contains_key("bootstrap.servers") {
         given.needs(&["bootstrap-server"])?;

@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Span, Timestamp};
 
 use super::consumer_groups::width;
 use super::flags::Given;
-use super::{Ended, complain_plainly, java};
+use super::{Ended, complain_plainly};
 use crate::{print_text, println_line};
 
 /// `topic` or `topic:0,1`, each as often as one likes. No partitions: all of them.
@@ -159,10 +159,7 @@ pub async fn reset(client: &Client, groups: &[String], given: &Given) -> Result<
             }
             None => wanted(client, &committed, &topics, &target).await,
         };
-        let offsets = offsets.map_err(|ended| Ended {
-            told: java::without_class(&ended.told).to_owned(),
-            ..ended
-        })?;
+        let offsets = offsets.map_err(Ended::without_class)?;
         if given.has("execute") && !offsets.is_empty() {
             client.commit(name, &offsets).await?;
         }

@@ -76,7 +76,6 @@ pub fn run(given: &Given) -> Result<(), Ended> {
 
 /// As the tool says it: what was tried, and the message behind it.
 fn failed(what: String, why: &str) -> Ended {
-    let why = java::without_class(why);
     Ended::failed(format!(
         "{what}: {why}. Enable debug logging for additional detail."
     ))
@@ -96,7 +95,7 @@ async fn list(client: &Client, given: &Given) -> Result<(), Ended> {
     let found = found.map_err(|error| {
         failed(
             "Failed to list transactions".to_owned(),
-            &java::error(&error),
+            &java::error_message(&error),
         )
     })?;
     let rows = found.into_iter().map(|(coordinator, state)| {
@@ -126,7 +125,7 @@ async fn describe(client: &Client, given: &Given) -> Result<(), Ended> {
             {
                 format!("DescribeTransactions request for transactionalId `{id}` failed because the ID could not be found")
             }
-            error => java::error(error),
+            error => java::error_message(error),
         };
         failed(format!("Failed to describe transaction state of transactional-id `{id}`"), &why)
     })?;
@@ -179,7 +178,7 @@ async fn describe_producers(client: &Client, given: &Given) -> Result<(), Ended>
     let found = found.map_err(|error| {
         let whom = broker.map_or("leader".to_owned(), |id| format!("broker {id}"));
         let what = format!("Failed to describe producers for partition {partition} on {whom}");
-        failed(what, &java::error(&error))
+        failed(what, &java::error_message(&error))
     })?;
     let states = found.into_iter().flat_map(|(_, states)| states);
     let rows = states.map(|state| {
@@ -230,7 +229,7 @@ async fn marker(
                 .await;
             let found = found.map_err(|error| {
                 let what = format!("Failed to validate producer state for partition {partition}");
-                failed(what, &java::error(&error))
+                failed(what, &java::error_message(&error))
             })?;
             let mut states = found.into_iter().flat_map(|(_, states)| states);
             let state = states.find(|state| state.current_txn_start_offset == start);
@@ -309,7 +308,7 @@ async fn terminate(client: &Client, given: &Given) -> Result<(), Ended> {
     let id = given.text("transactionalId").unwrap_or_default();
     client.fence_producer(id).await.map_err(|error| {
         let what = format!("Failed to force terminate transactionalId `{id}`");
-        failed(what, java::without_class(&java::error(&error)))
+        failed(what, &java::error_message(&error))
     })
 }
 

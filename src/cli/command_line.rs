@@ -1,0 +1,162 @@
+//! Parses the command line into a command and the options that select its cluster. `selection` decides what those options mean.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use clap::{Arg, ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand as _};
+use dohle_base::config::{self, BrokerConfig};
+
+use crate::client_command::ClientCommand;
+use crate::selection::{Inputs, Invocation, Kind, Properties};
+use crate::{Cli, Command, NodeArgs, lines, variables};
+
+const BOOTSTRAP_SERVER: &str = "bootstrap-server";
+const COMMAND_CONFIG: &str = "command-config";
+const CONTEXT: &str = "context";
+
+/// All commands and flags. The connection flags are added here, so that no command can read them itself.
+pub fn definition() -> clap::Command {
+    Cli::command().mut_subcommands(|command| {
+        match ClientCommand::has_subcommand(command.get_name()) {
+            true => with_connection_flags(command),
+            false => command,
+        }
+    })
+}
+
+fn with_connection_flags(command: clap::Command) -> clap::Command {
+    let command = command.mut_subcommands(with_connection_flags);
+    let has_node_options = command.get_arguments().any(|arg| arg.get_id() == "set");
+    if has_node_options || command.is_subcommand_required_set() {
+        return command;
+    }
+    let flag = |name: &'static str, value: &'static str, help: &'static str| {
+        let flag = Arg::new(name).long(name).value_name(value);
+        flag.help(help).help_heading("Cluster")
+    };
+    command.args([
+        flag(
+            BOOTSTRAP_SERVER,
+            "HOST:PORT",
+            "Comma-separated brokers to connect to [default: bootstrap.servers from the client properties, or localhost:9092]",
+        ),
+        flag(
+            COMMAND_CONFIG,
+            "FILE",
+            "A client properties file, as used by Kafka's tools: security.protocol, sasl.jaas.config, ssl.truststore.location, …",
+        )
+        .value_parser(clap::value_parser!(PathBuf)),
+        flag(
+            CONTEXT,
+            "NAME",
+            "Read the client properties from ~/.config/dohle/NAME.properties [default: DOHLE_CONTEXT]",
+        )
+        .conflicts_with(COMMAND_CONFIG),
+    ])
+}
+
+pub fn parse(
+    words: impl IntoIterator<Item: Into<OsString> + Clone>,
+) -> Result<(Cli, Invocation), clap::Error> {
+    let matches = definition().try_get_matches_from(words)?;
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    let levels: Vec<(&str, &ArgMatches)> =
+        std::iter::successors(matches.subcommand(), |(_, level)| level.subcommand()).collect();
+    let names: Vec<&str> = levels.iter().map(|(name, _)| *name).collect();
+    let (kind, own) = match &mut cli.command {
+        Some(command) => selectors(command),
+        None => (Kind::LocalNode, NodeArgs::default()),
+    };
+    let before = std::mem::take(&mut cli.options);
+    let files = [
+        cli.file.clone(),
+        before.config,
+        own.file,
+        own.options.config,
+    ];
+    // `link create --command-config` is about the source cluster.
+    let levels: &[_] = if kind == Kind::Client { &levels } else { &[] };
+    let invocation = Invocation {
+        command: names.join(" "),
+        kind,
+        files: files.into_iter().flatten().collect(),
+        set: [before.set, own.options.set].concat(),
+        bootstrap_servers: values(levels, BOOTSTRAP_SERVER),
+        command_configs: values(levels, COMMAND_CONFIG),
+        contexts: values(levels, CONTEXT),
+        layout_flag: match &cli.command {
+            Some(Command::Cluster(args)) => args.layout_flag(),
+            _ => None,
+        },
+    };
+    Ok((cli, invocation))
+}
+
+/// `dohle explain` accepts a flag both before and after its subcommand.
+fn values<T: Clone + Send + Sync + 'static>(levels: &[(&str, &ArgMatches)], flag: &str) -> Vec<T> {
+    let values = levels.iter();
+    let values = values.filter_map(|(_, level)| level.try_get_one::<T>(flag).ok().flatten());
+    values.cloned().collect()
+}
+
+/// The kind of a command, and the node options that follow its name.
+fn selectors(command: &mut Command) -> (Kind, NodeArgs) {
+    use std::mem::take;
+    match command {
+        Command::Client(ClientCommand::Log(log)) => match log.node() {
+            Some(node) => (Kind::RunningNode, take(node)),
+            None => (Kind::Client, NodeArgs::default()),
+        },
+        Command::Client(_) => (Kind::Client, NodeArgs::default()),
+        Command::Link(link) => (Kind::RunningNode, take(link.action.node())),
+        Command::Health(node)
+        | Command::Status(node)
+        | Command::Balance { options: node, .. }
+        | Command::Drain { options: node, .. } => (Kind::RunningNode, take(node)),
+        Command::Run(node) | Command::Config(node) | Command::Standalone { options: node, .. } => {
+            (Kind::LocalNode, take(node))
+        }
+        Command::Import(import) => (Kind::LocalNode, take(&mut import.options)),
+        Command::Check { file, options } => {
+            let (file, options) = (file.take(), take(options));
+            (Kind::LocalNode, NodeArgs { file, options })
+        }
+        Command::Cluster(args) => {
+            let mut node = NodeArgs::default();
+            node.options.set = take(&mut args.set);
+            match args.starts() {
+                true => (Kind::StartCluster, node),
+                false => (Kind::StartedCluster, node),
+            }
+        }
+        Command::AsOwnerOf { .. }
+        | Command::InstallTools { .. }
+        | Command::Completions { .. }
+        | Command::ManPages { .. } => (Kind::NoCluster, NodeArgs::default()),
+    }
+}
+
+/// The environment and the files of this process.
+pub struct Process;
+
+impl Inputs for Process {
+    fn variable(&self, name: &str) -> Option<String> {
+        let value = std::env::var_os(name).filter(|value| !value.is_empty())?;
+        Some(value.to_string_lossy().into_owned())
+    }
+
+    fn exists(&self, file: &Path) -> bool {
+        file.exists()
+    }
+
+    fn client_properties(&self, file: &Path) -> Result<Properties, String> {
+        config::client_options(file).map_err(|error| error.to_string())
+    }
+
+    fn node_config(&self, file: Option<&Path>, set: &[String]) -> Result<BrokerConfig, String> {
+        match config::examine(file, set, &variables()) {
+            (config, faults) if faults.is_empty() => Ok(config),
+            (_, faults) => Err(lines(&faults)),
+        }
+    }
+}

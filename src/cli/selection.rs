@@ -1,0 +1,299 @@
+//! Decides which cluster or node a command acts on. [`decide`] is the only place that does; commands receive its result.
+//!
+//! The command line takes precedence over the environment. An option or variable that selects a cluster, and that the command would
+//! ignore, is an error: the command would otherwise act on a cluster that the user did not name.
+
+mod client_keys;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+use dohle_base::config::BrokerConfig;
+
+const DEFAULT_SERVER: &str = "localhost:9092";
+const CONTEXT_VARIABLE: &str = "DOHLE_CONTEXT";
+const SELECT_CLUSTER: &str =
+    "select the cluster with --bootstrap-server, --context or --command-config";
+const SELECT_NODE: &str =
+    "select a node with --set http.listen=HOST:PORT, or with the node's own file: --config FILE";
+
+/// The commands that can delete data, revoke access or move replicas. They name their target before they act.
+const DESTRUCTIVE: &[&str] = &[
+    "acls deny",
+    "acls remove",
+    "configs reset",
+    "configs set",
+    "drain",
+    "groups delete",
+    "groups reset",
+    "link delete",
+    "link promote",
+    "link reverse",
+    "log skip",
+    "log trim",
+    "quotas reset",
+    "reassign cancel",
+    "reassign move",
+    "topics alter",
+    "topics delete",
+    "users delete",
+];
+
+/// What a command works with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Any Kafka cluster, as a client.
+    Client,
+    /// The HTTP port of one node.
+    RunningNode,
+    /// The configuration or the log directories of a node on this machine.
+    LocalNode,
+    /// `dohle cluster`, which starts the nodes in `--dir`.
+    StartCluster,
+    /// The subcommands of `dohle cluster`, which find the nodes in `--dir`.
+    StartedCluster,
+    NoCluster,
+}
+
+/// The parts of a command line that select a cluster, from before and after the command's name.
+#[derive(Debug)]
+pub struct Invocation {
+    /// For example `topics delete`.
+    pub command: String,
+    pub kind: Kind,
+    /// `--config FILE` and `FILE`.
+    pub files: Vec<PathBuf>,
+    pub set: Vec<String>,
+    pub bootstrap_servers: Vec<String>,
+    pub command_configs: Vec<PathBuf>,
+    pub contexts: Vec<String>,
+    /// One of the flags that describe a new `dohle cluster`, such as `--port`.
+    pub layout_flag: Option<&'static str>,
+}
+
+pub type Properties = Vec<(String, String)>;
+
+/// The environment and the files, as inputs of the decision.
+pub trait Inputs {
+    /// `None` if the variable is unset or empty.
+    fn variable(&self, name: &str) -> Option<String>;
+    fn exists(&self, file: &Path) -> bool;
+    fn client_properties(&self, file: &Path) -> Result<Properties, String>;
+    fn node_config(&self, file: Option<&Path>, set: &[String]) -> Result<BrokerConfig, String>;
+}
+
+pub enum Target {
+    Cluster(Cluster),
+    RunningNode(Box<BrokerConfig>),
+    /// Not loaded yet, because `dohle check` reports on invalid options too.
+    LocalNode {
+        file: Option<PathBuf>,
+        set: Vec<String>,
+    },
+    /// `set` applies to every node.
+    LocalCluster {
+        set: Vec<String>,
+    },
+    Nothing,
+}
+
+/// A cluster that a command connects to as a client. It has no `Debug`, because the properties contain passwords.
+pub struct Cluster {
+    /// Comma-separated `HOST:PORT` pairs.
+    pub servers: String,
+    /// Where `servers` comes from, for the user.
+    origin: String,
+    pub properties: Properties,
+    /// The source of `properties`.
+    pub file: Option<PathBuf>,
+}
+
+impl Target {
+    /// The line that a destructive command prints before it acts.
+    pub fn announcement(&self, command: &str) -> Option<String> {
+        let target = match self {
+            Self::Cluster(cluster) => {
+                // An invalid address may contain a password. Connecting reports the error.
+                dohle_client::servers(&cluster.servers).ok()?;
+                format!("at {} ({})", cluster.servers, cluster.origin)
+            }
+            Self::RunningNode(config) => {
+                format!("of the node at {} (http.listen)", config.http_listen)
+            }
+            Self::LocalNode { .. } | Self::LocalCluster { .. } | Self::Nothing => return None,
+        };
+        DESTRUCTIVE
+            .contains(&command)
+            .then(|| format!("using the cluster {target}"))
+    }
+}
+
+pub fn decide(invocation: &Invocation, inputs: &dyn Inputs) -> Result<Target, String> {
+    if let Some((option, next_step)) = ignored_option(invocation) {
+        let command = &invocation.command;
+        return Err(format!(
+            "`dohle {command}` does not use {option}: {next_step}"
+        ));
+    }
+    let file = only("the configuration file", &invocation.files)?;
+    let set = invocation.set.clone();
+    Ok(match invocation.kind {
+        Kind::Client => Target::Cluster(cluster(invocation, inputs)?),
+        Kind::RunningNode => Target::RunningNode(Box::new(running_node(invocation, file, inputs)?)),
+        Kind::LocalNode => Target::LocalNode {
+            file: file.cloned(),
+            set,
+        },
+        Kind::StartCluster | Kind::StartedCluster => Target::LocalCluster { set },
+        Kind::NoCluster => Target::Nothing,
+    })
+}
+
+/// An option that the parser accepts but the command would ignore, and the next step.
+fn ignored_option(invocation: &Invocation) -> Option<(String, &'static str)> {
+    let file = invocation.files.first();
+    let file = file.map(|file| format!("the broker configuration file {}", file.display()));
+    let set = (!invocation.set.is_empty()).then(|| "--set".to_owned());
+    let layout_flag = invocation.layout_flag.map(str::to_owned);
+    Some(match invocation.kind {
+        Kind::RunningNode | Kind::LocalNode => return None,
+        Kind::Client => (file.or(set)?, SELECT_CLUSTER),
+        Kind::StartCluster => (
+            file?,
+            "it generates a file for each node; use --set to set an option on all nodes",
+        ),
+        Kind::StartedCluster => (
+            file.or(set).or(layout_flag)?,
+            "select the cluster with --dir",
+        ),
+        Kind::NoCluster => (file.or(set)?, "remove it"),
+    })
+}
+
+/// The value of an option that may be repeated only with the same value.
+fn only<'a, T: PartialEq>(option: &str, values: &'a [T]) -> Result<Option<&'a T>, String> {
+    match values.iter().all(|value| Some(value) == values.first()) {
+        true => Ok(values.first()),
+        false => Err(format!(
+            "{option} is specified twice with different values: remove one of them"
+        )),
+    }
+}
+
+fn running_node(
+    invocation: &Invocation,
+    file: Option<&PathBuf>,
+    inputs: &dyn Inputs,
+) -> Result<BrokerConfig, String> {
+    let command = &invocation.command;
+    let config = inputs.node_config(file.map(PathBuf::as_path), &invocation.set)?;
+    if config.origin("http.listen").is_some() {
+        return Ok(config);
+    }
+    let mut unused = config.without_effect().iter();
+    if let Some(file) = file
+        && unused.any(|option| client_keys::is_address(&option.name))
+    {
+        return Err(format!(
+            "`dohle {command}` does not use the client properties in {}: {SELECT_NODE}",
+            file.display()
+        ));
+    }
+    let names_a_node = file.is_some() || config.origin("log.dirs").is_some();
+    match inputs.variable(CONTEXT_VARIABLE) {
+        Some(context) if !names_a_node => Err(format!(
+            "`dohle {command}` does not use {CONTEXT_VARIABLE}={context}: {SELECT_NODE}"
+        )),
+        _ => Ok(config),
+    }
+}
+
+fn cluster(invocation: &Invocation, inputs: &dyn Inputs) -> Result<Cluster, String> {
+    let server = only("--bootstrap-server", &invocation.bootstrap_servers)?;
+    let command_config = only("--command-config", &invocation.command_configs)?;
+    let context = only("--context", &invocation.contexts)?;
+    // The default context's credentials are not sent to an address from the command line.
+    let default_context = inputs
+        .variable(CONTEXT_VARIABLE)
+        .filter(|_| server.is_none());
+    let (file, origin) = match (command_config, context, &default_context) {
+        (Some(_), Some(_), _) => {
+            return Err("--context cannot be combined with --command-config".to_owned());
+        }
+        (Some(file), None, _) => (Some(file.clone()), format!("from {}", file.display())),
+        (None, Some(name), _) => {
+            let file = context_file("--context", name, inputs)?;
+            (Some(file), format!("context {name}"))
+        }
+        (None, None, Some(name)) => {
+            let file = context_file(CONTEXT_VARIABLE, name, inputs)?;
+            (Some(file), format!("{CONTEXT_VARIABLE}={name}"))
+        }
+        (None, None, None) => (None, String::new()),
+    };
+    let properties = match &file {
+        Some(file) => inputs.client_properties(file)?,
+        None => Properties::new(),
+    };
+    let mut addresses = properties.iter().rev();
+    let address = addresses.find(|(key, _)| client_keys::is_address(key));
+    let address = match (server, address) {
+        (Some(server), _) => Some((server.clone(), "--bootstrap-server".to_owned())),
+        (None, Some((_, servers))) => Some((servers.trim().to_owned(), origin)),
+        (None, None) => None,
+    };
+    if let Some(file) = &file {
+        let is_context = command_config.is_none();
+        let fault = match address {
+            Some(_) if is_context => client_keys::misspelling(&properties),
+            Some(_) => None,
+            None => missing_address(&properties, is_context, default_context.as_deref()),
+        };
+        if let Some(fault) = fault {
+            return Err(format!("{}: {fault}", file.display()));
+        }
+    }
+    let (servers, origin) =
+        address.unwrap_or_else(|| (DEFAULT_SERVER.to_owned(), "the default".to_owned()));
+    Ok(Cluster {
+        servers,
+        origin,
+        properties,
+        file,
+    })
+}
+
+/// Why properties without an address cannot mean the default broker. A file that only holds a login for that broker can.
+fn missing_address(
+    properties: &Properties,
+    is_context: bool,
+    default_context: Option<&str>,
+) -> Option<String> {
+    const MISSING: &str = "bootstrap.servers is not set";
+    const NEXT_STEP: &str = "set it, or add --bootstrap-server";
+    let has_login = properties.iter().any(|(key, _)| key == "security.protocol");
+    let fault = match (is_context, default_context) {
+        (true, _) => client_keys::misspelling(properties)
+            .or_else(|| (!has_login).then(|| format!("{MISSING}: {NEXT_STEP}"))),
+        (false, Some(context)) => Some(format!(
+            "{MISSING}, and --command-config replaces {CONTEXT_VARIABLE}={context}: {NEXT_STEP}"
+        )),
+        (false, None) => None,
+    };
+    client_keys::misspelled_address(properties).or(fault)
+}
+
+fn context_file(option: &str, name: &str, inputs: &dyn Inputs) -> Result<PathBuf, String> {
+    let home = inputs.variable("XDG_CONFIG_HOME").map(PathBuf::from);
+    let home = home.or_else(|| Some(PathBuf::from(inputs.variable("HOME")?).join(".config")));
+    let home = home.ok_or_else(|| format!("{option}: neither HOME nor XDG_CONFIG_HOME is set"))?;
+    let file = home.join("dohle").join(format!("{name}.properties"));
+    match inputs.exists(&file) {
+        true => Ok(file),
+        false => Err(format!(
+            "{option}: {} does not exist; create it with bootstrap.servers and any other client properties, as for --command-config",
+            file.display()
+        )),
+    }
+}

@@ -1,0 +1,226 @@
+use super::*;
+use crate::command_line;
+
+/// Every command with its required arguments. The subcommands of `link` are represented by the first three.
+const COMMANDS: &[(Kind, &str)] = &[
+    (
+        Kind::Client,
+        "topics list|topics describe t|topics create t|topics delete t|topics alter t|produce t|consume t|groups list|\
+         groups describe g|groups reset g --to end|groups delete g|configs describe broker|configs set broker a=1|\
+         configs reset broker a|acls list|acls allow User:a read cluster|acls deny User:a read cluster|\
+         acls remove User:a read cluster|users list|users set a|users delete a|quotas list|quotas set --user a produce=1|\
+         quotas reset --user a produce|reassign list|reassign move t --to 1|reassign cancel t|transactions list|\
+         transactions describe x|log dirs|log sizes|log trim t --before end|explain|explain group g|explain partition t|\
+         explain broker 1|explain disk|explain retention t|explain client c|explain clients",
+    ),
+    (
+        Kind::RunningNode,
+        "link delete l|link promote l|link reverse l|health|status|balance|drain 1|log verify|log skip --topic t --partition 0",
+    ),
+    (
+        Kind::LocalNode,
+        "run|config|check node.toml|standalone|import --from d",
+    ),
+    (Kind::StartCluster, "cluster"),
+    (
+        Kind::StartedCluster,
+        "cluster kill 1|cluster restart 1|cluster status",
+    ),
+    (
+        Kind::NoCluster,
+        "as-owner-of d|install-tools d|completions bash|man-pages d",
+    ),
+];
+
+fn commands() -> impl Iterator<Item = (Kind, &'static str)> {
+    let kinds = COMMANDS.iter();
+    kinds.flat_map(|(kind, lines)| lines.split('|').map(|line| (*kind, line)))
+}
+
+struct Fixture {
+    context: Option<&'static str>,
+}
+
+const NO_CONTEXT: Fixture = Fixture { context: None };
+const USUAL: Fixture = Fixture {
+    context: Some("usual"),
+};
+
+impl Inputs for Fixture {
+    fn variable(&self, name: &str) -> Option<String> {
+        match name {
+            "HOME" => Some("/home".to_owned()),
+            CONTEXT_VARIABLE => self.context.map(str::to_owned),
+            _ => None,
+        }
+    }
+
+    fn exists(&self, file: &Path) -> bool {
+        !file.ends_with("absent.properties")
+    }
+
+    fn client_properties(&self, file: &Path) -> Result<Properties, String> {
+        let text = match file.file_stem().unwrap().to_str().unwrap() {
+            "usual" => "bootstrap.servers=usual:1",
+            "staging" => "bootstrap.servers=staging:1 schema.registry.url=x ssl.crl.location=y",
+            "login" => "security.protocol=SSL",
+            "nameless" => "client.id=a",
+            "singular" => "bootstrap.server=staging:1 security.protocol=SSL",
+            "shouted" => "BOOTSTRAP_SERVERS=staging:1",
+            "spring" => "spring.kafka.bootstrap-servers=staging:1 security.protocol=SSL",
+            "typo" => "bootstrap.servers=staging:1 secuirty.protocol=SSL",
+            other => panic!("{other}"),
+        };
+        let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
+        Ok(pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect())
+    }
+
+    fn node_config(&self, file: Option<&Path>, set: &[String]) -> Result<BrokerConfig, String> {
+        let dir = tempfile::tempdir().unwrap();
+        let file = file.map(|name| {
+            let text = match name.to_str().unwrap() {
+                "node.toml" => "http.listen = \"node:1\"",
+                _ => "bootstrap.servers=staging:1",
+            };
+            std::fs::write(dir.path().join(name), text).unwrap();
+            dir.path().join(name)
+        });
+        dohle_base::config::load(file.as_deref(), set).map_err(|error| error.to_string())
+    }
+}
+
+fn invocation(line: &str) -> Result<Invocation, String> {
+    let words = std::iter::once("dohle").chain(line.split_whitespace());
+    let parsed = command_line::parse(words).map_err(|error| format!("{:?}", error.kind()));
+    Ok(parsed?.1)
+}
+
+/// The target in a few words, or the error.
+fn outcome(line: &str, inputs: &Fixture) -> String {
+    match invocation(line).and_then(|invocation| decide(&invocation, inputs)) {
+        Ok(Target::Cluster(cluster)) => cluster.servers,
+        Ok(Target::RunningNode(config)) => config.http_listen.clone(),
+        Ok(Target::LocalNode { file, set }) => {
+            format!("local {} {set:?}", file.unwrap_or_default().display())
+        }
+        Ok(Target::LocalCluster { set }) => format!("dir {set:?}"),
+        Ok(Target::Nothing) => "nothing".to_owned(),
+        Err(error) => format!("error: {error}"),
+    }
+}
+
+#[test]
+fn the_table_has_every_command() {
+    let listed: Vec<String> = commands()
+        .map(|(kind, line)| {
+            let invocation = invocation(line).unwrap();
+            assert_eq!(invocation.kind, kind, "{line}");
+            invocation.command
+        })
+        .collect();
+    for command in command_line::definition().get_subcommands() {
+        let name = command.get_name();
+        let subcommands = command.get_subcommands().filter(|_| name != "link");
+        let own = (!command.is_subcommand_required_set()).then(|| name.to_owned());
+        let names = subcommands.map(|subcommand| format!("{name} {}", subcommand.get_name()));
+        for name in names.chain(own) {
+            assert!(listed.contains(&name), "add `{name}` to COMMANDS");
+        }
+    }
+    for name in DESTRUCTIVE {
+        assert!(listed.iter().any(|listed| listed == name), "{name}");
+    }
+}
+
+#[test]
+fn every_command_follows_a_selector_or_rejects_it() {
+    const NO: &str = "error";
+    // The columns follow the order of `Kind`. Each outcome must contain its cell.
+    #[rustfmt::skip]
+    let table = [
+        ("{}", &NO_CONTEXT, ["localhost:9092", "localhost:9404", "local", "dir", "dir", "nothing"]),
+        ("{}", &USUAL, ["usual:1", NO, "local", "dir", "dir", "nothing"]),
+        ("--config node.toml {}", &USUAL, [NO, "node:1", "local node.toml", NO, NO, NO]),
+        ("node.toml {}", &USUAL, [NO, "node:1", "local node.toml", NO, NO, NO]),
+        ("--set http.listen=b:1 {}", &USUAL, [NO, "b:1", "=b:1", "=b:1", NO, NO]),
+        ("{} --set http.listen=b:1", &USUAL, [NO, "b:1", "=b:1", "=b:1", NO, NO]),
+        ("{} --bootstrap-server b:1", &USUAL, ["b:1", NO, NO, NO, NO, NO]),
+        ("{} --context staging", &USUAL, ["staging:1", NO, NO, NO, NO, NO]),
+        ("{} --command-config staging", &USUAL, ["staging:1", NO, NO, NO, NO, NO]),
+        ("--context staging {}", &USUAL, [NO; 6]),
+        ("--bootstrap-server b:1 {}", &USUAL, [NO; 6]),
+    ];
+    for (kind, command) in commands() {
+        for (pattern, inputs, expected) in table {
+            let (line, expected) = (pattern.replace("{}", command), expected[kind as usize]);
+            let outcome = outcome(&line, inputs);
+            assert!(
+                outcome.contains(expected) && outcome.starts_with(NO) == (expected == NO),
+                "{line}: {outcome}"
+            );
+        }
+    }
+}
+
+#[test]
+fn contradictions_and_misspellings_are_errors() {
+    #[rustfmt::skip]
+    let table = [
+        ("--config a status --config node.toml", "specified twice"),
+        ("check a --config b", "specified twice"),
+        ("explain --context usual disk --context staging", "specified twice"),
+        ("explain --context usual disk --command-config staging", "cannot be combined"),
+        ("cluster --port 1 kill 1", "does not use --port"),
+        ("drain 1 client.properties", "does not use the client properties"),
+        ("topics list --context absent", "absent.properties does not exist"),
+        ("topics list --context nameless", "bootstrap.servers is not set"),
+        ("topics list --context singular", "bootstrap.server: unknown option (did you mean bootstrap.servers?)"),
+        ("topics list --context shouted", "did you mean bootstrap.servers?"),
+        ("topics list --context spring", "did you mean bootstrap.servers?"),
+        ("topics list --context typo", "did you mean security.protocol?"),
+        ("topics list --command-config singular", "did you mean bootstrap.servers?"),
+        ("topics list --command-config login", "replaces DOHLE_CONTEXT=usual"),
+    ];
+    for (line, expected) in table {
+        let outcome = outcome(line, &USUAL);
+        assert!(outcome.contains(expected), "{line}: {outcome}");
+    }
+}
+
+#[test]
+fn unambiguous_combinations_are_accepted() {
+    #[rustfmt::skip]
+    let table = [
+        ("topics list --context login", "localhost:9092"),
+        ("topics list --command-config nameless", "localhost:9092"),
+        ("topics list --command-config typo", "staging:1"),
+        ("topics list --context staging --bootstrap-server b:1", "b:1"),
+        ("topics create t --config a=1", "localhost:9092"),
+        ("explain --context staging disk", "staging:1"),
+        ("--config node.toml status node.toml", "node:1"),
+        ("link create l --from a:1 --command-config x node.toml", "node:1"),
+        ("--set a=1 config --set b=2", "local  [\"a=1\", \"b=2\"]"),
+        ("a.properties --override a=1", "local a.properties [\"a=1\"]"),
+    ];
+    for (line, expected) in table {
+        assert_eq!(outcome(line, &NO_CONTEXT), expected, "{line}");
+    }
+}
+
+#[test]
+fn destructive_commands_name_their_target() {
+    let announcement = |line| {
+        let invocation = invocation(line).unwrap();
+        let target = decide(&invocation, &USUAL).unwrap();
+        target.announcement(&invocation.command)
+    };
+    assert_eq!(
+        announcement("topic delete t").unwrap(),
+        "using the cluster at usual:1 (DOHLE_CONTEXT=usual)"
+    );
+    assert_eq!(
+        announcement("drain 1 node.toml").unwrap(),
+        "using the cluster of the node at node:1 (http.listen)"
+    );
+    assert_eq!(announcement("topics list"), None);
+}
