@@ -9,6 +9,7 @@ use super::kafka_only::{KafkaOnly, WithoutEffect, kafka_only};
 use super::options::{InvalidConfig, OptionSpec, UpdateMode};
 use super::overrides::{ConfigOverrides, ConfigText};
 use super::security;
+use super::service_options::ServiceOptions;
 use super::value::{ConfigType, without_unit};
 
 /// Where a static value comes from.
@@ -33,6 +34,7 @@ impl Origin {
 #[derive(Clone, PartialEq, Default)]
 pub struct BrokerConfig {
     options: BrokerOptions,
+    services: ServiceOptions,
     /// What the file and the command line set, as plain text without units.
     statics: BTreeMap<&'static str, (Origin, String)>,
     /// The same of single listeners, by their whole names.
@@ -50,6 +52,7 @@ impl std::fmt::Debug for BrokerConfig {
         let mut shown = f.debug_struct("BrokerConfig");
         shown
             .field("options", &self.options)
+            .field("services", &self.services)
             .finish_non_exhaustive()
     }
 }
@@ -67,6 +70,21 @@ pub fn spec(name: &str) -> Option<&'static OptionSpec> {
 }
 
 impl BrokerConfig {
+    pub fn services(&self) -> &ServiceOptions {
+        &self.services
+    }
+
+    /// The value of any broker option as text; `None` if it has no value.
+    pub fn get(&self, name: &str) -> Option<String> {
+        self.options.get(name).or_else(|| self.services.get(name))
+    }
+
+    /// `None` if the option does not exist.
+    fn set(&mut self, name: &str, text: &str) -> Option<Result<(), InvalidConfig>> {
+        let outcome = self.options.set(name, text);
+        outcome.or_else(|| self.services.set(name, text))
+    }
+
     /// Sets a value before the start, with or without a unit. A later origin wins over an earlier. Nothing for an
     /// option without a default unsets it.
     pub fn set_static(
@@ -89,12 +107,13 @@ impl BrokerConfig {
         }
         if value.trim().is_empty() && spec.default.is_empty() {
             self.statics.remove(spec.name);
-            self.options = self.before_changes().options;
+            let remaining = self.before_changes();
+            (self.options, self.services) = (remaining.options, remaining.services);
             return Ok(());
         }
         let plain = without_unit(value, spec.unit)
             .map_err(|reason| InvalidConfig::value(spec.name, value, reason))?;
-        self.options.set(spec.name, &plain).ok_or_else(unknown)??;
+        self.set(spec.name, &plain).ok_or_else(unknown)??;
         self.statics.insert(spec.name, (origin, plain));
         Ok(())
     }
@@ -199,7 +218,7 @@ impl BrokerConfig {
         };
         for (name, (_, value)) in &self.statics {
             // It was taken when it was set.
-            let _ = config.options.set(name, value);
+            let _ = config.set(name, value);
         }
         config
     }
@@ -227,7 +246,7 @@ impl BrokerConfig {
     pub fn with_dynamic(&self, cluster: &ConfigOverrides, node: &ConfigOverrides) -> BrokerConfig {
         let mut config = self.before_changes();
         for (name, value) in cluster.iter().chain(node) {
-            if let Some(Err(error)) = config.options.set(name, value) {
+            if let Some(Err(error)) = config.set(name, value) {
                 crate::warn!(%error, "ignoring an invalid dynamic option");
             }
         }
@@ -246,7 +265,7 @@ pub fn validate_dynamic(name: &str, value: &str) -> Result<(), InvalidConfig> {
             "Configuration '{name}' values must not be duplicated."
         )));
     }
-    match BrokerOptions::default().set(name, value) {
+    match BrokerConfig::default().set(name, value) {
         Some(set) => set,
         // Kafka keeps what it does not know: a plug-in may.
         None => security::check_own(name, value),
@@ -609,12 +628,25 @@ mod tests {
 
     #[test]
     fn every_default_is_one_its_row_takes() {
-        let mut options = BrokerOptions::default();
+        let mut options = BrokerConfig::default();
         for spec in BROKER_OPTIONS {
             if !spec.default.is_empty() {
                 options.set(spec.name, spec.default).unwrap().unwrap();
             }
         }
-        assert_eq!(options, BrokerOptions::default());
+        assert_eq!(options, BrokerConfig::default());
+    }
+
+    #[test]
+    fn a_service_option_behaves_like_any_other() {
+        const NAME: &str = "http.metrics.login.required";
+        let mut config = BrokerConfig::default();
+        assert_eq!(config.get(NAME).unwrap(), "false");
+        assert!(config.set_static(NAME, "maybe", Origin::File).is_err());
+        config.set_static(NAME, "true", Origin::File).unwrap();
+        let changed = config.with_dynamic(&map(&[("message.max.bytes", "9")]), &map(&[]));
+        assert!(changed.services().http_metrics_login_required);
+        assert_eq!(changed.get(NAME).unwrap(), "true");
+        assert!(validate_overrides(&config, &map(&[(NAME, "false")]), true).is_err());
     }
 }

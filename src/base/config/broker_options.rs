@@ -1,4 +1,4 @@
-//! The table of all broker options: Kafka's, plus dohle's own where Kafka has no equivalent.
+//! The broker options that are fields of `BrokerOptions`. That struct is released, so new options belong in `service_options`.
 //!
 //! Each row reads: field: type = "name" "default" valid range, unit, update mode, [] "description". The defaults match Kafka's,
 //! except for the data location, the listeners and durability.
@@ -9,17 +9,28 @@ use std::path::PathBuf;
 use super::ensemble::{EnsembleVoter, HostPort, Password};
 use super::listener::{Listener, ProtocolMap, SecurityProtocol};
 use super::options::Valid::{Any, AtLeast, Between, BetweenReal, LevelOrDefault, NonEmpty};
-use super::options::option_table;
+use super::options::{OptionSpec, option_table};
 use super::security::{AuthorizerClass, ClientAuth, TokenJudge};
+use super::service_options::SERVICE_OPTIONS;
 use super::value::ClassName;
 use super::value::{
     CleanupPolicy, CompressionType, LogFormat, MigrationPolicy, ReplicaSelector, TimestampType,
     TopicPattern,
 };
 
+/// Every broker option: the rows of `BrokerOptions`, followed by those of `ServiceOptions`.
+#[allow(clippy::indexing_slicing, reason = "evaluated at compile time")]
+pub const BROKER_OPTIONS: &[OptionSpec] = &{
+    let mut all = [CORE_OPTIONS[0]; CORE_OPTIONS.len() + SERVICE_OPTIONS.len()];
+    let (core, services) = all.split_at_mut(CORE_OPTIONS.len());
+    core.copy_from_slice(CORE_OPTIONS);
+    services.copy_from_slice(SERVICE_OPTIONS);
+    all
+};
+
 option_table! {
-    /// Every broker option, typed.
-    pub struct BROKER_OPTIONS as BrokerOptions {
+    /// The typed values of a node's core options.
+    pub struct CORE_OPTIONS as BrokerOptions {
         node_id: i32 = "node.id" "1" AtLeast(0), None, ReadOnly, [] "The id of this node. It must be unique in the cluster.";
         cluster_id: Option<String> = "cluster.id" "" Any, None, ReadOnly, [] "The id to bootstrap a new cluster with; use the same value on every node. A node refuses to start if its disk or its cluster has a different id. If unset, a new cluster gets a random id, and any existing id is accepted.";
         process_roles: Vec<String> = "process.roles" "" Any, None, ReadOnly, [] "The roles of this node. A broker stores partitions and serves clients. A node with only the controller role votes in the ensemble and does neither. If empty, the node is a broker, and it votes if ensemble.voters lists it.";
@@ -78,7 +89,7 @@ option_table! {
         http_listen: String = "http.listen" "localhost:9404" Any, None, ReadOnly, [] "The host:port of the HTTP listener for metrics, health checks and log levels. An empty value disables it. Port 0 picks a free port.";
         http_tls: bool = "http.tls" "false" Any, None, ReadOnly, [] "Whether the HTTP listener uses TLS. It takes its settings from listener.name.http.ssl.*, or else from ssl.*.";
         http_token: Option<Password> = "http.token" "" Any, None, ReadOnly, [] "The bearer token for HTTP requests that make changes. If authorizer.class.name is set, or if all clients must authenticate by SASL or certificate, the login of a user who may alter the cluster is also accepted. If neither applies and this option is unset, anyone can make changes.";
-        schema_registry_url: String = "schema.registry.url" "" Any, None, ReadOnly, [] "The http:// or https:// URL of a schema registry. The console uses it to decode Avro, Protobuf and JSON Schema keys and values. Brokers do not validate records against schemas.";
+        schema_registry_url: String = "schema.registry.url" "" Any, None, ReadOnly, [] "The http:// or https:// URL of a schema registry, or a comma-separated list of its URLs. HTTPS uses the system's CAs, and this broker's trust store and key store. The console uses it to decode Avro, Protobuf and JSON Schema keys and values. Brokers do not validate records against schemas.";
         schema_registry_basic_auth_user_info: Option<Password> = "schema.registry.basic.auth.user.info" "" Any, None, ReadOnly, [] "The credentials for the schema registry, as user:password.";
         ensemble_voters: Vec<EnsembleVoter> = "ensemble.voters" "" Any, None, ReadOnly, [] "The initial voters of the ensemble, which stores the cluster metadata, as a comma-separated list of id@host:port. List an odd number of voters, and use the same list on every node. Use kafka-metadata-quorum to change the voters later. If empty, this node is the only voter.";
         ensemble_bootstrap_servers: Vec<HostPort> = "ensemble.bootstrap.servers" "" Any, None, ReadOnly, [] "Comma-separated host:port addresses of any nodes in the ensemble. An observer contacts them to discover the voters if ensemble.voters is unset.";
