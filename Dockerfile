@@ -7,6 +7,8 @@ RUN cargo rustc --profile dist --features jemalloc --locked --package dohle --bi
 
 FROM busybox:1.37
 COPY --from=build /build/target/dist/dohle /usr/local/bin/dohle
+# BusyBox has no CA bundle. HTTPS requests need one, and so do cluster links to a source with a public certificate.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY config/docker.toml /etc/dohle.toml
 COPY config/image/run config/image/kafka-storage /etc/kafka/docker/
 COPY config/image/confluent-run /etc/confluent/docker/run

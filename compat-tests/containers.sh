@@ -61,6 +61,7 @@ if [ "${1-}" != inside ]; then
     make_base
     # The stage `build` of the Dockerfile is this folder.
     mkdir -p "$work/stage/build/target/dist"
+    install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$work/stage/etc/ssl/certs/ca-certificates.crt"
     strip -o "$work/stage/build/target/dist/dohle" "$binary"
     podman build --pull=never --build-context "build=$work/stage" --build-context "busybox:1.37=container-image://$base" \
         --tag localhost/dohle --tag localhost/dohle:8.0.0 .
@@ -103,6 +104,7 @@ start() {
     [ $# -eq 0 ] || shift
     container=$(podman run --detach --publish 9092:9092 "${options[@]}" localhost/dohle "$@")
     await podman exec "$container" /etc/kafka/docker/run health
+    podman exec "$container" test -s /etc/ssl/certs/ca-certificates.crt || die "the image has no CA bundle"
 }
 
 stop() {

@@ -9,12 +9,12 @@ set -euo pipefail
 binary=$(realpath "${1:?usage: $0 BINARY}")
 cd "$(dirname "$0")/.."
 work=$PWD/target/packages-test
-image=localhost/debian-with-systemd
+image=localhost/debian-with-systemd-and-cas
 mkdir -p "$work"
 
 if ! podman image exists $image; then
-    [ -x "$work/system/sbin/init" ] || debootstrap --variant=minbase --include=systemd-sysv bookworm "$work/system"
-    tar -C "$work/system" -c . | podman import - $image
+    [ -x "$work/system-with-cas/sbin/init" ] || debootstrap --variant=minbase --include=systemd-sysv,ca-certificates bookworm "$work/system-with-cas"
+    tar -C "$work/system-with-cas" -c . | podman import - $image
 fi
 export DPKG_DEB_COMPRESSOR_TYPE=none GZIP=-1
 for version in 0.2.0 0.2.1 0.2.2; do
