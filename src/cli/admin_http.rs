@@ -4,6 +4,7 @@ mod transport;
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, TcpStream};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use dohle_base::config::{BrokerConfig, ClientAuth, PAGES};
@@ -40,6 +41,29 @@ pub(crate) fn page(config: &BrokerConfig, path: &str) -> Result<Answer, String> 
         let again = ask_node(config, &request, shown.as_deref(), https::dial_without_key);
         again.map_err(|_| error)
     })
+}
+
+/// The `Authorization` header for `--user`. A command reads the password once, however many requests it sends.
+static LOGIN: OnceLock<String> = OnceLock::new();
+
+/// Reads the password of `user`, if there is one, for this command's calls of `change` and `page_with_names`.
+pub(crate) fn log_in(config: &BrokerConfig, user: Option<&str>) -> Result<(), String> {
+    if let Some(user) = user.filter(|_| LOGIN.get().is_none()) {
+        let header = http_login::basic(user, &password(config, user)?);
+        LOGIN.get_or_init(|| header);
+    }
+    Ok(())
+}
+
+/// Like `page`, with the credentials of `change`. Without them, the node may hide the names of topics and groups.
+pub(crate) fn page_with_names(config: &BrokerConfig, path: &str) -> Result<Answer, String> {
+    let has_secret = LOGIN.get().is_some() || config.http_token.is_some();
+    let asks_for = config.for_listener(PAGES, None).ssl_client_auth;
+    match !has_secret && config.http_tls && asks_for != ClientAuth::None {
+        // This sends the owner's token, and also works with a key store that the node rejects.
+        true => page(config, path),
+        false => Session::open(config, None)?.send(&format!("GET {path}")),
+    }
 }
 
 type Dial = fn(&BrokerConfig, TcpStream) -> std::io::Result<https::Dialled>;
@@ -86,12 +110,14 @@ pub(crate) struct Session<'a> {
 
 impl<'a> Session<'a> {
     pub(crate) fn open(config: &'a BrokerConfig, user: Option<&str>) -> Result<Self, String> {
-        let authorization = match (user, &config.http_token) {
-            (Some(user), _) => Some(http_login::basic(user, &password(config, user)?)),
+        log_in(config, user)?;
+        let login = LOGIN.get();
+        let authorization = match (login, &config.http_token) {
+            (Some(login), _) => Some(login.clone()),
             (None, Some(token)) => Some(format!("Bearer {}", token.text())),
             (None, None) => owners_token(config)?.map(|token| format!("Bearer {token}")),
         };
-        let dial: Dial = match user.is_some() || config.http_token.is_some() {
+        let dial: Dial = match login.is_some() || config.http_token.is_some() {
             true => https::dial,
             false => https::dial_to_read,
         };

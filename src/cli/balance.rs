@@ -104,6 +104,9 @@ fn staying(broker: &BrokerShare) -> Option<String> {
 }
 
 fn names(named: &Named) -> String {
+    if named.first.is_empty() {
+        return "their names require Describe on the topics".to_owned();
+    }
     let more = if named.count > named.first.len() {
         ", …"
     } else {
@@ -114,7 +117,7 @@ fn names(named: &Named) -> String {
 
 fn fetch(config: &BrokerConfig) -> Result<Spread, String> {
     let http = &config.http_listen;
-    let answer = admin_http::page(config, "/balance")?;
+    let answer = admin_http::page_with_names(config, "/balance")?;
     if answer.status != 200 {
         return Err(format!("{http}: the node is not part of a cluster yet"));
     }

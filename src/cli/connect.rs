@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use dohle_client::{Client, ClientError, ClientOptions, servers};
+use dohle_client::{Client, ClientError, servers};
 use dohle_net::server_certificates;
 
 use crate::selection::Cluster;
@@ -28,7 +28,8 @@ pub fn client(
     prefix: &str,
     server: Option<&str>,
 ) -> Result<Client, String> {
-    let mut options = ClientOptions::parse(pairs).map_err(|error| format!("{prefix}{error}"))?;
+    let mut options = dohle_net::oauth_tokens::client_options(pairs)
+        .map_err(|error| format!("{prefix}{error}"))?;
     if let Some(server) = server {
         options.bootstrap = servers(server).map_err(|why| format!("--bootstrap-server: {why}"))?;
     }

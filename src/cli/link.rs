@@ -136,6 +136,7 @@ impl Action {
 
 pub(crate) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
     let user = link.user.as_deref();
+    admin_http::log_in(config, user)?;
     match link.action {
         Action::Create {
             name,
@@ -232,7 +233,7 @@ pub(crate) fn quoted(text: &str) -> String {
 
 fn fetch(config: &BrokerConfig) -> Result<Vec<LinkStatus>, String> {
     let http = &config.http_listen;
-    let answer = admin_http::page(config, "/links")?;
+    let answer = admin_http::page_with_names(config, "/links")?;
     if answer.status != 200 {
         return Err(format!("{http}: the node is not ready yet"));
     }

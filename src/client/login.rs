@@ -1,5 +1,6 @@
 //! Client authentication: PLAIN, SCRAM, delegation tokens and OAUTHBEARER tokens.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -96,17 +97,31 @@ impl Login {
                     let token = std::fs::read_to_string(path);
                     let token =
                         token.map_err(|error| refused(format!("{}: {error}", path.display())))?;
-                    choose(connection, "OAUTHBEARER").await?;
-                    let response = format!("n,,\x01auth=Bearer {}\x01\x01", token.trim());
-                    let answer = send(connection, response.into_bytes()).await?;
-                    if !answer.is_empty() {
-                        return Err(refused("the broker rejected the token"));
-                    }
+                    Self::with_token(connection, token.trim(), &BTreeMap::new()).await?;
                 }
                 Self::By(other) => other.enter(connection, address).await?,
             }
             Ok(())
         })
+    }
+
+    /// Logs in with OAUTHBEARER (RFC 7628) and these SASL extensions.
+    #[doc(hidden)]
+    pub async fn with_token(
+        connection: &mut Connection,
+        token: &str,
+        extensions: &BTreeMap<String, String>,
+    ) -> Result<(), LoginError> {
+        choose(connection, "OAUTHBEARER").await?;
+        let mut message = format!("n,,\x01auth=Bearer {token}\x01");
+        for (name, value) in extensions {
+            message += &format!("{name}={value}\x01");
+        }
+        message.push('\x01');
+        match send(connection, message.into_bytes()).await?.is_empty() {
+            true => Ok(()),
+            false => Err(refused("the broker rejected the token")),
+        }
     }
 }
 

@@ -236,7 +236,7 @@ impl LoginParts {
         path.map(Login::TokenFile).ok_or_else(|| {
             invalid(
                 URL,
-                "OAUTHBEARER requires the URL of a token file, in the form file:/path",
+                "OAUTHBEARER requires the URL of a token endpoint (https://…) or of a token file (file:/path)",
             )
         })
     }

@@ -4,6 +4,8 @@
 //! group for a few seconds, so `live.js` fetches them; without scripts, a link leads to them. Facts that the viewer is not authorized to see
 //! are removed before the analysis.
 
+use std::collections::BTreeMap;
+
 use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::Response;
@@ -152,7 +154,7 @@ async fn explain(
                 partitions.extend(led.filter(|facts| viewer.may_describe(&facts.partition.topic)));
             }
             let brokers = facts::ask_brokers(&client, brokers).await;
-            let disks = facts::troubled_disks(&client).await;
+            let disks = hide_topics(facts::troubled_disks(&client).await, viewer);
             let findings = cluster::explain(&brokers, &partitions, &disks);
             let damaged = facts::damage_on_brokers(&client, &brokers).await;
             let findings = with_damage(viewer, damaged, findings);
@@ -174,9 +176,8 @@ async fn explain(
             Ok(Answer::of(findings, well))
         }
         ["disk"] => {
-            // Kafka shows the names of all topics on a disk to the same users.
             viewer.needs_cluster()?;
-            let (dirs, topics) = facts::disks(&client).await?;
+            let (dirs, topics) = hide_topics(facts::disks(&client).await?, viewer);
             let findings = disk::explain(&dirs, &topics);
             let findings = facts::with_low_space(&client, &[], &dirs, findings).await;
             Ok(Answer::of(findings, disk::well(&dirs)))
@@ -204,6 +205,28 @@ async fn explain(
         ["group", name] => of_group(state, viewer, name).await,
         words => Err(NoPage::None(format!("explain page {}", words.join(" ")))),
     }
+}
+
+type Disks = (Vec<disk::DirFacts>, BTreeMap<String, disk::TopicFacts>);
+
+/// A hidden topic still takes up space, so it gets a placeholder that is the same in every directory.
+fn hide_topics((mut dirs, mut topics): Disks, viewer: &Viewer) -> Disks {
+    let mut placeholders = BTreeMap::new();
+    let mut shown_name = |topic: String| {
+        if viewer.may_describe(&topic) {
+            return topic;
+        }
+        let next = placeholders.len() + 1;
+        format!("(hidden {})", placeholders.entry(topic).or_insert(next))
+    };
+    for dir in &mut dirs {
+        let sizes = std::mem::take(&mut dir.topics).into_iter();
+        dir.topics = sizes
+            .map(|(topic, size)| (shown_name(topic), size))
+            .collect();
+    }
+    topics.retain(|topic, _| viewer.may_describe_configs(topic));
+    (dirs, topics)
 }
 
 fn with_damage(
@@ -246,7 +269,8 @@ async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<A
     if !viewer.may_describe_group(name) {
         return Err(NoPage::None(format!("group {name}")));
     }
-    let (mut found, reads) = facts::any_group(&*state.client()?, name, || ()).await?;
+    let found = facts::any_group(&*state.client()?, name, || ()).await;
+    let (mut found, reads) = found.map_err(|error| viewer.filter_error(error))?;
     if let Some(lacks) = found
         .rebalance
         .as_mut()

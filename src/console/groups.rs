@@ -259,7 +259,8 @@ async fn describe(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<G
         return Err(NoPage::None(format!("group {name}")));
     }
     let (node, client) = (state.node()?, state.client()?);
-    let (found, _) = soon(client.any_group(name)).await?;
+    let found = soon(client.any_group(name)).await;
+    let (found, _) = found.map_err(|error| viewer.filter_error(error))?;
     let mut owners = BTreeMap::new();
     for member in &found.members {
         owners.extend(

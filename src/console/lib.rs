@@ -60,8 +60,8 @@ impl Service for Console {
     fn routes(&self, http: &HttpState) -> Routes {
         let ensemble = (Arc::clone(&http.ensemble), http.spreads);
         let state = ConsoleState::new(Arc::clone(&http.access), Arc::clone(&http.node), ensemble);
-        // `viewer` authorizes a change by the ACLs of the topic that it affects.
-        Routes::new(router(state))
+        // `viewer` filters every page by the ACLs, and authorizes a change by those of the topic that it affects.
+        Routes::filtered(router(state))
             .authorize("/console/", Authorization::Handler)
             .authorize("/topics/", Authorization::Handler)
     }

@@ -3,6 +3,7 @@
 //! Schemas are immutable, so each is fetched once; a failed fetch is retried after a delay. `learn` fetches them before a page is rendered,
 //! so rendering makes no requests.
 
+use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,16 +12,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use parking_lot::Mutex;
 use serde_json::Value;
-use ureq::tls::{RootCerts, TlsConfig};
 
 use super::{avro, protobuf};
 use crate::messages::Message;
 use dohle_base::config::BrokerConfig;
+use dohle_net::http_client::{ClientTls, HttpClient, HttpError, HttpResponse};
 
 /// The first byte of what has a schema; its number has four more.
 const MAGIC: u8 = 0;
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-const MOST_BYTES: u64 = 1 << 20;
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(30);
 /// Beyond that all are forgotten, and asked for as they come.
 const KEPT: usize = 2_000;
@@ -70,46 +70,72 @@ fn split(bytes: &[u8]) -> Option<(u32, &[u8])> {
     Some((u32::from_be_bytes(*id), rest))
 }
 
-/// Where schemas are asked for.
-#[derive(Debug, Clone)]
+/// The registry's nodes, for the requests of one page.
 struct Server {
-    url: String,
+    /// A client is created on first use, because that reads the trust store and most pages need only cached schemas.
+    nodes: Vec<(String, OnceCell<HttpClient>)>,
+    /// The node that responded last.
+    current: Cell<usize>,
+    tls: ClientTls,
     authorization: Option<String>,
 }
 
 impl Server {
     fn of(config: &BrokerConfig) -> Option<Self> {
-        let url = config.schema_registry_url.trim_end_matches('/');
+        let urls = config.schema_registry_url.split(',');
+        let urls = urls.map(|url| url.trim().trim_end_matches('/'));
+        let urls = urls.filter(|url| !url.is_empty());
+        let nodes: Vec<_> = urls.map(|url| (url.to_owned(), OnceCell::new())).collect();
         let login = config.schema_registry_basic_auth_user_info.as_ref();
         let authorization = login.map(|login| format!("Basic {}", BASE64.encode(login.text())));
-        (!url.is_empty()).then(|| Self {
-            url: url.to_owned(),
+        (!nodes.is_empty()).then(|| Self {
+            nodes,
+            current: Cell::new(0),
+            tls: ClientTls::of_node(config),
             authorization,
         })
     }
 
+    /// Tries each node once, until one responds without a server error.
     fn get(&self, path: &str) -> Result<Value, String> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let tls = TlsConfig::builder()
-            .unversioned_rustls_crypto_provider(provider)
-            .root_certs(RootCerts::WebPki);
-        let agent = ureq::Agent::config_builder()
-            .tls_config(tls.build())
-            .timeout_global(Some(ANSWER_WITHIN))
-            .build();
-        let mut request = ureq::Agent::new_with_config(agent).get(format!("{}{path}", self.url));
-        if let Some(authorization) = &self.authorization {
-            request = request.header("Authorization", authorization);
+        let nodes = self.nodes.iter().enumerate().cycle();
+        let mut cause = String::new();
+        for (index, node) in nodes.skip(self.current.get()).take(self.nodes.len()) {
+            let (status, body) = match self.get_from(node, path) {
+                Ok(response) => (response.status, response.body),
+                Err(error) => {
+                    cause = error.to_string();
+                    continue;
+                }
+            };
+            self.current.set(index);
+            cause = format!("HTTP status {status}");
+            match status {
+                200..300 => {
+                    return serde_json::from_str(&body)
+                        .map_err(|_| "the schema registry returned invalid JSON".to_owned());
+                }
+                404 => return Err("not found in the schema registry".to_owned()),
+                500.. => {}
+                _ => break,
+            }
         }
-        let failed = |error: ureq::Error| match error {
-            ureq::Error::StatusCode(404) => "not found in the schema registry".to_owned(),
-            error => format!("schema registry request failed: {error}"),
+        Err(format!("schema registry request failed: {cause}"))
+    }
+
+    fn get_from(
+        &self,
+        (url, client): &(String, OnceCell<HttpClient>),
+        path: &str,
+    ) -> Result<HttpResponse, HttpError> {
+        let client = match client.get() {
+            Some(client) => client,
+            None => {
+                let new = HttpClient::new(url, &self.tls, ANSWER_WITHIN)?;
+                client.get_or_init(|| new)
+            }
         };
-        let mut answer = request.call().map_err(failed)?;
-        let body = answer.body_mut().with_config().limit(MOST_BYTES);
-        let text = body.read_to_string().map_err(failed)?;
-        serde_json::from_str(&text)
-            .map_err(|_| "the schema registry returned invalid JSON".to_owned())
+        client.get(path, self.authorization.as_deref())
     }
 
     fn schema(&self, id: u32) -> Found {
@@ -272,8 +298,12 @@ mod tests {
                 json!({"schemaType": "JSON", "schema": "{}"}),
             ),
         ]));
+        // The first node closes every connection.
+        let broken = TcpListener::bind("127.0.0.1:0").unwrap();
+        let broken_url = format!("https://{}", broken.local_addr().unwrap());
+        std::thread::spawn(move || broken.incoming().for_each(drop));
         let set = [
-            format!("schema.registry.url={url}"),
+            format!("schema.registry.url={broken_url}, {url}"),
             "schema.registry.basic.auth.user.info=a:b".to_owned(),
         ];
         let config = dohle_base::config::load(None, &set).unwrap();

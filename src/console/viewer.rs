@@ -1,7 +1,5 @@
 //! Authenticates console users and authorizes their requests with the same ACLs that apply to them as Kafka clients.
 
-use core::net::IpAddr;
-use std::sync::Arc;
 use std::time::Instant;
 
 use axum::extract::{ConnectInfo, Request, State};
@@ -10,46 +8,50 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
 use super::{ConsoleState, NoPage};
+use dohle_client::ClientError;
 use dohle_net::http::Peer;
-use dohle_net::http_access::{Access, Visitor};
+use dohle_net::http_access::Visitor;
+use dohle_net::http_caller::{Caller, HIDDEN_DETAILS};
 use dohle_net::same_site::{is_of_own_page, is_own_name};
-use dohle_security::authorizer::{CLUSTER, Requester};
+use dohle_security::authorizer::CLUSTER;
 use dohle_security::http_login::Shown;
 use dohle_security::{Operation, Principal, ResourceType};
 
 #[derive(Clone)]
-pub(crate) struct Viewer {
-    visitor: Visitor,
-    from: IpAddr,
-    access: Arc<Access>,
-}
+pub(crate) struct Viewer(Caller);
 
 impl Viewer {
-    /// For the head of the page; nothing where nobody is asked.
+    /// The name in the page header; `None` if no login is required.
     pub(crate) fn name(&self) -> Option<&str> {
-        match &self.visitor {
+        match self.0.visitor()? {
             Visitor::Anybody => None,
             Visitor::Owner => Some("data directory owner"),
             Visitor::User(principal) => Some(principal.name()),
         }
     }
 
-    /// Who has logged in. Everybody else may see all there is.
+    /// `None` if the ACLs do not apply to this viewer.
     pub(crate) fn user(&self) -> Option<&Principal> {
-        match &self.visitor {
+        match self.0.visitor()? {
             Visitor::Anybody | Visitor::Owner => None,
             Visitor::User(principal) => Some(principal),
         }
     }
 
     pub(crate) fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
-        match &self.visitor {
-            Visitor::Anybody | Visitor::Owner => true,
-            Visitor::User(principal) => {
-                let host = self.from;
-                self.access
-                    .allows(Requester { principal, host }, operation, (kind, name))
+        self.0.may(operation, kind, name)
+    }
+
+    /// For errors of requests that may involve topics that are hidden from the viewer.
+    pub(crate) fn filter_error(&self, error: ClientError) -> NoPage {
+        match NoPage::from(error) {
+            NoPage::Cluster(ClientError::Refused { .. } | ClientError::Other(_))
+                if !self.0.may_describe_all() =>
+            {
+                let message = format!("a request to the cluster failed; {HIDDEN_DETAILS}");
+                NoPage::Cluster(ClientError::Other(message))
             }
+            other => other,
         }
     }
 
@@ -129,11 +131,8 @@ pub(crate) async fn admit(
             return (StatusCode::FORBIDDEN, told).into_response();
         }
     }
-    request.extensions_mut().insert(Viewer {
-        visitor,
-        from: from.ip(),
-        access: state.access,
-    });
+    let caller = Caller::new(visitor, from.ip(), state.access);
+    request.extensions_mut().insert(Viewer(caller));
     next.run(request).await
 }
 

@@ -20,7 +20,7 @@ pub fn connect(link: &Link) -> Result<Client, String> {
             return Err(format!("{file}: not a regular file"));
         }
         let pairs = config::client_options(Path::new(file)).map_err(|error| error.to_string())?;
-        let read = ClientOptions::parse(&pairs);
+        let read = dohle_net::oauth_tokens::client_options(&pairs);
         options = read.map_err(|error| format!("{file}: {error}"))?;
         if options.bootstrap != wanted {
             return Err(format!(

@@ -21,6 +21,7 @@ use dohle_base::error::ErrorCode;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::links::{Link, LinkCommand, Promote, Returns, Reverse};
 use dohle_net::http::{HttpState, changed};
+use dohle_net::http_caller::{Caller, DescribesAll};
 use dohle_net::http_routes::{Authorization, Routes};
 
 /// The timeout for requests to the source cluster.
@@ -30,17 +31,20 @@ type Words = BTreeMap<String, String>;
 
 pub(crate) fn routes() -> Routes {
     let router = Router::new()
-        .route("/links", get(shown))
         .route("/links/{link}", put(create).delete(delete))
         .route("/links/{link}/promotion", put(promote))
         .route("/links/{link}/reverse", put(reverse))
         .route("/links/{link}/access", put(access));
-    Routes::new(router).authorize("/links", Authorization::ClusterData)
+    Routes::new(router)
+        .merge(Routes::filtered(Router::new().route("/links", get(shown))))
+        .authorize("/links", Authorization::ClusterData)
 }
 
-async fn shown(State(state): State<HttpState>) -> Response {
+async fn shown(State(state): State<HttpState>, caller: Caller) -> Response {
     match state.node.get() {
-        Some(node) => Json(status::of(node).await).into_response(),
+        Some(node) => {
+            Json(crate::visibility::filter(status::of(node).await, &caller)).into_response()
+        }
         None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }
 }
@@ -92,6 +96,7 @@ async fn delete(State(state): State<HttpState>, Path(name): Path<String>) -> Res
 }
 
 async fn promote(
+    caller: Caller,
     State(state): State<HttpState>,
     Path(link): Path<String>,
     Query(words): Query<Vec<(String, String)>>,
@@ -123,6 +128,9 @@ async fn promote(
             }
         }
     }
+    if let Err(denied) = caller.require_describe(&promote.topics, &promote.groups) {
+        return denied.into_response();
+    }
     let checked = tokio::time::timeout(ANSWER_WITHIN, promotion::check(node, &promote)).await;
     let silent =
         "the source cluster is not responding. If it is permanently unavailable, use --as-it-is";
@@ -151,6 +159,7 @@ async fn reverse(
 
 /// What it shows is not for everybody, though it may change nothing.
 async fn access(
+    _: DescribesAll,
     State(state): State<HttpState>,
     Path(link): Path<String>,
     Query(words): Query<Words>,

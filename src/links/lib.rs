@@ -18,6 +18,7 @@ mod sealing;
 mod source;
 pub mod status;
 mod topics;
+mod visibility;
 
 use std::collections::BTreeMap;
 use std::fmt;

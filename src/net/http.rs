@@ -5,8 +5,10 @@
 //! * `PUT /loggers/<logger>?level=debug`, `DELETE /loggers/<logger>`
 //! * `PUT /balance?paused=true`, `PUT` and `DELETE /balance/draining/<node>`
 //!
-//! `http_access` authorizes requests that make changes. Damaged logs are in `http_logs`, and services add their own routes
-//! (`http_routes`). The node is live as soon as it listens. It is ready (200, otherwise 503) while it can serve all client requests.
+//! `http_access` authorizes changes, and `http_caller` decides which topics and groups a response may name. Damaged logs are in
+//! `http_logs`, and services add their own routes (`http_routes`).
+//!
+//! The node is live as soon as it listens. It is ready (200, otherwise 503) while it can serve all client requests.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -15,19 +17,22 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use axum::extract::connect_info::Connected;
-use axum::extract::{ConnectInfo, Path, Query, Request, State};
+use axum::extract::{ConnectInfo, FromRequestParts as _, Path, Query, Request, State};
+use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, put};
 use axum::serve::IncomingStream;
 use axum::{Json, Router};
+use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::failed_login;
-use super::http_logs;
-use crate::http_access::{Access, Refused};
+use super::{http_logs, http_metrics};
+use crate::http_access::{Access, Refused, Visitor};
+use crate::http_caller::{Caller, HIDDEN_DETAILS};
 use crate::http_limit::Limited;
 use crate::http_routes::{Authorization, Routes, Rules};
 use crate::https::HttpsListener;
@@ -70,20 +75,22 @@ pub async fn serve(
 ) -> std::io::Result<()> {
     let built_in = Router::new()
         .route("/", get(Html(include_str!("index.html"))))
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(http_metrics::scrape))
         .route("/health/live", get(|| async { "live\n" }))
         .route("/health/ready", get(ready))
         .route("/health/reads", get(reads))
         .route("/health/in-sync", get(in_sync))
         .route("/ensemble", get(ensemble))
         .route("/balance", get(balance).put(pause_balance))
-        .route("/balance/draining/{node}", put(drain).delete(undrain))
         .route("/loggers", get(loggers))
         .route("/loggers/{logger}", put(set_level).delete(unset_level))
         .merge(http_logs::routes());
-    let Routes { router, rules } = Routes::new(built_in)
+    let draining = Router::new().route("/balance/draining/{node}", put(drain).delete(undrain));
+    let (router, rules) = Routes::filtered(built_in)
         .authorize("/loggers", Authorization::Cluster(Operation::AlterConfigs))
-        .merge(routes);
+        .merge(Routes::new(draining))
+        .merge(routes)
+        .into_parts(&state);
     let guard = middleware::from_fn_with_state((state.clone(), Arc::new(rules)), check_access);
     let pages = router
         .layer(guard)
@@ -135,7 +142,7 @@ impl Connected<IncomingStream<'_, Limited<HttpsListener>>> for Peer {
 async fn check_access(
     State((state, rules)): State<(HttpState, Arc<Rules>)>,
     ConnectInfo(peer): ConnectInfo<Peer>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
     let shown = request.headers().get(header::AUTHORIZATION);
@@ -165,12 +172,14 @@ async fn check_access(
     };
     let access = &state.access;
     let checked = match authorization {
-        Authorization::Cluster(operation) => access.check(shown, from.ip(), operation).await,
+        Authorization::Cluster(operation) => access.authorize(shown, from.ip(), operation).await,
         Authorization::ClusterData => access.check_data(shown, from.ip()).await,
-        Authorization::Handler => Ok(()),
+        Authorization::Handler => Ok(Visitor::Anybody),
     };
     match checked {
-        Ok(()) => {
+        Ok(visitor) => {
+            let caller = Caller::new(visitor, from.ip(), Arc::clone(access));
+            request.extensions_mut().insert(caller);
             let change = request.uri().clone();
             let response = next.run(request).await;
             // Of what is no request there is no change.
@@ -193,25 +202,23 @@ async fn check_access(
     }
 }
 
-async fn metrics(State(state): State<HttpState>) -> Response {
-    let head = [(
-        header::CONTENT_TYPE,
-        "text/plain; version=0.0.4; charset=utf-8",
-    )];
-    // Walking a hundred thousand partitions takes a while: not on a thread that serves clients.
-    match tokio::task::spawn_blocking(move || state.metrics.render()).await {
-        Ok(text) => (head, text).into_response(),
-        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
-    }
-}
-
-async fn ready(State(state): State<HttpState>) -> Response {
+async fn ready(State(state): State<HttpState>, mut parts: Parts) -> Response {
     let status = match state.readiness.is_ready() {
         true => StatusCode::OK,
         false => StatusCode::SERVICE_UNAVAILABLE,
     };
     let head = [(header::CONTENT_TYPE, "application/json")];
     let mut shown = state.readiness.describe();
+    // The error that took a directory offline can contain the path of a partition. A healthy node checks no credentials.
+    let errors = log_dir_errors(&mut shown);
+    if !errors.is_empty() {
+        let caller = Caller::from_request_parts(&mut parts, &state).await;
+        if !caller.is_ok_and(|caller| caller.may_describe_all()) {
+            for error in errors {
+                *error = HIDDEN_DETAILS.into();
+            }
+        }
+    }
     if let (Some(metadata), Some(shown)) = (state.ensemble.get(), shown.as_object_mut()) {
         let waiting = metadata.waiting().map(|waiting| waiting.to_json());
         shown.insert("cluster_id".to_owned(), view::cluster_id(metadata).into());
@@ -220,7 +227,13 @@ async fn ready(State(state): State<HttpState>) -> Response {
     (status, head, format!("{shown}\n")).into_response()
 }
 
-/// For who sends readers somewhere and has no better place for them.
+fn log_dir_errors(readiness: &mut Value) -> Vec<&mut Value> {
+    let dirs = readiness.get_mut("log_dirs").and_then(Value::as_array_mut);
+    let dirs = dirs.into_iter().flatten();
+    dirs.filter_map(|dir| dir.get_mut("why")).collect()
+}
+
+/// For load balancers that route consumers.
 async fn reads(State(state): State<HttpState>) -> Response {
     match state.readiness.serves_readers() {
         true => "records can be read\n".into_response(),
@@ -272,13 +285,28 @@ async fn ensemble(State(state): State<HttpState>) -> Response {
     }
 }
 
-async fn balance(State(state): State<HttpState>) -> Response {
+async fn balance(State(state): State<HttpState>, caller: Caller) -> Response {
     let Some(metadata) = state.ensemble.get().cloned() else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
     match tokio::task::spawn_blocking(move || balance_status::of(&metadata, state.spreads)).await {
-        Ok(shown) => Json(shown).into_response(),
+        Ok(mut shown) => {
+            hide_partition_names(&mut shown, &caller);
+            Json(shown).into_response()
+        }
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
+}
+
+/// The counts stay complete.
+fn hide_partition_names(balance: &mut balance_status::Spread, caller: &Caller) {
+    for broker in &mut balance.brokers {
+        for partitions in [&mut broker.nowhere_to_go, &mut broker.leaderless] {
+            partitions.first.retain(|name| {
+                let parts = name.rsplit_once('-');
+                parts.is_some_and(|(topic, _)| caller.may_describe_topic(topic))
+            });
+        }
     }
 }
 
@@ -368,7 +396,11 @@ mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
+    use crate::http_access::Users;
     use dohle_runtime::monitoring::readiness::Phase;
+    use dohle_security::Principal;
+    use dohle_security::authorizer::Requester;
+    use dohle_security::http_login::basic;
 
     struct Served {
         address: SocketAddr,
@@ -382,6 +414,10 @@ mod tests {
     }
 
     async fn start_with(set: &[&str]) -> Served {
+        start_with_routes(set, Routes::default()).await
+    }
+
+    async fn start_with_routes(set: &[&str], routes: Routes) -> Served {
         let set: Vec<String> = set.iter().map(|option| (*option).to_owned()).collect();
         let config = dohle_base::config::load(None, &set).unwrap();
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -399,7 +435,7 @@ mod tests {
             address: socket.local_addr().unwrap(),
             state: state.clone(),
             shutdown,
-            task: tokio::spawn(serve((socket, None), state, Routes::default(), stopping)),
+            task: tokio::spawn(serve((socket, None), state, routes, stopping)),
         }
     }
 
@@ -497,6 +533,58 @@ mod tests {
         );
         assert_eq!(served.status("POST", "/metrics").await, 405);
         assert_eq!(served.status("GET", "/nothing").await, 404);
+    }
+
+    /// Every user may alter the cluster, but only `admin` may describe all topics and groups.
+    struct Operators;
+
+    impl Users for Operators {
+        fn know(&self, _: &str, _: &str) -> bool {
+            true
+        }
+        fn are_asked(&self) -> bool {
+            true
+        }
+        fn allow(&self, _: &Principal, _: std::net::IpAddr, _: Operation) -> bool {
+            true
+        }
+        fn allow_describing_all(&self, user: Requester<'_>) -> bool {
+            user.principal.name() == "admin"
+        }
+    }
+
+    #[tokio::test]
+    async fn a_new_route_reveals_no_names_by_default() {
+        let conflict = || async { (StatusCode::CONFLICT, "secret") };
+        let route = get(|| async { "secret" }).put(conflict);
+        let routes = Routes::new(Router::new().route("/new", route));
+        let served = start_with_routes(&["listeners=SASL_PLAINTEXT://h:1"], routes).await;
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join(dohle_log::ZAB_DIR)).unwrap();
+        let access = &served.state.access;
+        access.begin(dir.path(), Arc::new(Operators)).unwrap();
+        for (method, user, status, is_named) in [
+            ("GET", None, 401, false),
+            ("GET", Some("bob"), 403, false),
+            ("GET", Some("admin"), 200, true),
+            ("PUT", None, 401, false),
+            ("PUT", Some("bob"), 409, false),
+            ("PUT", Some("admin"), 409, true),
+        ] {
+            let login = user.map(|user| format!("Authorization: {}\r\n", basic(user, "p")));
+            let login = login.unwrap_or_default();
+            let (code, _, body) = served.ask_with(method, "/new", &login).await;
+            let outcome = (code, body.contains("secret"));
+            assert_eq!(outcome, (status, is_named), "{method} {user:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_token_opens_protected_metrics_even_before_the_node_has_joined() {
+        let served = start_with(&["http.metrics.login.required=true", "http.token=hush"]).await;
+        let token = "Authorization: Bearer hush\r\n";
+        assert_eq!(served.ask_with("GET", "/metrics", token).await.0, 200);
+        assert_eq!(served.status("GET", "/metrics").await, 503);
     }
 
     #[tokio::test]

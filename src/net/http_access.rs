@@ -1,4 +1,5 @@
-//! Authorization of HTTP requests. Anyone who can reach the port can read; changes follow the broker's own access rules.
+//! Authorization of HTTP requests. Anyone who can reach the port can read the node's status, but `http_caller` hides the names of
+//! topics and groups. Changes follow the broker's own access rules.
 //!
 //! If an authorizer is set, or all clients must authenticate, a change requires one of these:
 //!
@@ -33,6 +34,7 @@ use dohle_log::ZAB_DIR;
 use dohle_runtime::authorizer;
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 use dohle_runtime::monitoring::log_limit::Repeated;
+use dohle_security::acl::{AclSet, PatternType};
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::http_login::Shown;
 use dohle_security::sasl::Mechanism;
@@ -71,6 +73,10 @@ pub trait Users: Send + Sync {
     ) -> bool {
         kind == ResourceType::Topic && self.allow_topic(asker, operation, name)
     }
+    /// Whether the user may describe every topic and group, including those that do not exist yet.
+    fn allow_describing_all(&self, _: Requester<'_>) -> bool {
+        false
+    }
     /// Whether a listener of this node asks its clients who they are.
     fn are_asked_here(&self) -> bool {
         true
@@ -95,6 +101,8 @@ struct Known {
 pub struct Access {
     /// Of lines about who was refused.
     pub refusals: Repeated,
+    /// `http.metrics.login.required`
+    pub(crate) metrics_require_login: bool,
     token: Option<Password>,
     /// How long who showed something wrong waits to hear it.
     failure_delay: Duration,
@@ -132,6 +140,7 @@ impl Access {
     pub fn new(config: &BrokerConfig) -> Self {
         Self {
             refusals: Repeated::default(),
+            metrics_require_login: config.services().http_metrics_login_required,
             token: config.http_token.clone(),
             failure_delay: Duration::from_millis(
                 u64::try_from(config.connection_failed_authentication_delay_ms).unwrap_or(0),
@@ -161,32 +170,43 @@ impl Access {
         Ok(())
     }
 
-    /// Whether who shows this may do what `operation` is to the cluster.
+    /// Checks that the credentials permit `operation` on the cluster.
     pub async fn check(
         &self,
         shown: Shown,
         from: IpAddr,
         operation: Operation,
     ) -> Result<(), Refused> {
+        self.authorize(shown, from, operation).await.map(drop)
+    }
+
+    /// Like `check`, but returns the caller.
+    pub(crate) async fn authorize(
+        &self,
+        shown: Shown,
+        from: IpAddr,
+        operation: Operation,
+    ) -> Result<Visitor, Refused> {
         let are_asked = || {
             self.known
                 .get()
                 .is_some_and(|known| known.users.are_asked())
         };
         if self.is_open() && !(self.has_no_clients && are_asked()) {
-            return Ok(());
+            return Ok(Visitor::Anybody);
         }
         let knows_users = self.is_guarded && !self.has_no_clients;
-        let Visitor::User(user) = self.log_in(shown, from, knows_users).await? else {
-            return Ok(());
+        let visitor = self.log_in(shown, from, knows_users).await?;
+        let Visitor::User(user) = &visitor else {
+            return Ok(visitor);
         };
         let known = self.known.get().ok_or(Refused::TooSoon)?;
-        let is_allowed = known.users.allow(&user, from, operation);
-        is_allowed.then_some(()).ok_or(Refused::MayNot)
+        let is_allowed = known.users.allow(user, from, operation);
+        is_allowed.then_some(visitor).ok_or(Refused::MayNot)
     }
 
-    /// Who it is that wants to see what a client could read. Where no client is asked who it is, nobody is; from other machines such pages are
-    /// seen only where clients come from there, too.
+    /// Authenticates a request for data that a Kafka client could read. No credentials are needed if no client needs any, unless the
+    /// request comes from another machine and all listeners are on loopback.
     pub async fn visitor(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
         let known = self.known.get().ok_or(Refused::TooSoon)?;
         let is_here = from.to_canonical().is_loopback();
@@ -208,12 +228,23 @@ impl Access {
         }
     }
 
+    /// Like `visitor`, but always requires credentials. `http.token` also works before the node has joined its cluster.
+    pub(crate) async fn identify(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
+        if self.is_token(&shown) {
+            return Ok(Visitor::Owner);
+        }
+        match self.visitor(shown, from).await? {
+            Visitor::Anybody => Err(Refused::NeedsToken),
+            visitor => Ok(visitor),
+        }
+    }
+
     /// Checks `Authorization::ClusterData`.
-    pub(crate) async fn check_data(&self, shown: Shown, from: IpAddr) -> Result<(), Refused> {
+    pub(crate) async fn check_data(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
         match self.is_open() {
             // There is no authorizer: every user may.
-            true => self.visitor(shown, from).await.map(drop),
-            false => self.check(shown, from, Operation::Alter).await,
+            true => self.visitor(shown, from).await,
+            false => self.authorize(shown, from, Operation::Alter).await,
         }
     }
 
@@ -226,6 +257,11 @@ impl Access {
     ) -> bool {
         let known = self.known.get();
         known.is_some_and(|known| known.users.allow_on(asker, operation, resource))
+    }
+
+    pub(crate) fn allows_describing_all(&self, user: Requester<'_>) -> bool {
+        let known = self.known.get();
+        known.is_some_and(|known| known.users.allow_describing_all(user))
     }
 
     /// `knows_users`: a login is as good as a token.
@@ -262,12 +298,19 @@ impl Access {
         Ok(Visitor::User(Principal::user(&user)))
     }
 
-    /// Who guesses gets on as slowly as on a listener.
+    /// `guesses`: the request had credentials, so the response is delayed.
     pub async fn refuse(&self, refused: Refused, guesses: bool) -> Response {
-        if guesses && !matches!(refused, Refused::MayNot | Refused::TooSoon) {
-            tokio::time::sleep(self.failure_delay).await;
+        if guesses {
+            self.delay(refused).await;
         }
         refused.response()
+    }
+
+    /// Makes guessing credentials as slow as on a Kafka listener.
+    pub(crate) async fn delay(&self, refused: Refused) {
+        if !matches!(refused, Refused::MayNot | Refused::TooSoon) {
+            tokio::time::sleep(self.failure_delay).await;
+        }
     }
 
     /// Whether everybody may change something.
@@ -382,11 +425,31 @@ impl Users for NodeUsers {
             .allows(image.security().acls(), asker, operation, resource)
     }
 
+    fn allow_describing_all(&self, user: Requester<'_>) -> bool {
+        let image = self.metadata.image();
+        may_describe_all(&self.authorizer, image.security().acls(), user)
+    }
+
     fn are_asked_here(&self) -> bool {
         let listeners = self.listeners.load();
         let mut clients = listeners.iter().filter(|(name, _)| name != PAGES);
         clients.any(|(_, security)| security.sasl.is_some() || security.needs_certificate())
     }
+}
+
+/// A decision depends only on the ACLs that match a name. It is therefore enough to try one name for each ACL, and one that only
+/// wildcards match.
+fn may_describe_all(authorizer: &Authorizer, acls: &AclSet, user: Requester<'_>) -> bool {
+    const KINDS: [ResourceType; 2] = [ResourceType::Topic, ResourceType::Group];
+    const UNUSED_NAME: &str = "\0";
+    let allows =
+        |kind, name: &str| authorizer.allows(acls, user, Operation::Describe, (kind, name));
+    let mut relevant = acls.iter().filter(|acl| KINDS.contains(&acl.resource));
+    KINDS.into_iter().all(|kind| allows(kind, UNUSED_NAME))
+        && relevant.all(|acl| match acl.pattern {
+            PatternType::Literal => allows(acl.resource, &acl.name),
+            PatternType::Prefixed => allows(acl.resource, &format!("{}{UNUSED_NAME}", acl.name)),
+        })
 }
 
 impl Refused {
@@ -458,7 +521,7 @@ mod tests {
     use super::*;
     use crate::listener_security::ListenerSecurity;
     use dohle_base::config::{Origin, SecurityProtocol};
-    use dohle_security::acl::AclSet;
+    use dohle_security::acl::{Acl, Permission};
 
     /// Alice may change the cluster, bob only its options. Nobody else is asked anything by its brokers, or everybody.
     struct Two {
@@ -508,6 +571,58 @@ mod tests {
         access
             .check(shown, from.parse().unwrap(), Operation::Alter)
             .await
+    }
+
+    #[test]
+    fn describing_all_requires_every_possible_topic_and_group() {
+        use PatternType::{Literal, Prefixed};
+        use Permission::{Allow, Deny};
+        use ResourceType::{Group, Topic};
+        let topics = ("bob", Allow, Topic, Literal, "*");
+        let groups = ("bob", Allow, Group, Literal, "*");
+        let reserved = ("eve", Allow, Topic, Prefixed, "a");
+        let table: [(&[_], bool, bool); 8] = [
+            (&[], false, false),
+            (&[], true, true),
+            (&[topics], false, false),
+            (&[topics, groups, reserved], false, true),
+            (
+                &[topics, groups, ("bob", Deny, Topic, Prefixed, "a")],
+                false,
+                false,
+            ),
+            (
+                &[topics, groups, ("bob", Deny, Group, Literal, "a")],
+                false,
+                false,
+            ),
+            (&[reserved], true, false),
+            (
+                &[reserved, ("bob", Allow, Topic, Literal, "a")],
+                true,
+                false,
+            ),
+        ];
+        for (rules, allows_without_acl, expected) in table {
+            let mut acls = AclSet::default();
+            for &(user, permission, resource, pattern, name) in rules {
+                acls.insert(Acl {
+                    resource,
+                    pattern,
+                    name: name.to_owned(),
+                    principal: format!("User:{user}"),
+                    host: "*".to_owned(),
+                    operation: Operation::Describe,
+                    permission,
+                });
+            }
+            let authorizer = Authorizer::standard("User:admin", allows_without_acl);
+            let may = |name: &str| {
+                let (principal, host) = (&Principal::user(name), [127, 0, 0, 1].into());
+                may_describe_all(&authorizer, &acls, Requester { principal, host })
+            };
+            assert_eq!((may("bob"), may("admin")), (expected, true), "{rules:?}");
+        }
     }
 
     #[tokio::test]

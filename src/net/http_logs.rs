@@ -9,25 +9,22 @@
 //!
 //! `http::check_access` checks Alter. Topics that the user may not describe are left out, as if they did not exist.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use axum::extract::{ConnectInfo, FromRequestParts, Path, Query};
+use axum::extract::{FromRequestParts, Path, Query};
+use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 
-use crate::http::{HttpState, Peer};
-use crate::http_access::{Access, Refused, Visitor};
+use crate::http::HttpState;
+use crate::http_caller::Caller;
 use dohle_explain::damage::{OffsetRange, Scope};
 use dohle_runtime::Node;
 use dohle_runtime::replicas::partition::Partition;
 use dohle_runtime::storage::repairs::jobs::{MAX_RUNNING_JOBS, Task};
 use dohle_runtime::storage::repairs::status::{damaged_ranges, damaged_replicas};
-use dohle_security::authorizer::{CLUSTER, Requester};
-use dohle_security::http_login::Shown;
 use dohle_security::{Operation, ResourceType};
 
 pub(crate) fn routes() -> Router<HttpState> {
@@ -41,9 +38,7 @@ pub(crate) fn routes() -> Router<HttpState> {
 /// A user who may describe the cluster.
 struct Operator {
     node: Arc<Node>,
-    access: Arc<Access>,
-    visitor: Visitor,
-    host: IpAddr,
+    caller: Caller,
 }
 
 fn error(status: StatusCode, message: &str) -> Response {
@@ -54,60 +49,23 @@ impl FromRequestParts<HttpState> for Operator {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, state: &HttpState) -> Result<Self, Response> {
-        let peer = parts.extensions.get::<ConnectInfo<Peer>>();
-        let host = peer
-            .ok_or_else(|| Refused::NeedsToken.response())?
-            .from
-            .ip();
-        let shown = Shown::parse(
-            parts
-                .headers
-                .get(header::AUTHORIZATION)
-                .map(|value| value.as_bytes()),
-        );
-        let guesses = shown != Shown::Nothing;
-        let visitor = match state.access.visitor(shown, host).await {
-            Ok(visitor) => visitor,
-            Err(refused) => return Err(state.access.refuse(refused, guesses).await),
-        };
+        let caller = Caller::log_in(parts, &state.access).await;
+        let caller = caller.map_err(IntoResponse::into_response)?;
         let Some(node) = state.node.get().cloned() else {
             return Err(error(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "this node has no open logs: it is still starting, or is not a broker",
             ));
         };
-        let operator = Self {
-            node,
-            access: Arc::clone(&state.access),
-            visitor,
-            host,
-        };
-        match operator.may(Operation::Describe, ResourceType::Cluster, CLUSTER) {
-            true => Ok(operator),
-            false => Err(error(
-                StatusCode::FORBIDDEN,
-                "this user is not authorized to describe the cluster",
-            )),
-        }
+        let authorized = caller.require_describe_cluster();
+        authorized.map_err(IntoResponse::into_response)?;
+        Ok(Self { node, caller })
     }
 }
 
 impl Operator {
-    fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
-        match &self.visitor {
-            Visitor::Anybody | Visitor::Owner => true,
-            Visitor::User(principal) => {
-                let asker = Requester {
-                    principal,
-                    host: self.host,
-                };
-                self.access.allows(asker, operation, (kind, name))
-            }
-        }
-    }
-
     fn may_describe(&self, topic: &str) -> bool {
-        self.may(Operation::Describe, ResourceType::Topic, topic)
+        self.caller.may_describe_topic(topic)
     }
 
     fn partitions(&self, scope: &Scope) -> Vec<Arc<Partition>> {
@@ -183,7 +141,10 @@ async fn skip(
         let Some(partition) = operator.partitions(&scope).pop() else {
             return operator.no_replica(&scope);
         };
-        if !operator.may(Operation::Delete, ResourceType::Topic, &partition.topic) {
+        if !operator
+            .caller
+            .may(Operation::Delete, ResourceType::Topic, &partition.topic)
+        {
             let message = format!(
                 "this user is not authorized to delete records of topic {}",
                 partition.topic

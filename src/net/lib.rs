@@ -1,12 +1,17 @@
-//! Sockets: the Kafka listeners and the HTTP endpoint.
+//! Sockets: the Kafka listeners, the HTTP endpoint and the HTTP client.
 
 mod client_certificates;
 mod connection;
 mod failed_login;
 pub mod http;
 pub mod http_access;
+#[doc(hidden)]
+pub mod http_caller;
+#[doc(hidden)]
+pub mod http_client;
 mod http_limit;
 mod http_logs;
+mod http_metrics;
 pub mod http_routes;
 pub mod https;
 mod https_client;
@@ -16,6 +21,8 @@ pub mod listener;
 pub mod listener_security;
 mod login;
 pub mod oauth_keys;
+#[doc(hidden)]
+pub mod oauth_tokens;
 mod outbox;
 mod pipeline;
 pub mod same_site;

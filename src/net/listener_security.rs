@@ -19,12 +19,13 @@ use super::failed_login::{self};
 use super::tls::{self};
 use crate::connection::Closed;
 use crate::failed_login::FailedLogin;
-use crate::oauth_keys::{Authority, Roots};
+use crate::http_client::{ClientTls, has_scheme};
+use crate::oauth_keys::Authority;
 use crate::tls::{HandshakeThread, ListenerUsers, Tls, TlsError, authorities};
 use dohle_base::config::{
-    BrokerConfig, BrokerOptions, ClientAuth, Origin, PAGES, SecurityProtocol,
+    BrokerConfig, BrokerOptions, ClientAuth, PAGES, Password, SecurityProtocol,
 };
-use dohle_security::jaas::{LoginModule, PlainUsers};
+use dohle_security::jaas::PlainUsers;
 use dohle_security::principal_mapping::PrincipalMapping;
 use dohle_security::sasl::Mechanism;
 use dohle_security::{Principal, certificate, subject};
@@ -353,38 +354,17 @@ fn authority(of: Of<'_>) -> Result<Authority, ListenerSecurityError> {
     let mechanism = Some(Mechanism::OauthBearer.name());
     let of = Of { mechanism, ..of };
     let options = of.options();
-    let trusted = match provider_store(&options).map_err(|why| of.fault(JAAS, why))? {
-        Some(certificates) => Some(Roots {
-            certificates,
-            are_all: true,
-        }),
-        None => authorities(&options)
-            .map_err(|error| of.tls_fault(error))?
-            .map(|certificates| Roots {
-                certificates,
-                are_all: false,
-            }),
-    };
-    Authority::new(&options, trusted).map_err(|(option, why)| of.fault(option, why))
-}
-
-/// The trust store for the server of the keys, which stands in the JAAS options as Kafka has it.
-fn provider_store(options: &BrokerOptions) -> Result<Option<Vec<CertificateDer<'static>>>, String> {
-    let Some(jaas) = &options.sasl_jaas_config else {
-        return Ok(None);
-    };
-    let module = LoginModule::parse(jaas.text())?;
-    if !module.class.ends_with("OAuthBearerLoginModule") {
-        return Ok(None);
+    let jaas = options.sasl_jaas_config.as_ref().map(Password::text);
+    let tls = ClientTls::of_provider(jaas, &options).map_err(|why| of.fault(JAAS, why))?;
+    let url = options.sasl_oauthbearer_jwks_endpoint_url.as_deref();
+    if url.is_some_and(|url| has_scheme(url, "https")) {
+        tls.load()
+            .map_err(|error| match tls.is_from_jaas(error.option) {
+                true => of.fault(JAAS, format!("{error} (for the JWKS endpoint)")),
+                false => of.tls_fault(error),
+            })?;
     }
-    let mut own = BrokerConfig::default();
-    let stores = module.options.iter();
-    for (name, value) in stores.filter(|(name, _)| name.starts_with("ssl.truststore.")) {
-        own.set_static(name, value, Origin::File)
-            .map_err(|_| format!("invalid value for {name}"))?;
-    }
-    let found = authorities(&own);
-    found.map_err(|error| format!("{error} (for the JWKS endpoint)"))
+    Authority::new(&options, Some(tls)).map_err(|(option, why)| of.fault(option, why))
 }
 
 /// Of each mechanism by itself: what is wrong with one hides nothing of another.
@@ -443,6 +423,7 @@ fn sasl(of: Of<'_>, options: &BrokerOptions) -> Result<Sasl, ListenerSecurityErr
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dohle_base::config::Origin;
 
     #[test]
     fn no_fault_of_a_login_hides_one_of_another() {
@@ -513,32 +494,35 @@ mod tests {
     }
 
     #[test]
-    fn the_server_of_keys_is_believed_by_the_jaas_options() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("provider.pem");
-        let key = rcgen::KeyPair::generate().unwrap();
-        let own = rcgen::CertificateParams::new(Vec::new()).unwrap();
-        std::fs::write(&path, own.self_signed(&key).unwrap().pem()).unwrap();
-        let found = |jaas: &str| {
+    fn unreadable_stores_for_the_jwks_endpoint_are_reported_at_startup() {
+        const OWN_JAAS: &str = "listener.name.a.oauthbearer.sasl.jaas.config";
+        const TRUST_STORE: &str = "ssl.truststore.location";
+        let fault = |scheme: &str, (option, value): (&str, &str)| {
             let mut config = BrokerConfig::default();
-            let option = "listener.name.a.oauthbearer.sasl.jaas.config";
-            config.set_static(option, jaas, Origin::File).unwrap();
-            let options = config.for_listener("A", Some("OAUTHBEARER"));
-            let found = provider_store(&options);
-            found.map(|found| found.map(|certificates| certificates.len()))
+            let url = format!("{scheme}://localhost/keys");
+            for (option, value) in [
+                ("sasl.enabled.mechanisms", "OAUTHBEARER"),
+                ("sasl.oauthbearer.jwks.endpoint.url", url.as_str()),
+                ("sasl.oauthbearer.expected.audience", "kafka"),
+                ("sasl.oauthbearer.expected.issuer", "us"),
+                (option, value),
+            ] {
+                config.set_static(option, value, Origin::File).unwrap();
+            }
+            let faults = ListenerSecurity::faults(&config, "A", SecurityProtocol::SaslPlaintext);
+            faults.first().map(ToString::to_string)
         };
-        let oauth = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required";
-        let path = path.display();
-        let store = format!("ssl.truststore.type=\"PEM\" ssl.truststore.location=\"{path}\"");
-        assert_eq!(found(&format!("{oauth} {store};")), Ok(Some(1)));
-        assert_eq!(found(&format!("{oauth};")), Ok(None));
-        assert_eq!(
-            found(&format!("x.PlainLoginModule required {store};")),
-            Ok(None)
-        );
-        let told = found(&format!("{oauth} ssl.truststore.location=\"/nowhere\";"));
-        let told = told.unwrap_err();
-        assert!(told.contains("/nowhere"), "{told}");
+        for store in [TRUST_STORE, "ssl.keystore.location"] {
+            let jaas =
+                |module: &str| format!("a.{module}LoginModule required {store}=\"/missing\";");
+            let message = fault("https", (OWN_JAAS, &jaas("OAuthBearer"))).unwrap();
+            let expected = format!("{OWN_JAAS}: {store}: /missing");
+            assert!(message.starts_with(&expected), "{message}");
+            assert_eq!(fault("http", (OWN_JAAS, &jaas("OAuthBearer"))), None);
+            assert_eq!(fault("https", (OWN_JAAS, &jaas("Plain"))), None);
+        }
+        let message = fault("https", (TRUST_STORE, "/missing")).unwrap();
+        assert!(message.starts_with(TRUST_STORE), "{message}");
     }
 
     #[test]

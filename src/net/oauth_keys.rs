@@ -13,22 +13,22 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
-use rustls::pki_types::CertificateDer;
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
+use crate::http_client::{ClientTls, HttpClient, is_http_url};
 use dohle_base::config::{BrokerOptions, TokenJudge};
 use dohle_runtime::{monotonic_clock, wall_clock};
 use dohle_security::jwt::{Bearer, KeySet, Refused, Rules, Token};
 use dohle_security::key_schedule::KeySchedule;
 use dohle_security::oauth::Bearers;
 
-/// How long a server of keys may take, and how much it may send.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-const MOST_BYTES: u64 = 1024 * 1024;
-/// How often it is looked whether a file has changed.
+#[doc(hidden)]
+pub use crate::http_client::ClientTls as Roots;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a key file is checked for changes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Of a file: which one it is, how long, and when it was last changed. `None`: it is not there.
+/// A file's inode, length and change time; `None` if the file is missing.
 type Stamp = Option<(u64, u64, i64, i64)>;
 
 fn stamp(path: &Path) -> Stamp {
@@ -38,19 +38,11 @@ fn stamp(path: &Path) -> Stamp {
 
 #[derive(Debug)]
 enum Source {
-    /// Unsecured tokens are taken: there are no keys.
+    /// The listener accepts unsecured tokens, and needs no keys.
     Nobody,
-    /// With what it was when it was last read.
+    /// With the file's stamp at the last read.
     File(PathBuf, Mutex<Stamp>),
     Url(String),
-}
-
-/// Whom the server of the keys is believed by.
-#[derive(Debug)]
-pub struct Roots {
-    pub(crate) certificates: Vec<CertificateDer<'static>>,
-    /// Authorities that everybody knows are not believed beside them.
-    pub(crate) are_all: bool,
 }
 
 impl Source {
@@ -66,19 +58,18 @@ impl Source {
 pub struct Authority {
     source: Source,
     rules: Rules,
-    /// For the server of the keys, where it is not one that everybody knows.
-    trusted: Option<Roots>,
+    tls: ClientTls,
     keys: ArcSwapOption<KeySet>,
-    /// A token named a key that is not here.
+    /// A token referred to an unknown key.
     lacks_key: AtomicBool,
     schedule: Mutex<KeySchedule>,
 }
 
 impl Authority {
-    /// The option that is wrong, and why.
+    /// Without `tls`, the JWKS endpoint is verified with the stores in `options`. An error names the invalid option and the cause.
     pub fn new(
         options: &BrokerOptions,
-        trusted: Option<Roots>,
+        tls: Option<ClientTls>,
     ) -> Result<Self, (&'static str, String)> {
         let is_unsecured = options.sasl_server_callback_handler_class == TokenJudge::Unsecured;
         let ms = |option: i64| u64::try_from(option).unwrap_or(0);
@@ -122,7 +113,7 @@ impl Authority {
                 scope: options.sasl_oauthbearer_scope_claim_name.clone(),
                 is_signed: !is_unsecured,
             },
-            trusted,
+            tls: tls.unwrap_or_else(|| ClientTls::of_node(options)),
             keys: ArcSwapOption::empty(),
             lacks_key: AtomicBool::new(false),
             schedule: Mutex::new(KeySchedule::new(
@@ -131,7 +122,7 @@ impl Authority {
                 ms(options.sasl_oauthbearer_jwks_endpoint_retry_backoff_max_ms),
             )),
         };
-        // A file is there or is not; a server may come later.
+        // A missing file is a configuration error, but an endpoint may start later.
         if matches!(authority.source, Source::File(..)) {
             let read = authority.refresh();
             read.map_err(|why| ("sasl.oauthbearer.jwks.endpoint.url", why))?;
@@ -143,7 +134,7 @@ impl Authority {
         matches!(self.source, Source::Nobody)
     }
 
-    /// How long until the keys are to be asked for.
+    /// The time until the next call of `refresh` is due.
     pub fn wait(&self) -> Duration {
         if self.is_nobody() {
             return Duration::MAX;
@@ -157,12 +148,12 @@ impl Authority {
         }
     }
 
-    /// Whether there are keys, and one of them could verify something.
+    /// Whether at least one usable key is loaded.
     pub fn has_key(&self) -> bool {
         self.keys.load().as_ref().is_some_and(|keys| keys.has(None))
     }
 
-    /// Asks for the keys where it is time to; whether they are new. What cannot be had leaves what there is. Blocks.
+    /// Reloads the keys if that is due, and returns whether they changed. Blocks.
     pub fn refresh(&self) -> Result<bool, String> {
         if !self.wait().is_zero() && !self.source.has_changed() {
             return Ok(false);
@@ -179,7 +170,7 @@ impl Authority {
         let (from, found) = match &self.source {
             Source::Nobody => return Ok(false),
             Source::File(path, read) => {
-                // What is written from here on is a change.
+                // Stamp first, so that a write during the read counts as a change.
                 *read.lock() = stamp(path);
                 let text = std::fs::read_to_string(path);
                 if text
@@ -193,10 +184,7 @@ impl Authority {
                     text.map_err(|error| error.to_string()),
                 )
             }
-            Source::Url(url) => (
-                url.clone(),
-                self.ask(url).map_err(|error| error.to_string()),
-            ),
+            Source::Url(url) => (url.clone(), self.fetch(url)),
         };
         let keys = found.and_then(|json| KeySet::parse(&json).map_err(str::to_owned));
         let keys = keys.map_err(|why| format!("{from}: {why}"))?;
@@ -205,34 +193,16 @@ impl Authority {
         Ok(is_new)
     }
 
-    fn ask(&self, url: &str) -> Result<String, ureq::Error> {
-        let Some(trusted) = &self.trusted else {
-            return ask(url, RootCerts::WebPki);
-        };
-        let certificates = trusted.certificates.iter();
-        let certificates = certificates.map(|one| Certificate::from_der(one).to_owned());
-        let own = RootCerts::new_with_certs(&certificates.collect::<Vec<_>>());
-        match ask(url, own) {
-            Err(ureq::Error::Timeout(why)) => Err(ureq::Error::Timeout(why)),
-            // It may be a store for clients, which says nothing of this server.
-            Err(_) if !trusted.are_all => ask(url, RootCerts::WebPki),
-            asked => asked,
+    /// A new client for each request picks up renewed certificates.
+    fn fetch(&self, url: &str) -> Result<String, String> {
+        let response = HttpClient::new(url, &self.tls, REQUEST_TIMEOUT)
+            .and_then(|client| client.get("", None))
+            .map_err(|error| error.to_string())?;
+        match response.status {
+            200..300 => Ok(response.body),
+            status => Err(format!("HTTP status {status}")),
         }
     }
-}
-
-fn ask(url: &str, roots: RootCerts) -> Result<String, ureq::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls = TlsConfig::builder()
-        .unversioned_rustls_crypto_provider(provider)
-        .root_certs(roots);
-    let agent = ureq::Agent::config_builder()
-        .tls_config(tls.build())
-        .timeout_global(Some(ANSWER_WITHIN))
-        .build();
-    let mut answer = ureq::Agent::new_with_config(agent).get(url).call()?;
-    let body = answer.body_mut().with_config().limit(MOST_BYTES);
-    body.read_to_string()
 }
 
 fn source(url: &str) -> Result<Source, (&'static str, String)> {
@@ -241,10 +211,7 @@ fn source(url: &str) -> Result<Source, (&'static str, String)> {
         let path = path.strip_prefix("//").unwrap_or(path).into();
         return Ok(Source::File(path, Mutex::default()));
     }
-    if ["http://", "https://"]
-        .iter()
-        .any(|scheme| url.starts_with(scheme))
-    {
+    if is_http_url(url) {
         return Ok(Source::Url(url.to_owned()));
     }
     let why = format!("{url} must start with file:, https:// or http://");

@@ -6,9 +6,12 @@ use std::fmt::Debug;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use rustls::client::WantsClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, OtherError, SignatureScheme};
+use rustls::{
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, OtherError, SignatureScheme,
+};
 
 use crate::keystore::read_pem;
 use crate::server_key::ServerKeys;
@@ -18,45 +21,63 @@ use dohle_security::certificate;
 use dohle_security::certification_path::{CertificateRejection, Trusted};
 use dohle_security::names::is_of_host;
 
-/// Where systems keep theirs, beside `SSL_CERT_FILE`: Debian and Alpine, Red Hat, SUSE, others.
-const OF_THE_SYSTEM: [&str; 4] = [
+/// The system's CA bundle on Debian and Alpine, Red Hat, SUSE, and other systems. `SSL_CERT_FILE` takes precedence.
+const SYSTEM_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
 
-fn authorities_of_the_system() -> Result<Vec<CertificateDer<'static>>, String> {
-    let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
-    let mut usual = OF_THE_SYSTEM.iter().map(PathBuf::from);
-    let path = named.or_else(|| usual.find(|path| path.exists()));
-    let path = path.ok_or("no system CA certificates were found")?;
+fn system_authorities() -> Result<Vec<CertificateDer<'static>>, String> {
+    let named = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty());
+    let mut usual = SYSTEM_BUNDLES.iter().map(PathBuf::from);
+    let path = named.map(PathBuf::from);
+    let path = path.or_else(|| usual.find(|path| path.exists())).ok_or(
+        "no system CA certificates were found: install the package ca-certificates, or set SSL_CERT_FILE or ssl.truststore.location",
+    )?;
     let read = std::fs::read(&path).map_err(|error| error.to_string());
     let read = read.and_then(|pem| read_pem(&pem, ""));
     let read = read.map_err(|why| format!("{}: {why}", path.display()))?;
     Ok(read.trusted)
 }
 
-/// Who is believed by these `ssl.*` options.
+/// The CAs that a client trusts.
 #[derive(Debug)]
 pub(crate) struct Authorities {
-    /// Or why there are none.
+    /// An error is reported in each handshake.
     trusted: Result<Trusted, String>,
     has_store: bool,
 }
 
 impl Authorities {
+    /// Like `load`, but an unreadable trust store fails the handshakes instead of this call.
     pub(crate) fn of(options: &BrokerOptions) -> Self {
-        let named = authorities(options).map_err(|error| error.to_string());
-        let has_store = !matches!(named, Ok(None));
-        let all = named.and_then(|named| named.map_or_else(authorities_of_the_system, Ok));
-        Self {
-            trusted: all.map(|all| Trusted::new(&all, options.ssl_weak_certificates_allowed)),
-            has_store,
-        }
+        Self::load(options, false).unwrap_or_else(|error| Self {
+            trusted: Err(error.to_string()),
+            has_store: true,
+        })
     }
 
-    /// Whether `shown` leads to one of them, and is of `host` where that matters.
+    /// The trust store, or the system's CAs if there is none. With `adds_system`, both.
+    pub(crate) fn load(options: &BrokerOptions, adds_system: bool) -> Result<Self, TlsError> {
+        let store = authorities(options)?;
+        let has_store = store.is_some();
+        let all = match store {
+            Some(mut store) if adds_system => {
+                store.extend(system_authorities().unwrap_or_default());
+                Ok(store)
+            }
+            Some(store) => Ok(store),
+            None => system_authorities(),
+        };
+        Ok(Self {
+            trusted: all.map(|all| Trusted::new(&all, options.ssl_weak_certificates_allowed)),
+            has_store,
+        })
+    }
+
+    /// Checks that the certificate chains to a trusted CA and, if `host` is given, that it is valid for that host.
     pub(crate) fn check(
         &self,
         shown: &CertificateDer<'_>,
@@ -96,7 +117,7 @@ pub(crate) trait ServerTrust: Debug + Send + Sync {
     ) -> Result<(), String>;
 }
 
-/// Asks a judge in the handshakes of rustls.
+/// Adapts a `ServerTrust` to rustls.
 #[derive(Debug)]
 pub(crate) struct TrustVerifier<J>(pub(crate) J);
 
@@ -143,12 +164,12 @@ impl<J: ServerTrust> ServerCertVerifier for TrustVerifier<J> {
 }
 
 #[derive(Debug)]
-struct Broker {
+struct ByAuthorities {
     authorities: Authorities,
     checks_host: bool,
 }
 
-impl ServerTrust for Broker {
+impl ServerTrust for ByAuthorities {
     fn judge(
         &self,
         shown: &CertificateDer<'_>,
@@ -162,25 +183,34 @@ impl ServerTrust for Broker {
     }
 }
 
-/// TLS of a client of brokers, by its `ssl.*` options. `checks_host`: the certificate has to be of the host that is asked for.
-pub fn client_config(
+/// Applies the TLS versions, the cipher suites and the trust rules. The caller adds the client certificate.
+pub(crate) fn config_builder(
     options: &BrokerOptions,
+    authorities: Authorities,
     checks_host: bool,
-) -> Result<Arc<ClientConfig>, TlsError> {
-    // Said at once, and not in a handshake.
-    authorities(options)?;
-    let broker = Broker {
-        authorities: Authorities::of(options),
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TlsError> {
+    let trust = ByAuthorities {
+        authorities,
         checks_host,
     };
     let builder = ClientConfig::builder_with_provider(Arc::new(provider(options)?))
         .with_protocol_versions(&versions(options)?)
         .map_err(|why| error("ssl.enabled.protocols", why))?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(TrustVerifier(broker)));
-    let has_key =
-        options.ssl_keystore_location.is_some() || text(&options.ssl_keystore_key).is_some();
-    Ok(Arc::new(match has_key {
+        .dangerous();
+    Ok(builder.with_custom_certificate_verifier(Arc::new(TrustVerifier(trust))))
+}
+
+pub(crate) fn has_key_store(options: &BrokerOptions) -> bool {
+    options.ssl_keystore_location.is_some() || text(&options.ssl_keystore_key).is_some()
+}
+
+/// The TLS configuration of a Kafka client. With `checks_host`, the broker's certificate must be valid for its host name.
+pub fn client_config(
+    options: &BrokerOptions,
+    checks_host: bool,
+) -> Result<Arc<ClientConfig>, TlsError> {
+    let builder = config_builder(options, Authorities::load(options, false)?, checks_host)?;
+    Ok(Arc::new(match has_key_store(options) {
         true => builder.with_client_cert_resolver(ServerKeys::of(options)?.as_client()),
         false => builder.with_no_client_auth(),
     }))

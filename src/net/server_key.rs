@@ -210,6 +210,10 @@ impl ServerKeys {
         std::iter::once(&self.first).chain(&self.others)
     }
 
+    pub(crate) fn certified_keys(&self) -> Vec<Arc<CertifiedKey>> {
+        self.all().map(|key| Arc::clone(&key.key)).collect()
+    }
+
     /// This server's own certificate of each.
     pub(crate) fn certificates(&self) -> Vec<CertificateDer<'static>> {
         let own = self.all().filter_map(|key| key.key.cert.first().cloned());

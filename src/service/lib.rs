@@ -21,6 +21,8 @@ use dohle_runtime::replicas::replica_fetcher::ReplicaFetchers;
 /// A part of a node that owns its state, HTTP routes, tasks and metrics. The methods are in the order of their first call.
 pub trait Service: Send + Sync {
     /// Called once, before the node joins its cluster. Handlers must therefore expect `HttpState::node` to be empty.
+    ///
+    /// Start from `Routes::new`, which hides topics and groups from callers who may not describe them.
     fn routes(&self, _http: &HttpState) -> Routes {
         Routes::default()
     }

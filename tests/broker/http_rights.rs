@@ -16,12 +16,12 @@ use tokio::net::TcpStream;
 
 use crate::TestNode;
 
-const LOGINS: [&str; 3] = [
+pub(crate) const LOGINS: [&str; 3] = [
     "listeners=SASL_PLAINTEXT://127.0.0.1:0",
     "sasl.enabled.mechanisms=PLAIN",
     "listener.name.sasl_plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_bob=p;",
 ];
-const AUTHORIZER: &str =
+pub(crate) const AUTHORIZER: &str =
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 const MESSAGE: &str = r#"{"value":"v"}"#;
 
@@ -50,7 +50,7 @@ async fn start(options: &[&str]) -> TestNode {
 }
 
 /// The status, and all of the answer.
-async fn ask(broker: &Broker, request: &str, head: &str, body: &str) -> (u16, String) {
+pub(crate) async fn ask(broker: &Broker, request: &str, head: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(broker.http.unwrap()).await.unwrap();
     let host = match head.contains("Host:") {
         true => "",
@@ -66,7 +66,7 @@ async fn ask(broker: &Broker, request: &str, head: &str, body: &str) -> (u16, St
     (answer.split(' ').nth(1).unwrap().parse().unwrap(), answer)
 }
 
-fn bob() -> String {
+pub(crate) fn bob() -> String {
     format!("Authorization: {}\r\n", basic("bob", "p"))
 }
 

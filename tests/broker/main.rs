@@ -10,6 +10,7 @@
 
 mod commands;
 mod embedded;
+mod http_names;
 mod http_rights;
 mod https;
 mod listeners;
@@ -17,6 +18,7 @@ mod login;
 mod quotas;
 mod secrets;
 mod share_groups;
+mod token_endpoint;
 mod wire;
 
 use dohle::Embedded;

@@ -1,0 +1,194 @@
+//! The caller of an HTTP request, and the topics and groups that the ACLs let it see.
+//!
+//! Wherever the console would ask for a login, a caller without valid credentials may see no names at all.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::extract::{ConnectInfo, FromRequestParts};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+
+use crate::http::{HttpState, Peer};
+use crate::http_access::{Access, Refused, Visitor};
+use dohle_security::authorizer::{CLUSTER, Requester};
+use dohle_security::http_login::Shown;
+use dohle_security::{Operation, ResourceType};
+
+/// Replaces the name of a topic or group. No topic can have this name.
+pub const HIDDEN_NAME: &str = "(hidden)";
+/// Replaces a message that may name any topic or group.
+pub const HIDDEN_DETAILS: &str =
+    "details are hidden: they require a login with Describe on all topics and groups";
+
+/// As an extractor, this type rejects no request, so probes work with any `Authorization` header.
+#[derive(Clone)]
+pub struct Caller {
+    /// `None` if credentials are required, but missing or invalid.
+    visitor: Option<Visitor>,
+    host: IpAddr,
+    access: Arc<Access>,
+}
+
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum Denied {
+    Unauthenticated(Refused),
+    /// Holds the missing permission, as in "describe the cluster".
+    Unauthorized(&'static str),
+}
+
+impl IntoResponse for Denied {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Unauthenticated(refused) => refused.response(),
+            Self::Unauthorized(action) => {
+                let message = format!("this user is not authorized to {action}\n");
+                (StatusCode::FORBIDDEN, message).into_response()
+            }
+        }
+    }
+}
+
+/// The credentials of a request, and its source address.
+pub(crate) struct Credentials<'a> {
+    pub(crate) shown: Shown,
+    pub(crate) from: SocketAddr,
+    path: &'a str,
+}
+
+impl<'a> Credentials<'a> {
+    pub(crate) fn of(parts: &'a Parts) -> Result<Self, Denied> {
+        let peer = parts.extensions.get::<ConnectInfo<Peer>>();
+        let peer = peer.ok_or(Denied::Unauthenticated(Refused::NeedsToken))?;
+        let header = parts.headers.get(header::AUTHORIZATION);
+        Ok(Self {
+            shown: Shown::parse(header.map(|value| value.as_bytes())),
+            from: peer.from,
+            path: parts.uri.path(),
+        })
+    }
+
+    /// Logs and delays a failed login. A request without credentials is not a login attempt.
+    pub(crate) async fn finish_login(
+        &self,
+        access: &Arc<Access>,
+        outcome: Result<Visitor, Refused>,
+    ) -> Result<Caller, Denied> {
+        let refused = match outcome {
+            Ok(visitor) => return Ok(Caller::new(visitor, self.from.ip(), Arc::clone(access))),
+            Err(refused) => refused,
+        };
+        if self.shown != Shown::Nothing {
+            let client = self.from.ip().to_string();
+            if let Some(unlogged) = access.refusals.admit(&client, Instant::now()) {
+                let (path, reason) = (self.path, refused.why());
+                dohle_base::warn!(client = %self.from, path, reason, unlogged, "HTTP login failed");
+            }
+            access.delay(refused).await;
+        }
+        Err(Denied::Unauthenticated(refused))
+    }
+}
+
+impl Caller {
+    pub fn new(visitor: Visitor, host: IpAddr, access: Arc<Access>) -> Self {
+        Self {
+            visitor: Some(visitor),
+            host,
+            access,
+        }
+    }
+
+    /// Requires credentials wherever the console does.
+    pub(crate) async fn log_in(parts: &Parts, access: &Arc<Access>) -> Result<Self, Denied> {
+        let credentials = Credentials::of(parts)?;
+        let (shown, host) = (credentials.shown.clone(), credentials.from.ip());
+        let outcome = access.visitor(shown, host).await;
+        credentials.finish_login(access, outcome).await
+    }
+
+    /// A request that makes a change already has a caller, from `http::check_access`.
+    async fn of(parts: &Parts, access: &Arc<Access>) -> Result<Self, Denied> {
+        match parts.extensions.get::<Self>() {
+            Some(caller) => Ok(caller.clone()),
+            None => Self::log_in(parts, access).await,
+        }
+    }
+
+    pub fn visitor(&self) -> Option<&Visitor> {
+        self.visitor.as_ref()
+    }
+
+    fn check(&self, by_acls: impl FnOnce(Requester<'_>) -> bool) -> bool {
+        match &self.visitor {
+            None => false,
+            Some(Visitor::Anybody | Visitor::Owner) => true,
+            Some(Visitor::User(principal)) => by_acls(Requester {
+                principal,
+                host: self.host,
+            }),
+        }
+    }
+
+    pub fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        self.check(|user| self.access.allows(user, operation, (kind, name)))
+    }
+
+    pub fn may_describe_topic(&self, topic: &str) -> bool {
+        self.may(Operation::Describe, ResourceType::Topic, topic)
+    }
+
+    pub fn may_describe_group(&self, group: &str) -> bool {
+        self.may(Operation::Describe, ResourceType::Group, group)
+    }
+
+    /// Whether the caller may see text that can name any topic or group. The cost grows with the number of ACLs.
+    pub fn may_describe_all(&self) -> bool {
+        self.check(|user| self.access.allows_describing_all(user))
+    }
+
+    pub fn require_describe(&self, topics: &[String], groups: &[String]) -> Result<(), Denied> {
+        let is_allowed = topics.iter().all(|topic| self.may_describe_topic(topic))
+            && groups.iter().all(|group| self.may_describe_group(group));
+        let denied = Denied::Unauthorized("describe the topics and groups in the request");
+        is_allowed.then_some(()).ok_or(denied)
+    }
+
+    pub(crate) fn require_describe_cluster(&self) -> Result<(), Denied> {
+        let is_allowed = self.may(Operation::Describe, ResourceType::Cluster, CLUSTER);
+        let denied = Denied::Unauthorized("describe the cluster");
+        is_allowed.then_some(()).ok_or(denied)
+    }
+}
+
+impl FromRequestParts<HttpState> for Caller {
+    type Rejection = Denied;
+
+    async fn from_request_parts(parts: &mut Parts, state: &HttpState) -> Result<Self, Denied> {
+        let host = Credentials::of(parts)?.from.ip();
+        let caller = Self::of(parts, &state.access).await;
+        Ok(caller.unwrap_or_else(|_| Self {
+            visitor: None,
+            host,
+            access: Arc::clone(&state.access),
+        }))
+    }
+}
+
+/// An extractor that admits only callers who may describe every topic and group.
+#[non_exhaustive]
+pub struct DescribesAll;
+
+impl FromRequestParts<HttpState> for DescribesAll {
+    type Rejection = Denied;
+
+    async fn from_request_parts(parts: &mut Parts, state: &HttpState) -> Result<Self, Denied> {
+        match Caller::of(parts, &state.access).await?.may_describe_all() {
+            true => Ok(Self),
+            false => Err(Denied::Unauthorized("describe all topics and groups")),
+        }
+    }
+}

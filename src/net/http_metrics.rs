@@ -1,0 +1,115 @@
+//! `/metrics`. With `http.metrics.login.required`, a user gets only the series of the topics and groups that the user may describe.
+
+use std::collections::BTreeMap;
+
+use axum::extract::State;
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+
+use crate::http::HttpState;
+use crate::http_caller::{Caller, Credentials, Denied};
+
+const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+pub(crate) async fn scrape(State(state): State<HttpState>, parts: Parts) -> Response {
+    let caller = match log_in(&state, &parts).await {
+        Ok(caller) => caller,
+        Err(denied) => return denied.into_response(),
+    };
+    let render = move || {
+        let text = state.metrics.render();
+        match caller.filter(|caller| !caller.may_describe_all()) {
+            Some(caller) => filter(&text, |label, value| may_see(&caller, label, value)),
+            None => text,
+        }
+    };
+    // Walking all partitions must not block a thread that serves clients.
+    match tokio::task::spawn_blocking(render).await {
+        Ok(text) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response(),
+        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
+}
+
+/// `None` if the metrics are public.
+async fn log_in(state: &HttpState, parts: &Parts) -> Result<Option<Caller>, Denied> {
+    let access = &state.access;
+    if !access.metrics_require_login {
+        return Ok(None);
+    }
+    let credentials = Credentials::of(parts)?;
+    let (shown, host) = (credentials.shown.clone(), credentials.from.ip());
+    let outcome = access.identify(shown, host).await;
+    let caller = credentials.finish_login(access, outcome).await?;
+    caller.require_describe_cluster()?;
+    Ok(Some(caller))
+}
+
+fn may_see(caller: &Caller, label: &str, value: &str) -> bool {
+    match label {
+        "topic" => caller.may_describe_topic(value),
+        "group" => caller.may_describe_group(value),
+        // Metrics that clients push (KIP-714) can name any topic or group in their attributes.
+        "attributes" => false,
+        _ => true,
+    }
+}
+
+/// Keeps the comments, and the series for which `is_visible` accepts every label. It is called once per distinct label and value.
+fn filter(text: &str, is_visible: impl Fn(&str, &str) -> bool) -> String {
+    let mut decisions = BTreeMap::new();
+    let mut kept = String::new();
+    for line in text.split_inclusive('\n') {
+        let keep = labels(line).into_iter().all(|label| {
+            let entry = decisions.entry(label);
+            *entry.or_insert_with_key(|(name, value)| is_visible(name, value))
+        });
+        if keep {
+            kept.push_str(line);
+        }
+    }
+    kept
+}
+
+/// The labels of a line in Prometheus's text format, with unescaped values.
+fn labels(line: &str) -> Vec<(&str, String)> {
+    let mut labels = Vec::new();
+    let series = line.split_once('{').filter(|_| !line.starts_with('#'));
+    let mut rest = series.map_or("", |(_, rest)| rest);
+    while let Some((name, quoted)) = rest.split_once("=\"") {
+        let (mut chars, mut value) = (quoted.chars(), String::new());
+        while let Some(c) = chars.next().filter(|c| *c != '"') {
+            match c {
+                '\\' => value.extend(chars.next().map(|c| if c == 'n' { '\n' } else { c })),
+                c => value.push(c),
+            }
+        }
+        labels.push((name.trim_start_matches(','), value));
+        rest = chars.as_str();
+    }
+    labels
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_series_is_kept_only_if_all_of_its_labels_are_visible() {
+        let table = [
+            (r#"# HELP a {topic="secret"}"#, true),
+            ("a 1", true),
+            (r#"a{topic="open",partition="0"} 1"#, true),
+            (r#"a{topic="secret"} 1"#, false),
+            (r#"a{group="open",topic="secret"} 1"#, false),
+            (r#"a{group="open\",topic=\"secret",topic="open"} 1"#, true),
+            (r#"a{group="open\\",topic="secret"} 1"#, false),
+            (r#"a{group="se\"c\nret"} 1"#, false),
+        ];
+        for (line, is_kept) in table {
+            let line = format!("{line}\n");
+            let kept = filter(&line, |_, value| !["secret", "se\"c\nret"].contains(&value));
+            assert_eq!(kept, if is_kept { &line } else { "" }, "{line}");
+        }
+    }
+}

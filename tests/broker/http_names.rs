@@ -1,0 +1,278 @@
+//! No HTTP route names a topic or group to a caller who may not describe it.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command as Process;
+use std::time::{Duration, Instant};
+
+use dohle::Embedded;
+use dohle::broker::Broker;
+use dohle::controller::command::{Command, CreatableTopic, CreateTopics, MarkBrokers};
+use dohle::controller::security_changes::SecurityCommand;
+use dohle::security::acl::{Acl, PatternType, Permission};
+use dohle::security::{Operation, ResourceType};
+use dohle::types::{NodeId, TopicPartition};
+
+use crate::TestNode;
+use crate::http_rights::{AUTHORIZER, LOGINS, ask, bob};
+
+/// Part of every name that bob may not see.
+const SECRET: &str = "merger";
+const TOKEN: &str = "Authorization: Bearer hush\r\n";
+
+/// The paths of all `.route(…)` calls outside tests. A new route is covered without a change to this file.
+fn find_routes(dir: &Path, routes: &mut BTreeSet<String>) {
+    for entry in std::fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.file_stem().is_some_and(|stem| stem == "tests") {
+            continue;
+        } else if path.is_dir() {
+            find_routes(&path, routes);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let text = std::fs::read_to_string(&path).unwrap();
+            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+            let calls = code.split(".route(").skip(1);
+            for arguments in calls.filter(|_| code.contains("axum")) {
+                let literal = arguments.trim_start().strip_prefix('"');
+                let literal = literal.unwrap_or_else(|| panic!("{path:?}: use a literal path"));
+                routes.insert(literal.split('"').next().unwrap().to_owned());
+            }
+        }
+    }
+}
+
+/// Fills the parameters of a route with objects that bob may see.
+fn paths_of(route: &str) -> Vec<String> {
+    let mut paths = vec![route.to_owned()];
+    while let Some(start) = paths[0].find('{') {
+        let parameter = paths[0][start..].split_inclusive('}').next().unwrap();
+        let (parameter, values): (&str, &[&str]) = match parameter {
+            "{what}" if route.ends_with("{name}") => (
+                "{what}/{name}",
+                &[
+                    "broker/1",
+                    "topic/t",
+                    "retention/t",
+                    "group/g",
+                    "client/dohle",
+                ],
+            ),
+            "{what}" => (parameter, &["disk"]),
+            "{topic}" => (parameter, &["t"]),
+            "{group}" => (parameter, &["g"]),
+            "{link}" => (parameter, &["l"]),
+            "{id}" | "{node}" => (parameter, &["1"]),
+            "{offsets}" => (parameter, &["0-1"]),
+            "{logger}" => (parameter, &["dohle"]),
+            _ => panic!("add a value for {parameter} of {route}"),
+        };
+        let fill = |path: &String| -> Vec<String> {
+            let values = values.iter();
+            values.map(|value| path.replace(parameter, value)).collect()
+        };
+        paths = paths.iter().flat_map(fill).collect();
+    }
+    paths
+}
+
+async fn create(broker: &Broker, names: &[&str]) {
+    let topics = names
+        .iter()
+        .map(|name| CreatableTopic::with_defaults(*name));
+    let command = Command::CreateTopics(CreateTopics {
+        topics: topics.collect(),
+        validate_only: false,
+    });
+    broker.node.submit(command).await.unwrap();
+}
+
+async fn allow_bob(broker: &Broker, operation: Operation, resource: ResourceType, name: &str) {
+    let acls = SecurityCommand::CreateAcls(vec![Acl {
+        resource,
+        pattern: PatternType::Literal,
+        name: name.to_owned(),
+        principal: "User:bob".to_owned(),
+        host: "*".to_owned(),
+        operation,
+        permission: Permission::Allow,
+    }]);
+    broker.node.submit(Command::Security(acls)).await.unwrap();
+}
+
+async fn await_text(broker: &Broker, path: &str, credentials: &str, text: &str) {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        let (_, response) = ask(broker, &format!("GET {path}"), credentials, "").await;
+        if response.contains(text) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{path}: no {text}: {response}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Starts a broker that has secret names in its topics, groups and link status.
+async fn start_with_secrets(source: &Embedded, second_dir: &Path) -> TestNode {
+    let first_dir = second_dir.with_file_name("first");
+    let log_dirs = format!("log.dirs={},{}", first_dir.display(), second_dir.display());
+    let more = [
+        AUTHORIZER,
+        &log_dirs,
+        "http.listen=127.0.0.1:0",
+        "http.token=hush",
+        "http.metrics.login.required=true",
+        "offsets.topic.num.partitions=1",
+        "connection.failed.authentication.delay.ms=0",
+    ];
+    let options = LOGINS.iter().chain(&more);
+    let options: Vec<_> = options.map(|pair| pair.split_once('=').unwrap()).collect();
+    let broker = TestNode::start(&options);
+    create(&broker, &["t", "merger-plans"]).await;
+    let client = broker.node.client().unwrap();
+    let offsets = ["t", "merger-plans"].map(|topic| (TopicPartition::new(topic, 0), 0));
+    let offsets = offsets.into();
+    for group in ["g", "merger-readers"] {
+        client.commit(group, &offsets).await.unwrap();
+    }
+    let record = r#"{"value":"v"}"#;
+    let written = ask(&broker, "POST /topics/merger-plans/messages", TOKEN, record).await;
+    assert_eq!(written.0, 200, "{}", written.1);
+    create(source.broker(1).unwrap(), &["merger-mirror"]).await;
+    let from = source.bootstrap_servers();
+    let link = format!("PUT /links/l?from={from}&topics=merger-.*&access=false");
+    assert_eq!(ask(&broker, &link, TOKEN, "").await.0, 200);
+    await_text(&broker, "/topics", TOKEN, "merger-mirror").await;
+    broker
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_route_hides_the_names_that_the_acls_hide() {
+    use Operation::{All, Alter, Describe, DescribeConfigs};
+    use ResourceType::{Cluster, Group, Topic};
+    let dir = tempfile::tempdir().unwrap();
+    let source = Embedded::builder().start().unwrap();
+    let broker = start_with_secrets(&source, &dir.path().join("second")).await;
+    allow_bob(&broker, All, Topic, "t").await;
+    allow_bob(&broker, Describe, Group, "g").await;
+    assert_eq!(ask(&broker, "GET /metrics", "", "").await.0, 401);
+    assert_eq!(ask(&broker, "GET /metrics", &bob(), "").await.0, 403);
+    allow_bob(&broker, Describe, Cluster, "kafka-cluster").await;
+    allow_bob(&broker, DescribeConfigs, Cluster, "kafka-cluster").await;
+
+    // Without these names, the walk would prove nothing.
+    let revealing = [
+        "/links",
+        "/metrics",
+        "/topics",
+        "/groups",
+        "/groups/g",
+        "/explain/disk",
+    ];
+    for path in revealing {
+        await_text(&broker, path, TOKEN, SECRET).await;
+    }
+    let mut routes = BTreeSet::new();
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    find_routes(&sources, &mut routes);
+    assert!(routes.len() > 50, "{routes:?}");
+    for path in routes.iter().flat_map(|route| paths_of(route)) {
+        for credentials in ["", "Authorization: Bearer wrong\r\n", &bob()] {
+            for method in ["GET", "PUT", "POST", "DELETE"] {
+                let request = format!("{method} {path}");
+                let (_, response) = ask(&broker, &request, credentials, "").await;
+                assert!(!response.contains(SECRET), "{request}: {response}");
+            }
+        }
+    }
+
+    // A link's progress remains public, and a user sees the names that the ACLs allow.
+    await_text(&broker, "/links", "", r#""name":"(hidden)""#).await;
+    await_text(&broker, "/metrics", &bob(), r#"group="g",topic="t""#).await;
+
+    // Permission to alter the cluster reveals no names either.
+    allow_bob(&broker, Alter, Cluster, "kafka-cluster").await;
+    for (request, status) in [
+        ("DELETE /links/l", 409),
+        ("PUT /links/l/access", 403),
+        ("PUT /links/l/promotion?topics=merger-mirror", 403),
+    ] {
+        let (found, response) = ask(&broker, request, &bob(), "").await;
+        assert!(found == status && !response.contains(SECRET), "{response}");
+    }
+
+    allow_bob(&broker, Describe, Topic, "*").await;
+    allow_bob(&broker, Describe, Group, "*").await;
+    for path in revealing {
+        await_text(&broker, path, &bob(), SECRET).await;
+    }
+    let address = format!("http.listen={}", broker.http.unwrap());
+    let owner = format!("log.dirs={}", dir.path().join("first").display());
+    for (credentials, is_named) in [
+        (&[][..], false),
+        (&["--user", "bob"], true),
+        (&["--set", "http.token=hush"], true),
+        (&["--set", &owner], true),
+    ] {
+        let mut command = Process::new(env!("CARGO_BIN_EXE_dohle"));
+        command.args(["link", "status", "--set", &address]);
+        let command = command.args(credentials).env("DOHLE_PASSWORD", "p");
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(text.contains(SECRET), is_named, "{credentials:?}: {text}");
+    }
+
+    // The error of an offline log directory can name a partition.
+    let cause = std::io::Error::other("input/output error");
+    let places = broker.node.partitions.log_dirs().places();
+    places[1].dir.fail("cannot use merger-plans-0", &cause);
+    await_text(&broker, "/health/ready", TOKEN, SECRET).await;
+    await_text(&broker, "/health/ready", "", r#""why":"details are hidden"#).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn balance_counts_all_blocked_partitions_but_lists_only_visible_ones() {
+    let more = [
+        AUTHORIZER,
+        "http.listen=127.0.0.1:0",
+        "http.token=hush",
+        "num.partitions=3",
+        "default.replication.factor=1",
+    ];
+    let mut builder = Embedded::builder().brokers(3);
+    for option in LOGINS.iter().chain(&more) {
+        let (name, value) = option.split_once('=').unwrap();
+        builder = builder.set(name, value);
+    }
+    let mut cluster = builder.start().unwrap();
+    create(cluster.broker(1).unwrap(), &["t", "merger-plans"]).await;
+    // The partitions of broker 3 lose their only replica, so a drain cannot move them.
+    cluster.stop(3).unwrap();
+    let broker = cluster.broker(1).unwrap();
+    let drain = Command::MarkBrokers(MarkBrokers {
+        ids: vec![NodeId(3)],
+        draining: Some(true),
+        unsettled: None,
+    });
+    broker.node.submit(drain).await.unwrap();
+    allow_bob(broker, Operation::Describe, ResourceType::Topic, "t").await;
+    await_text(broker, "/balance", TOKEN, SECRET).await;
+    await_text(broker, "/balance", "", r#""count":2,"first":[]"#).await;
+    await_text(broker, "/balance", &bob(), r#""count":2,"first":["t-"#).await;
+    let (_, response) = ask(broker, "GET /balance", &bob(), "").await;
+    assert!(!response.contains(SECRET), "{response}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn protected_metrics_need_the_token_on_a_cluster_without_logins() {
+    let broker = TestNode::start(&[
+        ("http.listen", "127.0.0.1:0"),
+        ("http.token", "hush"),
+        ("http.metrics.login.required", "true"),
+    ]);
+    for (credentials, status) in [("", 401), (&bob(), 401), (TOKEN, 200)] {
+        let (found, response) = ask(&broker, "GET /metrics", credentials, "").await;
+        assert_eq!(found, status, "{response}");
+    }
+    assert_eq!(ask(&broker, "GET /health/ready", "", "").await.0, 200);
+}
