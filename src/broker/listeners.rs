@@ -323,6 +323,8 @@ impl Listeners {
     /// Until the node stops, and then until no connection is left. `options` says that some have changed.
     async fn run(mut self, mut options: watch::Receiver<()>, mut shutdown: watch::Receiver<bool>) {
         self.serve_tools(shutdown.clone());
+        let in_process = dohle_net::in_process::serve(Arc::clone(&self.node), shutdown.clone());
+        self.tasks.spawn(in_process);
         let mut pause = RETRY.0;
         loop {
             let is_settled = tokio::select! {

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt as _};
 use kafka_protocol::protocol::{Decodable, Request};
 use rustix::net::RecvFlags;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
@@ -52,6 +52,7 @@ impl ConnectionError {
 enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
+    InProcess(DuplexStream),
 }
 
 /// Where a broker is, and how it is reached.
@@ -100,15 +101,27 @@ impl Connection {
                     Stream::Tls(Box::new(shaken.map_err(|_| timed_out())??))
                 }
             };
-            Ok(Self {
-                stream,
-                client_id,
-                correlation_id: 0,
-                largest_answer,
-                read: BytesMut::new(),
-                usable_until: None,
-            })
+            Ok(Self::new(stream, client_id, largest_answer))
         })
+    }
+
+    pub(crate) fn in_process(
+        stream: DuplexStream,
+        client_id: String,
+        largest_answer: usize,
+    ) -> Self {
+        Self::new(Stream::InProcess(stream), client_id, largest_answer)
+    }
+
+    fn new(stream: Stream, client_id: String, largest_answer: usize) -> Self {
+        Self {
+            stream,
+            client_id,
+            correlation_id: 0,
+            largest_answer,
+            read: BytesMut::new(),
+            usable_until: None,
+        }
     }
 
     /// The broker has said for how long a login holds; 0: for ever.
@@ -119,10 +132,15 @@ impl Connection {
     }
 
     /// Of one that has waited for the next request: the broker has not closed it meanwhile, and is not about to.
-    pub(crate) fn is_usable(&self) -> bool {
-        let socket = match &self.stream {
-            Stream::Plain(stream) => stream,
+    pub(crate) fn is_usable(&mut self) -> bool {
+        let socket = match &mut self.stream {
+            Stream::Plain(stream) => &*stream,
             Stream::Tls(stream) => stream.get_ref().0,
+            Stream::InProcess(stream) => {
+                // An exhausted task budget would make a closed stream look idle.
+                let read = tokio::task::coop::unconstrained(stream.read_u8());
+                return read.now_or_never().is_none();
+            }
         };
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
         let peeked = rustix::net::recv(socket, &mut [0_u8; 1], flags);
@@ -133,7 +151,7 @@ impl Connection {
     /// The TLS session, where there is one.
     pub fn tls(&self) -> Option<&ClientConnection> {
         match &self.stream {
-            Stream::Plain(_) => None,
+            Stream::Plain(_) | Stream::InProcess(_) => None,
             Stream::Tls(stream) => Some(stream.get_ref().1),
         }
     }
@@ -233,6 +251,7 @@ impl Connection {
         Box::pin(async move {
             match &mut self.stream {
                 Stream::Plain(stream) => stream.write_all(&frame).await,
+                Stream::InProcess(stream) => stream.write_all(&frame).await,
                 Stream::Tls(stream) => {
                     stream.write_all(&frame).await?;
                     stream.flush().await
@@ -258,6 +277,7 @@ impl Connection {
             let read = match &mut self.stream {
                 Stream::Plain(stream) => stream.read_buf(&mut self.read).await?,
                 Stream::Tls(stream) => stream.read_buf(&mut self.read).await?,
+                Stream::InProcess(stream) => stream.read_buf(&mut self.read).await?,
             };
             if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());

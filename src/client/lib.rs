@@ -13,6 +13,8 @@ mod coordinator_retry;
 mod error;
 pub mod facts;
 mod groups;
+#[doc(hidden)]
+pub mod in_process;
 pub mod json_text;
 mod log_dirs;
 pub mod log_position;
@@ -68,6 +70,7 @@ use dohle_protocol::messages::{
     ApiVersionsRequest, DescribeClusterRequest, MetadataRequest, MetadataResponse, StrBytes,
     TopicName,
 };
+use in_process::LocalBroker;
 use versions::{BrokerVersions, Unsupported};
 
 /// An answer that is larger is taken for a mistake of the other side.
@@ -119,6 +122,8 @@ pub struct Client {
     idle: Mutex<Vec<Link>>,
     /// The id of a cluster that must not be taken for the one that is meant, and the addresses of each of its brokers.
     apart_from: Option<(String, Vec<Vec<Address>>)>,
+    /// The broker that this client runs in.
+    local: Option<LocalBroker>,
 }
 
 fn shown((host, port): &Address) -> String {
@@ -137,7 +142,23 @@ impl Client {
             brokers: Mutex::default(),
             idle: Mutex::default(),
             apart_from: None,
+            local: None,
         }
+    }
+
+    /// Sends all requests for `local` through memory instead of to its advertised address.
+    #[doc(hidden)]
+    pub fn with_local_broker(self, local: LocalBroker) -> Self {
+        let local = Some(local);
+        Self { local, ..self }
+    }
+
+    /// Metadata can report another address than the registered one, depending on the broker that responded.
+    fn local_broker_at(&self, address: &Address) -> Option<&LocalBroker> {
+        self.local.as_ref().filter(|local| {
+            local.address == *address
+                || self.brokers.lock().addresses.get(&local.id) == Some(address)
+        })
     }
 
     /// For a server that means another cluster than its own: a name may come to lead there. The id alone does not tell, since an import keeps it.
@@ -241,7 +262,7 @@ impl Client {
                 Some(address) => idle.iter().position(|link| link.address == *address)?,
                 None => idle.len().checked_sub(1)?,
             };
-            let link = idle.swap_remove(at);
+            let mut link = idle.swap_remove(at);
             if link.connection.is_usable() {
                 return Some(link);
             }
@@ -352,7 +373,11 @@ impl Client {
             connect_within: self.options.connect_within,
         };
         let client_id = self.options.client_id.clone();
-        let connection = Connection::open(target, client_id, LARGEST_ANSWER).await;
+        let local = self.local_broker_at(address);
+        let connection = match local {
+            Some(local) => local.connect(client_id, LARGEST_ANSWER).await,
+            None => Connection::open(target, client_id, LARGEST_ANSWER).await,
+        };
         let mut connection = connection.map_err(failed)?;
         let request = ApiVersionsRequest {
             client_software_name: StrBytes::from_static_str("dohle"),
@@ -362,7 +387,8 @@ impl Client {
         let answer = connection.ask(&request, API_VERSIONS_VERSION).await;
         let answer = answer.map_err(failed)?;
         if let Some(login) = &self.options.login {
-            let logged_in = login.log_in(&mut connection, address).await;
+            let registered = local.map_or(address, |local| &local.address);
+            let logged_in = login.log_in(&mut connection, registered).await;
             logged_in.map_err(|error| ClientError::of_login(&shown(address), login, error))?;
         }
         Ok(Link {

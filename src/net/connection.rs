@@ -20,6 +20,7 @@ use crate::transport::Transport;
 use dohle_api::{
     self as api, BrokerHosts, RefusedBatches, RequestContext, RequestError, Unsettled,
 };
+use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Stages;
 use dohle_protocol::header::{HeaderError, RequestHeader};
 use dohle_protocol::{frame, produce};
@@ -137,6 +138,20 @@ pub(crate) struct Limits {
     pub(crate) idle: Duration,
 }
 
+impl Limits {
+    pub(crate) fn of(config: &BrokerConfig) -> Self {
+        Self {
+            request_bytes: config.socket_request_max_bytes,
+            pipelined_requests: usize::try_from(config.max_pipelined_requests_per_connection)
+                .unwrap_or(1)
+                .max(1),
+            idle: Duration::from_millis(
+                u64::try_from(config.connections_max_idle_ms).unwrap_or(u64::MAX / 4000),
+            ),
+        }
+    }
+}
+
 pub(crate) struct Connection {
     node: Arc<Node>,
     transport: Transport,
@@ -179,7 +194,9 @@ impl Connection {
     ) -> Self {
         let (principal, login) = entry;
         let activity = node.clients.open(transport.peer);
-        activity.set_socket(transport.socket());
+        if let Some(socket) = transport.socket() {
+            activity.set_socket(socket);
+        }
         Self {
             activity,
             node,

@@ -15,6 +15,8 @@ mod http_metrics;
 pub mod http_routes;
 pub mod https;
 mod https_client;
+#[doc(hidden)]
+pub mod in_process;
 mod kernel_tls;
 pub(crate) mod keystore;
 pub mod listener;

@@ -320,15 +320,7 @@ impl Listener {
         if let Err(error) = stream.set_nodelay(true) {
             dohle_base::debug!(client = %peer, %error, "cannot set TCP_NODELAY");
         }
-        let limits = Limits {
-            request_bytes: config.socket_request_max_bytes,
-            pipelined_requests: usize::try_from(config.max_pipelined_requests_per_connection)
-                .unwrap_or(1)
-                .max(1),
-            idle: Duration::from_millis(
-                u64::try_from(config.connections_max_idle_ms).unwrap_or(u64::MAX / 4000),
-            ),
-        };
+        let limits = Limits::of(&config);
         let here = stream.local_addr().map(|here| here.ip().to_canonical());
         let meeting = ConnectionEndpoint {
             listener: &self.name,
@@ -394,7 +386,12 @@ async fn enter(
     Ok((Transport::encrypted(stream, by_kernel, peer), entry))
 }
 
-fn report(node: &Node, (listener, peer): (&str, SocketAddr), closed: &Closed, limit: &Repeated) {
+pub(crate) fn report(
+    node: &Node,
+    (listener, peer): (&str, SocketAddr),
+    closed: &Closed,
+    limit: &Repeated,
+) {
     node.metrics.connection_closed(closed.reason());
     if closed.is_own_fault() {
         dohle_base::error!(client = %peer, listener, reason = %closed, "connection closed");

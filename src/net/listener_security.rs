@@ -130,6 +130,18 @@ impl ListenerSecurity {
         )
     }
 
+    /// For in-process connections, which use neither TLS nor the SASL mechanisms of clients.
+    pub(crate) fn in_process(config: &BrokerConfig) -> Self {
+        Self {
+            protocol: SecurityProtocol::Plaintext,
+            tls: None,
+            sasl: None,
+            mapping: PrincipalMapping::default(),
+            login_within: millis(config.login_timeout_ms),
+            old_clients: Mutex::default(),
+        }
+    }
+
     /// Whatever the listener of this name is said to speak.
     pub fn speaking(
         config: &BrokerConfig,

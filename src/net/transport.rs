@@ -1,6 +1,7 @@
 //! A client's socket: reads into a buffer and sends the contents of the outbox.
 //!
-//! Ranges of log files are sent with `sendfile`. When rustls has to encrypt the data, the outbox holds no file ranges.
+//! Ranges of log files are sent with `sendfile`. When rustls has to encrypt the data, and on in-process connections, the outbox
+//! holds no file ranges.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -8,7 +9,7 @@ use std::os::fd::{AsRawFd, RawFd};
 
 use bytes::BytesMut;
 use rustix::net::{SendFlags, Shutdown};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, Interest};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
@@ -23,6 +24,7 @@ enum Stream {
     Tls(Box<TlsStream<TcpStream>>),
     /// rustls decrypts what is read, the kernel encrypts what is sent: so many bytes more.
     KernelTls(Box<TlsStream<TcpStream>>, u64),
+    InProcess(DuplexStream),
 }
 
 #[derive(Debug)]
@@ -34,6 +36,11 @@ pub(crate) struct Transport {
 impl Transport {
     pub(crate) fn new(stream: TcpStream, peer: SocketAddr) -> Self {
         let stream = Stream::Plain(stream);
+        Self { stream, peer }
+    }
+
+    pub(crate) fn in_process(stream: DuplexStream, peer: SocketAddr) -> Self {
+        let stream = Stream::InProcess(stream);
         Self { stream, peer }
     }
 
@@ -51,15 +58,18 @@ impl Transport {
         Self { stream, peer }
     }
 
-    pub(crate) fn socket(&self) -> RawFd {
+    pub(crate) fn socket(&self) -> Option<RawFd> {
         match &self.stream {
-            Stream::Plain(stream) => stream.as_raw_fd(),
-            Stream::Tls(stream) | Stream::KernelTls(stream, _) => stream.get_ref().0.as_raw_fd(),
+            Stream::Plain(stream) => Some(stream.as_raw_fd()),
+            Stream::Tls(stream) | Stream::KernelTls(stream, _) => {
+                Some(stream.get_ref().0.as_raw_fd())
+            }
+            Stream::InProcess(_) => None,
         }
     }
 
     pub(crate) fn sends_files(&self) -> bool {
-        !matches!(self.stream, Stream::Tls(_))
+        !matches!(self.stream, Stream::Tls(_) | Stream::InProcess(_))
     }
 
     /// Whether its key has sent as much as it should.
@@ -72,6 +82,7 @@ impl Transport {
         match &mut self.stream {
             Stream::Plain(stream) => stream.read_buf(buffer).await,
             Stream::Tls(stream) | Stream::KernelTls(stream, _) => stream.read_buf(buffer).await,
+            Stream::InProcess(stream) => stream.read_buf(buffer).await,
         }
     }
 
@@ -80,6 +91,8 @@ impl Transport {
         let socket = match &mut self.stream {
             Stream::Plain(stream) => stream,
             Stream::Tls(stream) | Stream::KernelTls(stream, _) => stream.get_mut().0,
+            // The client can still read the buffered responses after the stream has closed.
+            Stream::InProcess(_) => return Ok(()),
         };
         rustix::net::shutdown(&*socket, Shutdown::Write)?;
         tokio::io::copy(socket, &mut tokio::io::sink()).await?;
@@ -88,24 +101,32 @@ impl Transport {
 
     /// Sends what the outbox holds, up to a range of a file that must be prepared; how many bytes that was.
     pub(crate) async fn send(&mut self, outbox: &mut Outbox) -> io::Result<usize> {
-        let mut sent = 0;
         match &mut self.stream {
-            Stream::Plain(socket) => sent = send_all(socket, outbox).await?,
+            Stream::Plain(socket) => send_all(socket, outbox).await,
             Stream::KernelTls(stream, left) => {
-                sent = send_all(stream.get_ref().0, outbox).await?;
+                let sent = send_all(stream.get_ref().0, outbox).await?;
                 *left = left.saturating_sub(sent as u64);
+                Ok(sent)
             }
-            Stream::Tls(stream) => {
-                while outbox.can_send() {
-                    let step = stream.write_vectored(&slices(outbox)).await?;
-                    outbox.advance(step);
-                    sent += step;
-                }
-                stream.flush().await?;
-            }
+            Stream::Tls(stream) => write_all(stream, outbox).await,
+            Stream::InProcess(stream) => write_all(stream, outbox).await,
         }
-        Ok(sent)
     }
+}
+
+/// For streams that cannot send file ranges.
+async fn write_all(
+    stream: &mut (impl AsyncWrite + Unpin),
+    outbox: &mut Outbox,
+) -> io::Result<usize> {
+    let mut sent = 0;
+    while outbox.can_send() {
+        let step = stream.write_vectored(&slices(outbox)).await?;
+        outbox.advance(step);
+        sent += step;
+    }
+    stream.flush().await?;
+    Ok(sent)
 }
 
 async fn send_all(socket: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {

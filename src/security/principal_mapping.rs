@@ -28,7 +28,7 @@ enum Case {
     Upper,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct PrincipalMapping(Vec<Rule>);
 
 /// How a list of rules is taken apart.

@@ -14,7 +14,7 @@ use dohle::controller::records::{
     BrokerEndpoint, ConfigResourceType, DirectoryId, SecurityProtocol,
 };
 use dohle::protocol::messages::ListOffsetsRequest;
-use dohle::runtime::broker_connection::BrokerConnection;
+use dohle::runtime::broker_connection::{BrokerConnection, Caller};
 use dohle::types::NodeId;
 use rcgen::{CertificateParams, KeyPair};
 use ring::rand::SystemRandom;
@@ -28,6 +28,22 @@ use crate::TestNode;
 const DEADLINE: Duration = Duration::from_secs(20);
 const USERS: &str =
     "org.apache.kafka.common.security.plain.PlainLoginModule required user_a=\"b\";";
+
+/// Connects through the listener and authenticates with the process key, as another broker does.
+async fn request_as_broker(broker: &Broker) {
+    let node = &broker.node;
+    let (config, image) = (node.config(), node.metadata());
+    let caller = Caller {
+        me: node.id,
+        config: &config,
+        keys: &node.own_keys,
+    };
+    let connection = BrokerConnection::to(node.id, caller, "x".into(), &image);
+    let request = ListOffsetsRequest::default();
+    connection.await.unwrap().ask(&request).await.unwrap();
+    // The in-process connection works with the same security options.
+    node.ask_broker(node.id, &request).await.unwrap();
+}
 
 fn start(options: &[(&str, &str)]) -> TestNode {
     let common = [
@@ -340,9 +356,7 @@ async fn the_key_in_the_metadata_lets_in_servers_of_earlier_releases_alone() {
     }
     // It may be a server whose metadata lacks the key of this process.
     assert_eq!(broker.node.own_keys.times_unheard(), 1);
-    // By the key of this very process.
-    let request = ListOffsetsRequest::default();
-    broker.node.ask_broker(NodeId(1), &request).await.unwrap();
+    request_as_broker(&broker).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -370,8 +384,6 @@ async fn servers_of_the_cluster_get_in_where_clients_have_to_show_a_certificate(
             (&asks, "required"),
         ];
         let broker = start(&options);
-        // As another server asks it.
-        let request = ListOffsetsRequest::default();
-        broker.node.ask_broker(NodeId(1), &request).await.unwrap();
+        request_as_broker(&broker).await;
     }
 }

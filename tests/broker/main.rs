@@ -13,6 +13,7 @@ mod embedded;
 mod http_names;
 mod http_rights;
 mod https;
+mod in_process;
 mod listeners;
 mod login;
 mod quotas;

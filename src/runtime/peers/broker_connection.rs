@@ -12,10 +12,12 @@ use std::time::Duration;
 use kafka_protocol::protocol::Request;
 use rustls::ClientConfig;
 use rustls::sign::SingleCertAndKey;
+use tokio::sync::mpsc;
 
 use dohle_base::config::{BrokerConfig, SecurityProtocol as Protocol};
 use dohle_base::types::NodeId;
 use dohle_client::connection::{Connection, Target};
+use dohle_client::in_process::{Incoming, LocalBroker};
 use dohle_client::{Client, ClientOptions, Enter, Entering, Login, LoginError};
 use dohle_controller::image::{BrokerRegistration, MetadataImage};
 use dohle_controller::records::{BrokerEndpoint, SecurityProtocol};
@@ -71,6 +73,10 @@ fn message(text: &str) -> ConnectionError {
     ConnectionError::message(text)
 }
 
+fn max_response_bytes(config: &BrokerConfig) -> usize {
+    usize::try_from(config.socket_request_max_bytes).unwrap_or(usize::MAX)
+}
+
 fn tls_of(
     endpoint: &BrokerEndpoint,
     own: Option<Arc<SingleCertAndKey>>,
@@ -81,17 +87,40 @@ fn tls_of(
     }
 }
 
-/// A client of the whole cluster that is logged in everywhere as the server that it runs in: what it may show to whom is for others to say.
+fn own_endpoint<'a>(
+    caller: Caller<'_>,
+    image: &'a MetadataImage,
+) -> Result<&'a BrokerEndpoint, ConnectionError> {
+    let own = image.broker(caller.me);
+    let endpoint = own.and_then(|broker| endpoint_for_brokers(broker, caller.config));
+    endpoint.ok_or_else(|| message("this node has no listener for inter-broker connections"))
+}
+
+/// The caller's own broker, as a target for in-process connections.
+pub(super) fn local_broker(
+    caller: Caller<'_>,
+    image: &MetadataImage,
+    backlog: mpsc::Sender<Incoming>,
+) -> Result<LocalBroker, ConnectionError> {
+    let endpoint = own_endpoint(caller, image)?;
+    let address = (endpoint.host.clone(), endpoint.port);
+    Ok(LocalBroker::new(
+        caller.me.0,
+        &endpoint.name,
+        address,
+        backlog,
+    ))
+}
+
+/// A client that authenticates as the calling node, and therefore has full access. It dials every broker, including the caller's own.
+/// Code that runs in a node uses [`Node::client`](crate::Node::client) instead.
 pub fn client_of_cluster(
     caller: Caller<'_>,
     client_id: String,
     image: Arc<MetadataImage>,
 ) -> Result<Client, ConnectionError> {
-    let Caller { me, config, keys } = caller;
-    let own = image.broker(me);
-    let endpoint = own.and_then(|broker| endpoint_for_brokers(broker, config));
-    let endpoint = endpoint
-        .ok_or_else(|| message("this node has no listener for inter-broker connections"))?;
+    let Caller { me, keys, .. } = caller;
+    let endpoint = own_endpoint(caller, &image)?;
     let tls = tls_of(endpoint, keys.of(&endpoint.name))?;
     let bootstrap = vec![(endpoint.host.clone(), endpoint.port)];
     let keys = keys.clone();
@@ -148,18 +177,42 @@ impl BrokerConnection {
         client_id: String,
         image: &MetadataImage,
     ) -> Result<Self, ConnectionError> {
-        let Caller { me, config, keys } = caller;
+        let Caller { config, keys, .. } = caller;
         let no_listener = || message("the broker has no listener for inter-broker connections");
         let broker = image.broker(broker).ok_or_else(no_listener)?;
         let endpoint = endpoint_for_brokers(broker, config).ok_or_else(no_listener)?;
-        let largest = usize::try_from(config.socket_request_max_bytes).unwrap_or(usize::MAX);
         let tls = tls_of(endpoint, keys.of(&endpoint.name))?;
-        let mut connection = Self::open_with(endpoint, client_id, largest, tls).await?;
-        let mut entry = Entry(&mut connection.0);
-        let logged_in = entry.enter((me, keys), broker, image);
+        let connection = Self::open_with(endpoint, client_id, max_response_bytes(config), tls);
+        connection.await?.authenticate(caller, broker, image).await
+    }
+
+    /// Connects to the caller's own broker through memory, and authenticates.
+    pub(super) async fn in_process(
+        caller: Caller<'_>,
+        client_id: String,
+        image: &MetadataImage,
+        backlog: mpsc::Sender<Incoming>,
+    ) -> Result<Self, ConnectionError> {
+        let own = image.broker(caller.me);
+        let own = own.ok_or_else(|| message("this node is not registered as a broker"))?;
+        let local = local_broker(caller, image, backlog)?;
+        let connection = local.connect(client_id, max_response_bytes(caller.config));
+        Self(connection.await?)
+            .authenticate(caller, own, image)
+            .await
+    }
+
+    async fn authenticate(
+        mut self,
+        caller: Caller<'_>,
+        broker: &BrokerRegistration,
+        image: &MetadataImage,
+    ) -> Result<Self, ConnectionError> {
+        let mut entry = Entry(&mut self.0);
+        let logged_in = entry.enter((caller.me, caller.keys), broker, image);
         let logged_in = tokio::time::timeout(LOG_IN_WITHIN, logged_in).await;
         logged_in.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-        Ok(connection)
+        Ok(self)
     }
 
     /// To any broker, as nobody yet.

@@ -1,4 +1,7 @@
-//! A pool of idle connections to other brokers, for occasional requests.
+//! A pool of idle connections to the cluster's brokers, for occasional requests.
+//!
+//! [`Node::ask_broker`] and [`Node::client`] reach this node's own broker through memory, because its advertised address may work only
+//! for others. Callers therefore need no special case for the local broker.
 //!
 //! Each connection carries one request at a time, so no caller waits behind another's response. Requests must be safe to repeat: if a
 //! pooled connection has closed, the request is sent again on a new one.
@@ -10,26 +13,50 @@ use std::pin::pin;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 
 use super::broker_connection::{
-    Asks, BrokerConnection, Caller, ConnectionError, client_of_cluster,
+    Asks, BrokerConnection, Caller, ConnectionError, client_of_cluster, local_broker,
 };
 use crate::node::Node;
 use dohle_base::types::NodeId;
 use dohle_client::Client;
+use dohle_client::in_process::Incoming;
 use dohle_controller::request_target::{Addressee, LOOK_EVERY_MS};
 
 const LOOK_EVERY: Duration = Duration::from_millis(LOOK_EVERY_MS);
 
-/// Connections to one broker that wait for the next request, at most.
+/// The maximum number of idle connections to one broker.
 pub(crate) const IDLE: usize = 16;
 
-#[derive(Debug, Default)]
+/// The maximum number of in-process connections that wait to be accepted.
+const BACKLOG: usize = 128;
+
+#[derive(Debug)]
 pub struct BrokerPool {
     idle: Mutex<HashMap<NodeId, Vec<BrokerConnection>>>,
+    in_process: mpsc::Sender<Incoming>,
+    backlog: Mutex<Option<mpsc::Receiver<Incoming>>>,
+}
+
+impl Default for BrokerPool {
+    fn default() -> Self {
+        let (in_process, backlog) = mpsc::channel(BACKLOG);
+        Self {
+            idle: Mutex::default(),
+            in_process,
+            backlog: Mutex::new(Some(backlog)),
+        }
+    }
 }
 
 impl BrokerPool {
+    /// Returns the queue of in-process connections, once. Dropping the queue refuses further connections.
+    #[doc(hidden)]
+    pub fn take_backlog(&self) -> Option<mpsc::Receiver<Incoming>> {
+        self.backlog.lock().take()
+    }
+
     fn take(&self, to: NodeId) -> Option<BrokerConnection> {
         self.idle.lock().get_mut(&to)?.pop()
     }
@@ -44,7 +71,7 @@ impl BrokerPool {
 }
 
 impl Node {
-    /// Of the cluster that this node is part of, as itself.
+    /// Returns a client for this node's cluster, which authenticates as this node.
     pub fn client(&self) -> Result<Client, ConnectionError> {
         let config = self.config();
         let caller = Caller {
@@ -52,11 +79,13 @@ impl Node {
             config: &config,
             keys: &self.own_keys,
         };
-        client_of_cluster(caller, format!("broker-{}-pages", self.id), self.metadata())
+        let image = self.metadata();
+        let local = local_broker(caller, &image, self.brokers.in_process.clone())?;
+        let client = client_of_cluster(caller, format!("broker-{}-pages", self.id), image)?;
+        Ok(client.with_local_broker(local))
     }
 
-    /// Asks another broker, for as long as `request.timeout.ms` says, or until it is fenced or replaced by another process: it is for somebody else
-    /// to answer then.
+    /// Sends a request to any broker, including this one. Fails after `request.timeout.ms`, or as soon as the broker is fenced or restarts.
     pub async fn ask_broker<R: Asks>(
         &self,
         to: NodeId,
@@ -82,7 +111,7 @@ impl Node {
                     self.brokers.put(to, connection);
                     return Ok(answer);
                 }
-                // It had ended while it was idle.
+                // The connection closed while it was idle.
                 Err(ConnectionError::Io(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -94,15 +123,19 @@ impl Node {
             config: &config,
             keys: &self.own_keys,
         };
-        let opened = BrokerConnection::to(to, caller, client, &image);
-        let mut connection = opened.await?;
+        let mut connection = if to == self.id {
+            let backlog = self.brokers.in_process.clone();
+            BrokerConnection::in_process(caller, client, &image, backlog).await?
+        } else {
+            BrokerConnection::to(to, caller, client, &image).await?
+        };
         let answer = connection.ask(request).await?;
         self.brokers.put(to, connection);
         Ok(answer)
     }
 }
 
-/// `None` when who should answer is gone before he has.
+/// Returns `None` if the broker disappears before it responds.
 async fn while_there<T>(answer: impl Future<Output = T>, is_there: impl Fn() -> bool) -> Option<T> {
     let mut answer = pin!(answer);
     loop {

@@ -1,4 +1,4 @@
-//! Kafka-protocol connections from this broker to other brokers.
+//! Kafka-protocol connections from this broker to the brokers of its cluster, including itself.
 
 pub mod broker_connection;
 pub(crate) mod broker_pool;
