@@ -1,6 +1,7 @@
 //! Share groups (KIP-932): members, fetches, offsets and the share coordinator.
 
 pub(crate) mod alter_share_group_offsets;
+mod client_errors;
 pub(crate) mod delete_share_group_offsets;
 pub(crate) mod delete_share_group_state;
 pub(crate) mod describe_share_group_offsets;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use kafka_protocol::protocol::StrBytes;
 
+use super::client_errors;
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicId};
@@ -100,11 +101,13 @@ pub(crate) async fn acknowledge(
     said: Vec<(Place, Vec<Batch>)>,
 ) -> BTreeMap<Place, Acknowledged> {
     let answers = said.into_iter().map(async |(place, batches)| {
-        let answer = match may_read(ctx, place).and_then(|()| words(speaker, &batches)) {
-            Ok(words) if words.is_empty() => ErrorCode::None.into(),
-            Ok(words) => acknowledge_one(ctx, speaker, place, &words).await,
-            Err(error) => error.into(),
-        };
+        let mut answer: Acknowledged =
+            match may_read(ctx, place).and_then(|()| words(speaker, &batches)) {
+                Ok(words) if words.is_empty() => ErrorCode::None.into(),
+                Ok(words) => acknowledge_one(ctx, speaker, place, &words).await,
+                Err(error) => error.into(),
+            };
+        answer.error = client_errors::for_acknowledgment(answer.error);
         (place, answer)
     });
     join_all(answers).await.into_iter().collect()

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::BrokerId;
 
+use super::client_errors;
 use super::share_acks::{AckSender, Acknowledged, Batch, acknowledge, check, lock_ms, may_read};
 use crate::groups::group_text::wire;
 use crate::{Asked, RequestContext, RequestError, Response, decode};
@@ -305,7 +306,7 @@ fn partition(
             partition.acquired_records = acquired.collect();
             partition.records = fetched.records;
         }
-        Some(Err(error)) => partition.error_code = error.code(),
+        Some(Err(error)) => partition.error_code = client_errors::for_fetch(error).code(),
         None => {}
     }
     let misdirected = ErrorCode::NotLeaderOrFollower.code();

@@ -10,6 +10,7 @@ use kafka_protocol::messages::share_group_heartbeat_response::{
 };
 use kafka_protocol::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
+use super::client_errors;
 use super::share_acks::{is_enabled, is_member_id};
 use crate::RequestContext;
 use crate::groups::group_text::{client_host, shared, shared_option, wire};
@@ -102,7 +103,7 @@ fn answer(reply: ShareGroupHeartbeatReply) -> ShareGroupHeartbeatResponse {
         Assignment::default().with_topic_partitions(topics.collect())
     });
     ShareGroupHeartbeatResponse::default()
-        .with_error_code(reply.error.code())
+        .with_error_code(client_errors::for_heartbeat(reply.error).code())
         .with_error_message(reply.message.as_deref().map(wire))
         .with_member_id(reply.member_id.as_deref().map(wire))
         .with_member_epoch(reply.member_epoch)
