@@ -62,6 +62,12 @@ impl<T: Clone + PartialEq> Runs<T> {
             .map(move |(start, run)| ((*start).max(first), run.last.min(last), &run.value))
     }
 
+    /// The first and last offset of the run that contains `offset`.
+    pub fn around(&self, offset: i64) -> Option<(i64, i64)> {
+        let (first, run) = self.0.range(..=offset).next_back()?;
+        (run.last >= offset).then_some((*first, run.last))
+    }
+
     /// Has a run begin at an offset, if there is one around it.
     fn cut(&mut self, at: i64) {
         let Some((_, run)) = self.0.range_mut(..at).next_back() else {

@@ -1,7 +1,9 @@
 //! Decides which of the fetched records a member acquires, and for how long.
 //!
-//! Redeliveries come first, because a fetch starts at them. Records that failed several deliveries are handed out in smaller and smaller
-//! batches, and singly on the last attempt, so that a poison record does not cause its neighbors to be archived with it.
+//! Redeliveries come first, because a fetch starts at them. Records that were first delivered together form an *in-flight batch*, which
+//! can span many log batches. Once a record has used half of its delivery attempts, its in-flight batch is *throttled*, as in Kafka: each
+//! further attempt delivers half as many records, and the last attempt delivers one. A poison record therefore does not cause its neighbors
+//! to be archived with it.
 
 use std::sync::Arc;
 
@@ -14,22 +16,22 @@ use dohle_base::state_machine::Tick;
 pub struct ReadBatch {
     pub first: i64,
     pub last: i64,
-    /// Of a transaction that was aborted, for a group that reads what is committed: nobody gets it.
+    /// The batch belongs to an aborted transaction and the group uses `read_committed`, so it is never delivered.
     pub is_aborted: bool,
 }
 
-/// Who asks, and for how much.
+/// A member's request for records.
 #[derive(Debug, Clone)]
 pub struct Wanted {
     pub member: Arc<str>,
     pub records: i64,
-    /// Not one more than that; else as many as fill up the last batch of the log (`share.acquire.mode`).
+    /// `records` is a strict limit. Otherwise the member also acquires the rest of the last batch (`share.acquire.mode`).
     pub is_exact: bool,
-    /// Longer stretches are told in several parts.
+    /// The request's batch size. A longer range is split at the next log batch.
     pub part: i64,
 }
 
-/// Records that a member has now, both offsets included.
+/// An inclusive range of offsets that a member has acquired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AcquiredRecords {
     pub first: i64,
@@ -37,15 +39,20 @@ pub struct AcquiredRecords {
     pub deliveries: i16,
 }
 
-/// Offsets that can be given out, and how often they were.
-struct Free {
+/// Available offsets with the same delivery count.
+struct Available {
     first: i64,
     last: i64,
     deliveries: i16,
 }
 
+/// The delivery count from which an in-flight batch is throttled.
+fn throttle_threshold(limits: &Limits) -> i16 {
+    (limits.deliveries + 1).div_euclid(2).max(2)
+}
+
 impl SharePartition {
-    /// Gives out what it can of what was read from an offset on. Where the log has no records it is done with.
+    /// Acquires records from `batches`, which were read at offset `from`. Offsets that the log does not contain are archived.
     pub fn acquire(
         &mut self,
         from: i64,
@@ -54,35 +61,41 @@ impl SharePartition {
         limits: &Limits,
         now: Tick,
     ) -> Vec<AcquiredRecords> {
-        let mut given = Given {
+        let mut acquisition = Acquisition {
             wanted,
+            lock: Lock {
+                member: Arc::clone(&wanted.member),
+                until: now.plus_ms(limits.lock_ms),
+            },
             parts: Vec::new(),
             count: 0,
+            checked_until: i64::MIN,
+            throttle: None,
         };
         let mut next = from;
         for batch in batches {
-            self.pass_over(next, batch.first - 1);
+            self.skip(next, batch.first - 1);
             next = batch.last + 1;
             if batch.is_aborted {
-                self.pass_over(batch.first, batch.last);
+                self.skip(batch.first, batch.last);
                 continue;
             }
-            let has_all = given.count >= wanted.records;
-            if has_all || !self.acquire_of(batch, &mut given, limits, now) {
+            if acquisition.is_full() || !self.acquire_from(batch, &mut acquisition, limits) {
                 break;
             }
         }
+        self.add_in_flight_batches(&acquisition.parts, batches);
         self.advance();
-        given.parts
+        acquisition.parts
     }
 
-    /// There is nothing to be delivered.
-    fn pass_over(&mut self, first: i64, last: i64) {
+    /// Archives offsets that have no deliverable record.
+    fn skip(&mut self, first: i64, last: i64) {
         if first > last {
             return;
         }
         self.admit(last);
-        // What somebody holds is for him to say.
+        // An acquired record is left to its member.
         self.runs.change(first, last, |_, _, record| {
             if record.is_available() {
                 record.state = RecordState::Is(DeliveryState::Archived);
@@ -90,90 +103,151 @@ impl SharePartition {
         });
     }
 
-    /// Whether more may be given out.
-    fn acquire_of(
+    /// Returns whether the acquisition continues with the next log batch.
+    fn acquire_from(
         &mut self,
         batch: &ReadBatch,
-        given: &mut Given<'_>,
+        acquisition: &mut Acquisition<'_>,
         limits: &Limits,
-        now: Tick,
     ) -> bool {
-        let lock = Lock {
-            member: Arc::clone(&given.wanted.member),
-            until: now.plus_ms(limits.lock_ms),
-        };
-        for free in self.free(batch) {
-            let Some((count, is_last)) = given.portion(&free, limits) else {
+        for available in self.available(batch) {
+            if !self.enter_in_flight_batch(available.first, acquisition, limits) {
                 return false;
-            };
-            let mut last = free.last.min(free.first + count - 1);
+            }
+            let allowed = acquisition.allowed(available.deliveries, limits);
+            if allowed <= 0 {
+                return false;
+            }
+            let mut last = available.first.saturating_add(allowed - 1);
+            last = last.min(available.last);
             if last >= self.end {
                 let room = self.start + limits.locks - self.end;
                 if room <= 0 {
                     return false;
                 }
-                if given.wanted.is_exact {
+                if acquisition.wanted.is_exact {
                     last = last.min(self.end + room - 1);
                 }
                 self.admit(last);
             }
-            self.runs.change(free.first, last, |_, _, record| {
+            self.runs.change(available.first, last, |_, _, record| {
                 record.deliveries = record.deliveries.saturating_add(1);
-                record.state = RecordState::Acquired(lock.clone());
+                record.state = RecordState::Acquired(acquisition.lock.clone());
             });
-            given.add(free.first, last, free.deliveries.saturating_add(1));
-            if is_last || last < free.last {
+            let deliveries = available.deliveries.saturating_add(1);
+            acquisition.add(available.first, last, deliveries);
+            if last < available.last {
                 return false;
             }
         }
         true
     }
 
-    /// What of a batch nobody has, and is not done with.
-    fn free(&self, batch: &ReadBatch) -> Vec<Free> {
+    /// Returns whether the acquisition may extend to `offset`. A throttled batch is never delivered together with another batch.
+    fn enter_in_flight_batch(
+        &self,
+        offset: i64,
+        acquisition: &mut Acquisition<'_>,
+        limits: &Limits,
+    ) -> bool {
+        if offset <= acquisition.checked_until {
+            return true;
+        }
+        if acquisition.throttle.is_some() {
+            return false;
+        }
+        let Some((first, last)) = self.in_flight_batches.around(offset) else {
+            return true;
+        };
+        acquisition.checked_until = last;
+        let is_throttled = self.runs.within(offset, last).any(|(_, _, record)| {
+            record.is_available() && record.deliveries >= throttle_threshold(limits)
+        });
+        if is_throttled && acquisition.count > 0 {
+            return false;
+        }
+        acquisition.throttle = is_throttled.then_some(Throttle {
+            batch_records: last - first + 1,
+            max_records: None,
+        });
+        true
+    }
+
+    /// The available offsets of a log batch, split where an in-flight batch ends.
+    fn available(&self, batch: &ReadBatch) -> Vec<Available> {
         let known = self.runs.within(batch.first, batch.last);
         let known = known.filter(|(_, _, record)| record.is_available());
-        let known = known.map(|(first, last, record)| Free {
-            first,
-            last,
-            deliveries: record.deliveries,
-        });
-        let new = (batch.last >= self.end).then_some(Free {
-            first: self.end.max(batch.first),
-            last: batch.last,
-            deliveries: 0,
-        });
-        known.chain(new).collect()
+        let known = known.map(|(first, last, record)| (first, last, record.deliveries));
+        let new = (batch.last >= self.end).then_some((self.end.max(batch.first), batch.last, 0));
+        let mut available = Vec::new();
+        for (mut first, last, deliveries) in known.chain(new) {
+            let ends = self.in_flight_batches.within(first, last);
+            for last in ends.map(|(_, end, _)| end).chain([last]) {
+                if first <= last {
+                    available.push(Available {
+                        first,
+                        last,
+                        deliveries,
+                    });
+                    first = last.saturating_add(1);
+                }
+            }
+        }
+        available
+    }
+
+    /// Each range that is delivered for the first time becomes an in-flight batch, together with the rest of its last log batch.
+    fn add_in_flight_batches(&mut self, parts: &[AcquiredRecords], batches: &[ReadBatch]) {
+        for part in parts.iter().filter(|part| part.deliveries == 1) {
+            let at = batches.partition_point(|batch| batch.last < part.last);
+            let last = batches.get(at).map_or(part.last, |batch| batch.last);
+            self.in_flight_batches.fill(part.first, last, &part.first);
+        }
     }
 }
 
-/// What a member has been given so far.
-struct Given<'a> {
+/// The records that one fetch has acquired so far.
+struct Acquisition<'a> {
     wanted: &'a Wanted,
+    lock: Lock,
     parts: Vec<AcquiredRecords>,
     count: i64,
+    /// The last offset of the latest in-flight batch that was checked for throttling.
+    checked_until: i64,
+    /// Set if that batch is throttled.
+    throttle: Option<Throttle>,
 }
 
-impl Given<'_> {
-    /// How many of these it may have, and whether nothing may come behind them; `None` for none.
-    fn portion(&self, free: &Free, limits: &Limits) -> Option<(i64, bool)> {
-        let left = match self.wanted.is_exact {
-            true => self.wanted.records - self.count,
-            false => i64::MAX - free.first,
+struct Throttle {
+    /// The size of the whole in-flight batch, including finished records.
+    batch_records: i64,
+    /// Determined by the first record that has reached the threshold.
+    max_records: Option<i64>,
+}
+
+impl Acquisition<'_> {
+    /// The size of a throttled delivery depends on its in-flight batch. Only a strict record limit reduces it further.
+    fn is_full(&self) -> bool {
+        self.throttle.is_none() && self.count >= self.wanted.records
+    }
+
+    /// How many more records with this delivery count the member may acquire.
+    fn allowed(&mut self, deliveries: i16, limits: &Limits) -> i64 {
+        let mut max_records = match self.wanted.is_exact {
+            true => self.wanted.records,
+            false => i64::MAX,
         };
-        let careful_from = (limits.deliveries + 1).div_euclid(2).max(2);
-        if free.deliveries < careful_from {
-            return (left > 0).then_some((left, false));
+        if let Some(throttle) = &mut self.throttle {
+            let halvings = deliveries - throttle_threshold(limits) + 1;
+            if limits.deliveries > 2 && deliveries >= limits.deliveries - 1 {
+                throttle.max_records = Some(1);
+            } else if halvings > 0 {
+                let halved = throttle.batch_records >> halvings.min(62);
+                throttle.max_records.get_or_insert(halved.max(1));
+            }
+            max_records = max_records.min(throttle.max_records.unwrap_or(i64::MAX));
         }
-        if self.count > 0 {
-            return None;
-        }
-        let is_last_time = limits.deliveries > 2 && free.deliveries >= limits.deliveries - 1;
-        let portion = match is_last_time {
-            true => 1,
-            false => self.wanted.records >> (free.deliveries - careful_from + 1).min(62),
-        };
-        Some((portion.clamp(1, left.max(1)), true))
+        max_records - self.count
     }
 
     fn add(&mut self, first: i64, last: i64, deliveries: i16) {

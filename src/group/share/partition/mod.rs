@@ -125,6 +125,8 @@ pub struct SharePartition {
     /// Behind the last offset that was ever given out.
     end: i64,
     runs: Runs<InFlight>,
+    /// The ranges that were first delivered together, or loaded as one state batch. The value only keeps adjacent ranges apart.
+    in_flight_batches: Runs<i64>,
     /// What has changed since the last write was taken.
     unsent: Vec<StateBatch>,
     /// How many offsets are stored as done with, and how many the last write had. With nothing stored another leader would begin elsewhere.
@@ -152,6 +154,7 @@ impl SharePartition {
             start,
             end: start,
             runs: Runs::default(),
+            in_flight_batches: Runs::default(),
             unsent: Vec::new(),
             stored: None,
             sent: start,
@@ -175,6 +178,7 @@ impl SharePartition {
                 is_rejected: false,
             };
             loaded.runs.push(first, last, record);
+            loaded.in_flight_batches.push(first, last, first);
             loaded.end = last + 1;
         }
         loaded.advance();
@@ -193,6 +197,7 @@ impl SharePartition {
     /// The log has lost its end, and other records will have the offsets from there on. All that is known of those before is to be stored anew.
     pub fn log_ends(&mut self, offset: i64) {
         self.runs.forget_from(offset);
+        self.in_flight_batches.forget_from(offset);
         self.end = self.end.min(offset);
         self.advance();
         let known = self.runs.iter().map(|(first, last, record)| StateBatch {
@@ -561,6 +566,12 @@ impl SharePartition {
             }
         }
         self.start = self.runs.first().map_or(self.end, |(first, _, _)| first);
+        // A batch keeps its original size until all of its records are finished.
+        while let Some((_, last, _)) = self.in_flight_batches.first()
+            && last < self.start
+        {
+            self.in_flight_batches.pop_first();
+        }
     }
 
     /// Panics where the partition contradicts itself.

@@ -289,6 +289,126 @@ fn what_is_released_rests_for_longer_each_time_and_holds_up_nothing_else() {
     assert_eq!(partition.next_fetch_offset(), 0);
 }
 
+/// A log of `records` records in batches of `per_batch`, and a member that fails to process them.
+struct FailingWorker {
+    partition: SharePartition,
+    log: Vec<ReadBatch>,
+    limits: Limits,
+}
+
+impl FailingWorker {
+    fn new(records: i64, per_batch: i64, delivery_limit: i16) -> Self {
+        let batch = |index| ReadBatch {
+            first: index * per_batch,
+            last: (index + 1) * per_batch - 1,
+            is_aborted: false,
+        };
+        Self {
+            partition: SharePartition::begin(0),
+            log: (0..records / per_batch).map(batch).collect(),
+            limits: Limits {
+                deliveries: delivery_limit,
+                locks: 2_000,
+                ..LIMITS
+            },
+        }
+    }
+
+    /// Returns the first offset and the number of acquired records.
+    fn fetch(&mut self, wanted: &Wanted) -> (i64, i64) {
+        let from = self.partition.next_fetch_offset();
+        let read = &self.log[self.log.partition_point(|batch| batch.last < from)..];
+        let parts = self
+            .partition
+            .acquire(from, read, wanted, &self.limits, Tick(0));
+        self.partition.check_runs();
+        (from, parts.iter().map(|one| one.last - one.first + 1).sum())
+    }
+
+    fn fail(&mut self, wanted: &Wanted) -> (i64, i64) {
+        let fetched = self.fetch(wanted);
+        self.partition.release(&wanted.member, &self.limits);
+        fetched
+    }
+}
+
+#[test]
+fn throttling_halves_the_in_flight_batch_regardless_of_log_batches() {
+    for per_batch in [1, 8, 400] {
+        let (mut worker, member) = (FailingWorker::new(400, per_batch, 5), wanted("a", 500));
+        for _ in 0..3 {
+            assert_eq!(worker.fail(&member), (0, 400));
+        }
+        // The fourth delivery takes two fetches, even if the second one requests fewer records.
+        assert_eq!(worker.fetch(&member), (0, 200));
+        assert_eq!(worker.fail(&wanted("b", 10)), (200, 200));
+        worker.partition.release("a", &worker.limits);
+        for offset in 0..400 {
+            assert_eq!(worker.fail(&member), (offset, 1));
+        }
+        assert_eq!(worker.partition.start(), 400);
+        assert!(worker.partition.in_flight_batches.is_empty());
+    }
+}
+
+#[test]
+fn an_in_flight_batch_keeps_its_size_while_its_records_finish() {
+    let (mut worker, member) = (FailingWorker::new(16, 1, 8), wanted("a", 500));
+    let fetches = std::iter::repeat_with(|| worker.fail(&member));
+    let fetches: Vec<_> = fetches.take_while(|(_, count)| *count > 0).collect();
+    let (single, larger): (Vec<_>, Vec<_>) =
+        fetches.into_iter().partition(|(_, count)| *count == 1);
+    assert_eq!(
+        single,
+        (0..16).map(|offset| (offset, 1)).collect::<Vec<_>>()
+    );
+    let halves = [0, 8].map(|at| {
+        [
+            (at, 8),
+            (at, 4),
+            (at, 2),
+            (at + 2, 2),
+            (at + 4, 4),
+            (at + 4, 2),
+            (at + 6, 2),
+        ]
+    });
+    assert_eq!(larger, [&[(0, 16); 4][..], &halves[0], &halves[1]].concat());
+}
+
+#[test]
+fn a_throttled_batch_is_delivered_apart_from_other_batches() {
+    let mut worker = FailingWorker::new(30, 1, 5);
+    assert_eq!(worker.fetch(&wanted("slow", 10)), (0, 10));
+    for _ in 0..3 {
+        assert_eq!(worker.fail(&wanted("a", 10)), (10, 10));
+    }
+    worker.partition.release("slow", &worker.limits);
+    let strict = Wanted {
+        is_exact: true,
+        ..wanted("b", 3)
+    };
+    assert_eq!(worker.fetch(&wanted("b", 500)), (0, 10));
+    assert_eq!(worker.fetch(&strict), (10, 3));
+    assert_eq!(worker.fetch(&wanted("b", 500)), (13, 5));
+    assert_eq!(worker.fetch(&wanted("b", 500)), (18, 2));
+    assert_eq!(worker.fetch(&wanted("b", 500)), (20, 10));
+}
+
+#[test]
+fn a_stored_batch_is_throttled_by_the_next_leader() {
+    let mut worker = FailingWorker::new(40, 1, 5);
+    let stored = StateBatch {
+        first: 4,
+        last: 23,
+        state: DeliveryState::Available,
+        deliveries: 3,
+    };
+    worker.partition = SharePartition::load(0, &[stored]).unwrap();
+    let fetches = [(); 4].map(|()| worker.fetch(&wanted("a", 500)));
+    assert_eq!(fetches, [(0, 4), (4, 10), (14, 10), (24, 16)]);
+}
+
 #[derive(Debug, Clone)]
 enum Step {
     Fetch(u8, i64, bool),
