@@ -425,6 +425,10 @@ async fn a_version_from_the_future_is_answered_in_the_oldest_form() {
     let response = ApiVersionsResponse::decode(&mut body, 4).unwrap();
     assert_eq!((id, response.error_code), (6, 0));
     assert!(response.api_keys.len() > 25);
+    // The telemetry APIs are advertised although no subscription exists.
+    for key in [71, 72] {
+        assert!(response.api_keys.iter().any(|api| api.api_key == key));
+    }
 }
 
 fn software() -> ApiVersionsRequest {

@@ -7,7 +7,6 @@
 use super::controller_port;
 use crate::{APIS, Api, RequestContext, RequestError, Response};
 use dohle_base::error::ErrorCode;
-use dohle_controller::records::ConfigResourceType;
 use dohle_protocol::frame::encode_response;
 use dohle_protocol::messages::api_versions_response::{
     ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
@@ -16,8 +15,6 @@ use dohle_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse, StrBytes
 
 /// This API's own key.
 pub(crate) const KEY: i16 = 18;
-/// Clients that see these ask what they are to push: they are shown only while somebody wants metrics.
-const TELEMETRY: [i16; 2] = [71, 72];
 
 pub(crate) async fn handle(
     ctx: RequestContext,
@@ -47,14 +44,7 @@ pub(crate) async fn handle(
     if other_cluster || other_node {
         return refuse(ErrorCode::RebootstrapRequired);
     }
-    let wants_metrics = image
-        .configs_of_kind(ConfigResourceType::ClientMetrics)
-        .next()
-        .is_some();
-    let apis = APIS
-        .iter()
-        .filter(|api| wants_metrics || !TELEMETRY.contains(&api.key));
-    let apis = apis.filter(|api| controller_port::serves(&ctx, api));
+    let apis = APIS.iter().filter(|api| controller_port::serves(&ctx, api));
     ApiVersionsResponse {
         api_keys: apis.map(advertised).collect(),
         supported_features: dohle_controller::features::supported()

@@ -1,6 +1,7 @@
 //! PushTelemetry (72), version 0 (KIP-714): receives a client's metrics, which then appear in `/metrics`.
 //!
-//! Advertised only while a subscription exists. Matches Apache Kafka 4.4.0 with a telemetry plugin installed.
+//! Advertised even without a subscription: a Java client that finds the telemetry APIs missing disables telemetry until it restarts.
+//! Matches Apache Kafka 4.4.0 with a telemetry plugin installed.
 
 use kafka_protocol::messages::{PushTelemetryRequest, PushTelemetryResponse};
 
