@@ -61,7 +61,6 @@ impl Wanted {
                 "KRaft metadata logs; use `dohle status` to inspect the ensemble",
             ),
             ("remote-log-metadata-decoder", "tiered storage metadata"),
-            ("share-group-state-decoder", "share group state"),
         ] {
             if given.has(option) {
                 return Err(Ended::usage(format!(
@@ -74,6 +73,7 @@ impl Wanted {
         {
             [true, _] => Decoder::Offsets,
             [_, true] => Decoder::Transactions,
+            _ if given.has("share-group-state-decoder") => Decoder::ShareGroupState,
             _ => Decoder::Plain {
                 key: plain("key-decoder-class")?,
                 value: plain("value-decoder-class")?,
@@ -83,6 +83,7 @@ impl Wanted {
             "print-data-log",
             "offsets-decoder",
             "transaction-log-decoder",
+            "share-group-state-decoder",
             "key-decoder-class",
             "value-decoder-class",
         ];

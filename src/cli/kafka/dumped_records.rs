@@ -1,5 +1,6 @@
 //! Decodes record keys and values for `kafka-dump-log`: as text or numbers, or, for coordinator records, as JSON with Kafka's field names.
 
+mod share_state;
 mod streams;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ pub enum Decoder {
     Plain { key: Type, value: Type },
     Offsets,
     Transactions,
+    ShareGroupState,
 }
 
 /// Of one record; `None`: it has none.
@@ -40,6 +42,7 @@ impl Decoder {
             }
             Self::Offsets => offsets(record),
             Self::Transactions => transactions(record),
+            Self::ShareGroupState => share_state::shown(record),
         };
         let at = record.offset;
         decoded.unwrap_or_else(|why| {
