@@ -8,10 +8,11 @@ use dohle::broker::Broker;
 use dohle::client::{
     Client, ClientOptions, Fetched, NewRecord, Producer, ProducerOptions, Reads, To, each_record,
 };
+use dohle::error::ErrorCode;
 use dohle::group::share::coordinator::{Answer, Asked, ShareKey, Write};
 use dohle::group::share::partition::{DeliveryState, StateBatch};
 use dohle::protocol::messages::{self as m, GroupId, StrBytes, TopicName};
-use dohle::types::{PartitionId, TopicPartition};
+use dohle::types::{LeaderEpoch, PartitionId, TopicPartition};
 use kafka_protocol::messages as k;
 
 use crate::TestNode;
@@ -169,6 +170,37 @@ impl Queue {
         self.shows(&format!("{series} {lag}")).await;
     }
 
+    /// The start offset and the lag that DescribeShareGroupOffsets reports.
+    async fn described(&self) -> (i64, i64) {
+        let group =
+            m::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup {
+                group_id: GroupId(text("g")),
+                topics: None,
+                ..Default::default()
+            };
+        let request = m::DescribeShareGroupOffsetsRequest {
+            groups: vec![group],
+            ..Default::default()
+        };
+        let response = self.client.ask(NODE, &request).await.unwrap();
+        let partition = &response.groups[0].topics[0].partitions[0];
+        (partition.start_offset, partition.lag)
+    }
+
+    /// Waits until the leader has loaded the share partition and stored its start offset.
+    async fn load(&self, member: &mut Member) {
+        until("a stored start offset", async || {
+            assert_eq!(member.fetch(Duration::ZERO).await, []);
+            let stored = self
+                .broker
+                .node
+                .share_state(&self.key, Asked::Summary)
+                .await;
+            matches!(stored, Ok(Answer::Summary(at)) if at.start_offset >= 0).then_some(())
+        })
+        .await;
+    }
+
     /// Of each in `dlq.t`: the size of its value, and its reason.
     async fn letters(&self) -> Vec<(Option<usize>, String)> {
         let partition =
@@ -210,6 +242,14 @@ struct Member {
 impl Member {
     /// First and last offsets, and how often they were delivered.
     async fn fetch(&mut self, wait: Duration) -> Vec<(i64, i64, i16)> {
+        let answer = self.share_fetch(wait).await;
+        let partitions = answer.responses.iter().flat_map(|topic| &topic.partitions);
+        let acquired = partitions.flat_map(|partition| &partition.acquired_records);
+        let acquired = acquired.map(|one| (one.first_offset, one.last_offset, one.delivery_count));
+        acquired.collect()
+    }
+
+    async fn share_fetch(&mut self, wait: Duration) -> m::ShareFetchResponse {
         let topic = m::share_fetch_request::FetchTopic {
             topic_id: self.key.topic.0,
             partitions: vec![Default::default()],
@@ -229,10 +269,7 @@ impl Member {
         self.epoch += 1;
         let answer = self.client.ask(NODE, &request).await.unwrap();
         assert_eq!(answer.error_code, 0);
-        let partitions = answer.responses.iter().flat_map(|topic| &topic.partitions);
-        let acquired = partitions.flat_map(|partition| &partition.acquired_records);
-        let acquired = acquired.map(|one| (one.first_offset, one.last_offset, one.delivery_count));
-        acquired.collect()
+        answer
     }
 
     async fn say(&mut self, first_offset: i64, last_offset: i64, types: &[i8]) {
@@ -483,4 +520,99 @@ async fn a_group_may_begin_an_hour_ago() {
         producer.flush(&mut Vec::new()).await.unwrap();
     }
     assert_eq!(queue.member().fetch(LONG).await, [(2, 3, 1)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_letters_are_written_without_a_connection_to_the_listener() {
+    let queue = Queue::start(&[HAS_QUEUE]).await;
+    make_topic(&queue.client, "dlq.t", &[IS_QUEUE]).await;
+    queue.write(&[1]).await;
+    let mut member = queue.member();
+    assert_eq!(member.fetch(LONG).await, [(0, 0, 1)]);
+    // The existing connections stay open, and the listener rejects new ones.
+    let limit = k::incremental_alter_configs_request::AlterableConfig::default()
+        .with_name(text("max.connections.per.ip"))
+        .with_value(Some(text("1")));
+    let broker = k::incremental_alter_configs_request::AlterConfigsResource::default()
+        .with_resource_type(4)
+        .with_resource_name(text("1"))
+        .with_configs(vec![limit]);
+    let request = k::IncrementalAlterConfigsRequest::default().with_resources(vec![broker]);
+    let response = queue.client.ask(NODE, &request).await.unwrap();
+    assert_eq!(response.responses[0].error_code, 0);
+    assert!(connect(&queue.broker).topic("t", false).await.is_err());
+    member.say(0, 0, &[REJECT]).await;
+    queue.lags(0).await;
+    assert_eq!(queue.letters().await, [(None, REJECTED.to_owned())]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fetch_gets_a_retriable_error_while_the_share_coordinator_is_unavailable() {
+    let timeout = ("share.coordinator.write.timeout.ms", "1000");
+    let queue = Queue::start_with(&[timeout], &[]).await;
+    queue.broker.node.share_coordinators.retire();
+    let response = queue.member().share_fetch(LONG).await;
+    let error = response.responses[0].partitions[0].error_code;
+    assert_eq!(error, ErrorCode::NotLeaderOrFollower.code());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_share_partition_reports_no_offset_but_keeps_its_start() {
+    for existing in [0, 3] {
+        let queue = Queue::start(&[("share.auto.offset.reset", "latest")]).await;
+        queue.write(&vec![1; existing]).await;
+        let mut member = queue.member();
+        queue.load(&mut member).await;
+        assert_eq!(queue.described().await, (-1, -1));
+        drop(member);
+        until("the share partition is unloaded", async || {
+            let loaded = queue.broker.node.shares.known(&queue.key);
+            loaded.is_none().then_some(())
+        })
+        .await;
+        queue.write(&[1]).await;
+        let start = i64::try_from(existing).unwrap();
+        assert_eq!(queue.described().await, (start, 1));
+        let mut member = queue.member();
+        assert_eq!(member.fetch(LONG).await, [(start, start, 1)]);
+        member.say(start, start, &[ACCEPT]).await;
+        // As in Kafka, the stored start offset advances only with the next write.
+        assert_eq!(queue.described().await, (start, 0));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_offset_that_was_set_in_an_empty_partition_is_reported() {
+    let queue = Queue::start(&[]).await;
+    let start = [(TopicPartition::new("t", 0), 0)].into();
+    queue.client.set_share_offsets("g", &start).await.unwrap();
+    queue.load(&mut queue.member()).await;
+    assert_eq!(queue.described().await, (0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_partition_without_groups_is_pruned() {
+    let interval = ("share.coordinator.state.topic.prune.interval.ms", "20");
+    let queue = Queue::start_with(&[interval], &[]).await;
+    let request = m::DeleteGroupsRequest {
+        groups_names: vec![GroupId(text("g"))],
+        ..Default::default()
+    };
+    let deleted = queue.client.ask(NODE, &request).await.unwrap();
+    assert_eq!(deleted.results[0].error_code, 0);
+    let node = &queue.broker.node;
+    let state = node.partition_by_name("__share_group_state", PartitionId(0));
+    let state = state.unwrap();
+    until("an empty log", async || {
+        let range = state.with_leader_log(LeaderEpoch::UNKNOWN, |view| {
+            (view.log.log_start_offset(), view.log.log_end_offset())
+        });
+        range
+            .ok()
+            .filter(|(start, end)| start.0 > 0 && start == end)
+    })
+    .await;
+    queue.begin().await;
+    queue.write(&[1]).await;
+    assert_eq!(queue.member().fetch(LONG).await, [(0, 0, 1)]);
 }

@@ -171,19 +171,24 @@ impl ShareCoordinators {
         }
     }
 
-    /// Deletes records that nobody needs: each share partition has a later snapshot.
+    /// Deletes the records before the oldest current snapshot, or all records if no share partition remains.
     async fn prune(&self) {
         for (index, shard) in self.shards.shards().unwrap_or_default() {
-            let Some(needed_from) = shard.look(|hard, _| hard.needed_from()) else {
-                continue;
-            };
-            // A snapshot that may still be lost replaces nothing.
-            if !shard.all_is_committed().await {
-                continue;
-            }
             let Ok(partition) = self.partitions.by_name(SHARE_GROUP_STATE, index) else {
                 continue;
             };
+            // Read before the state, so that the snapshot of a share partition that is created in between lies above it.
+            let committed =
+                partition.with_leader_log(LeaderEpoch::UNKNOWN, |view| view.high_watermark);
+            let Ok(committed) = committed else {
+                continue;
+            };
+            let needed_from = shard.look(|hard, _| hard.needed_from());
+            let needed_from = needed_from.unwrap_or(committed);
+            // An uncommitted snapshot or tombstone may still be lost.
+            if !shard.all_is_committed().await {
+                continue;
+            }
             let pruned = partition.with_leader_log(LeaderEpoch::UNKNOWN, |view| {
                 let offset = needed_from.min(view.high_watermark);
                 view.log.delete_records_before(offset)

@@ -1,4 +1,8 @@
 //! A share group's progress and lag, combined from the share coordinators' offsets and the partition leaders' end offsets.
+//!
+//! Kafka stores a start offset only with the first acknowledgment, and reports none before that. dohle stores it as soon as a member fetches,
+//! so that a leader change cannot skip records. Such an *unused* share partition has no delivery complete count and no state batches. It
+//! is reported without an offset while it is empty.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -8,7 +12,7 @@ use futures_util::future::join_all;
 use crate::node::Node;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId};
-use dohle_group::share::coordinator::{Answer, Asked, ShareKey};
+use dohle_group::share::coordinator::{Answer, Asked, ShareKey, Summary};
 use dohle_group::share::session::Place;
 use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use dohle_protocol::messages::{BrokerId, ListOffsetsRequest, StrBytes};
@@ -59,19 +63,15 @@ impl Node {
     ) -> BTreeMap<Place, Result<Progress, ErrorCode>> {
         let summaries = places.into_iter().map(async |(topic, index)| {
             let key = ShareKey::new(group, topic, index);
-            let summary = match self.share_state(&key, Asked::Summary).await {
-                Ok(Answer::Summary(summary)) => Some(summary),
-                _ => None,
-            };
-            ((topic, index), summary)
+            ((topic, index), self.share_summary(&key).await)
         });
         let summaries = join_all(summaries).await;
         let begun = summaries.iter().filter(|(_, summary)| {
-            summary.is_some_and(|one| one.start_offset != UNKNOWN && one.complete != -1)
+            summary.is_some_and(|(one, _)| one.start_offset != UNKNOWN && one.complete != -1)
         });
         let ends = self.log_ends(begun.map(|(place, _)| *place)).await;
         let progress = summaries.into_iter().map(|(place, summary)| {
-            let Some(summary) = summary else {
+            let Some((summary, is_unused)) = summary else {
                 return (place, Ok(Progress::NONE));
             };
             // A group can be set to any offset.
@@ -79,6 +79,7 @@ impl Node {
             let left = |end: &i64| (behind(end) - i64::from(summary.complete)).max(0);
             let lag = match ends.get(&place) {
                 Some(Err(error)) => return (place, Err(*error)),
+                Some(Ok(end)) if is_unused && left(end) == 0 => return (place, Ok(Progress::NONE)),
                 Some(Ok(end)) => left(end),
                 None => UNKNOWN,
             };
@@ -90,6 +91,25 @@ impl Node {
             (place, Ok(progress))
         });
         progress.collect()
+    }
+
+    /// Also returns whether the share partition is unused.
+    async fn share_summary(&self, key: &ShareKey) -> Option<(Summary, bool)> {
+        let Ok(Answer::Summary(mut summary)) = self.share_state(key, Asked::Summary).await else {
+            return None;
+        };
+        if summary.start_offset == UNKNOWN || summary.complete != -1 {
+            return Some((summary, false));
+        }
+        // State that Kafka 4.1 wrote has no count either.
+        let state = self
+            .share_state(key, Asked::Read { leader_epoch: -1 })
+            .await;
+        let is_unused = matches!(state, Ok(Answer::State(state)) if state.batches.is_empty());
+        if is_unused {
+            summary.complete = 0;
+        }
+        Some((summary, is_unused))
     }
 
     async fn log_ends(&self, places: impl Iterator<Item = Place>) -> BTreeMap<Place, End> {

@@ -380,7 +380,11 @@ impl LedShare {
             machine.log_ends(end.0);
         }
         // Nobody gets a record that the next leader would not know to be the group's.
-        if let Some(write) = machine.take_write() {
+        if let Some(mut write) = machine.take_write() {
+            // Marks a start offset that only `share.auto.offset.reset` has set. See `share_progress.rs`.
+            if state.start_offset == -1 {
+                write.complete = -1;
+            }
             let asked = self.to_store(&write, state_epoch);
             node.share_state(&self.key, asked).await?;
             let limits = node.share_options(&self.key.group).limits;
