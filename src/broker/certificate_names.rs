@@ -62,14 +62,14 @@ pub(crate) fn warn(image: &SecurityImage, config: &BrokerConfig) {
             ?user,
             ?now,
             by = by.join(", "),
-            "settings for this user no longer match any client: certificate names now use Apache Kafka's format; use the name in the field `now`"
+            "settings refer to a certificate user by an outdated name, and have no effect; replace the name in `user` with the name in `now`"
         );
     }
     if found.len() > NAMED {
         let unnamed = found.len() - NAMED;
         dohle_base::warn!(
             unnamed,
-            "additional users have settings that no longer match any client because their certificate names are in the old format"
+            "settings refer to more certificate users by outdated names; these users are not listed"
         );
     }
 }

@@ -213,7 +213,8 @@ fn keys(
     warnings: &mut Vec<String>,
 ) {
     // It is among the faults.
-    let Some((certificates, notes)) = tls::shown(&config.for_listener(listener, None)) else {
+    let Some((certificates, notes)) = tls::inspect_key_store(&config.for_listener(listener, None))
+    else {
         return;
     };
     let store = config.name_where_set(listener, None, STORE);
@@ -246,9 +247,7 @@ fn keys(
         }
     }
     for note in notes {
-        let about_it = note.strip_prefix(STORE);
-        let named = about_it.map(|why| format!("{store}{why}"));
-        add(warnings, named.unwrap_or(note));
+        add(warnings, format!("{store}: {note}"));
     }
 }
 

@@ -140,6 +140,17 @@ pub fn start(
     Box::pin(open_and_start(config, log_levels))
 }
 
+/// Stops the metadata service's threads if the start fails or is cancelled. They would outlive the runtime of an embedded broker.
+struct UnfinishedStart<'a>(&'a HttpState);
+
+impl Drop for UnfinishedStart<'_> {
+    fn drop(&mut self) {
+        if let (None, Some(metadata)) = (self.0.node.get(), self.0.ensemble.get()) {
+            metadata.begin_close();
+        }
+    }
+}
+
 async fn open_and_start(
     config: BrokerConfig,
     log_levels: Arc<LogLevels>,
@@ -165,8 +176,9 @@ async fn open_and_start(
         ensemble: Arc::default(),
         spreads: config.auto_rebalance_enable,
     };
-    let readiness = Arc::clone(&shown.readiness);
-    shown.metrics.register_collector(readiness);
+    let readiness = Arc::downgrade(&shown.readiness);
+    shown.metrics.register_collector(Arc::new(readiness));
+    let _guard = UnfinishedStart(&shown);
     let listeners = ClientListeners::new(&config, open, pages.clone(), share_files(&config));
     let listeners = Arc::new(listeners);
     let services = services::list(Arc::clone(&listeners));
@@ -191,7 +203,7 @@ async fn open_and_start(
         node: context.node,
         listeners: bound,
         http: http.flatten(),
-        readiness: shown.readiness,
+        readiness: Arc::clone(&shown.readiness),
         shutdown,
         stop_services,
     })

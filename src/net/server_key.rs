@@ -149,25 +149,25 @@ impl ServerKeys {
         }
         let mut notes: Vec<String> = unusable
             .iter()
-            .map(|why| format!("{STORE}: ignoring an unusable key: {why}"))
+            .map(|why| format!("ignoring an unusable key: {why}"))
             .collect();
         if all.len() > 1 {
             let names: Vec<&str> = shown.iter().map(|key| key.alias.as_str()).collect();
             let (count, names) = (all.len(), names.join(" and "));
             notes.push(format!(
-                "{STORE}: the key store has {count} keys; the broker presents {names} to clients, as Apache Kafka would"
+                "the key store has {count} keys; the broker presents {names} to clients, as Apache Kafka would"
             ));
         }
         for key in &shown {
             if key.ends_with.is_some() && key.valid.1 < wall_clock().0 / 1000 {
-                notes.push(format!("{STORE}: {}", key.ended()));
+                notes.push(key.ended());
             }
             let others = all.iter().filter(|other| other.kind() == key.kind());
             let newest = others.max_by_key(|other| other.valid.0);
             if let Some(newest) = newest.filter(|newest| newest.valid.0 > key.valid.0) {
                 let (old, new) = (&key.alias, &newest.alias);
                 notes.push(format!(
-                    "{STORE}: the broker presents certificate {old}, although {new} is newer: set ssl.keystore.alias={new} to use the newer one"
+                    "the broker presents certificate {old}, although {new} is newer: set ssl.keystore.alias={new} to use the newer one"
                 ));
             }
         }

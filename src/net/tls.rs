@@ -108,9 +108,9 @@ impl Tls {
         self.served.load().keys.certificates()
     }
 
-    /// What whoever runs the server should know of its key.
+    /// Warnings about the key store.
     pub fn notes(&self) -> Vec<String> {
-        self.served.load().keys.notes.clone()
+        about_key_store(&self.served.load().keys.notes)
     }
 
     /// Whether a key store can take the place of the one that clients see now.
@@ -182,10 +182,24 @@ impl Tls {
     }
 }
 
-/// The certificates that these options show to clients, and what is to be known of their keys, whatever else is wrong with the options.
+/// Returns the certificates that these options present to clients, and the warnings about the key store, even if other options are invalid.
 pub fn shown(options: &BrokerOptions) -> Option<(Vec<CertificateDer<'static>>, Vec<String>)> {
+    let (certificates, notes) = inspect_key_store(options)?;
+    Some((certificates, about_key_store(&notes)))
+}
+
+/// Like [`shown`], but the warnings do not name the key store's option, which may have a listener prefix.
+#[doc(hidden)]
+pub fn inspect_key_store(
+    options: &BrokerOptions,
+) -> Option<(Vec<CertificateDer<'static>>, Vec<String>)> {
     let keys = ServerKeys::of(options).ok()?;
     Some((keys.certificates(), keys.notes))
+}
+
+fn about_key_store(notes: &[String]) -> Vec<String> {
+    let named = notes.iter().map(|note| format!("{KEY_STORE}: {note}"));
+    named.collect()
 }
 
 tokio::task_local! {
@@ -386,8 +400,7 @@ fn served(options: &BrokerOptions, visitors: ListenerUsers) -> Result<Served, Tl
             builder.with_client_cert_verifier(Arc::new(believed))
         }
     };
-    keys.notes
-        .extend(note.map(|why| format!("{KEY_STORE}: {why}")));
+    keys.notes.extend(note);
     let keys = Arc::new(keys);
     Ok(Served {
         config: Arc::new(builder.with_cert_resolver(Arc::clone(&keys) as _)),

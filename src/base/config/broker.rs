@@ -285,7 +285,7 @@ pub fn validate_overrides(
     } else {
         base.with_dynamic(overrides, &base.node)
     };
-    together(&changed)?;
+    super::requirements::check(&changed)?;
     super::listener_rules::check_change(base, &changed)?;
     cleaner_threads(base.log_cleaner_threads, changed.log_cleaner_threads)
 }
@@ -362,79 +362,8 @@ fn cleaner_threads(now: i32, wanted: i32) -> Result<(), InvalidConfig> {
     Err(refused_change(format_args!("Log cleaner threads {why}")))
 }
 
-/// What Kafka's broker checks of options that bound each other and can be changed while running.
-pub(super) fn together(config: &BrokerConfig) -> Result<(), InvalidConfig> {
-    let required = |holds: bool, what: &str| {
-        if holds {
-            return Ok(());
-        }
-        Err(InvalidConfig::Other(format!("requirement failed: {what}")))
-    };
-    required(
-        config.log_roll_ms.is_none_or(|ms| ms >= 1),
-        "log.roll.ms must be greater than or equal to 1",
-    )?;
-    required(
-        config.log_roll_jitter_ms.is_none_or(|ms| ms >= 0),
-        "log.roll.jitter.ms must be greater than or equal to 0",
-    )?;
-    let retention = super::topic::resolve(config, &ConfigOverrides::new()).retention_ms;
-    required(
-        retention != 0,
-        "log.retention.ms must be unlimited (-1) or, greater than or equal to 1",
-    )?;
-    required(
-        config.max_connections_per_ip > 0 || !config.max_connections_per_ip_overrides.is_empty(),
-        "max.connections.per.ip can be set to zero only if max.connections.per.ip.overrides property is set.",
-    )?;
-    cordoned(config)?;
-    super::group::assignment_intervals(config)?;
-    let threads = i64::from(config.log_cleaner_threads);
-    let per_thread = config.log_cleaner_dedupe_buffer_size.checked_div(threads);
-    required(
-        per_thread.is_none_or(|bytes| bytes > 1 << 20),
-        "log.cleaner.dedupe.buffer.size must be at least 1MB per cleaner thread.",
-    )?;
-    let (min, max) = (
-        config.log_cleaner_min_compaction_lag_ms,
-        config.log_cleaner_max_compaction_lag_ms,
-    );
-    if min > max {
-        return Err(InvalidConfig::Other(format!(
-            "conflict topic config setting min.compaction.lag.ms ({min}) > max.compaction.lag.ms ({max})"
-        )));
-    }
-    Ok(())
-}
-
 /// Every log directory.
 pub const ALL_CORDONED: &str = "*";
-
-fn cordoned(config: &BrokerConfig) -> Result<(), InvalidConfig> {
-    let required = |holds: bool, what: &dyn std::fmt::Display| {
-        if holds {
-            return Ok(());
-        }
-        Err(InvalidConfig::Other(format!("requirement failed: {what}")))
-    };
-    let cordoned = &config.cordoned_log_dirs;
-    if cordoned.iter().any(|dir| dir.as_os_str() == ALL_CORDONED) {
-        return required(
-            cordoned.len() == 1,
-            &"When cordoned.log.dirs is set to *, it must not contain other values",
-        );
-    }
-    let dirs: Vec<PathBuf> = config.log_dirs.iter().map(|dir| absolute(dir)).collect();
-    let unknown = cordoned.iter().filter(|dir| !dirs.contains(&absolute(dir)));
-    let unknown: Vec<String> = unknown.map(|dir| dir.display().to_string()).collect();
-    required(
-        unknown.is_empty(),
-        &format_args!(
-            "All entries in cordoned.log.dirs must be present in log.dirs or log.dir. Missing entries : {}",
-            unknown.join(", ")
-        ),
-    )
-}
 
 /// As log directories are shown and compared.
 pub fn absolute(dir: &Path) -> PathBuf {

@@ -73,43 +73,6 @@ pub fn resolve(broker: &BrokerConfig, overrides: &ConfigOverrides) -> GroupConfi
     config
 }
 
-/// The only ones of these that are changed while running keep to their bounds, in Kafka's words.
-pub(super) fn assignment_intervals(broker: &BrokerConfig) -> Result<(), InvalidConfig> {
-    let intervals = [
-        (
-            "consumer",
-            broker.group_consumer_assignment_interval_ms,
-            broker.group_consumer_min_assignment_interval_ms,
-            broker.group_consumer_max_assignment_interval_ms,
-        ),
-        (
-            "share",
-            broker.group_share_assignment_interval_ms,
-            broker.group_share_min_assignment_interval_ms,
-            broker.group_share_max_assignment_interval_ms,
-        ),
-        (
-            "streams",
-            broker.group_streams_assignment_interval_ms,
-            broker.group_streams_min_assignment_interval_ms,
-            broker.group_streams_max_assignment_interval_ms,
-        ),
-    ];
-    for (kind, interval_ms, min_ms, max_ms) in intervals {
-        let (how, which) = if interval_ms > max_ms {
-            ("less", "max")
-        } else if interval_ms < min_ms {
-            ("greater", "min")
-        } else {
-            continue;
-        };
-        return Err(InvalidConfig::Other(format!(
-            "group.{kind}.assignment.interval.ms must be {how} than or equal to group.{kind}.{which}.assignment.interval.ms"
-        )));
-    }
-    Ok(())
-}
-
 /// The broker option that no group of some kind can be run by, and why.
 pub(super) fn unusable(broker: &BrokerConfig) -> Option<(&'static str, String)> {
     let mut assignors = broker.group_consumer_assignors.iter();

@@ -253,10 +253,13 @@ fn apply(config: &mut BrokerConfig, setting: &Setting, format: Format) -> Result
         .set_static(name, value, *origin)
         .map_err(|error| match error {
             InvalidConfig::Value { reason, .. } => {
-                let units = spec(name).map_or("", |spec| spec.unit.written());
-                let units = Some(units)
-                    .filter(|units| !units.is_empty() && reason.starts_with("Not a number"));
-                let units = units.map_or(String::new(), |units| format!(" (write {units})"));
+                let unit = spec(name).map(|spec| spec.unit).filter(|unit| {
+                    let plain = super::value::without_unit(value, *unit);
+                    !unit.written().is_empty()
+                        && plain.is_ok_and(|plain| plain.trim().parse::<i64>().is_err())
+                });
+                let units =
+                    unit.map_or(String::new(), |unit| format!(" (write {})", unit.written()));
                 let advice = match value.trim_start() {
                     text if text.contains(" #") => " (a comment needs its own line)",
                     text if text.starts_with(['"', '\'']) => " (remove the quotation marks)",
@@ -342,13 +345,8 @@ fn together(config: &BrokerConfig) -> Vec<ConfigError> {
     if let Err(error) = crate::logging::LogLevels::detached(&config.log_level) {
         faults.push(fault("log.level", error.to_string()));
     }
-    if let Err(error) = super::broker::together(config) {
-        // Every one of them begins with the option it is about.
-        let told = error.to_string();
-        let told = told.trim_start_matches("requirement failed: ");
-        let told = told.trim_start_matches("conflict topic config setting ");
-        let (key, reason) = told.split_once(' ').unwrap_or((told, ""));
-        faults.push(fault(key, reason.to_owned()));
+    if let Err(violation) = super::requirements::check(config) {
+        faults.push(fault(&violation.key, violation.reason));
     }
     faults
 }

@@ -23,6 +23,7 @@ mod overrides;
 mod properties;
 mod providers;
 pub mod reference;
+mod requirements;
 mod security;
 mod service_options;
 mod settings;

@@ -6,9 +6,18 @@ use std::fmt::Write as _;
 
 use super::MetricSpec;
 
-/// Walks some table at a scrape.
+/// Produces samples at each scrape.
 pub trait Collect: Send + Sync {
     fn collect(&self, samples: &mut Samples);
+}
+
+/// For a collector that holds the `Metrics` it is registered with, where a strong reference would leak both.
+impl<T: Collect> Collect for std::sync::Weak<T> {
+    fn collect(&self, samples: &mut Samples) {
+        if let Some(collector) = self.upgrade() {
+            collector.collect(samples);
+        }
+    }
 }
 
 /// The families of one scrape.

@@ -157,7 +157,7 @@ impl ZabLink {
         let identity = Arc::new(ArcSwap::from_pointee(identity));
         let (stop, stopped) = watch::channel(false);
         let (targets, dialled) = watch::channel(BTreeMap::new());
-        metrics.register_collector(Arc::clone(&links) as Arc<dyn Collect>);
+        metrics.register_collector(Arc::new(Arc::downgrade(&links)));
         let shared = Arc::new(Shared {
             options,
             identity: Arc::clone(&identity),

@@ -439,6 +439,12 @@ impl MetadataHandle {
             let _ = thread.join();
         }
     }
+
+    /// Starts to close the metadata service without waiting, for callers that cannot await.
+    #[doc(hidden)]
+    pub fn begin_close(&self) {
+        let _ = self.queue.try_send(Message::Close);
+    }
 }
 
 /// What the disk says of the voters, and what the options do.
