@@ -3,7 +3,8 @@
 //!
 //! The steps, in order: move replicas off draining brokers; move replicas that share a rack to a rack that their partition does not use;
 //! equalize replica counts; equalize preferred leaders, which moves no data. No step undoes an earlier one or makes any topic less
-//! balanced. Partitions without a leader are skipped until they have one.
+//! balanced. Partitions without a leader are skipped until they have one. A plan that only empties brokers spreads the preferred
+//! leaderships of those brokers, and changes no others.
 
 pub mod coordinators;
 pub mod drain_blockers;
@@ -56,7 +57,9 @@ pub fn plan(
     if scope == Scope::Everything {
         spread.use_all_racks();
         while spread.even_replicas() {}
-        spread.even_leaders();
+        spread.even_leaders(|placed| !placed.rests());
+    } else {
+        spread.even_leaders(|placed| placed.loses_leader);
     }
     Plan {
         moves: spread.moves(image),
@@ -90,6 +93,8 @@ struct Placed {
     /// Nobody leads it: there is nothing to copy from.
     leaderless: bool,
     must_go: bool,
+    /// The plan removes its preferred leader.
+    loses_leader: bool,
     changed: bool,
 }
 
@@ -151,6 +156,7 @@ impl<'a> Spread<'a> {
                     moving: state.is_reassigned(),
                     leaderless: state.leader == NodeId::NONE,
                     must_go: false,
+                    loses_leader: false,
                     changed: false,
                 };
                 spread.count(&placed);
@@ -265,6 +271,7 @@ impl<'a> Spread<'a> {
                     self.replace(index, position, to);
                     if let Some(placed) = self.partitions.get_mut(index) {
                         placed.must_go = true;
+                        placed.loses_leader |= position == 0;
                     }
                 }
                 None => stuck.push((member.id, placed.topic_id, placed.partition)),

@@ -2,20 +2,22 @@
 
 use std::collections::VecDeque;
 
-use super::{At, Spread};
+use super::{At, Placed, Spread};
 
-/// Partitions by who leads them and who else has a replica. What has changed since stays in it, and is passed over.
+/// Partitions indexed by preferred leader and follower. Stale entries are dropped when a lookup meets them.
 struct Turns {
     members: usize,
     partitions: Vec<Vec<usize>>,
+    may_change: fn(&Placed) -> bool,
 }
 
 impl Turns {
-    fn of(spread: &Spread<'_>) -> Self {
+    fn of(spread: &Spread<'_>, may_change: fn(&Placed) -> bool) -> Self {
         let members = spread.members.len();
         let mut turns = Self {
             members,
             partitions: vec![Vec::new(); members * members],
+            may_change,
         };
         for index in 0..spread.partitions.len() {
             turns.add(spread, index);
@@ -24,7 +26,11 @@ impl Turns {
     }
 
     fn add(&mut self, spread: &Spread<'_>, index: usize) {
-        let Some(placed) = spread.partitions.get(index) else {
+        let Some(placed) = spread
+            .partitions
+            .get(index)
+            .filter(|placed| (self.may_change)(placed))
+        else {
             return;
         };
         let Some((leader, others)) = placed.replicas.split_first() else {
@@ -32,7 +38,7 @@ impl Turns {
         };
         for other in others {
             let of_both = self.partitions.get_mut(leader * self.members + other);
-            if let (Some(of_both), false) = (of_both, placed.rests()) {
+            if let Some(of_both) = of_both {
                 of_both.push(index);
             }
         }
@@ -53,9 +59,10 @@ impl Turns {
 }
 
 impl Spread<'_> {
-    /// Until no broker leads two more than another that it could hand over to, be it by way of others.
-    pub(super) fn even_leaders(&mut self) {
-        let mut turns = Turns::of(self);
+    /// Reorders the partitions that `may_change` until no broker can pass a leadership, directly or through other brokers, to a broker
+    /// that has at least two fewer.
+    pub(super) fn even_leaders(&mut self, may_change: fn(&Placed) -> bool) {
+        let mut turns = Turns::of(self, may_change);
         loop {
             let mut by_load: Vec<At> = (0..self.members.len()).collect();
             by_load.sort_by_key(|at| std::cmp::Reverse(self.leaders(*at)));
@@ -76,7 +83,7 @@ impl Spread<'_> {
         self.members.get(at).map_or(0, |member| member.leaders)
     }
 
-    /// The shortest way from a broker to one that leads two fewer, as steps of one partition each.
+    /// The shortest path to a broker with at least two fewer leaderships. Each step passes on one partition.
     fn way_down(&self, turns: &mut Turns, from: At) -> Option<Vec<(At, At)>> {
         let mut came_from: Vec<Option<At>> = vec![None; self.members.len()];
         let mut next = VecDeque::from([from]);

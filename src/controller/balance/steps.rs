@@ -276,4 +276,62 @@ mod tests {
             "it gets its share again"
         );
     }
+
+    fn start_drain(image: &mut MetadataImage, id: i32) {
+        let mark = MarkBrokers {
+            ids: vec![NodeId(id)],
+            draining: Some(true),
+            unsettled: None,
+        };
+        run(image, Command::MarkBrokers(mark));
+    }
+
+    #[test]
+    fn a_replaced_broker_leaves_the_leaders_evenly_spread() {
+        for (drained, at_once) in (1..=3).flat_map(|id| [1, 2, 5, 20].map(|n| (id, n))) {
+            for is_new_broker_filled in [false, true] {
+                let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
+                make(&mut image, vec![topic("orders", 12, 3)]);
+                run(&mut image, Command::RegisterBroker(registration(4, None)));
+                if is_new_broker_filled {
+                    settle(&mut image, at_once);
+                }
+                start_drain(&mut image, drained);
+                settle(&mut image, at_once);
+                let remaining = (1..=4).filter(|id| *id != drained);
+                let leaders = remaining.map(|id| image.load(NodeId(id)).preferred_leaders);
+                assert_eq!(
+                    leaders.collect::<Vec<_>>(),
+                    [4, 4, 4],
+                    "broker {drained}, {at_once} at once, filled: {is_new_broker_filled}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_drain_spreads_only_the_leaderships_of_the_drained_broker() {
+        for (brokers, replicas) in [(4, 1), (4, 2), (4, 3), (5, 2), (5, 3), (6, 3), (7, 4)] {
+            let ids: Vec<_> = (1..=brokers).map(|id| (id, None)).collect();
+            let mut image = cluster_of(&ids);
+            make(&mut image, vec![topic("a", 60, replicas)]);
+            let preferred = |image: &MetadataImage| -> Vec<NodeId> {
+                let partitions = image.topic("a").unwrap().partitions();
+                partitions.map(|(_, state)| state.replicas[0]).collect()
+            };
+            let before = preferred(&image);
+            start_drain(&mut image, 1);
+            settle(&mut image, 5);
+            for (old, new) in before.into_iter().zip(preferred(&image)) {
+                assert!(
+                    old == new || old == NodeId(1),
+                    "{old} was replaced by {new}"
+                );
+            }
+            let leaders = (2..=brokers).map(|id| image.load(NodeId(id)).preferred_leaders);
+            let leaders: Vec<u32> = leaders.collect();
+            let difference = leaders.iter().max().unwrap() - leaders.iter().min().unwrap();
+            assert!(difference <= 1, "{replicas} replicas: {leaders:?}");
+        }
+    }
 }
