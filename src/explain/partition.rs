@@ -44,6 +44,33 @@ fn missing(facts: &PartitionFacts, ids: &[i32]) -> Vec<String> {
     .collect()
 }
 
+/// The cause and the remedy for the unavailable replicas among `ids`: first for brokers that are down, then for offline log directories.
+fn outages(facts: &PartitionFacts, ids: &[i32]) -> (Vec<String>, Vec<String>) {
+    let unavailable = ids.iter().copied().filter(|id| !facts.is_there(id));
+    let (offline, down): (Vec<i32>, Vec<i32>) =
+        unavailable.partition(|id| facts.alive.contains(id));
+    let (mut causes, mut remedies) = (Vec::new(), Vec::new());
+    if !down.is_empty() {
+        let names = brokers(&down);
+        causes.push(match (down.len(), ids.len()) {
+            (1, 1) => "it is down".to_owned(),
+            (1, _) => format!("{names} is down"),
+            (count, all) if count == all => "they are down".to_owned(),
+            _ => format!("{names} are down"),
+        });
+        remedies.push(format!("bring {names} back online"));
+    }
+    if !offline.is_empty() {
+        let names = brokers(&offline);
+        causes.push(match offline.len() == ids.len() {
+            true => "the log directory is offline".to_owned(),
+            false => format!("the log directory is offline on {names}"),
+        });
+        remedies.push(format!("restore the log directory on {names} and restart"));
+    }
+    (causes, remedies)
+}
+
 /// What there is to say where nothing is found.
 pub fn well(asked: &str) -> String {
     format!("{asked} has a leader, and all of its replicas are in sync")
@@ -73,22 +100,10 @@ fn without_leader(facts: &PartitionFacts) -> Finding {
         brokers(&whole),
         if whole.len() == 1 { "has" } else { "have" },
     );
-    let (why, mut next) = match whole.iter().all(|id| facts.alive.contains(id)) {
-        true => (
-            "the log directory is offline",
-            format!(
-                "restore the log directory on {waits_for} and restart; no records will be lost"
-            ),
-        ),
-        false => (
-            if whole.len() == 1 {
-                "it is down"
-            } else {
-                "they are down"
-            },
-            format!("bring {waits_for} back online; no records will be lost"),
-        ),
-    };
+    let (causes, remedies) = outages(facts, &whole);
+    let why = causes.join(", while ");
+    // One replica with all records is enough for an election.
+    let mut next = format!("{}; no records will be lost", remedies.join(", or "));
     if !others.is_empty() {
         evidence.push(format!("records are missing on {}", brokers(&others)));
         next += &format!(
@@ -134,6 +149,7 @@ pub fn explain(facts: &PartitionFacts) -> Vec<Finding> {
         false => "",
     };
     if !gone.is_empty() {
+        let (_, remedies) = outages(facts, &gone);
         findings.push(Finding {
             cause: format!(
                 "{name} is under-replicated: no replica is available on {}{consequence}",
@@ -141,8 +157,8 @@ pub fn explain(facts: &PartitionFacts) -> Vec<Finding> {
             ),
             evidence: missing(facts, &gone),
             next: format!(
-                "bring {} back online, or move the replicas with `dohle reassign move`",
-                brokers(&gone)
+                "{}, or move the replicas with `dohle reassign move`",
+                remedies.join(" and ")
             ),
         });
     }
@@ -227,7 +243,7 @@ mod tests {
             (
                 disk,
                 "t-3 is under-replicated: no replica is available on broker 3",
-                "bring",
+                "restore the log directory on broker 3 and restart, or move",
             ),
         ];
         for (facts, cause, next) in table {
@@ -237,6 +253,46 @@ mod tests {
                 "{cause}: {findings:?}"
             );
             assert!(findings[0].next.contains(next), "{next}: {findings:?}");
+        }
+    }
+
+    #[test]
+    fn a_broker_with_an_offline_log_directory_is_not_reported_as_down() {
+        // Brokers 1 and 2 have all records.
+        let table: [(&[i32], &[i32], &str, &str); 4] = [
+            (
+                &[2],
+                &[1, 2],
+                "and broker 1 is down, while the log directory is offline on broker 2",
+                "bring broker 1 back online, or restore the log directory on broker 2 and restart;",
+            ),
+            (
+                &[1, 2],
+                &[2],
+                "and the log directory is offline on broker 2",
+                "restore the log directory on broker 2 and restart;",
+            ),
+            (
+                &[2],
+                &[1],
+                "and broker 1 is down",
+                "bring broker 1 back online;",
+            ),
+            (
+                &[],
+                &[1, 2],
+                "and they are down",
+                "bring brokers 1 and 2 back online;",
+            ),
+        ];
+        for (alive, offline, cause, next) in table {
+            let findings = explain(&PartitionFacts {
+                eligible: vec![2],
+                offline: offline.to_vec(),
+                ..facts(None, &[1], alive)
+            });
+            assert!(findings[0].cause.ends_with(cause), "{findings:?}");
+            assert!(findings[0].next.starts_with(next), "{findings:?}");
         }
     }
 }
