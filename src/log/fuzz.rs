@@ -12,6 +12,7 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::AppendError;
 use crate::directory::{checkpoint, journal, journal_replay};
 use crate::partition::log_config::LogConfig;
 use crate::partition::log_validator::validate;
@@ -31,8 +32,8 @@ use dohle_base::types::{
 use dohle_protocol::compression::{Compression, compress};
 use dohle_protocol::fuzz::{Input, batch_at, seal};
 use dohle_protocol::record_batch::{
-    BatchBuilder, BatchHeader, Batches, HEADER_BYTES, Records, TimestampType, ensure_crc,
-    set_max_timestamp,
+    BatchBuilder, BatchError, BatchHeader, Batches, HEADER_BYTES, Records, TimestampType,
+    ensure_crc, set_max_timestamp,
 };
 
 const DIR: &str = "/data/t-0";
@@ -222,7 +223,10 @@ fn accepted_again(config: &LogConfig, stored: &[u8], compressed_here: bool) {
                 assert!(matches!(again.bytes, Cow::Borrowed(same) if same == stored));
             }
         }
-        Err(error) => assert!(error.to_string().contains("timestamp"), "{error}"),
+        Err(
+            AppendError::Timestamps { .. } | AppendError::Batch(BatchError::NegativeTimestamp(_)),
+        ) => {}
+        Err(error) => panic!("a stored batch is rejected: {error}"),
     }
 }
 

@@ -229,8 +229,8 @@ impl JournalContents {
                 dohle_base::error!(
                     partition = %log.topic_partition(),
                     log_end = %log.log_end_offset(),
-                    from = %entry.from,
-                    "records are lost: the log ends before the first batch that the journal holds for it"
+                    expected_log_end = %entry.from,
+                    "this replica has lost records that were already on disk, so its newest records cannot be recovered either; check the disk"
                 );
                 break;
             }
