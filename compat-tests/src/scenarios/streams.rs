@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use super::Test;
 use super::tools::at;
 use super::tools_groups::rows;
+use super::{Test, only_when_long};
 use crate::broker::Broker;
 use crate::client::CLIENTS;
 use crate::driver::Driver;
@@ -21,7 +21,9 @@ use crate::tools::{STREAMS_GROUPS, ok};
 use crate::wire::{Incoming, Outgoing};
 use crate::{paths, prepare, wait};
 
-const KAFKA: &str = "4.3.1";
+/// Releases of Kafka Streams. Only the newer one reports its progress, and therefore gets warm-up tasks.
+const OLDER: &str = "4.3.1";
+const NEWER: &str = "4.4.0";
 const LIVES: usize = 3;
 /// What each life is given: lines of two words, and pairs that are to be joined.
 const LINES: usize = 300;
@@ -128,7 +130,7 @@ fn live(driver: &mut Driver, life: usize) -> Result<()> {
     check_joined(&read(driver, "joined", joined)?)
 }
 
-fn counts_and_joins() -> Result<()> {
+fn counts_and_joins(version: &str) -> Result<()> {
     let client = CLIENTS.iter().find(|client| client.name == "rdkafka");
     let client = client.context("no such client")?;
     let broker = Broker::start(&["group.min.session.timeout.ms=500"])?;
@@ -136,7 +138,7 @@ fn counts_and_joins() -> Result<()> {
     for topic in ["lines", "counts", "left", "right", "joined"] {
         driver.call("create_topic", json!({"topic": topic, "partitions": 1}))?;
     }
-    let dir = prepare::java("streams-4.3.1", "streams", KAFKA)?;
+    let dir = application(version)?;
     let state = paths::work_dir().join("run").join(paths::unique("streams"));
     for life in 0..LIVES {
         let _process = start(
@@ -148,6 +150,10 @@ fn counts_and_joins() -> Result<()> {
         live(&mut driver, life).with_context(|| format!("life {life}"))?;
     }
     Ok(std::fs::remove_dir_all(&state)?)
+}
+
+fn application(version: &str) -> Result<PathBuf> {
+    prepare::java(&format!("streams-{version}"), "streams", version)
 }
 
 /// A process of the application; it is killed when it is dropped.
@@ -191,7 +197,7 @@ fn count_on(driver: &mut Driver, sent: &mut usize, is_awaited: bool) -> Result<(
     }
 }
 
-fn in_a_streams_group() -> Result<()> {
+fn in_a_streams_group(version: &str) -> Result<()> {
     let client = CLIENTS.iter().find(|client| client.name == "rdkafka");
     let client = client.context("no such client")?;
     let mut broker = Broker::start(&STREAMS_GROUP)?;
@@ -202,7 +208,7 @@ fn in_a_streams_group() -> Result<()> {
         let request = json!({"topic": topic, "partitions": partitions});
         driver.call("create_topic", request)?;
     }
-    let dir = prepare::java("streams-4.3.1", "streams", KAFKA)?;
+    let dir = application(version)?;
     let state = paths::work_dir().join("run").join(paths::unique("streams"));
     let start = |name: &str| {
         start(
@@ -229,9 +235,12 @@ fn in_a_streams_group() -> Result<()> {
     let second = start("second")?;
     count_on(&mut driver, &mut sent, false)?;
     is_stable_with("2")?;
-    let members = tool(&["--describe", "--members", "--group", "streams"])?;
-    let have = |role: &str| members.matches(role).count();
-    ensure!(have("ACTIVE: ") == 2 && have("STANDBY: ") == 2, "{members}");
+    // The stores of the join are empty, so the second instance cannot report their lag.
+    wait::until("the end of all warm-ups", LIVED, || {
+        let members = tool(&["--describe", "--members", "--group", "streams"])?;
+        let roles = ["ACTIVE: ", "STANDBY: ", "WARMUP: "];
+        Ok((roles.map(|role| members.matches(role).count()) == [2, 2, 0]).then_some(()))
+    })?;
     let offsets = tool(&["--describe", "--offsets", "--group", "streams"])?;
     ensure!(offsets.contains("-repartition"), "{offsets}");
     let ours = broker.client_command(&["groups", "describe", "streams"])?;
@@ -272,14 +281,21 @@ fn in_a_streams_group() -> Result<()> {
     Ok(std::fs::remove_dir_all(&state)?)
 }
 
+/// The ordinary run has each scenario once and each release once. The long run adds the other combinations.
 pub fn listed() -> Vec<Test> {
+    let classic = |version: &'static str| {
+        let name = format!("dohle::kafka_streams_is_exactly_once_{version}");
+        Test::new(name, move |_| counts_and_joins(version))
+    };
+    let streams_group = |version: &'static str| {
+        let name = format!("dohle::a_streams_group_is_scaled_and_restarted_{version}");
+        Test::new(name, move |_| in_a_streams_group(version))
+    };
     let tests = [
-        Test::new("dohle::kafka_streams_is_exactly_once", |_| {
-            counts_and_joins()
-        }),
-        Test::new("dohle::a_streams_group_is_scaled_and_restarted", |_| {
-            in_a_streams_group()
-        }),
+        classic(OLDER),
+        streams_group(NEWER),
+        only_when_long(classic(NEWER)),
+        only_when_long(streams_group(OLDER)),
     ];
     let tests = tests.map(|test| test.needs(&["java", "javac", "mvn"]).ours_only());
     tests.into()

@@ -23,6 +23,8 @@ pub struct MemberSpec {
     /// Tasks of which it has some state, and those of which it has enough.
     pub stored: BTreeSet<Task>,
     pub warm: BTreeSet<Task>,
+    /// The subtopologies whose tasks move to this member without a warm-up.
+    pub skips_warmup: BTreeSet<Arc<str>>,
 }
 
 impl MemberSpec {
@@ -226,6 +228,7 @@ fn hold_back(slots: &mut [Slot<'_>], mut warmups: usize) {
         let is_ready = !next.spec.tells_progress
             || next.spec.process_id == owner.spec.process_id
             || next.spec.warm.contains(slot.task)
+            || next.spec.skips_warmup.contains(&slot.task.subtopology)
             || next.spec.had(Role::Standby, slot.task);
         if is_ready {
             continue;

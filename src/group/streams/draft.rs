@@ -11,6 +11,7 @@ use super::group::{Member, StreamsGroup};
 use super::plan::Plan;
 use super::records::{GroupValue, MemberState, StreamsRecord};
 use super::task::Task;
+use super::warmup::Warmup;
 use crate::consumer::Refusal;
 use crate::{heartbeats, server_assigned};
 use dohle_base::state_machine::Tick;
@@ -31,8 +32,8 @@ pub struct Seen {
     pub(super) endpoints_epoch: i32,
     /// Of the members that tell it.
     pub(super) progress: OrdMap<Arc<str>, Arc<Progress>>,
-    /// Since when tasks are warmed up.
-    pub(super) warming: OrdMap<Task, Tick>,
+    /// The warm-up tasks of the target assignment. A task warms up on at most one member.
+    pub(super) warming: OrdMap<Task, Warmup>,
     pub(super) description: Option<Arc<TopologyDescription>>,
     /// No member is asked for it before then.
     pub(super) asks_again_at: Tick,

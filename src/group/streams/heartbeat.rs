@@ -48,7 +48,7 @@ pub(super) fn heartbeat(
     }
     update_progress(draft, &topology, request);
     let member_id = &request.member_id;
-    let is_warm = target::has_warmed_up(draft, member_id);
+    let is_warm = target::observe_warmups(draft, member_id);
     update_epoch(draft, (&topology, &plan), member_changed || is_warm);
     let delayed = target::update(draft, &topology, &plan);
     let member = draft.member(member_id)?;
@@ -73,11 +73,12 @@ pub(super) fn heartbeat(
     statuses.extend(plan.obstacle.clone());
     statuses.extend(shutdown(draft));
     statuses.extend(missing_tags(draft, &member).filter(|_| request.is_of_version_1));
+    let max_interval_ms = target::max_interval_ms(draft, member_id);
     Ok(StreamsHeartbeatReply {
         member_id: member_id.clone(),
         member_epoch: member.current.epoch,
-        heartbeat_interval_ms: heartbeat_interval_ms(draft, &plan),
-        task_offset_interval_ms: draft.settings.task_offset_interval_ms,
+        heartbeat_interval_ms: heartbeat_interval_ms(draft, &plan).min(max_interval_ms),
+        task_offset_interval_ms: draft.settings.task_offset_interval_ms.min(max_interval_ms),
         acceptable_recovery_lag: Some(draft.settings.acceptable_recovery_lag),
         statuses,
         assignment: is_told.then(|| assigned.keys().cloned().collect()),

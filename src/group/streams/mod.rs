@@ -19,10 +19,12 @@ mod offsets;
 mod plan;
 mod reconcile;
 pub mod records;
+mod repartition;
 mod shard;
 mod target;
 pub mod task;
 pub mod topology;
+mod warmup;
 
 pub use config::StreamsGroupConfig;
 pub use draft::Seen;

@@ -1,6 +1,6 @@
 //! Resolves a topology against the existing topics: the partition counts of its internal topics, and its number of tasks.
 //!
-//! A repartition topic gets the partition count of its writer's largest input, unless the application sets a count or co-partitions it
+//! A repartition topic gets its count from upstream (`repartition.rs`), unless the application sets a count or co-partitions it
 //! with another topic. A changelog topic gets one partition per task. Existing topics are never changed: if they do not match, the group
 //! reports a status and has no tasks.
 
@@ -8,30 +8,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::command::{Status, StatusCode};
+use super::repartition::{self, PartitionCounts};
 use super::task::{MAX_TASKS, Task};
 use super::topology::{InternalTopic, Subtopology, Topology, invalid};
 use crate::consumer::Refusal;
 use dohle_controller::image::MetadataImage;
 
-/// Topics that a status names.
+/// The maximum number of topic names in a status.
 const NAMED: usize = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
-    /// Of the topics that it was made for.
+    /// The hash of the topic metadata from which the plan was derived.
     pub metadata_hash: i64,
     /// Why there are no tasks yet.
     pub obstacle: Option<Status>,
-    /// By subtopology; empty while there is an obstacle.
+    /// The task count of each subtopology; empty while there is an obstacle.
     pub tasks: BTreeMap<Arc<str>, i32>,
-    /// Of internal topics.
+    /// The partition counts of the internal topics.
     pub partitions: BTreeMap<Arc<str>, i32>,
-    /// What is to be made, each with its number of partitions.
+    /// The internal topics to create, with their partition counts.
     pub missing: Vec<InternalTopic>,
 }
 
 enum Fault {
-    /// Other topics would mend it.
+    /// Creating or changing topics can resolve this fault.
     Topics(Status),
     Topology(Refusal),
 }
@@ -104,7 +105,7 @@ impl Plan {
 struct Planner<'a> {
     topology: &'a Topology,
     image: &'a MetadataImage,
-    decided: BTreeMap<Arc<str>, i32>,
+    decided: PartitionCounts,
 }
 
 impl Planner<'_> {
@@ -117,7 +118,8 @@ impl Planner<'_> {
             let status = Status::new(StatusCode::MissingSourceTopics, detail);
             return Err(Fault::Topics(status));
         }
-        self.decide_repartition_topics()?;
+        let counts = repartition::partition_counts(self.topology, |name| self.existing(name));
+        self.decided = counts.map_err(Fault::Topology)?;
         let repartitioned = all.iter().flat_map(|one| &one.repartition_source_topics);
         let is_fixed = repartitioned.map(|topic| (&topic.name, topic.partitions != 0));
         let is_fixed: BTreeMap<&Arc<str>, bool> = is_fixed.collect();
@@ -152,54 +154,13 @@ impl Planner<'_> {
         Some(i32::try_from(count).unwrap_or(i32::MAX))
     }
 
-    /// What a topic has, or will have.
+    /// The existing partition count of a topic, or else the planned one.
     fn partitions(&self, topic: &str) -> Option<i32> {
         let decided = || self.decided.get(topic).copied();
         self.existing(topic).or_else(decided)
     }
 
-    /// From the source topics downstream, until nothing more can be told.
-    fn decide_repartition_topics(&mut self) -> Result<(), Fault> {
-        let all = &self.topology.subtopologies;
-        let read = || all.iter().flat_map(|one| &one.repartition_source_topics);
-        let fixed = read().filter(|topic| topic.partitions != 0);
-        self.decided
-            .extend(fixed.map(|topic| (topic.name.clone(), topic.partitions)));
-        let mut open: Vec<&Subtopology> = all.iter().collect();
-        while !open.is_empty() {
-            let before = open.len();
-            open.retain(|one| !self.decide_sinks(one));
-            if open.len() == before {
-                return Err(Fault::Topology(invalid(
-                    "Failed to compute number of partitions for all repartition topics. There may be loops in the topology that cannot be resolved.",
-                )));
-            }
-        }
-        if read().any(|topic| !self.decided.contains_key(&topic.name)) {
-            return Err(Fault::Topology(invalid(
-                "Failed to compute number of partitions for all repartition topics, because a repartition source topic is never used as a sink topic.",
-            )));
-        }
-        Ok(())
-    }
-
-    /// Whether all that the subtopology writes has a number now.
-    fn decide_sinks(&mut self, one: &Subtopology) -> bool {
-        let sources = one.source_topics.iter().map(|topic| self.existing(topic));
-        let repartitioned = one.repartition_source_topics.iter();
-        let repartitioned = repartitioned.map(|topic| self.decided.get(&topic.name).copied());
-        let most = sources.chain(repartitioned).flatten().max();
-        let mut sinks = one.repartition_sink_topics.iter();
-        let Some(most) = most else {
-            return sinks.all(|sink| self.decided.contains_key(sink));
-        };
-        for sink in sinks {
-            self.decided.entry(sink.clone()).or_insert(most);
-        }
-        true
-    }
-
-    /// Source topics say how many partitions the others get; without one a number that the application has named does, or else the largest.
+    /// Gives co-partitioned topics one count: that of the source topics, or else a fixed count, or else the largest.
     fn copartition(
         &mut self,
         topics: &BTreeSet<&Arc<str>>,
@@ -239,7 +200,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Gives the number of tasks of each subtopology.
+    /// Returns the number of tasks of each subtopology.
     fn decide_changelogs(&mut self) -> Result<BTreeMap<Arc<str>, i32>, Fault> {
         let mut tasks = BTreeMap::new();
         for one in &self.topology.subtopologies {

@@ -1,25 +1,23 @@
 //! The target task assignment for the group epoch: when it is computed, from which inputs, and which records store it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::assignor::{self, AssignorOptions, MemberSpec};
-use super::command::{Status, StatusCode};
+use super::command::{Progress, Status, StatusCode};
 use super::draft::Draft;
 use super::group::Member;
 use super::plan::Plan;
 use super::task::{Duties, Role, Task};
 use super::topology::Topology;
-
-/// A task moves after so long, however far its warm-up has come: a member that cannot catch up keeps no group uneven for good.
-const WARMS_UP_WITHIN_MS: i64 = 600_000;
+use super::warmup::{self, Warmup};
 
 fn gathers_for_ms(draft: &Draft) -> i64 {
     let left_ms = draft.seen.gathers_until.0.saturating_sub(draft.now.tick.0);
     i64::try_from(left_ms).unwrap_or(i64::MAX)
 }
 
-/// In so many milliseconds the assignment that the group lacks may be computed.
+/// The time until the pending target assignment may be computed.
 pub(super) fn due_in_ms(draft: &Draft) -> i64 {
     match draft.is_assigned() {
         true => 0,
@@ -27,7 +25,7 @@ pub(super) fn due_in_ms(draft: &Draft) -> i64 {
     }
 }
 
-/// Computes the target if the group lacks one, or says why not yet.
+/// Computes the pending target assignment, or returns the reason for delaying it.
 pub(super) fn update(draft: &mut Draft, topology: &Topology, plan: &Plan) -> Option<Status> {
     if draft.is_assigned() {
         return None;
@@ -41,7 +39,8 @@ pub(super) fn update(draft: &mut Draft, topology: &Topology, plan: &Plan) -> Opt
         return Some(Status::new(StatusCode::AssignmentDelayed, detail));
     }
     let members: Vec<Arc<Member>> = draft.group.members().cloned().collect();
-    let specs: Vec<MemberSpec> = members.iter().map(|one| spec(draft, one)).collect();
+    let idle = idle_subtopologies(draft);
+    let specs: Vec<MemberSpec> = members.iter().map(|one| spec(draft, one, &idle)).collect();
     let wishes = AssignorOptions {
         standby_replicas: usize::try_from(draft.settings.standby_replicas).unwrap_or(0),
         warmup_replicas: usize::try_from(draft.settings.warmup_replicas).unwrap_or(0),
@@ -51,9 +50,9 @@ pub(super) fn update(draft: &mut Draft, topology: &Topology, plan: &Plan) -> Opt
     let (before, now) = (std::mem::take(&mut draft.seen.warming), draft.now.tick);
     for (spec, target) in specs.iter().zip(&assignment) {
         for task in warmups(target) {
-            let since = before.get(task).filter(|_| spec.had(Role::Warmup, task));
-            let since = since.copied().unwrap_or(now);
-            draft.seen.warming.insert(task.clone(), since);
+            let running = before.get(task).filter(|_| spec.had(Role::Warmup, task));
+            let warmup = running.copied().unwrap_or(Warmup::new(now));
+            draft.seen.warming.insert(task.clone(), warmup);
         }
     }
     let member_ids = members.iter().map(|member| member.member_id.clone());
@@ -62,51 +61,89 @@ pub(super) fn update(draft: &mut Draft, topology: &Topology, plan: &Plan) -> Opt
 }
 
 fn warmups(duties: &Duties) -> impl Iterator<Item = &Task> {
-    // They are the last in the order of duties.
+    // Warm-up tasks sort last.
     let last = duties.iter().rev();
     let last = last.take_while(|(role, _)| *role == Role::Warmup);
     last.map(|(_, task)| task)
 }
 
-fn spec(draft: &Draft, member: &Member) -> MemberSpec {
-    let member_id = &member.member_id;
+/// Subtopology ids by process id.
+type IdleSubtopologies = BTreeMap<Arc<str>, BTreeSet<Arc<str>>>;
+
+/// The subtopologies in which a process has warmed up a task of unknown lag, and had nothing to restore. Their other tasks probably have
+/// nothing to restore either, and measuring them a few at a time would take seconds per round.
+fn idle_subtopologies(draft: &Draft) -> IdleSubtopologies {
+    let mut idle = IdleSubtopologies::new();
+    for member in draft.group.members() {
+        let target = draft.group.target(&member.member_id);
+        for task in warmups(&target) {
+            let was_idle = draft.seen.warming.get(task).is_some_and(Warmup::was_idle);
+            if was_idle && lag(draft, &member.member_id, task).is_none() {
+                let of_process = idle.entry(member.metadata.process_id.clone()).or_default();
+                of_process.insert(task.subtopology.clone());
+            }
+        }
+    }
+    idle
+}
+
+fn spec(draft: &Draft, member: &Member, idle: &IdleSubtopologies) -> MemberSpec {
+    let (member_id, process_id) = (&member.member_id, &member.metadata.process_id);
     let before = draft.group.target(member_id);
     let progress = draft.seen.progress.get(member_id);
     let stored = progress.into_iter().flat_map(|known| known.offsets.keys());
     let stored: BTreeSet<Task> = stored.cloned().collect();
-    let candidates = stored.iter().chain(warmups(&before));
-    let warm = candidates.filter(|task| is_warm(draft, member_id, task));
+    let caught_up = stored.iter();
+    let caught_up = caught_up.filter(|task| is_caught_up(draft, member_id, task));
+    let warmed_up = warmups(&before).filter(|task| is_warmed_up(draft, member_id, task));
     let tags = draft.settings.spread_over.iter();
     MemberSpec {
-        process_id: member.metadata.process_id.clone(),
+        process_id: process_id.clone(),
         tags: tags
             .map(|tag| member.metadata.tags.get(tag).cloned())
             .collect(),
-        // One that warms up has told a coordinator before this one.
+        // A member with a warm-up task reported its progress to a previous coordinator.
         tells_progress: progress.is_some() || warmups(&before).next().is_some(),
-        warm: warm.cloned().collect(),
+        warm: caught_up.chain(warmed_up).cloned().collect(),
+        skips_warmup: idle.get(process_id).cloned().unwrap_or_default(),
         stored,
         before,
     }
 }
 
-/// Whether the member's copy of the task's state is near enough to the end of the changelogs, or has had its time.
-fn is_warm(draft: &Draft, member_id: &str, task: &Task) -> bool {
-    let lag = draft.seen.progress.get(member_id).and_then(|progress| {
-        let (end, at) = (progress.end_offsets.get(task)?, progress.offsets.get(task)?);
-        Some(end.saturating_sub(*at)).filter(|_| *end >= 0)
-    });
-    let since = draft.seen.warming.get(task);
-    lag.is_some_and(|lag| lag <= draft.settings.acceptable_recovery_lag)
-        || since.is_some_and(|since| since.plus_ms(WARMS_UP_WITHIN_MS) <= draft.now.tick)
+fn lag(draft: &Draft, member_id: &str, task: &Task) -> Option<i64> {
+    warmup::lag(draft.seen.progress.get(member_id)?, task)
 }
 
-/// Whether the member can take over a task that it warms up, and the group is not about to be assigned anew anyway.
-pub(super) fn has_warmed_up(draft: &mut Draft, member_id: &str) -> bool {
-    let target = draft.group.target(member_id);
+fn is_caught_up(draft: &Draft, member_id: &str, task: &Task) -> bool {
+    lag(draft, member_id, task).is_some_and(|lag| lag <= draft.settings.acceptable_recovery_lag)
+}
+
+/// `task` must be a warm-up task of this member.
+fn is_warmed_up(draft: &Draft, member_id: &str, task: &Task) -> bool {
+    let is_over = |warmup: &Warmup| warmup.is_over(lag(draft, member_id, task), draft.now.tick);
+    is_caught_up(draft, member_id, task) || draft.seen.warming.get(task).is_some_and(is_over)
+}
+
+/// Records the member's progress. Returns whether a warm-up has ended that requires a new target assignment.
+pub(super) fn observe_warmups(draft: &mut Draft, member_id: &str) -> bool {
+    let (target, now) = (draft.group.target(member_id), draft.now.tick);
+    let none = Progress::default();
+    let progress = draft.seen.progress.get(member_id).cloned();
     for task in warmups(&target) {
-        let since = draft.seen.warming.entry(task.clone());
-        since.or_insert(draft.now.tick);
+        let warmup = draft.seen.warming.entry(task.clone());
+        let warmup = warmup.or_insert(Warmup::new(now));
+        warmup.observe(progress.as_deref().unwrap_or(&none), task, now);
     }
-    draft.is_assigned() && warmups(&target).any(|task| is_warm(draft, member_id, task))
+    draft.is_assigned() && warmups(&target).any(|task| is_warmed_up(draft, member_id, task))
+}
+
+/// The upper limit for the member's heartbeat and report intervals. A client reports a known lag by itself once the lag is acceptable.
+pub(super) fn max_interval_ms(draft: &Draft, member_id: &str) -> i32 {
+    let target = draft.group.target(member_id);
+    let has_unknown_lag = warmups(&target).any(|task| lag(draft, member_id, task).is_none());
+    match has_unknown_lag {
+        true => warmup::REPORT_INTERVAL_MS,
+        false => i32::MAX,
+    }
 }

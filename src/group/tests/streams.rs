@@ -206,6 +206,9 @@ fn show_group(group: &StreamsGroupDescription) -> String {
 fn show_heartbeat(reply: &StreamsHeartbeatReply) -> String {
     let (epoch, again) = (reply.member_epoch, reply.heartbeat_interval_ms);
     let mut out = format!("beat epoch={epoch} again={again}");
+    if (1..1_000).contains(&reply.task_offset_interval_ms) {
+        write!(out, " report={}", reply.task_offset_interval_ms).unwrap();
+    }
     if let Some(assignment) = &reply.assignment {
         write!(out, " {}", show(assignment)).unwrap();
     }

@@ -268,6 +268,13 @@ impl Coordinators {
             {
                 beat.owned.iter_mut().for_each(BTreeSet::clear);
             }
+            Request::Streams(StreamsRequest::Heartbeat(beat))
+                if self.mutation == Mutation::UnknownEndIsLag =>
+            {
+                for (_, end) in beat.end_offsets.iter_mut().flatten() {
+                    *end = (*end).min(i64::MAX - 1);
+                }
+            }
             _ => {}
         }
         shard.ask(request).ok_or(ErrorCode::NotCoordinator)

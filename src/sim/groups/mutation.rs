@@ -22,6 +22,8 @@ pub(super) enum Mutation {
     ReadAnotherDialect,
     /// A thread that was told to give a task back is taken to have done so when it is heard of next.
     GiveAwayWhatIsHeld,
+    /// The marker for an unknown changelog end offset is treated as an offset.
+    UnknownEndIsLag,
 }
 
 impl Mutation {

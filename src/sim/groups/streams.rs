@@ -2,6 +2,9 @@
 //!
 //! No task is given to two threads in one epoch, nor to the next thread while the one before runs it and cannot have been expelled. Once a task has gone
 //! to the next thread, no commit of the one before is taken. In the end every task has one owner.
+//!
+//! The stateful variant has several subtopologies, with ids on both sides of 10, whose internal topics the classic protocol has created. Its
+//! threads do not know the end offsets of their warm-up tasks. In the end, the tasks must also be balanced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,11 +27,23 @@ use dohle_group::command::{
 };
 use dohle_group::streams::command::{StreamsHeartbeat, StreamsReply, StreamsRequest};
 use dohle_group::streams::task::{Role, Task};
-use dohle_group::streams::topology::{Subtopology, Topology};
+use dohle_group::streams::topology::{CopartitionGroup, InternalTopic, Subtopology, Topology};
 
 const TASKS: i32 = 7;
 const THREADS: u64 = 4;
 const STEPS: u64 = 15_000;
+/// A task's number is its subtopology times this, plus its partition.
+const PER_SUBTOPOLOGY: i32 = 100;
+/// The additional topics of the stateful variant, and the additional tasks that result from them.
+const STATEFUL_TOPICS: [(&str, i32); 6] = [
+    ("changelog", TASKS),
+    ("orders", 2),
+    ("customers", 1),
+    ("by-customer", 1),
+    ("by-country", 2),
+    ("counts", 2),
+];
+const STATEFUL_TASKS: [i32; 5] = [900, 901, 1000, 1100, 1101];
 
 #[derive(Debug, Default)]
 struct Thread {
@@ -37,6 +52,7 @@ struct Thread {
     owned: BTreeSet<i32>,
     /// What it is to have. It has the rest until it has closed that.
     assigned: BTreeSet<i32>,
+    warming: BTreeSet<i32>,
     /// Neither its session nor its time to give tasks back can have ended before.
     sure_until: u64,
     /// How much of the metadata.
@@ -52,6 +68,7 @@ struct Call {
     is_late: bool,
     /// What the thread had when it asked. The coordinator does not know what it has closed since.
     owned: BTreeSet<i32>,
+    warming: BTreeSet<i32>,
     reply: Receiver<Reply>,
 }
 
@@ -63,13 +80,18 @@ struct World {
     /// Who was told to have a task in an epoch.
     owners: BTreeMap<(i32, i32), u64>,
     late_commits: u64,
+    is_stateful: bool,
 }
 
 impl World {
-    fn new(seed: u64, mutation: Mutation) -> Self {
+    fn new(seed: u64, mutation: Mutation, is_stateful: bool) -> Self {
         let cluster = Cluster::new(Chance::new(seed), true, ClusterMutation::None);
         let mut image = cluster_of(&[(1, None)]);
         make(&mut image, vec![topic(TOPIC, TASKS, 1)]);
+        if is_stateful {
+            let topics = STATEFUL_TOPICS.map(|(name, partitions)| topic(name, partitions, 1));
+            make(&mut image, topics.into());
+        }
         let threads = (0..THREADS).map(|id| Thread {
             id,
             ..Thread::default()
@@ -81,6 +103,7 @@ impl World {
             born: THREADS,
             owners: BTreeMap::new(),
             late_commits: 0,
+            is_stateful,
         }
     }
 
@@ -89,16 +112,24 @@ impl World {
             self.step()?;
         }
         self.cluster.is_calm = true;
+        let more = STATEFUL_TASKS.into_iter().filter(|_| self.is_stateful);
+        let tasks: Vec<i32> = (0..TASKS).chain(more).collect();
+        let mut failure = "";
         for _ in 0..60_000 {
             self.step()?;
             let owned = self.threads.iter().flat_map(|thread| &thread.owned);
             let mut owned: Vec<i32> = owned.copied().collect();
             owned.sort_unstable();
-            if owned.into_iter().eq(0..TASKS) {
+            let has_share = |thread: &Thread| thread.owned.len() >= tasks.len() / THREADS as usize;
+            failure = if owned != tasks {
+                "not every task has one owner"
+            } else if self.is_stateful && !self.threads.iter().all(has_share) {
+                "the tasks are not balanced"
+            } else {
                 return Ok(());
-            }
+            };
         }
-        Err(format!("not every task has one owner: {:#?}", self.threads))
+        Err(format!("{failure}: {:#?}", self.threads))
     }
 
     fn step(&mut self) -> Result<(), String> {
@@ -143,7 +174,7 @@ impl World {
 
     fn ask(&mut self, thread: &mut Thread) {
         let leader = self.cluster.versions[thread.knows].state.leader;
-        let owned: Vec<i32> = thread.owned.iter().copied().collect();
+        let owned: Vec<i32> = thread.owned.range(..TASKS).copied().collect();
         let task = self.cluster.chance.pick(&owned);
         let task = task.filter(|_| self.cluster.chance.permille(500));
         let is_late = task.is_some_and(|task| {
@@ -154,7 +185,7 @@ impl World {
         });
         let request = match task {
             Some(task) => self.commit(thread, task),
-            None => heartbeat(thread),
+            None => heartbeat(thread, self.is_stateful),
         };
         let to = (leader != NodeId::NONE).then(|| leader.0 as usize - 1);
         let to = to.filter(|to| !self.cluster.is_paused(*to));
@@ -166,6 +197,7 @@ impl World {
                     since,
                     is_late,
                     owned: thread.owned.clone(),
+                    warming: thread.warming.clone(),
                     reply,
                 });
             }
@@ -214,10 +246,17 @@ impl World {
                 StreamsReply::Heartbeat(Ok(reply)) => {
                     thread.epoch = reply.member_epoch;
                     if let Some(duties) = reply.assignment {
-                        thread.assigned = duties.iter().map(|(_, task)| task.partition).collect();
+                        let of_role = |role| {
+                            let duties = duties.iter().filter(|(its, _)| *its == role);
+                            duties.map(|(_, task)| number(task)).collect()
+                        };
+                        thread.assigned = of_role(Role::Active);
+                        thread.warming = of_role(Role::Warmup);
                         thread.owned.extend(&thread.assigned);
                     }
-                    if call.owned.is_subset(&thread.assigned) {
+                    if call.owned.is_subset(&thread.assigned)
+                        && call.warming.is_subset(&thread.warming)
+                    {
                         thread.sure_until = call.since + SESSION_MS as u64;
                     }
                     return self.note(thread);
@@ -231,6 +270,7 @@ impl World {
             ErrorCode::None | ErrorCode::StaleMemberEpoch => {}
             ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch => {
                 (thread.epoch, thread.owned, thread.assigned) = Default::default();
+                thread.warming.clear();
             }
             _ => thread.knows = self.cluster.tell(thread.knows),
         }
@@ -254,28 +294,77 @@ impl World {
     }
 }
 
-fn heartbeat(thread: &Thread) -> Request {
-    let only = Subtopology {
-        id: "0".into(),
-        source_topics: vec![TOPIC.into()],
+fn number(task: &Task) -> i32 {
+    task.subtopology.parse::<i32>().unwrap() * PER_SUBTOPOLOGY + task.partition
+}
+
+fn task(number: i32) -> Task {
+    Task {
+        subtopology: (number / PER_SUBTOPOLOGY).to_string().into(),
+        partition: number % PER_SUBTOPOLOGY,
+    }
+}
+
+fn topology(is_stateful: bool) -> Topology {
+    let reading = |id: &str, topics: &[&str]| Subtopology {
+        id: id.into(),
+        source_topics: topics.iter().map(|name| (*name).into()).collect(),
         ..Subtopology::default()
     };
-    let owned = thread.owned.iter().map(|partition| {
-        let task = Task {
-            subtopology: "0".into(),
-            partition: *partition,
-        };
-        (Role::Active, task)
-    });
+    if !is_stateful {
+        return Topology::new(0, vec![reading("0", &[TOPIC])]);
+    }
+    let internal = |name: &str| {
+        vec![InternalTopic {
+            name: name.into(),
+            ..InternalTopic::default()
+        }]
+    };
+    let subtopologies = vec![
+        Subtopology {
+            changelog_topics: internal("changelog"),
+            ..reading("0", &[TOPIC])
+        },
+        Subtopology {
+            repartition_sink_topics: vec!["by-customer".into()],
+            ..reading("9", &["orders"])
+        },
+        Subtopology {
+            repartition_source_topics: internal("by-customer"),
+            repartition_sink_topics: vec!["by-country".into()],
+            copartition_groups: vec![CopartitionGroup {
+                source_topics: vec![0],
+                repartition_source_topics: vec![0],
+            }],
+            ..reading("10", &["customers"])
+        },
+        Subtopology {
+            repartition_source_topics: internal("by-country"),
+            changelog_topics: internal("counts"),
+            ..reading("11", &[])
+        },
+    ];
+    Topology::new(0, subtopologies)
+}
+
+fn heartbeat(thread: &Thread, is_stateful: bool) -> Request {
+    let active = thread.owned.iter().map(|at| (Role::Active, task(*at)));
+    let warming = thread.warming.iter().map(|at| (Role::Warmup, task(*at)));
+    let report = |offset: i64| {
+        let offsets = thread.warming.iter().map(|at| (task(*at), offset));
+        is_stateful.then(|| offsets.collect())
+    };
     let id: Arc<str> = thread.id.to_string().into();
     let heartbeat = StreamsHeartbeat {
         group_id: "streams".into(),
         member_id: id.clone(),
         member_epoch: thread.epoch,
         rebalance_timeout_ms: SESSION_MS,
-        topology: (thread.epoch == 0).then(|| Arc::new(Topology::new(0, vec![only]))),
-        owned: Some(owned.collect()),
+        topology: (thread.epoch == 0).then(|| Arc::new(topology(is_stateful))),
+        owned: Some(active.chain(warming).collect()),
         process_id: Some(id),
+        offsets: report(0),
+        end_offsets: report(i64::MAX),
         ..StreamsHeartbeat::default()
     };
     Request::Streams(StreamsRequest::Heartbeat(Box::new(heartbeat)))
@@ -285,7 +374,7 @@ fn heartbeat(thread: &Thread) -> Request {
 fn a_task_has_one_owner_whoever_coordinates() {
     let (mut late_commits, mut coordinators) = (0, 0);
     for seed in 1..=8 {
-        let mut world = World::new(seed, Mutation::None);
+        let mut world = World::new(seed, Mutation::None, false);
         assert_eq!(world.run(), Ok(()), "seed {seed}");
         late_commits += world.late_commits;
         coordinators += world.coordinators.loads;
@@ -295,7 +384,19 @@ fn a_task_has_one_owner_whoever_coordinates() {
 }
 
 fn play(seed: u64, mutation: Mutation) -> Result<(), String> {
-    World::new(seed, mutation).run()
+    World::new(seed, mutation, false).run()
+}
+
+fn play_stateful(seed: u64, mutation: Mutation) -> Result<(), String> {
+    World::new(seed, mutation, true).run()
+}
+
+#[test]
+fn stateful_tasks_are_balanced_although_their_lag_is_unknown() {
+    for seed in 1..=4 {
+        assert_eq!(play_stateful(seed, Mutation::None), Ok(()), "seed {seed}");
+    }
+    soak::find(Mutation::UnknownEndIsLag, 1, "not balanced", play_stateful);
 }
 
 /// A thread closes a task while its heartbeat is under way, falls silent, and is expelled for that task.
@@ -317,5 +418,5 @@ fn known_mistakes_are_found() {
 #[test]
 #[ignore = "runs for DOHLE_SIM_SECONDS"]
 fn soak() {
-    soak::count(|seed| play(seed, Mutation::None));
+    soak::count(|seed| World::new(seed, Mutation::None, seed % 2 == 1).run());
 }
