@@ -1,5 +1,7 @@
 //! An Apache Kafka cluster of a given release, used as the source in migration tests. Releases before 3.0 run with ZooKeeper, and later
-//! ones with KRaft.
+//! ones with KRaft, unless a test migrates them from ZooKeeper (`migration.rs`).
+
+mod migration;
 
 use std::fs::{self, File};
 use std::net::TcpStream;
@@ -33,6 +35,8 @@ pub struct KafkaRelease {
     jars: PathBuf,
     dir: PathBuf,
     zookeeper: Option<Child>,
+    /// The dedicated KRaft controller of a cluster that was migrated from ZooKeeper.
+    controller: Option<Child>,
 }
 
 pub struct KafkaNode {
@@ -46,11 +50,16 @@ pub struct KafkaNode {
 
 impl KafkaRelease {
     pub fn start(version: &str, count: usize) -> Result<Self> {
+        Self::start_in_mode(version, count, version.starts_with("2."))
+    }
+
+    pub fn start_in_mode(version: &str, count: usize, uses_zookeeper: bool) -> Result<Self> {
         let mut kafka = Self {
             nodes: Vec::new(),
             jars: prepare::java(&format!("kafka-{version}"), "kafka-broker", version)?,
             dir: paths::work_dir().join("run").join(paths::unique("kafka")),
             zookeeper: None,
+            controller: None,
         };
         for id in 1..=count {
             let dir = kafka.dir.join(format!("node-{id}"));
@@ -63,7 +72,7 @@ impl KafkaRelease {
                 process: None,
             });
         }
-        let zookeeper = version.starts_with("2.").then(|| kafka.start_zookeeper());
+        let zookeeper = uses_zookeeper.then(|| kafka.start_zookeeper());
         let zookeeper = zookeeper.transpose()?;
         for (id, node) in (1..).zip(&kafka.nodes) {
             fs::write(node.dir.join(OPTIONS), kafka.options(id, node, zookeeper))?;
@@ -168,7 +177,10 @@ fn java(jars: &Path, dir: &Path, class: &str) -> Result<Command> {
 impl Drop for KafkaRelease {
     fn drop(&mut self) {
         let nodes = self.nodes.iter_mut().filter_map(|node| node.process.take());
-        for mut process in nodes.chain(self.zookeeper.take()) {
+        for mut process in nodes
+            .chain(self.controller.take())
+            .chain(self.zookeeper.take())
+        {
             let _ = process.kill();
             let _ = process.wait();
         }

@@ -5,6 +5,8 @@
 //! each topic, user and ACL. After that node stops, Kafka's logs replace its empty ones; the file format is the same. All of this
 //! happens in a staging directory inside each log directory, whose contents are moved up once the import is complete.
 
+mod access;
+mod configs;
 mod kafka_dirs;
 mod kafka_indexes;
 mod kafka_log;
@@ -24,7 +26,7 @@ use std::sync::Arc;
 use kafka_dirs::KafkaDirs;
 pub use log_adoption::Taken;
 
-use dohle_base::config::{BrokerConfig, Origin};
+use dohle_base::config::{BROKER_OPTIONS, BrokerConfig, Origin};
 use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use dohle_base::logging::LogLevels;
 
@@ -95,7 +97,8 @@ impl fmt::Display for Import {
                 "topics had up to {copies} replicas: the replication factor is restored when more brokers join the cluster"
             )?;
         }
-        for missing in metadata::without_counterpart(image) {
+        let skipped = [configs::skipped(image), image.skipped()].concat();
+        for missing in skipped.iter().chain(&found.access.skipped) {
             writeln!(f, "not imported: {missing}")?;
         }
         writeln!(
@@ -107,7 +110,7 @@ impl fmt::Display for Import {
 }
 
 impl Import {
-    /// What whoever imports has to know of a server with these options; or why it cannot have these directories.
+    /// The warnings that depend on the new node's configuration. Fails if the node cannot use its log directories.
     pub fn advice(&self, config: &BrokerConfig) -> Result<Vec<String>> {
         let Self(found) = self;
         for dir in &config.log_dirs {
@@ -117,7 +120,9 @@ impl Import {
         let too_old = too_old.iter().map(|topic| {
             format!("{topic} has records that dohle would delete immediately: set log.retention.ms before starting dohle")
         });
-        let mut advice: Vec<String> = too_old.collect();
+        let skipped = configs::skipped_for_groups(&found.image, config).into_iter();
+        let skipped = skipped.map(|option| format!("not imported: {option}"));
+        let mut advice: Vec<String> = skipped.chain(too_old).collect();
         if config.ensemble_voters.len() > 1 {
             let once = "run the import on this node only, and start the other nodes with empty disks: each import creates a separate cluster";
             advice.push(once.to_owned());
@@ -184,7 +189,7 @@ pub async fn import(
     }
     let broker = super::start(alone(&config, &dirs, &found.cluster_id)?, log_levels).await;
     let broker = broker.map_err(|error| error.to_string())?;
-    let made = metadata::make(&broker.node, &found).await;
+    let made = metadata::create(&broker.node, &found, &config).await;
     broker.stop().await;
     made?;
     // A replica is cut when its leader has gone another way, and would cut Kafka's file with it.
@@ -198,7 +203,14 @@ pub async fn import(
     Ok(taken)
 }
 
-/// The options of the server that makes the metadata. It speaks to nobody, whatever listeners, logins and voters the real one has.
+/// Whether the temporary node needs this option of the real node. The group options are the bounds for the options of individual groups,
+/// and `min.insync.replicas` is stored in the metadata of a new cluster.
+fn affects_metadata(option: &str) -> bool {
+    let groups = ["group.consumer.", "group.share.", "group.streams."];
+    option == "min.insync.replicas" || groups.iter().any(|prefix| option.starts_with(prefix))
+}
+
+/// The configuration of the temporary node that creates the metadata. It has no listeners and no other voters.
 fn alone(real: &BrokerConfig, dirs: &[PathBuf], cluster_id: &str) -> Result<BrokerConfig> {
     let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
     let (dirs, node) = (dirs.join(","), real.node_id.to_string());
@@ -206,7 +218,7 @@ fn alone(real: &BrokerConfig, dirs: &[PathBuf], cluster_id: &str) -> Result<Brok
     let set = [
         ("log.dirs", dirs.as_str()),
         ("node.id", node.as_str()),
-        // Whoever reached it could make users and permissions that stay.
+        // A client could otherwise create users and ACLs that remain in the new cluster.
         ("listeners", ""),
         ("advertised.listeners", ""),
         ("http.listen", ""),
@@ -216,6 +228,12 @@ fn alone(real: &BrokerConfig, dirs: &[PathBuf], cluster_id: &str) -> Result<Brok
     let mut config = BrokerConfig::default();
     for (name, value) in set {
         let set = config.set_static(name, value, Origin::CommandLine);
+        set.map_err(|error| error.to_string())?;
+    }
+    let names = BROKER_OPTIONS.iter().map(|spec| spec.name);
+    for name in names.filter(|name| affects_metadata(name) && real.origin(name).is_some()) {
+        let value = real.get(name).unwrap_or_default();
+        let set = config.set_static(name, &value, Origin::CommandLine);
         set.map_err(|error| error.to_string())?;
     }
     Ok(config)

@@ -14,7 +14,7 @@ pub enum KraftRecord {
         name: String,
         id: Uuid,
     },
-    /// It is made, or changes.
+    /// Creates or changes a partition.
     Partition(KraftPartition),
     RemoveTopic(Uuid),
     /// `value` `None` removes the key.
@@ -42,26 +42,43 @@ pub enum KraftRecord {
         id: Uuid,
         acl: Option<AclCodes>,
     },
-    /// What follows counts only when it has ended (KIP-868).
+    /// Starts a metadata transaction, whose records take effect at its `End` (KIP-868).
     Begin,
     End,
     Abort,
-    /// What has no counterpart, or is made anew by every cluster, by its number.
+    /// Any other record, by its type.
     Other(u32),
 }
 
-/// What is `None` stays as it is.
+/// The records that [`KraftRecord`] reports as `Other`, but that affect an import.
+#[doc(hidden)]
+#[non_exhaustive]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KraftClusterRecord {
+    /// The state of the migration from ZooKeeper (KIP-866).
+    MigrationState(i8),
+    RegisterBroker {
+        id: i32,
+        uses_zookeeper: bool,
+    },
+    UnregisterBroker(i32),
+    /// A delegation token, by its id.
+    Token(String),
+    RemoveToken(String),
+}
+
+/// A field that is `None` is unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KraftPartition {
     pub topic: Uuid,
     pub partition: i32,
-    /// Of its leader.
+    /// The leader epoch.
     pub epoch: Option<i32>,
-    /// A change that names a leader, or that nobody leads, begins an epoch.
+    /// A change that sets the leader, even to none, starts a new leader epoch.
     pub has_leader: bool,
     pub replicas: Option<Vec<i32>>,
     pub isr: Option<Vec<i32>>,
-    /// Those that may lead without being in sync (KIP-966).
+    /// The eligible leader replicas (KIP-966).
     pub elr: Option<Vec<i32>>,
     pub last_known_elr: Option<Vec<i32>>,
 }
@@ -74,7 +91,7 @@ pub struct KraftScram {
     pub iterations: i32,
 }
 
-/// It ends early, or says what cannot be.
+/// The record is truncated or contains an invalid value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a KRaft metadata record is corrupt or has an unknown version")]
 pub struct Unreadable;
@@ -116,7 +133,7 @@ impl<'a> Fields<'a> {
         self.array().map(Uuid::from_bytes)
     }
 
-    /// How many there are; `None` for null.
+    /// The length of a compact array or string; `None` for null.
     fn count(&mut self) -> Result<Option<usize>, Unreadable> {
         let count = usize::try_from(self.varint()?).map_err(|_| Unreadable)?;
         Ok(count.checked_sub(1))
@@ -145,7 +162,7 @@ impl<'a> Fields<'a> {
         mut each: impl FnMut(&mut Self) -> Result<T, Unreadable>,
     ) -> Result<Vec<T>, Unreadable> {
         let count = self.count()?.ok_or(Unreadable)?;
-        // Nothing is reserved for what a damaged count claims.
+        // Reserves no memory, because the count may be corrupt.
         (0..count).map(|_| each(self)).collect()
     }
 
@@ -166,6 +183,14 @@ impl<'a> Fields<'a> {
             each(tag, Self(self.take(size)?))?;
         }
         Ok(())
+    }
+
+    /// Returns the record's type and version.
+    fn header(&mut self) -> Result<(u32, u32), Unreadable> {
+        if self.varint()? != FRAME_VERSION {
+            return Err(Unreadable);
+        }
+        Ok((self.varint()?, self.varint()?))
     }
 
     fn partition(&mut self, version: u32) -> Result<KraftPartition, Unreadable> {
@@ -216,15 +241,35 @@ impl<'a> Fields<'a> {
     }
 }
 
+impl KraftClusterRecord {
+    /// Returns `None` for a record of another type.
+    pub fn decode(value: &[u8]) -> Result<Option<Self>, Unreadable> {
+        let mut fields = Fields(value);
+        let (kind, version) = fields.header()?;
+        Ok(Some(match kind {
+            0 => Self::RegisterBroker {
+                id: fields.i32()?,
+                uses_zookeeper: version >= 2 && fields.i8()? != 0,
+            },
+            1 => Self::UnregisterBroker(fields.i32()?),
+            10 => {
+                // The owner, the requester, the renewers and three timestamps precede the id.
+                let _ = (fields.text()?, fields.text()?, fields.list(Fields::text)?);
+                fields.take(3 * size_of::<i64>())?;
+                Self::Token(fields.text()?)
+            }
+            21 => Self::MigrationState(fields.i8()?),
+            26 => Self::RemoveToken(fields.text()?),
+            _ => return Ok(None),
+        }))
+    }
+}
+
 impl KraftRecord {
-    /// Of the value of a record that is no control record.
+    /// Decodes the value of a record that is not a control record.
     pub fn decode(value: &[u8]) -> Result<Self, Unreadable> {
         let mut fields = Fields(value);
-        if fields.varint()? != FRAME_VERSION {
-            return Err(Unreadable);
-        }
-        let kind = fields.varint()?;
-        let version = fields.varint()?;
+        let (kind, version) = fields.header()?;
         Ok(match kind {
             2 => Self::Topic {
                 name: fields.text()?,

@@ -316,6 +316,7 @@ fn mirror(
             wanted.name
         ));
     }
+    topics::check_collision(image, &wanted.name)?;
     // A move must not leave a topic with fewer copies than it had, where there are servers for them.
     let brokers = image.brokers().filter(|broker| broker.takes_replicas());
     let brokers = i16::try_from(brokers.count()).unwrap_or(i16::MAX);

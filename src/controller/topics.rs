@@ -77,6 +77,7 @@ pub fn create(
         .topics
         .iter()
         .map(|topic| {
+            check_collision(&image, &topic.name)?;
             let (new, created) = create_one(&image, topic, env)?;
             replay_on_scratch(&mut image, &new);
             records.extend(new);
@@ -102,6 +103,17 @@ fn total_partitions(command: &CreateTopics, default: i32) -> i64 {
     partitions.sum()
 }
 
+/// Rejects a new name that differs from an existing one only in `.` and `_`. Imports omit this check, because Kafka can have both topics.
+pub(crate) fn check_collision(image: &MetadataImage, name: &str) -> Result<(), ApiError> {
+    match image.colliding_topic(name) {
+        Some(other) if image.topic_id(name).is_none() => Err(ApiError::new(
+            ErrorCode::InvalidTopicException,
+            format!("Topic '{name}' collides with existing topic: {other}"),
+        )),
+        _ => Ok(()),
+    }
+}
+
 pub(crate) fn create_one(
     image: &MetadataImage,
     topic: &CreatableTopic,
@@ -112,12 +124,6 @@ pub(crate) fn create_one(
         return Err(ApiError::new(
             ErrorCode::TopicAlreadyExists,
             format!("Topic '{name}' already exists."),
-        ));
-    }
-    if let Some(other) = image.colliding_topic(name) {
-        return Err(ApiError::new(
-            ErrorCode::InvalidTopicException,
-            format!("Topic '{name}' collides with existing topic: {other}"),
         ));
     }
     validate_name(name)?;

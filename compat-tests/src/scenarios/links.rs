@@ -35,6 +35,8 @@ pub fn listed() -> Vec<Test> {
         let name = format!("moving::import_of_kafka_{}", case.0);
         tests.push(only_when_long(Test::new(name, move |_| by_import(case))));
     }
+    let name = "moving::import_after_zookeeper_migration";
+    tests.push(only_when_long(Test::new(name, |_| after_migration())));
     let tests = tests.into_iter();
     let tests = tests.map(|test| test.needs(&["java", "mvn"]).ours_only());
     tests.collect()
@@ -247,11 +249,12 @@ fn three_ways() -> Result<()> {
 fn import(kafka: &mut KafkaRelease, clients: &mut Clients) -> Result<Vec<Broker>> {
     let users = if clients.has_users { "users" } else { "" };
     clients.tell(&["remember", &address_of(kafka)?, users])?;
-    let dirs: Vec<PathBuf> = kafka.stop()?;
+    let mut dirs: Vec<PathBuf> = kafka.stop()?;
+    dirs.extend(kafka.stop_controller()?);
     let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
     let mut words = vec!["import", "--from"];
     words.extend(dirs.iter().map(String::as_str));
-    let mut ours = servers(dirs.len())?;
+    let mut ours = servers(kafka.nodes.len())?;
     let first = ours.first_mut().context("no server")?;
     let (address, login) = (first.address.clone(), format!("127.0.0.1:{}", free_port()?));
     first.set(&format!(
@@ -267,7 +270,7 @@ fn import(kafka: &mut KafkaRelease, clients: &mut Clients) -> Result<Vec<Broker>
         clients.tell(&["login", &login])?;
     }
     clients.go_on_at(&address)?;
-    clients.tell(&["replicas", &address, &dirs.len().to_string()])?;
+    clients.tell(&["replicas", &address, &kafka.nodes.len().to_string()])?;
     Ok(ours)
 }
 
@@ -288,4 +291,26 @@ fn by_import((version, count): Case) -> Result<()> {
     kafka.launch()?;
     clients.tell(&["replicas", &old, &count.to_string()])?;
     clients.tell(&["same", &old])
+}
+
+/// An import is rejected before and during a migration from ZooKeeper, and succeeds after it.
+fn after_migration() -> Result<()> {
+    const VERSION: &str = "3.9.1";
+    let mut kafka = KafkaRelease::start_in_mode(VERSION, 1, true)?;
+    let mut clients = Clients::on(&kafka, VERSION)?;
+    clients.stop(&APPLICATIONS)?;
+    let is_rejected = |kafka: &mut KafkaRelease, reason: &str| {
+        let dir = kafka.stop()?.pop().context("no directory")?;
+        let words = ["import", "--dry-run", "--from", &dir.to_string_lossy()];
+        let result = Broker::unstarted(&[])?.command(&words);
+        let error = result.err().context("the import was accepted")?;
+        ensure!(error.to_string().contains(reason), error);
+        Ok(())
+    };
+    is_rejected(&mut kafka, "uses ZooKeeper")?;
+    kafka.begin_migration()?;
+    is_rejected(&mut kafka, "has not finished its migration")?;
+    kafka.finish_migration()?;
+    clients.tell(&["change", &address_of(&kafka)?])?;
+    import(&mut kafka, &mut clients).map(drop)
 }

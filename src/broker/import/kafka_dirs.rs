@@ -12,12 +12,13 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, fcntl_lock};
 
+use super::access::Access;
+use super::configs::is_compacted;
 use super::kafka_log::{CHECKPOINTS, KafkaLog, damaged, read_lines};
 use super::kraft_image::KraftImage;
 use super::kraft_log::{self, KraftLog};
 use super::{Result, at, entries, name_of, side_by_side};
 use dohle_base::types::TopicId;
-use dohle_controller::records::ConfigResourceType;
 
 pub(super) const METADATA: &str = "__cluster_metadata-0";
 pub(super) const CLEAN: &str = ".kafka_cleanshutdown";
@@ -28,17 +29,18 @@ const LOCK: &str = ".lock";
 pub(super) struct KafkaDirs {
     pub(super) cluster_id: String,
     pub(super) image: KraftImage,
+    pub(super) access: Access,
     /// One for each partition, in the order of the image.
     pub(super) logs: Vec<KafkaLog>,
     /// Nodes that were in sync, and whose directories are not given.
     pub(super) absent: BTreeSet<i32>,
-    /// Each, and whether it holds partitions.
+    /// Each directory, and whether it holds partitions.
     dirs: Vec<(PathBuf, bool)>,
-    /// What one of the directories is [`closed`] to.
+    /// The permission bits that any of the directories denies; see [`closed`].
     pub(super) closed: u32,
 }
 
-/// The bits of a mode that group and others lack for a directory; none where it is not there.
+/// The permission bits that a directory denies to its group and to others; 0 if the directory is missing.
 pub(super) fn closed(dir: &Path) -> u32 {
     fs::metadata(dir).map_or(0, |found| !found.permissions().mode() & 0o077)
 }
@@ -46,13 +48,18 @@ pub(super) fn closed(dir: &Path) -> u32 {
 /// Replicas by topic and partition, then by node.
 type Replicas = BTreeMap<(String, i32), BTreeMap<i32, KafkaLog>>;
 
-/// All of it, every record checked.
+/// Reads the directories and verifies every batch.
 pub(super) fn read(dirs: &[PathBuf]) -> Result<KafkaDirs> {
     let mut found = KafkaDirs::default();
     let (mut replicas, mut nodes) = (Replicas::new(), BTreeSet::new());
     let mut newest: Option<KraftLog> = None;
-    for dir in dirs {
-        let (cluster, node) = identity(dir)?;
+    let identities = dirs.iter().map(|dir| identity(dir));
+    let identities = identities.collect::<Result<Vec<_>>>()?;
+    // Checked first, so that nobody stops a cluster that cannot be imported.
+    if !dirs.iter().any(|dir| dir.join(METADATA).is_dir()) {
+        return Err(without_metadata());
+    }
+    for (dir, (cluster, node)) in dirs.iter().zip(identities) {
         if !found.cluster_id.is_empty() && found.cluster_id != cluster {
             return Err(format!(
                 "{}: the directory belongs to a different cluster",
@@ -82,12 +89,14 @@ pub(super) fn read(dirs: &[PathBuf]) -> Result<KafkaDirs> {
             }
         }
     }
-    let newest = newest.ok_or_else(|| {
-        format!(
-            "none of the directories contains {METADATA}: also specify Kafka's metadata.log.dir"
-        )
-    })?;
-    found.image = newest.image;
+    found.image = newest.ok_or_else(without_metadata)?.image;
+    if found.image.depends_on_zookeeper() {
+        return Err(
+            "this Kafka cluster has not finished its migration from ZooKeeper: restart all brokers in KRaft mode first, or use dohle link instead"
+                .to_owned(),
+        );
+    }
+    found.access = Access::of(&found.image)?;
     check_known(&found.image, &replicas)?;
     found.choose(replicas, &nodes)?;
     let image = &found.image;
@@ -98,14 +107,21 @@ pub(super) fn read(dirs: &[PathBuf]) -> Result<KafkaDirs> {
     Ok(found)
 }
 
+fn without_metadata() -> String {
+    format!(
+        "none of the directories contains {METADATA}: also specify Kafka's metadata.log.dir. A cluster that uses ZooKeeper cannot be \
+         imported: use dohle link instead"
+    )
+}
+
 impl KafkaDirs {
-    /// Whether nobody has started Kafka meanwhile.
+    /// Fails if Kafka has been started in the meantime.
     pub(super) fn check_stopped(&self) -> Result<()> {
         let mut dirs = self.dirs.iter();
         dirs.try_for_each(|(dir, has_logs)| check_stopped(dir, *has_logs))
     }
 
-    /// Kafka does not start with a folder in its directories that is no partition.
+    /// Kafka does not start if a log directory has a subdirectory that is not a partition.
     pub(super) fn check_outside(&self, target: &Path) -> Result<()> {
         let whole = std::path::absolute(target).map_err(at(target))?;
         let there = whole.ancestors().find_map(|dir| dir.canonicalize().ok());
@@ -151,7 +167,7 @@ impl KafkaDirs {
     }
 }
 
-/// A log of which the metadata knows nothing shows that the metadata has lost its end.
+/// A log that is missing from the metadata indicates a truncated metadata log.
 fn check_known(image: &KraftImage, replicas: &Replicas) -> Result<()> {
     for log in replicas.values().flat_map(BTreeMap::values) {
         let is_known = |TopicId(id)| {
@@ -170,16 +186,7 @@ fn check_known(image: &KraftImage, replicas: &Replicas) -> Result<()> {
     Ok(())
 }
 
-fn is_compacted(image: &KraftImage, topic: &str) -> bool {
-    let option = |kind: ConfigResourceType, name: &str, key: &str| {
-        image.configs.get(&(kind.code(), name.to_owned()))?.get(key)
-    };
-    let policy = option(ConfigResourceType::Topic, topic, "cleanup.policy");
-    let policy = policy.or_else(|| option(ConfigResourceType::Broker, "", "log.cleanup.policy"));
-    policy.is_some_and(|policy| policy.contains("compact"))
-}
-
-/// The cluster and the node that a directory is of.
+/// The cluster id and the node id of a directory.
 fn identity(dir: &Path) -> Result<(String, i32)> {
     if dir.is_file() {
         return Err(format!(
@@ -193,18 +200,18 @@ fn identity(dir: &Path) -> Result<(String, i32)> {
         let mut lines = text.lines();
         lines.find_map(|line| Some(line.strip_prefix(key)?.strip_prefix('=')?.trim()))
     };
-    if value("broker.id").is_some() {
-        return Err(format!(
-            "{}: this Kafka cluster uses ZooKeeper and cannot be imported: use dohle link instead",
-            dir.display()
-        ));
-    }
-    let node = value("node.id").and_then(|node| node.parse().ok());
+    // A broker that was migrated from ZooKeeper keeps version 0 of this file, even in Kafka 4.
+    let node = value(match value("version") {
+        None | Some("0") => "broker.id",
+        Some(_) => "node.id",
+    });
+    let node = node.or_else(|| value("node.id"));
+    let node = node.and_then(|node| node.parse().ok());
     let cluster = value("cluster.id").map(str::to_owned);
     cluster.zip(node).ok_or_else(|| damaged(&path))
 }
 
-/// Who runs holds a lock. A broker that has stopped in good order has left a mark; a controller leaves none.
+/// A running node holds a lock. A broker leaves a marker file after a clean shutdown, but a controller does not.
 fn check_stopped(dir: &Path, has_logs: bool) -> Result<()> {
     let lock = dir.join(LOCK);
     match File::open(&lock) {
@@ -231,7 +238,7 @@ fn check_stopped(dir: &Path, has_logs: bool) -> Result<()> {
 
 type Folder = (PathBuf, (String, i32));
 
-/// Not those that Kafka has put aside, or was still moving.
+/// Excludes the directories of deleted, stray and future replicas.
 fn partitions_in(dir: &Path) -> Result<Vec<Folder>> {
     let mut folders = Vec::new();
     for path in entries(dir)? {
@@ -265,7 +272,7 @@ fn open_logs(dir: &Path, folders: Vec<Folder>) -> Result<Vec<KafkaLog>> {
 
 fn read_checkpoint(path: &Path) -> Result<BTreeMap<(String, i32), i64>> {
     let lines = read_lines(path)?;
-    // Without these nobody can say where a log has to begin and end.
+    // These two files are needed to verify the start and the end of each log.
     let [flushed, _, start, _] = CHECKPOINTS;
     if lines.is_none() && [flushed, start].contains(&name_of(path)) {
         return Err(format!("{} is missing", path.display()));

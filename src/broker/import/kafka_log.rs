@@ -9,7 +9,7 @@ use super::kafka_indexes::{Indexes, Transactions};
 use super::{Result, at, entries, name_of};
 use dohle_base::types::{TimestampMs, TopicId};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
-use dohle_protocol::record_batch::{BatchHeader, ensure_crc};
+use dohle_protocol::record_batch::{BatchError, BatchHeader, ensure_crc};
 
 /// Offset and length of a batch, which says how long the rest is.
 const OVERHEAD: usize = 12;
@@ -262,7 +262,13 @@ pub(super) fn each_batch(
         start.copy_from_slice(&head);
         file.read_exact(body)
             .map_err(|error| damaged(error.to_string()))?;
-        let header = BatchHeader::parse(batch).map_err(|error| damaged(error.to_string()))?;
+        let header = BatchHeader::parse(batch).map_err(|error| match error {
+            BatchError::Magic(magic @ (0 | 1)) => damaged(format!(
+                "message format v{magic}, from before Kafka 0.11, is not supported: in Kafka, delete these records or copy the \
+                 topic to a new one"
+            )),
+            error => damaged(error.to_string()),
+        })?;
         ensure_crc(batch).map_err(|error| damaged(error.to_string()))?;
         each(&header, batch).map_err(damaged)?;
         position += size as u64;

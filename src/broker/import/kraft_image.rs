@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
-use dohle_controller::kraft::{KraftPartition, KraftRecord, KraftScram};
+use dohle_controller::kraft::{
+    KraftClusterRecord, KraftPartition, KraftRecord, KraftScram, Unreadable,
+};
 use dohle_security::acl::AclCodes;
 
 pub(super) type Entity = Vec<(String, Option<String>)>;
@@ -21,9 +23,20 @@ pub(super) struct KraftImage {
     pub(super) quotas: BTreeMap<(Entity, String), f64>,
     pub(super) acls: BTreeMap<Uuid, AclCodes>,
     pub(super) next_producer_id: i64,
-    pub(super) has_tokens: bool,
-    /// The records of a transaction of the controller, which count when it has ended (KIP-868).
-    undecided: Option<Vec<KraftRecord>>,
+    /// The registered brokers, and whether each still runs in ZooKeeper mode.
+    pub(super) brokers: BTreeMap<i32, bool>,
+    migration_state: i8,
+    /// The ids of the delegation tokens.
+    tokens: BTreeSet<String>,
+    unknown_types: BTreeSet<u32>,
+    /// The records of the open metadata transaction, which take effect at its end (KIP-868).
+    undecided: Option<Vec<Entry>>,
+}
+
+#[derive(Debug)]
+enum Entry {
+    Data(KraftRecord),
+    Cluster(KraftClusterRecord),
 }
 
 #[derive(Debug, Default)]
@@ -33,7 +46,7 @@ pub(super) struct KraftTopic {
 }
 
 impl KraftTopic {
-    /// A partition that moves has more for a while.
+    /// The replication factor. A partition has additional replicas during a reassignment.
     pub(super) fn replicas(&self) -> i16 {
         let counts = self.partitions.values().map(|state| state.replicas.len());
         i16::try_from(counts.min().unwrap_or(1)).unwrap_or(1)
@@ -50,7 +63,7 @@ pub(super) struct PartitionState {
 }
 
 impl PartitionState {
-    /// The nodes of which each has every committed record: those from which Kafka would choose the next leader.
+    /// The nodes that have every committed record, from which Kafka would choose the next leader.
     pub(super) fn complete(&self) -> &[i32] {
         let lists = [&self.isr, &self.elr, &self.last_known_elr];
         let found = lists.into_iter().find(|nodes| !nodes.is_empty());
@@ -75,20 +88,77 @@ impl PartitionState {
 }
 
 const TOPIC: i8 = 2;
-const DELEGATION_TOKEN: u32 = 10;
+/// The highest record type of Kafka 4.4.0.
+const LAST_KNOWN_TYPE: u32 = 29;
+/// The controller has not finished copying the metadata from ZooKeeper.
+const PRE_MIGRATION: i8 = 2;
+/// The controller has all metadata, and also writes each change to ZooKeeper.
+const DUAL_WRITE: i8 = 1;
 
 impl KraftImage {
-    pub(super) fn replay(&mut self, record: KraftRecord) {
-        match (record, &mut self.undecided) {
-            (KraftRecord::Begin, undecided) => *undecided = Some(Vec::new()),
-            (KraftRecord::Abort, undecided) => *undecided = None,
-            (KraftRecord::End, undecided) => {
-                for record in undecided.take().unwrap_or_default() {
-                    self.apply(record);
+    /// Replays the value of a metadata record.
+    pub(super) fn replay(&mut self, value: &[u8]) -> Result<(), Unreadable> {
+        self.replay_entry(match KraftClusterRecord::decode(value)? {
+            Some(record) => Entry::Cluster(record),
+            None => Entry::Data(KraftRecord::decode(value)?),
+        });
+        Ok(())
+    }
+
+    /// Whether ZooKeeper may have metadata that this image lacks. A rolled-back migration leaves such an image behind.
+    pub(super) fn depends_on_zookeeper(&self) -> bool {
+        match self.migration_state {
+            PRE_MIGRATION => true,
+            DUAL_WRITE => self.brokers.values().any(|uses_zookeeper| *uses_zookeeper),
+            _ => false,
+        }
+    }
+
+    /// The metadata that the image does not retain.
+    pub(super) fn skipped(&self) -> Vec<String> {
+        let mut skipped = Vec::new();
+        if self.migration_state == DUAL_WRITE {
+            let line = "changes that exist only in ZooKeeper. The migration to KRaft was not finalized; if it was rolled back, use dohle link instead";
+            skipped.push(line.to_owned());
+        }
+        if !self.tokens.is_empty() {
+            skipped.push("delegation tokens; create new ones".to_owned());
+        }
+        for kind in &self.unknown_types {
+            skipped.push(format!("metadata records of the unknown type {kind}"));
+        }
+        skipped
+    }
+
+    fn replay_entry(&mut self, entry: Entry) {
+        match (entry, &mut self.undecided) {
+            (Entry::Data(KraftRecord::Begin), undecided) => *undecided = Some(Vec::new()),
+            (Entry::Data(KraftRecord::Abort), undecided) => *undecided = None,
+            (Entry::Data(KraftRecord::End), undecided) => {
+                for entry in undecided.take().unwrap_or_default() {
+                    self.replay_entry(entry);
                 }
             }
-            (record, Some(undecided)) => undecided.push(record),
-            (record, None) => self.apply(record),
+            (entry, Some(undecided)) => undecided.push(entry),
+            (Entry::Data(record), None) => self.apply(record),
+            (Entry::Cluster(record), None) => self.apply_cluster(record),
+        }
+    }
+
+    fn apply_cluster(&mut self, record: KraftClusterRecord) {
+        match record {
+            KraftClusterRecord::MigrationState(state) => self.migration_state = state,
+            KraftClusterRecord::RegisterBroker { id, uses_zookeeper } => {
+                set(&mut self.brokers, id, Some(uses_zookeeper));
+            }
+            KraftClusterRecord::UnregisterBroker(id) => set(&mut self.brokers, id, None),
+            KraftClusterRecord::Token(id) => {
+                self.tokens.insert(id);
+            }
+            KraftClusterRecord::RemoveToken(id) => {
+                self.tokens.remove(&id);
+            }
+            _ => {}
         }
     }
 
@@ -132,8 +202,10 @@ impl KraftImage {
             }
             KraftRecord::NextProducerId(next) => self.next_producer_id = next,
             KraftRecord::Acl { id, acl } => set(&mut self.acls, id, acl),
-            KraftRecord::Other(kind) => self.has_tokens |= kind == DELEGATION_TOKEN,
-            KraftRecord::Begin | KraftRecord::End | KraftRecord::Abort => {}
+            KraftRecord::Other(kind) if kind > LAST_KNOWN_TYPE => {
+                self.unknown_types.insert(kind);
+            }
+            KraftRecord::Other(_) | KraftRecord::Begin | KraftRecord::End | KraftRecord::Abort => {}
         }
     }
 }
@@ -167,17 +239,22 @@ mod tests {
     }
 
     #[test]
-    fn what_was_removed_or_never_decided_is_not_there() {
+    fn removed_and_uncommitted_options_are_absent() {
         use KraftRecord::{Abort, Begin, End};
         let mut image = KraftImage::default();
         let mut options = |records: Vec<KraftRecord>| {
-            records.into_iter().for_each(|record| image.replay(record));
+            for record in records {
+                image.replay_entry(Entry::Data(record));
+            }
             let all = image.configs.values().flat_map(BTreeMap::values);
             all.cloned().collect::<Vec<_>>()
         };
         assert_eq!(options(vec![topic(1), option(Some("5"))]), ["5"]);
         let again = vec![KraftRecord::RemoveTopic(Uuid::from_u128(1)), topic(2)];
-        assert!(options(again).is_empty(), "it is of the old one");
+        assert!(
+            options(again).is_empty(),
+            "the option belonged to the deleted topic"
+        );
         assert!(options(vec![Begin, option(Some("6")), Abort]).is_empty());
         assert!(options(vec![Begin, option(Some("7"))]).is_empty());
         assert_eq!(options(vec![End]), ["7"]);
@@ -185,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_everything_is_who_could_lead() {
+    fn complete_replicas_are_those_that_could_lead() {
         let mut state = PartitionState::default();
         let mut change = |change| {
             state.change(change);

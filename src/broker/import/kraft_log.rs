@@ -5,7 +5,6 @@ use std::path::Path;
 use super::kafka_log::{LARGEST_BATCH, each_batch};
 use super::kraft_image::KraftImage;
 use super::{Result, entries, name_of};
-use dohle_controller::kraft::KraftRecord;
 use dohle_protocol::record_batch::Records;
 
 /// The key of the control record with which a snapshot ends.
@@ -95,8 +94,8 @@ fn replay(batch: &[u8], from: i64, image: &mut KraftImage) -> Result<()> {
     for record in &records {
         let record = record.map_err(|error| error.to_string())?;
         if record.offset.0 >= from {
-            let read = KraftRecord::decode(record.value.unwrap_or_default());
-            image.replay(read.map_err(|error| error.to_string())?);
+            let replayed = image.replay(record.value.unwrap_or_default());
+            replayed.map_err(|error| error.to_string())?;
         }
     }
     Ok(())

@@ -166,6 +166,8 @@ fn what_is_damaged_or_half_there_is_refused_by_name() {
     let whole = batch(4, &[b"v".to_vec()]);
     let mut flipped = whole.clone();
     *flipped.last_mut().unwrap() ^= 1;
+    let mut legacy = whole.clone();
+    legacy[16] = 1;
     let table = [
         (segment(4), flipped, "00000000000000000004.log: at byte 0: "),
         (
@@ -204,6 +206,7 @@ fn what_is_damaged_or_half_there_is_refused_by_name() {
             b"0\n2\nb 0 0\n".to_vec(),
             " is damaged",
         ),
+        (segment(4), legacy, "message format v1"),
         (SNAPSHOT.to_owned(), snapshot(), "the snapshot is truncated"),
         (
             format!("{METADATA}/00000000000000000006.snapshot"),
@@ -342,4 +345,102 @@ async fn an_import_opens_nothing_to_other_users_of_the_machine() {
     import(config, (found, true), levels.into()).await.unwrap();
     assert_eq!((closed(&made) & 0o027, closed(&waiting)), (0o027, 0o077));
     assert!([made, waiting].iter().any(|dir| dir.join("a-0").is_dir()));
+}
+
+fn text(text: &str) -> Vec<u8> {
+    [&[text.len() as u8 + 1], text.as_bytes()].concat()
+}
+
+fn register_broker(id: u8, uses_zookeeper: bool) -> Vec<u8> {
+    vec![1, 0, 3, 0, 0, 0, id, u8::from(uses_zookeeper)]
+}
+
+fn migration_state(state: u8) -> Vec<u8> {
+    vec![1, 21, 0, state, 0]
+}
+
+#[test]
+fn a_migrated_cluster_is_accepted_once_no_broker_uses_zookeeper() {
+    let (begin, abort) = (vec![1, 23, 0, 0], vec![1, 25, 0, 0]);
+    let (zookeeper, kraft) = (register_broker(1, true), register_broker(1, false));
+    let [dual_write, pre_migration, finalized] = [1, 2, 3].map(migration_state);
+    let table = [
+        (vec![], true),
+        (vec![&pre_migration], false),
+        (vec![&pre_migration, &begin, &dual_write, &abort], false),
+        (vec![&zookeeper, &dual_write], false),
+        (vec![&zookeeper, &dual_write, &kraft], true),
+        (vec![&dual_write, &kraft, &zookeeper], false),
+        (vec![&zookeeper, &dual_write, &finalized], true),
+    ];
+    for (records, is_accepted) in table {
+        let dir = kafka(1, 1, &records.iter().copied().cloned().collect::<Vec<_>>());
+        let identity = "broker.id=1\nversion=0\ncluster.id=c\n";
+        write(dir.path(), "meta.properties", identity);
+        match read(&paths(&[&dir])) {
+            Ok(found) => assert!(is_accepted && found.logs.len() == 2, "{records:?}"),
+            Err(error) => assert!(!is_accepted && error.contains("not finished"), "{error}"),
+        }
+        fs::remove_dir_all(dir.path().join(METADATA)).unwrap();
+        let error = read(&paths(&[&dir])).unwrap_err();
+        assert!(error.contains("uses ZooKeeper"), "{error}");
+    }
+}
+
+#[test]
+fn only_existing_tokens_and_unknown_records_are_listed() {
+    let header = [vec![1, 10, 0], text("User:a"), text("User:a"), vec![2]].concat();
+    let token = [header, text("User:b"), vec![0; 24], text("id")].concat();
+    let removal = [vec![1, 26, 0], text("id")].concat();
+    let skipped = |records: &[Vec<u8>]| {
+        let dir = kafka(1, 1, records);
+        read(&paths(&[&dir])).unwrap().image.skipped()
+    };
+    let listed = skipped(std::slice::from_ref(&token));
+    assert_eq!(listed, ["delegation tokens; create new ones"]);
+    let listed = skipped(&[token, removal, vec![1, 29, 0], vec![1, 99, 0]]);
+    assert_eq!(listed, ["metadata records of the unknown type 99"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_import_follows_the_configuration_of_the_new_node() {
+    use dohle_controller::records::ConfigResourceType::{Broker, Group};
+    let lock = "share.record.lock.duration.ms";
+    let option = [vec![1, 4, 0, 32], text("jobs"), text(lock), text("300000")];
+    // Kafka accepts colliding names if they are created in one request.
+    let colliding = [("c.d", Uuid::from_u128(3)), ("c_d", Uuid::from_u128(4))];
+    let mut records = vec![option.concat()];
+    for (name, id) in colliding {
+        records.extend([topic(name, id), partition(id)]);
+    }
+    let (old, new) = (kafka(1, 1, &records), tempfile::tempdir().unwrap());
+    for (name, _) in colliding {
+        write(old.path(), &format!("{name}-0/{:020}.log", 0), "");
+    }
+    let id = "MkU3OEVBNTcwNTJENDM2Qg";
+    let identity = format!("version=0\ncluster.id={id}\nbroker.id=1\n");
+    write(old.path(), "meta.properties", identity);
+    let options = [
+        format!("log.dirs={}", new.path().display()),
+        "group.share.max.record.lock.duration.ms=600000".to_owned(),
+        "min.insync.replicas=2".to_owned(),
+        "log.retention.hours=-1".to_owned(),
+    ];
+    let config = dohle_base::config::load(None, &options).unwrap();
+    let found = examine(&paths(&[&old])).unwrap();
+    assert_eq!(found.advice(&config), Ok(Vec::new()));
+    let levels = Arc::new(LogLevels::detached("error").unwrap());
+    let imported = import(config.clone(), (found, true), Arc::clone(&levels));
+    imported.await.unwrap();
+
+    let config = alone(&config, &paths(&[&new]), id).unwrap();
+    let broker = crate::start(config, levels).await.unwrap();
+    let image = Arc::clone(&broker.node.metadata());
+    broker.stop().await;
+    let value = |kind, name, key| image.configs(kind, name).get(key).map(|its| its.as_str());
+    assert_eq!(value(Group, "jobs", lock), Some("300000"));
+    assert_eq!(value(Broker, "", "min.insync.replicas"), Some("2"));
+    for (name, id) in colliding {
+        assert_eq!(image.topic_id(name), Some(TopicId(id)));
+    }
 }
