@@ -167,7 +167,7 @@ impl World {
         self.chance.pick(&leaders)
     }
 
-    fn isolate(&mut self, node: NodeId) {
+    pub(crate) fn isolate(&mut self, node: NodeId) {
         for other in self.nodes() {
             self.cut(node, other);
             self.cut(other, node);

@@ -19,6 +19,7 @@ mod founding;
 #[cfg(test)]
 mod groups;
 mod history;
+mod metadata;
 mod network;
 mod plan;
 mod refounding;

@@ -6,6 +6,7 @@
 //! One combination is left out, because no replica can detect it: an active segment that loses its end in a crash, while every other
 //! replica with those records stays down long enough to be replaced.
 
+mod episodes;
 mod harm;
 mod runs;
 
@@ -26,8 +27,9 @@ use dohle_runtime::replicas::partition::{Isolation, Partition, ReadRequest};
 use dohle_runtime::storage::repairs::answer_of;
 
 /// Faults of earlier releases, put back.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Mistake {
+    #[default]
     None,
     /// A missing first segment moves the log start.
     LogStartFollowsFiles,
@@ -38,6 +40,16 @@ enum Mistake {
     /// Followers truncate committed records when their leader says so.
     FollowersObey,
     NoRepair,
+    /// Retention deletes the empty placeholder of a lost first segment.
+    LostSegmentExpires,
+    /// Retention takes a segment's age from its time index without checking it.
+    UncheckedTimeIndex,
+    /// A hole between two segments passes for a gap left by compaction, whatever the other replicas have.
+    HolesAccepted,
+    /// A replica whose own copy of the records is damaged confirms that they never existed.
+    DamageConfirmsGap,
+    /// Nothing records that a segment had a transaction index.
+    UncheckedTransactionIndex,
 }
 
 /// How the node fares when its file is damaged.
@@ -75,6 +87,7 @@ struct DamageWorld {
 struct Replicas<'a> {
     cluster: &'a Cluster,
     at: usize,
+    mistake: Mistake,
 }
 
 impl ReplicaSource for Replicas<'_> {
@@ -104,13 +117,20 @@ impl ReplicaSource for Replicas<'_> {
             return ReplicaAnswer::Unreachable;
         };
         let records = read.slice.as_ref().map(bytes_of).unwrap_or_default();
-        answer_of(
+        let answer = answer_of(
             offset,
             read.log_start_offset,
             read.diverging,
             records.into(),
             Vec::new(),
-        )
+        );
+        match (self.mistake, answer) {
+            (Mistake::DamageConfirmsGap, ReplicaAnswer::Damaged { until }) => {
+                ReplicaAnswer::SuspectsGap { until }
+            }
+            (Mistake::HolesAccepted, _) => ReplicaAnswer::Absent,
+            (_, answer) => answer,
+        }
     }
 }
 
@@ -301,8 +321,12 @@ impl DamageWorld {
                     .disk
                     .stop_after(self.chance.below(40) as usize);
             }
-            let repaired =
-                partition.repair(broker.partitions().logs(), &Replicas { cluster, at }, None);
+            let replicas = Replicas {
+                cluster,
+                at,
+                mistake: self.mistake,
+            };
+            let repaired = partition.repair(broker.partitions().logs(), &replicas, None);
             self.counts.repairs += u64::from(!partition.look_for_damage());
             match is_interrupted {
                 true => cluster.lose_power(at, CrashOutcome::Some),

@@ -54,12 +54,12 @@ pub(super) fn overwrite(disk: &SimDisk, path: &Path, bytes: &[u8]) {
     file.sync_data().unwrap();
 }
 
-fn remove(disk: &SimDisk, path: &Path) {
+pub(super) fn remove(disk: &SimDisk, path: &Path) {
     disk.remove_file(path).unwrap();
     disk.sync_dir(path.parent().unwrap()).unwrap();
 }
 
-fn is_named(path: &Path, part: &str) -> bool {
+pub(super) fn is_named(path: &Path, part: &str) -> bool {
     path.file_name().unwrap().to_string_lossy().contains(part)
 }
 
