@@ -12,8 +12,12 @@ const ALONE_FOR_MS: i64 = 5_000;
 /// A controller of an earlier release lets nobody yield.
 const ATTEMPTS: u8 = 20;
 
+#[doc(hidden)]
+pub use self::LogConfidence as Doubt;
+
+/// Whether a replica's log is known to hold every committed record.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Doubt {
+pub enum LogConfidence {
     #[default]
     None,
     /// It was on disk when the process began, or should have been.
@@ -35,7 +39,7 @@ pub enum Elected {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Trust {
-    doubt: Doubt,
+    doubt: LogConfidence,
     yields: bool,
     refusals: u8,
     /// When it first answered a producer alone in this reign.
@@ -43,7 +47,7 @@ pub struct Trust {
 }
 
 impl Trust {
-    pub fn new(doubt: Doubt) -> Self {
+    pub fn new(doubt: LogConfidence) -> Self {
         Self {
             doubt,
             ..Self::default()
@@ -53,27 +57,27 @@ impl Trust {
     /// A reign begins; `None`: that of another replica.
     pub fn on_reign(&mut self, elected: Option<Elected>) {
         *self = Self::new(match (elected, self.doubt) {
-            (Some(Elected::AsItIs), _) => Doubt::None,
-            (Some(Elected::ByItsMemory), Doubt::Short(_)) => Doubt::Unproven,
+            (Some(Elected::AsItIs), _) => LogConfidence::None,
+            (Some(Elected::ByItsMemory), LogConfidence::Short(_)) => LogConfidence::Unproven,
             (_, doubt) => doubt,
         });
-        self.yields = elected.is_some() && matches!(self.doubt, Doubt::Short(_));
+        self.yields = elected.is_some() && matches!(self.doubt, LogConfidence::Short(_));
     }
 
     /// Why it serves nobody, and asks the controller for another leader.
     pub fn yields(&self) -> Option<Lack> {
         self.yields.then_some(match self.doubt {
-            Doubt::Short(_) => Lack::Certain,
-            Doubt::Unproven | Doubt::None => Lack::Suspected,
+            LogConfidence::Short(_) => Lack::Certain,
+            LogConfidence::Unproven | LogConfidence::None => Lack::Suspected,
         })
     }
 
     pub fn is_in_doubt(&self) -> bool {
-        self.doubt != Doubt::None
+        self.doubt != LogConfidence::None
     }
 
     pub fn on_answered_alone(&mut self, now: impl FnOnce() -> Tick) {
-        if self.doubt != Doubt::None {
+        if self.doubt != LogConfidence::None {
             self.alone_since.get_or_insert_with(now);
         }
     }
@@ -82,7 +86,7 @@ impl Trust {
     pub fn on_heir_ahead(&mut self, now: Tick) {
         let since = self.alone_since;
         let is_early = since.is_none_or(|since| now < since.plus_ms(ALONE_FOR_MS));
-        self.yields |= self.doubt != Doubt::None && is_early;
+        self.yields |= self.doubt != LogConfidence::None && is_early;
     }
 
     /// This leader's log is damaged, or a replica that may lead has committed records that it lacks.
@@ -92,7 +96,7 @@ impl Trust {
 
     /// This follower has removed records up to `end` that it had acknowledged.
     pub fn on_discarded(&mut self, end: Offset) {
-        self.doubt = Doubt::Short(end);
+        self.doubt = LogConfidence::Short(end);
     }
 
     /// The controller has answered, and this replica still leads. On a suspicion it goes on until it is given cause again.
@@ -101,16 +105,17 @@ impl Trust {
             self.yields = false;
             self.refusals = self.refusals.saturating_add(1);
             if self.refusals >= ATTEMPTS {
-                self.doubt = Doubt::None;
+                self.doubt = LogConfidence::None;
             }
         }
     }
 
     /// Its leader has answered, with records or without, and the log ends there now.
     pub fn on_followed(&mut self, end: Offset, committed: Offset, has_got_records: bool) {
-        let lacks = matches!(self.doubt, Doubt::Short(owed) if end < owed && has_got_records);
+        let lacks =
+            matches!(self.doubt, LogConfidence::Short(owed) if end < owed && has_got_records);
         if end >= committed && !lacks {
-            self.doubt = Doubt::None;
+            self.doubt = LogConfidence::None;
         }
     }
 }
@@ -119,9 +124,9 @@ impl Trust {
 mod tests {
     use super::*;
 
-    const SHORT: Doubt = Doubt::Short(Offset(100));
+    const SHORT: LogConfidence = LogConfidence::Short(Offset(100));
 
-    fn leading(doubt: Doubt, elected: Elected) -> Trust {
+    fn leading(doubt: LogConfidence, elected: Elected) -> Trust {
         let mut trust = Trust::new(doubt);
         trust.on_reign(Some(elected));
         trust
@@ -135,9 +140,13 @@ mod tests {
             (SHORT, Elected::ByItsDisk, (certain, certain)),
             (SHORT, Elected::ByItsMemory, (None, suspected)),
             (SHORT, Elected::AsItIs, (None, None)),
-            (Doubt::Unproven, Elected::ByItsDisk, (None, suspected)),
-            (Doubt::Unproven, Elected::AsItIs, (None, None)),
-            (Doubt::None, Elected::ByItsDisk, (None, None)),
+            (
+                LogConfidence::Unproven,
+                Elected::ByItsDisk,
+                (None, suspected),
+            ),
+            (LogConfidence::Unproven, Elected::AsItIs, (None, None)),
+            (LogConfidence::None, Elected::ByItsDisk, (None, None)),
         ] {
             let mut trust = leading(doubt, elected);
             let at_once = trust.yields();
@@ -151,13 +160,13 @@ mod tests {
     #[test]
     fn a_suspicion_is_not_worth_everything() {
         for (at, yields) in [(5_999, true), (6_000, false)] {
-            let mut trust = leading(Doubt::Unproven, Elected::ByItsDisk);
+            let mut trust = leading(LogConfidence::Unproven, Elected::ByItsDisk);
             trust.on_answered_alone(|| Tick(1_000));
             trust.on_answered_alone(|| Tick(5_000));
             trust.on_heir_ahead(Tick(at));
             assert_eq!(trust.yields().is_some(), yields, "{at}");
         }
-        for (doubt, goes_on) in [(Doubt::Unproven, true), (SHORT, false)] {
+        for (doubt, goes_on) in [(LogConfidence::Unproven, true), (SHORT, false)] {
             let mut trust = leading(doubt, Elected::ByItsDisk);
             for _ in 0..ATTEMPTS {
                 trust.on_heir_ahead(Tick(0));
@@ -173,8 +182,8 @@ mod tests {
     fn who_has_caught_up_is_trusted_again() {
         // Where its log ends, what its leader knows to be committed, whether records came.
         for (doubt, (end, committed, has_got), is_trusted) in [
-            (Doubt::Unproven, (50, 60, true), false),
-            (Doubt::Unproven, (60, 60, true), true),
+            (LogConfidence::Unproven, (50, 60, true), false),
+            (LogConfidence::Unproven, (60, 60, true), true),
             (SHORT, (60, 0, true), false),
             (SHORT, (100, 0, true), true),
             // Its leader has no more.

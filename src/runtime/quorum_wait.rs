@@ -13,9 +13,6 @@ const ELECTION: Duration = Duration::from_secs(1);
 /// Longer than it takes to miss a leader that has fallen silent, and to elect another.
 const SILENCE: Duration = Duration::from_secs(5);
 
-#[doc(hidden)]
-pub use self::QuorumWait as Patience;
-
 #[derive(Debug)]
 pub struct QuorumWait {
     within: Duration,

@@ -13,7 +13,7 @@
 use bytes::{Buf, BufMut, BytesMut};
 
 use crate::checksums::{Digest, Digests};
-use crate::lost_proposals::{Doubt, Inquiry, Position};
+use crate::lost_proposals::{Inquiry, Position, SuspectedLoss};
 use crate::message::Message;
 use crate::peer::Peer;
 use dohle_base::types::{NodeId, Zxid};
@@ -85,7 +85,7 @@ impl Extension {
 impl Peer {
     /// Turns on the checks against damaged and outdated disks. Call it before `Input::Start`; without it the peer behaves
     /// like an earlier release. `earlier` covers the proposals up to the snapshot that are still on disk.
-    pub fn enable_checks(&mut self, doubt: Option<Doubt>, earlier: Vec<Digest>) {
+    pub fn enable_checks(&mut self, doubt: Option<SuspectedLoss>, earlier: Vec<Digest>) {
         let in_memory = self.history.after(Zxid::ZERO).map(Digest::of);
         self.digests = Some(Digests::new(earlier.into_iter().chain(in_memory)));
         self.inquiry = doubt.map(Inquiry::new);

@@ -1,7 +1,7 @@
 //! Elections involving a node whose log may have lost acknowledged proposals (Alagappan et al., "Protocol-Aware Recovery for
 //! Consensus-Based Storage", FAST 2018).
 //!
-//! ZAB relies on every voter keeping what it acknowledged. A node that cannot prove this starts with a `Doubt`, which holds the highest
+//! ZAB relies on every voter keeping what it acknowledged. A node that cannot prove this starts with a `SuspectedLoss`, which holds the highest
 //! position that its history may have reached. Until it has synchronized with a leader, it votes only for a candidate (itself included) at
 //! or beyond that position. It follows any established leader.
 //!
@@ -35,8 +35,12 @@ pub enum Cause {
     Damage,
 }
 
+#[doc(hidden)]
+pub use self::SuspectedLoss as Doubt;
+
+/// Evidence that this node may have lost proposals that it acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Doubt {
+pub struct SuspectedLoss {
     pub cause: Cause,
     /// The node has acknowledged nothing beyond this position.
     pub limit: Position,
@@ -46,14 +50,14 @@ pub struct Doubt {
 #[derive(Debug)]
 #[cfg_attr(any(test, feature = "test-hooks"), derive(Clone))]
 pub(crate) struct Inquiry {
-    doubt: Doubt,
+    doubt: SuspectedLoss,
     /// Nodes seen in an election. They no longer count an acknowledgement from before this node's restart.
     seen_looking: BTreeSet<NodeId>,
     positions: BTreeMap<NodeId, Position>,
 }
 
 impl Inquiry {
-    pub(crate) fn new(doubt: Doubt) -> Self {
+    pub(crate) fn new(doubt: SuspectedLoss) -> Self {
         Self {
             doubt,
             seen_looking: BTreeSet::new(),
@@ -64,7 +68,7 @@ impl Inquiry {
 
 impl Peer {
     /// `None` once the node has synchronized with a leader, or leads.
-    pub fn doubt(&self) -> Option<Doubt> {
+    pub fn doubt(&self) -> Option<SuspectedLoss> {
         self.inquiry.as_ref().map(|inquiry| inquiry.doubt)
     }
 
@@ -94,7 +98,7 @@ impl Peer {
     }
 
     fn required_position(&self, inquiry: &Inquiry) -> Position {
-        let Doubt { cause, limit } = inquiry.doubt;
+        let SuspectedLoss { cause, limit } = inquiry.doubt;
         let ignores = match cause {
             Cause::TornTail => mutated!(self, TornTailTrusted),
             Cause::Damage => mutated!(self, DamagedHistoryVotes),

@@ -20,7 +20,7 @@ use super::{ZabLog, ZabLogError, snapshot};
 use crate::segment::{crc_of, u32_at, u64_at};
 use dohle_base::disk::storage::{File, OpenMode, Storage, write_privately};
 use dohle_base::types::Zxid;
-use dohle_zab::lost_proposals::{Cause, Doubt, Position};
+use dohle_zab::lost_proposals::{Cause, Position, SuspectedLoss};
 use dohle_zab::{Recovered, Write};
 
 pub(crate) const EXTENT: &str = "extent";
@@ -39,18 +39,18 @@ pub(crate) struct Extent {
     /// The newest ends of closed segments and zxids of snapshots. A gap before the first proposal of an epoch shows only here.
     pub(crate) landmarks: BTreeSet<Zxid>,
     /// Kept until the node has synchronized with a leader.
-    pub(crate) doubt: Option<Doubt>,
+    pub(crate) doubt: Option<SuspectedLoss>,
 }
 
 impl Extent {
     fn encode(&self) -> Vec<u8> {
         let (cause, limit) = match self.doubt {
             None => (0, Position::default()),
-            Some(Doubt {
+            Some(SuspectedLoss {
                 cause: Cause::TornTail,
                 limit,
             }) => (1, limit),
-            Some(Doubt {
+            Some(SuspectedLoss {
                 cause: Cause::Damage,
                 limit,
             }) => (2, limit),
@@ -93,7 +93,7 @@ impl Extent {
             current_epoch: u32_at(checked, 16)?,
             last: zxid_at(40)?,
             landmarks: landmarks.collect::<Option<_>>()?,
-            doubt: cause.map(|cause| Doubt { cause, limit }),
+            doubt: cause.map(|cause| SuspectedLoss { cause, limit }),
         })
     }
 
@@ -122,7 +122,10 @@ impl ExtentFile {
 
 impl ZabLog {
     /// Keeps the file `extent` up to date from now on. Returns the doubt that `repair` has recorded in it.
-    pub fn track_extent(&mut self, recovered: &Recovered) -> Result<Option<Doubt>, ZabLogError> {
+    pub fn track_extent(
+        &mut self,
+        recovered: &Recovered,
+    ) -> Result<Option<SuspectedLoss>, ZabLogError> {
         let path = self.dir.join(EXTENT);
         let bytes = snapshot::read_file(&*self.storage, &path).ok();
         let stored = bytes.and_then(|bytes| Extent::decode(&bytes));

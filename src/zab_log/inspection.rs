@@ -14,7 +14,7 @@ use crate::segment::{Header, HeaderError, Tail};
 use dohle_base::disk::log_dir_storage::is_process_limit;
 use dohle_base::disk::storage::Storage;
 use dohle_base::types::Zxid;
-use dohle_zab::lost_proposals::{Cause, Doubt, Position};
+use dohle_zab::lost_proposals::{Cause, Position, SuspectedLoss};
 use dohle_zab::{Recovered, Rival, follows};
 
 /// The limit of a history whose end is unknown.
@@ -34,7 +34,7 @@ pub struct Inspection {
     /// The body of the snapshot that the prefix starts with.
     pub snapshot: Option<Bytes>,
     pub findings: Vec<Finding>,
-    pub doubt: Option<Doubt>,
+    pub doubt: Option<SuspectedLoss>,
     /// Neither copy of `acceptedEpoch` is left, so the node does not know what it has promised.
     pub is_promise_lost: bool,
     /// Before it was lowered to fit the prefix.
@@ -409,7 +409,7 @@ impl Inspector<'_> {
         Zxid::new(before.epoch(), before.counter().saturating_add(count))
     }
 
-    fn conclude(mut self, limit: Position, earlier: Option<Doubt>) -> Inspection {
+    fn conclude(mut self, limit: Position, earlier: Option<SuspectedLoss>) -> Inspection {
         let last = self.last();
         for segment in self.segments {
             if segment.first > last {
@@ -439,11 +439,11 @@ impl Inspector<'_> {
         } else {
             Cause::Damage
         };
-        let doubts = [Some(Doubt { cause, limit }), earlier]
+        let doubts = [Some(SuspectedLoss { cause, limit }), earlier]
             .into_iter()
             .flatten();
         let open = doubts.filter(|doubt| doubt.limit > Position { epoch, last });
-        self.report.doubt = open.reduce(|one, other| Doubt {
+        self.report.doubt = open.reduce(|one, other| SuspectedLoss {
             cause: one.cause.max(other.cause),
             limit: one.limit.max(other.limit),
         });

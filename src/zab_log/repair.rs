@@ -1,4 +1,4 @@
-//! Repairs a damaged directory so that `ZabLog::open` accepts it. The result is the intact prefix of the history, and a `Doubt` that keeps
+//! Repairs a damaged directory so that `ZabLog::open` accepts it. The result is the intact prefix of the history, and a `SuspectedLoss` that keeps
 //! this prefix from winning elections until the node has synchronized with a leader.
 //!
 //! The doubt is durable before any file changes, so a crash only causes the repair to run again. No data is discarded: affected files are

@@ -33,9 +33,6 @@ impl MemberSpec {
     }
 }
 
-#[doc(hidden)]
-pub use self::AssignorOptions as Wishes;
-
 #[derive(Debug, Clone, Copy)]
 pub struct AssignorOptions {
     /// For each task with state.

@@ -1,6 +1,6 @@
 //! Wakes tasks from a thread outside the runtime by relaying the wakeup through a task inside it.
 //!
-//! When a task is woken from outside, Tokio wakes two workers: one runs the task, and the other searches for more work in vain. A bell is a
+//! When a task is woken from outside, Tokio wakes two workers: one runs the task, and the other searches for more work in vain. A relay is a
 //! pipe, so it wakes only the worker that is polling the sockets.
 
 use std::io::{self, PipeWriter, Write};
@@ -70,22 +70,22 @@ mod tests {
 
     use super::*;
 
-    fn bell() -> (WakeupRelay<u32>, mpsc::UnboundedReceiver<u32>) {
+    fn relay() -> (WakeupRelay<u32>, mpsc::UnboundedReceiver<u32>) {
         let (to, heard) = mpsc::unbounded_channel();
-        let bell = WakeupRelay::start(move |news| {
+        let relay = WakeupRelay::start(move |news| {
             let _ = to.send(news);
         });
-        (bell.unwrap(), heard)
+        (relay.unwrap(), heard)
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn everything_is_heard_in_order() {
         const MANY: u32 = 100_000;
-        let (bell, mut heard) = bell();
+        let (relay, mut heard) = relay();
         let speaker = thread::spawn(move || {
             for news in (0..MANY).step_by(2) {
                 let mut news = vec![news, news + 1];
-                bell.say(&mut news);
+                relay.say(&mut news);
                 assert!(news.is_empty());
             }
         });
@@ -93,18 +93,18 @@ mod tests {
             assert_eq!(heard.recv().await, Some(expected));
         }
         speaker.join().unwrap();
-        // The bell is gone, and so is who hears it.
+        // The relay is gone, and so is who hears it.
         assert_eq!(heard.recv().await, None);
     }
 
     /// Nobody hears anything while the test does not wait: one byte of the pipe does for all of it.
     #[tokio::test]
     async fn a_bell_that_is_not_heard_does_not_block_and_rings_once() {
-        let (bell, mut heard) = bell();
+        let (relay, mut heard) = relay();
         for news in 0..1_000_000 {
-            bell.say(&mut vec![news]);
+            relay.say(&mut vec![news]);
         }
-        drop(bell);
+        drop(relay);
         for expected in 0..1_000_000 {
             assert_eq!(heard.recv().await, Some(expected));
         }
@@ -114,10 +114,10 @@ mod tests {
     #[test]
     fn a_runtime_that_has_ended_is_not_waited_for() {
         let runtime = tokio::runtime::Runtime::new().unwrap();
-        let (bell, heard) = runtime.block_on(async { bell() });
+        let (relay, heard) = runtime.block_on(async { relay() });
         drop(runtime);
         for news in 0..1_000_000 {
-            bell.say(&mut vec![news]);
+            relay.say(&mut vec![news]);
         }
         drop(heard);
     }

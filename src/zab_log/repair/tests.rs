@@ -8,7 +8,7 @@ use crate::tests::voters;
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::write_atomically;
 use dohle_base::types::Zxid;
-use dohle_zab::lost_proposals::{Doubt, Position};
+use dohle_zab::lost_proposals::{Position, SuspectedLoss};
 use dohle_zab::{Proposal, Recovered, Snapshot, Write};
 
 const DIR: &str = "/zab";
@@ -45,7 +45,7 @@ fn directory() -> Arc<MemStorage> {
 fn start(
     storage: &Arc<MemStorage>,
     source: Source,
-) -> Result<(Recovered, Option<Doubt>), ZabLogError> {
+) -> Result<(Recovered, Option<SuspectedLoss>), ZabLogError> {
     let dir = Path::new(DIR);
     repair(&**storage, dir, &inspect(&**storage, dir)?, source)?;
     let mut opened = ZabLog::open(storage.clone(), dir, 8)?;
@@ -125,7 +125,7 @@ fn an_invalid_batch_beyond_the_extent_is_a_torn_tail() {
         let (recovered, doubt) = start(&storage, source).unwrap();
         assert_eq!(
             (recovered.last_zxid(), doubt),
-            (extent.last, Some(Doubt { cause, limit }))
+            (extent.last, Some(SuspectedLoss { cause, limit }))
         );
     }
 }

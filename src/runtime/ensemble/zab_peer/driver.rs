@@ -106,7 +106,7 @@ pub(super) struct Driver {
     pub(super) scratch: Scratch,
     /// Not yet said.
     pub(super) told: Vec<Response>,
-    pub(super) bell: WakeupRelay<Response>,
+    pub(super) relay: WakeupRelay<Response>,
     /// By when, whatever is still open.
     pub(super) closing: Option<Tick>,
 }
@@ -317,7 +317,7 @@ impl Driver {
         let expired = self.syncs.take(|_, by| by <= now).into_iter();
         self.told
             .extend(expired.map(|waiter| Response::Synced(waiter, Err(SubmitError::TimedOut))));
-        self.bell.say(&mut self.told);
+        self.relay.say(&mut self.told);
         if self.snapshots.is_due() && self.diverged_from.is_none() {
             let image = self.published.load_full();
             let voters = self.peer.voters_at(image.applied()).clone();

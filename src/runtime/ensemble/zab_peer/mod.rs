@@ -595,7 +595,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         has_ever_joined: false,
         scratch: Default::default(),
         told: Vec::new(),
-        bell: WakeupRelay::start(Response::tell).map_err(ZabPeerError::Thread)?,
+        relay: WakeupRelay::start(Response::tell).map_err(ZabPeerError::Thread)?,
         closing: None,
         options,
     };

@@ -10,7 +10,7 @@ use crate::monotonic_clock;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 use dohle_controller::PartitionState;
-use dohle_replication::trust::{Doubt, Elected, Trust};
+use dohle_replication::trust::{Elected, LogConfidence, Trust};
 
 impl State {
     /// How this node has come to lead, if it has.
@@ -46,7 +46,7 @@ impl State {
 
 impl Partition {
     /// Before it hears who leads.
-    pub fn doubt(&self, doubt: Doubt) {
+    pub fn doubt(&self, doubt: LogConfidence) {
         self.state.lock().trust = Trust::new(doubt);
     }
 

@@ -15,7 +15,7 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::records::DirectoryId;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_log::FoundLog;
-use dohle_replication::trust::Doubt;
+use dohle_replication::trust::LogConfidence;
 
 #[derive(Debug, Default)]
 pub(super) struct RecreatedReplicas {
@@ -87,9 +87,9 @@ impl Partitions {
         name: &TopicPartition,
         id: TopicId,
         found: Option<&FoundLog>,
-    ) -> Doubt {
+    ) -> LogConfidence {
         if self.started.load(Ordering::Acquire) {
-            return Doubt::None;
+            return LogConfidence::None;
         }
         let mut stores = self.logs.stores().iter();
         let owed = match found {
@@ -100,12 +100,12 @@ impl Partitions {
             Some(owed) => {
                 let end = found.map_or(0, |found| found.log.log_end_offset().0);
                 dohle_base::warn!(partition = %name, end, committed = owed.0, "log is missing committed records");
-                Doubt::Short(owed)
+                LogConfidence::Short(owed)
             }
             None if self.begun_anew.is_old_copy.load(Ordering::Relaxed) => {
-                Doubt::Short(Offset::ZERO)
+                LogConfidence::Short(Offset::ZERO)
             }
-            None => Doubt::Unproven,
+            None => LogConfidence::Unproven,
         }
     }
 
