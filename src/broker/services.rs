@@ -44,6 +44,6 @@ struct Fetchers;
 impl Service for Fetchers {
     fn start(&self, context: &Context) -> io::Result<Stop> {
         let fetchers = Arc::clone(&context.fetchers);
-        Ok(Stop::new(async move { fetchers.stop() }))
+        Ok(Stop::new(async move { fetchers.shut_down().await }))
     }
 }

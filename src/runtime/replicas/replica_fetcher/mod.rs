@@ -7,11 +7,13 @@ mod task;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 use self::task::Task;
 use super::partition::Partition;
@@ -45,10 +47,14 @@ enum Change {
 /// A leader, and which of the tasks that fetch from it.
 type TaskId = (NodeId, usize);
 
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
 #[derive(Debug, Default)]
 struct Table {
     tasks: HashMap<TaskId, mpsc::UnboundedSender<Change>>,
     followed: HashMap<FollowedPartition, AssignedState>,
+    running: JoinSet<()>,
+    is_stopped: bool,
 }
 
 /// The partition state that a task last received. A change of the ISR alone is not sent.
@@ -90,6 +96,9 @@ impl ReplicaFetchers {
     /// Acts on a commit that the partitions here know already.
     pub fn apply(&self, image: &MetadataImage, delta: &MetadataDelta) {
         let mut table = self.table.lock();
+        if table.is_stopped {
+            return;
+        }
         for (id, change) in &delta.topics {
             match change {
                 TopicDelta::Deleted(before) => {
@@ -153,10 +162,10 @@ impl ReplicaFetchers {
                 let (sender, changes) = mpsc::unbounded_channel();
                 let to_self = sender.downgrade();
                 let task = Task::new(self.parts.clone(), task, changes, to_self);
-                self.runtime.spawn(task.run());
+                table.running.spawn_on(task.run(), &self.runtime);
                 sender
             });
-            // A task ends only with the runtime.
+            // A task runs until `stop`.
             let _ = sender.send(change);
         }
     }
@@ -191,14 +200,27 @@ impl ReplicaFetchers {
         let table = self.table.lock();
         let told = table.followed.get(&(partition.topic_id, partition.index));
         if let Some(sender) = told.and_then(|told| table.tasks.get(&told.task)) {
-            // A task ends only with the runtime.
+            // A task runs until `stop`.
             let _ = sender.send(change);
         }
     }
 
-    /// Nobody is followed any more: this node stops.
+    /// Cancels all tasks, and starts no new ones.
     pub fn stop(&self) {
-        *self.table.lock() = Table::default();
+        let mut table = self.table.lock();
+        table.is_stopped = true;
+        table.tasks.clear();
+        table.followed.clear();
+        table.running.abort_all();
+    }
+
+    /// Like `stop`, but returns only when no task can append. An append after a log's last flush would make the shutdown unclean.
+    #[doc(hidden)]
+    pub async fn shut_down(&self) {
+        self.stop();
+        let mut running = std::mem::take(&mut self.table.lock().running);
+        // A task can be blocked on a hanging disk.
+        let _ = tokio::time::timeout(STOP_TIMEOUT, running.shutdown()).await;
     }
 }
 
