@@ -181,14 +181,22 @@ impl fmt::Debug for Embedded {
 pub struct EmbeddedError(String);
 
 fn wait_for(event: &str, has_happened: impl Fn() -> bool) -> Result<(), EmbeddedError> {
-    let deadline = Instant::now() + TIMEOUT;
+    if wait_within(TIMEOUT, has_happened) {
+        return Ok(());
+    }
+    Err(EmbeddedError(format!(
+        "timed out after {TIMEOUT:?} waiting for {event}"
+    )))
+}
+
+/// Returns whether the event happened in time.
+fn wait_within(timeout: Duration, has_happened: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + timeout;
     while !has_happened() {
         if Instant::now() >= deadline {
-            return Err(EmbeddedError(format!(
-                "timed out after {TIMEOUT:?} waiting for {event}"
-            )));
+            return false;
         }
         std::thread::sleep(Duration::from_millis(5));
     }
-    Ok(())
+    true
 }

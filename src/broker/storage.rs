@@ -46,7 +46,10 @@ impl Service for StorageThreads {
             maintenance: Arc::default(),
             handles: Vec::new(),
         };
-        threads.start(context)?;
+        if let Err(error) = threads.start(context) {
+            threads.stop();
+            return Err(error);
+        }
         Ok(Stop::threads(move || threads.stop()))
     }
 

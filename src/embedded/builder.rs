@@ -8,10 +8,11 @@ use super::node::Node;
 use super::{Embedded, EmbeddedError};
 
 /// Options that cannot have one caller-supplied value for a whole cluster.
-const SET_PER_CLUSTER: [&str; 5] = [
+const SET_PER_CLUSTER: [&str; 6] = [
     "broker.id",
     "ensemble.listener",
     "ensemble.voters",
+    "log.dir",
     "log.dirs",
     "node.id",
 ];
@@ -79,10 +80,13 @@ impl EmbeddedBuilder {
         for id in 1..=self.brokers {
             let log_dir = dir.path().join(format!("broker-{id}"));
             let mut options = vec![
-                format!("log.dirs={}", log_dir.display()),
                 format!("listeners=PLAINTEXT://{}", reserve_port(&mut ports)?),
                 "http.listen=".to_owned(),
             ];
+            // `log.dirs` would take precedence over the caller's `log.dir`.
+            if self.options.iter().all(|(key, _)| key.trim() != "log.dir") {
+                options.push(format!("log.dirs={}", log_dir.display()));
+            }
             if self.brokers > 1 {
                 options.push(format!("node.id={id}"));
                 options.push(format!("ensemble.voters={}", voters.join(",")));

@@ -4,6 +4,7 @@ use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use dohle_base::config::BrokerConfig;
 use dohle_base::logging::LogLevels;
@@ -11,10 +12,13 @@ use dohle_broker::Broker;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use super::{EmbeddedError, TIMEOUT, wait_for};
+use super::{EmbeddedError, TIMEOUT, wait_for, wait_within};
 
 /// Replaces the default of one thread per CPU, because tests run many brokers at once.
 const DEFAULT_WORKER_THREADS: usize = 2;
+
+/// How long a failed start waits for its threads to release the log directories.
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) enum Shutdown {
     Clean,
@@ -69,6 +73,12 @@ impl Node {
                 () = tokio::time::sleep(TIMEOUT) => Err(format!("timed out after {TIMEOUT:?}")),
             }
         });
+        if !matches!(started, Ok(Some(_))) {
+            runtime.shutdown_timeout(TIMEOUT);
+            // A timeout is no error here: another process may hold the lock.
+            wait_within(UNLOCK_TIMEOUT, || !self.is_locked());
+            return started.map(drop);
+        }
         if let Some(broker) = started? {
             self.address = broker.listeners.first().map(|listener| {
                 let (host, port) = (&listener.advertised.host, listener.advertised.port);
@@ -100,8 +110,14 @@ impl Node {
         stopped.map_err(|_| EmbeddedError(format!("broker {id} panicked while stopping")))?;
         wait_for(
             &format!("broker {id} to unlock its log directories"),
-            || !self.config.log_dirs.iter().any(|dir| is_locked(dir)),
+            || !self.is_locked(),
         )
+    }
+
+    fn is_locked(&self) -> bool {
+        let log_dirs = &self.config.log_dirs;
+        let zab_dir = log_dirs.first().map(|dir| dir.join(dohle_log::ZAB_DIR));
+        log_dirs.iter().chain(&zab_dir).any(|dir| is_locked(dir))
     }
 }
 

@@ -132,16 +132,24 @@ impl Services {
         }
     }
 
-    /// Starts the services, up to the first that fails. The result stops them one at a time. Their metrics are collected for as long as
-    /// a clone of this list exists.
+    /// Starts the services, or stops their threads again if one fails. The result stops them one at a time. Their metrics
+    /// are collected for as long as a clone of this list exists.
     pub fn start(&self, context: &Context) -> io::Result<Stop> {
-        let started = self.0.iter().map(|service| service.start(context));
-        let stops = started.collect::<io::Result<Vec<Stop>>>()?;
+        let mut stop_all = Stop::default();
+        for service in self.0.iter() {
+            match service.start(context) {
+                Ok(stop) => stop_all = stop.then(stop_all),
+                Err(error) => {
+                    stop_all.kill();
+                    return Err(error);
+                }
+            }
+        }
         context.node.metrics.register_collector(Arc::new(Collector {
             services: Arc::downgrade(&self.0),
             node: Arc::downgrade(&context.node),
         }));
-        Ok(stops.into_iter().rfold(Stop::default(), Stop::then))
+        Ok(stop_all)
     }
 }
 

@@ -192,3 +192,33 @@ async fn a_cluster_survives_the_crash_of_a_leader_and_of_all_brokers() {
     leader_with_isr(&kafka, 3).await;
     assert_eq!(produce(&kafka).await, 2);
 }
+
+#[test]
+fn a_cluster_starts_again_after_a_failed_start_and_leaks_no_metrics() {
+    let mut kafka = Embedded::builder().brokers(3).start().unwrap();
+    for id in 1..=3 {
+        kafka.kill(id).unwrap();
+    }
+    let occupant = TcpListener::bind(&addresses(&kafka)[0]).unwrap();
+    let error = kafka.restart_all().unwrap_err().to_string();
+    assert!(error.contains("is in use"), "{error}");
+    drop(occupant);
+    kafka.restart_all().unwrap();
+
+    let metrics = std::sync::Arc::downgrade(&kafka.broker(1).unwrap().node.metrics);
+    drop(kafka);
+    let deadline = Instant::now() + DEADLINE;
+    while metrics.strong_count() > 0 {
+        assert!(Instant::now() < deadline, "the metrics outlive the broker");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn log_dir_replaces_the_temporary_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Embedded::builder().set("log.dir", dir.path().display());
+    let kafka = builder.start().unwrap();
+    assert_eq!(kafka.log_dir(1), Some(dir.path()));
+    assert!(dir.path().join("meta.properties").exists());
+}

@@ -466,6 +466,10 @@ mod tests {
                 "log.retention.ms: must be unlimited (-1) or, greater than or equal to 1",
             ),
             (
+                "cordoned.log.dirs = \"/other\"",
+                "cordoned.log.dirs: these directories are not in log.dirs: /other",
+            ),
+            (
                 "log.roll.hours = \"90m\"",
                 "log.roll.hours: invalid value \"90m\": Not a whole number of hours",
             ),
