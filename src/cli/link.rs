@@ -460,6 +460,7 @@ fn promoted((before, link): (&LinkStatus, &LinkStatus), what: &Promotion) -> Str
     if text.is_empty() {
         text = format!("link {} has no topics\n", link.name);
     }
+    text.extend(link.remarks.iter().map(|remark| format!("{remark}\n")));
     text
 }
 

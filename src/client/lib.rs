@@ -106,7 +106,7 @@ struct Link {
 }
 
 /// What the last Metadata answer said.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Brokers {
     addresses: BTreeMap<i32, Address>,
     controller: Option<i32>,
@@ -166,6 +166,16 @@ impl Client {
         Self {
             apart_from: Some((cluster_id.to_owned(), addresses)),
             ..self
+        }
+    }
+
+    /// A client for the same cluster that shares no connections with this one. A broker ignores a connection while it throttles it, so
+    /// requests that are subject to a quota would otherwise delay all others.
+    pub fn with_own_connections(&self) -> Self {
+        Self {
+            brokers: Mutex::new(self.brokers.lock().clone()),
+            apart_from: self.apart_from.clone(),
+            ..Self::new(self.options.clone(), self.tls.clone())
         }
     }
 

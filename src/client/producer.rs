@@ -91,6 +91,7 @@ pub struct Producer<'a> {
     transactions: Option<Transactions>,
     /// Is told once why a flush takes long.
     waits: Option<fn(&ClientError)>,
+    delivery_timeout: Duration,
 }
 
 impl<'a> Producer<'a> {
@@ -126,6 +127,7 @@ impl<'a> Producer<'a> {
             without_key: rand::random::<u16>().into(),
             transactions: None,
             waits: None,
+            delivery_timeout: DELIVER_WITHIN,
         };
         let found = match options.creates_topic {
             true => client.topic_soon(topic).await,
@@ -141,6 +143,20 @@ impl<'a> Producer<'a> {
             waits: Some(waits),
             ..self
         }
+    }
+
+    /// Sets how long `flush` retries before it fails.
+    pub fn with_delivery_timeout(self, delivery_timeout: Duration) -> Self {
+        Self {
+            delivery_timeout,
+            ..self
+        }
+    }
+
+    /// Starts a new batch for the next records of a partition. At least one record must follow.
+    pub fn start_batch(&mut self, partition: i32, compression: Compression) {
+        let batches = self.waiting.entry(partition).or_default();
+        batches.push_back(BatchBuilder::new(Offset::ZERO, compression));
     }
 
     /// The next batch of a partition is the one of this producer that begins with this number. A broker takes it only if it has those before, and no later one.
@@ -264,7 +280,7 @@ impl<'a> Producer<'a> {
     }
 
     async fn flush_all(&mut self, placed: &mut Vec<Placed>) -> Result<(), ClientError> {
-        let deadline = Instant::now() + DELIVER_WITHIN;
+        let mut deadline = Instant::now() + self.delivery_timeout;
         let (began, mut waits) = (Instant::now(), self.waits);
         if let Some(transactions) = &mut self.transactions {
             let partitions = self.waiting.keys().copied().collect();
@@ -286,6 +302,8 @@ impl<'a> Producer<'a> {
                 if let Ok(topic) = self.client.topic(&self.topic, false).await {
                     self.learn(&topic);
                 }
+            } else {
+                deadline = Instant::now() + self.delivery_timeout;
             }
         }
         Ok(())
@@ -387,7 +405,10 @@ impl<'a> Producer<'a> {
                     placed.extend(self.written(index, partition.base_offset));
                 }
                 Some(refusal)
-                    if refusal.code == ErrorCode::MessageTooLarge && self.split(index) => {}
+                    if matches!(
+                        refusal.code,
+                        ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge
+                    ) && self.split(index) => {}
                 Some(refusal) => {
                     let error = why(refusal, &partition).about(format!("{}-{index}", self.topic));
                     if !error.is_retriable() {
@@ -427,8 +448,8 @@ impl<'a> Producer<'a> {
         let Ok(records) = Records::new(&bytes, usize::MAX) else {
             return false;
         };
-        let mut halves =
-            [(); 2].map(|()| BatchBuilder::new(Offset::ZERO, self.options.compression));
+        let compression = records.header().compression().unwrap_or_default();
+        let mut halves = [(); 2].map(|()| BatchBuilder::new(Offset::ZERO, compression));
         for (at, record) in records.iter().flatten().enumerate() {
             let [first, second] = &mut halves;
             let half = if at < half as usize { first } else { second };

@@ -10,12 +10,12 @@ use dohle_base::types::ProducerId;
 
 pub const BLOCK_SIZE: i32 = 1000;
 
-/// Every cluster counts from 0. One that copies logs of another finds that one's producers in them, and must not take its own for
-/// the same: from then on its ids are of one of a million ranges, each of 2^40.
+/// Every cluster counts from 0, and mirror topics contain the source cluster's producer ids. A cluster with a link therefore moves to
+/// one of a million ranges of 2^40 ids.
 const BITS_OF_RANGE: u32 = 40;
 const RANGES: u128 = (1 << 20) - 1;
 
-/// Ids that other clusters may have given are given here no more. Nothing, where that is so already.
+/// Moves this cluster to a range of its own. `None` if it already has one.
 pub(crate) fn leave_to_others(image: &MetadataImage, chance: uuid::Uuid) -> Option<Record> {
     let is_common = image.next_producer_id().0 >> BITS_OF_RANGE == 0;
     let range = i64::try_from(chance.as_u128() % RANGES).unwrap_or(0) + 1;
@@ -37,7 +37,7 @@ pub fn skip_ahead(image: &MetadataImage, chance: u64) -> Option<Record> {
     go_on_from(image, ProducerId(next))
 }
 
-/// All ids below are taken. Nothing, where they are here, too.
+/// Marks all ids below `next` as issued. `None` if they already are.
 pub(crate) fn go_on_from(image: &MetadataImage, next: ProducerId) -> Option<Record> {
     (next > image.next_producer_id()).then_some(Record::ProducerIds(ProducerIdsRecord {
         broker: dohle_base::types::NodeId::NONE,
@@ -46,9 +46,14 @@ pub(crate) fn go_on_from(image: &MetadataImage, next: ProducerId) -> Option<Reco
     }))
 }
 
-/// Whether an id is from before that, though this cluster has a range of its own by now.
+/// Whether this cluster has moved to its own range, and `id` is from the range that other clusters use too.
 pub fn is_left_to_others(image: &MetadataImage, id: i64) -> bool {
-    id >> BITS_OF_RANGE == 0 && image.next_producer_id().0 >> BITS_OF_RANGE > 0
+    supersedes(image.next_producer_id(), ProducerId(id))
+}
+
+/// Whether `fresh` is from this cluster's own range, and `old` from the range that other clusters use too.
+pub fn supersedes(fresh: ProducerId, old: ProducerId) -> bool {
+    old.0 >> BITS_OF_RANGE == 0 && fresh.0 >> BITS_OF_RANGE > 0
 }
 
 pub fn allocate(

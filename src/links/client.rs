@@ -3,19 +3,23 @@
 //! Passwords stay in a file that the link refers to and that every node has, because metadata ends up in every backup. The file
 //! also names its cluster, so that a user who may create links cannot have the password sent to a different cluster.
 
-use std::path::Path;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use dohle_base::config;
 use dohle_client::{Client, ClientOptions, servers};
 use dohle_controller::links::Link;
 use dohle_net::server_certificates;
 
+const CHECK_FILES_EVERY: Duration = Duration::from_secs(1);
+
 /// Creates a client from the options of a link, without connecting.
 pub fn connect(link: &Link) -> Result<Client, String> {
     let wanted = servers(&link.bootstrap)?;
     let mut options = ClientOptions::default();
     if let Some(file) = &link.command_config {
-        // A pipe or a device would be read for ever, by every server.
+        // Reading a pipe or a device could block every node indefinitely.
         if std::fs::metadata(file).is_ok_and(|found| !found.is_file()) {
             return Err(format!("{file}: not a regular file"));
         }
@@ -42,12 +46,90 @@ pub fn connect(link: &Link) -> Result<Client, String> {
     Ok(Client::new(options, tls))
 }
 
+/// Detects changes to a link's client options, and to the key store and trust store that they name.
+///
+/// An error cannot trigger the reload instead: a rejected certificate or a missing login can look like any closed connection.
+pub(super) struct OptionFiles {
+    digest: Option<u64>,
+    checked_at: Instant,
+}
+
+impl OptionFiles {
+    /// Must be called before the link's client is created.
+    pub(super) fn of(link: &Link) -> Self {
+        Self {
+            digest: digest(link),
+            checked_at: Instant::now(),
+        }
+    }
+
+    /// A file that has become unreadable does not count, so the link keeps the options that it has.
+    pub(super) fn have_changed(&mut self, link: &Link) -> bool {
+        if self.checked_at.elapsed() < CHECK_FILES_EVERY {
+            return false;
+        }
+        self.checked_at = Instant::now();
+        let has_changed = digest(link).is_some_and(|digest| self.digest != Some(digest));
+        if has_changed {
+            dohle_base::info!(
+                link = link.name,
+                "cluster link options changed; reconnecting"
+            );
+        }
+        has_changed
+    }
+}
+
+fn digest(link: &Link) -> Option<u64> {
+    let file = Path::new(link.command_config.as_ref()?);
+    let pairs = file
+        .is_file()
+        .then(|| config::client_options(file).ok())??;
+    let mut hasher = DefaultHasher::new();
+    pairs.hash(&mut hasher);
+    let stores = pairs
+        .iter()
+        .filter(|(key, _)| key.ends_with("store.location"));
+    for store in stores.map(|(_, path)| PathBuf::from(path)) {
+        let contents = store.is_file().then(|| std::fs::read(&store).ok())??;
+        contents.hash(&mut hasher);
+    }
+    Some(hasher.finish())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_password_goes_where_its_file_says() {
+    fn a_changed_option_or_trust_store_changes_the_digest() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, store) = (dir.path().join("old.properties"), dir.path().join("ca.pem"));
+        let link = Link {
+            name: "old".to_owned(),
+            bootstrap: "a:1".to_owned(),
+            command_config: Some(file.display().to_string()),
+            topics: ".*".to_owned(),
+            returns: None,
+            copies_access: None,
+        };
+        let write = |protocol: &str, ca: &str| {
+            let location = store.display();
+            let text = format!("security.protocol={protocol}\nssl.truststore.location={location}");
+            std::fs::write(&file, text).unwrap();
+            std::fs::write(&store, ca).unwrap();
+            digest(&link).unwrap()
+        };
+        let first = write("SSL", "first");
+        assert_eq!(write("SSL", "first"), first);
+        assert_ne!(write("SSL", "second"), first);
+        assert_ne!(write("SASL_SSL", "first"), first);
+        std::fs::remove_file(&store).unwrap();
+        assert_eq!(digest(&link), None);
+    }
+
+    #[test]
+    fn a_password_is_sent_only_to_the_cluster_in_its_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("old.properties");
         let link = |bootstrap: &str| Link {
@@ -79,7 +161,7 @@ mod tests {
             ..link("a:1")
         };
         assert!(connect(&device).unwrap_err().contains("not a regular file"));
-        // Nobody is asked who he is.
+        // Without a file, there are no credentials to protect.
         let open = Link {
             command_config: None,
             ..link("b:1")

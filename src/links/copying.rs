@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{self, FuturesUnordered};
 use tokio::time::{Instant, sleep};
 
 use super::promotion::is_at_source;
 use super::source::{Leader, Source};
+use super::source_broker::{SourceBroker, fetch_request};
 use super::{LinkState, Part, submit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
@@ -23,11 +24,10 @@ use dohle_controller::links::{
     Link, LinkCommand, MirrorState, Note, PartitionTrouble, RaiseEpoch, Report, Trouble,
 };
 use dohle_log::AppendError;
-use dohle_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
 use dohle_protocol::messages::fetch_response::PartitionData;
 use dohle_protocol::messages::{FetchRequest, FetchResponse, StrBytes, TopicName};
 use dohle_replication::diverging::LeadersEpoch;
-use dohle_replication::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
+use dohle_replication::fetcher::{FollowedPartition, NextFetch, Position};
 use dohle_replication::mirroring::{self, Allowance, Next, Offsets, Outside};
 use dohle_runtime::Node;
 use dohle_runtime::replicas::partition::Partition;
@@ -35,37 +35,36 @@ use dohle_runtime::replicas::partition::mirroring::{FromSource, MirrorError};
 use dohle_runtime::storage::checkpoints::Beginning;
 use dohle_runtime::{monotonic_clock, wall_clock};
 
-/// Topics, partitions and leaders of the source; sooner where it says that they have changed.
+/// How often the source's metadata is refreshed. A fetch error brings the refresh forward.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(200);
-/// Between two looks at this cluster's own metadata.
+/// How often this cluster's metadata is checked.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Of one answer.
+/// The size of one fetch response.
 const MAX_BYTES: i32 = 10 << 20;
-const MAX_PARTITION_BYTES: i32 = 1 << 20;
-const MAX_WAIT_MS: i32 = 500;
-/// From this version of Fetch on topics are named by their ids: no answer is about another one of the same name.
+const MAX_CONCURRENT_COMMANDS: usize = 200;
+/// From this version, Fetch uses topic ids, so a response cannot belong to a recreated topic.
 const BY_IDS: i16 = 13;
 
 type Answered = (i32, Result<(i16, FetchResponse), ClientError>);
 
-/// A partition that is copied here.
+/// A partition that this node mirrors.
 struct Followed {
     partition: Arc<Partition>,
-    /// At the source.
+    /// The leader on the source.
     leader: Leader,
-    /// The epoch of this cluster under which the source is asked.
+    /// The local leader epoch under which fetches are sent.
     here: LeaderEpoch,
-    /// The source can say by epochs where its log went another way.
+    /// The source can detect divergence by leader epoch.
     knows_epochs: bool,
-    /// Records that the source had beyond these when it last answered.
+    /// The lag as of the last response.
     lag: i64,
-    /// Why nothing was taken when it last answered.
+    /// Why the last response was not appended.
     fails: Option<String>,
 }
 
 impl Followed {
-    /// As the source is to hear of it.
+    /// The position to send to the source.
     fn told(&mut self, position: Position) -> Position {
         self.here = position.leader_epoch;
         Position {
@@ -79,14 +78,6 @@ impl Followed {
     }
 }
 
-#[derive(Default)]
-struct SourceBroker {
-    fetcher: Fetcher,
-    is_asked: bool,
-    /// Why it did not answer when it was last asked.
-    fails: Option<String>,
-}
-
 pub(super) struct Copying {
     node: Arc<Node>,
     client: Arc<Client>,
@@ -94,16 +85,16 @@ pub(super) struct Copying {
     source: Source,
     look_at: Instant,
     allowance: Allowance,
-    /// As of when it was last seen who is to be followed.
+    /// The metadata from which `followed` was computed.
     image: Option<Arc<MetadataImage>>,
     followed: HashMap<FollowedPartition, Followed>,
-    /// Topics here by their ids at the source.
+    /// Local topic ids, by their ids on the source.
     here: HashMap<TopicId, TopicId>,
     brokers: BTreeMap<i32, SourceBroker>,
     answers: FuturesUnordered<Pin<Box<dyn Future<Output = Answered> + Send>>>,
 }
 
-/// What an answer leaves to be done.
+/// The follow-up work of a fetch response.
 #[derive(Default)]
 struct Work {
     outside: Vec<FollowedPartition>,
@@ -128,7 +119,7 @@ impl Copying {
         }
     }
 
-    /// Ends with what does not go away by itself.
+    /// Runs until an error that is not retriable.
     pub(super) async fn run(mut self) -> ClientError {
         loop {
             if Instant::now() >= self.look_at
@@ -168,7 +159,7 @@ impl Copying {
 
     fn lose(&mut self, broker: i32, error: &ClientError) {
         if let Some(lost) = self.brokers.get_mut(&broker) {
-            lost.is_asked = false;
+            (lost.is_asked, lost.client) = (false, None);
             lost.fails = Some(error.to_string());
             lost.fetcher.begin_again();
             let now = monotonic_clock();
@@ -179,10 +170,10 @@ impl Copying {
         self.unreachable(error);
     }
 
-    /// Sees who leads at the source now, and says how copying gets on.
+    /// Refreshes the source's metadata, and updates the link's status.
     async fn look(&mut self) -> Result<(), ClientError> {
         self.look_at = Instant::now() + LOOK_EVERY;
-        // What is made here meanwhile is not taken for gone there.
+        // Read first, so that a topic created in between is not reported as deleted on the source.
         let image = self.node.metadata();
         self.source = Source::look(&self.client).await?;
         let asked = self.brokers.values().filter(|of| !of.fetcher.is_empty());
@@ -190,15 +181,44 @@ impl Copying {
         let partitions = self.followed.values().filter_map(|of| of.fails.clone());
         let mut fails: BTreeSet<String> = brokers.chain(partitions).collect();
         fails.extend(self.not_led(&image));
-        let notes = fails.into_iter().map(Note::Fails).collect();
+        let mut notes: Vec<Note> = fails.into_iter().map(Note::Fails).collect();
+        let (mut brokers, now) = (self.brokers.values(), monotonic_clock());
+        if brokers.any(|broker| broker.quota.is_reported(now)) {
+            notes.push(Note::Lacks(format!(
+                "the source cluster throttles this link: to copy faster, raise consumer_byte_rate there for the link's user or for \
+                 client id dohle-link-{}",
+                self.link.name
+            )));
+        }
         LinkState::of(&self.node).set_notes(&self.link, Part::Copying, notes);
         self.find_lags().await;
         self.tell_lags();
+        self.raise_epochs().await;
         self.image = None;
         Ok(())
     }
 
-    /// Why there is nobody to ask for partitions that are to be copied here.
+    /// Follows the source's leader epochs even if no records are written in them. Clients learn an epoch from Metadata and ListOffsets,
+    /// and ignore a leader with a lower one.
+    async fn raise_epochs(&mut self) {
+        let mut commands = Vec::new();
+        for (key, followed) in &self.followed {
+            let leader = self.source.leader(&followed.partition.topic, key.1);
+            if let Some((_, epoch)) = leader.filter(|(_, epoch)| *epoch > followed.here) {
+                let raise = RaiseEpoch {
+                    topic_id: key.0,
+                    partition: key.1,
+                    epoch,
+                };
+                commands.push(submit(&self.node, LinkCommand::RaiseEpoch(raise)));
+            }
+        }
+        let mut results = stream::iter(commands).buffer_unordered(MAX_CONCURRENT_COMMANDS);
+        // After a failure, the next metadata refresh retries the rest.
+        while let Some(Ok(())) = results.next().await {}
+    }
+
+    /// Describes the local mirror partitions that have no leader on the source.
     fn not_led(&self, image: &MetadataImage) -> Vec<String> {
         let mut all = Vec::new();
         for linked in image.links().topics_of(&self.link.name) {
@@ -219,7 +239,7 @@ impl Copying {
         all
     }
 
-    /// Goes by committed metadata: what is mirrored, led here and not stopped is copied from whoever leads it at the source.
+    /// Fetches every mirror partition that this node leads and that is not stopped.
     fn follow(&mut self, image: &MetadataImage) {
         let mut wanted: HashMap<FollowedPartition, Leader> = HashMap::new();
         self.here.clear();
@@ -264,7 +284,7 @@ impl Copying {
             return;
         };
         let known = self.followed.get(&key);
-        // A topic that was deleted here comes again with the same id.
+        // A mirror topic that was deleted and mirrored again is a different partition.
         let known = known.filter(|known| Arc::ptr_eq(&known.partition, &partition));
         if known.is_some_and(|known| known.here == position.leader_epoch) {
             return;
@@ -292,67 +312,32 @@ impl Copying {
         let mut asked = Vec::new();
         for (id, broker) in &mut self.brokers {
             if !broker.is_asked
+                && broker.quota.allows_fetch(now)
                 && let Some(next) = broker.fetcher.next_fetch(now)
             {
                 broker.is_asked = true;
-                asked.push((*id, next));
+                let connect = || Arc::new(self.client.with_own_connections());
+                asked.push((
+                    *id,
+                    next,
+                    Arc::clone(broker.client.get_or_insert_with(connect)),
+                ));
             }
         }
-        for (id, next) in asked {
+        for (id, next, client) in asked {
             let request = self.request(next).with_max_bytes(max_bytes);
-            let client = Arc::clone(&self.client);
             self.answers.push(Box::pin(async move {
                 (id, client.ask_by_ids(To::Broker(id), &request).await)
             }));
         }
     }
 
-    /// Topics by their names and by their ids: an older source reads the one, a newer one the other.
     fn request(&self, next: NextFetch) -> FetchRequest {
-        let named = |topic: TopicId, index: PartitionId| {
-            let followed = self.followed.get(&(topic, index))?;
-            let name = &followed.partition.topic;
+        fetch_request(next, |key| {
+            let name = &self.followed.get(&key)?.partition.topic;
             let id = self.source.id(name).unwrap_or(TopicId::ZERO);
             Some((TopicName(StrBytes::from_string(name.to_string())), id))
-        };
-        let topics = next.partitions.into_iter().filter_map(|(key, position)| {
-            let (name, id) = named(key.0, key.1)?;
-            let partition = FetchPartition::default()
-                .with_partition(key.1.0)
-                .with_current_leader_epoch(position.leader_epoch.0)
-                .with_fetch_offset(position.offset.0)
-                .with_last_fetched_epoch(position.last_fetched_epoch.0)
-                .with_partition_max_bytes(MAX_PARTITION_BYTES);
-            let topic = FetchTopic::default()
-                .with_topic(name)
-                .with_topic_id(id.0)
-                .with_partitions(vec![partition]);
-            Some(topic)
-        });
-        let mut together: Vec<FetchTopic> = Vec::new();
-        for mut topic in topics {
-            match together.last_mut() {
-                Some(last) if last.topic == topic.topic => {
-                    last.partitions.append(&mut topic.partitions);
-                }
-                _ => together.push(topic),
-            }
-        }
-        let forgotten = next.forgotten.into_iter().filter_map(|(topic, index)| {
-            let (name, id) = named(topic, index)?;
-            let forgotten = ForgottenTopic::default()
-                .with_topic(name)
-                .with_topic_id(id.0)
-                .with_partitions(vec![index.0]);
-            Some(forgotten)
-        });
-        FetchRequest::default()
-            .with_max_wait_ms(MAX_WAIT_MS)
-            .with_min_bytes(1)
-            .with_session_id(next.session_id)
-            .with_session_epoch(next.session_epoch)
-            .with_topics(together)
-            .with_forgotten_topics_data(forgotten.collect())
+        })
     }
 
     async fn take(&mut self, broker: i32, version: i16, answer: FetchResponse) {
@@ -364,8 +349,11 @@ impl Copying {
             return;
         };
         (asked.is_asked, asked.fails) = (false, None);
+        asked
+            .quota
+            .on_response(answer.throttle_time_ms, monotonic_clock());
         if answer.error_code != 0 || !is_same {
-            // The session is not known there any more, or a topic is another one.
+            // The session was evicted, or a topic was recreated.
             asked.fetcher.begin_again();
             self.look_soon();
             return;
@@ -379,7 +367,7 @@ impl Copying {
             };
             for data in topic.partitions {
                 let key = here.map(|here| (here, PartitionId(data.partition_index)));
-                // Another broker may have been asked for it since, and from elsewhere.
+                // The partition's leader on the source may have changed since this fetch was sent.
                 let asked_of = key.and_then(|key| Some(self.followed.get(&key)?.leader.0));
                 if let Some(key) = key.filter(|_| asked_of == Some(broker)) {
                     self.take_partition(key, data, &mut work);
@@ -400,7 +388,7 @@ impl Copying {
         }
     }
 
-    /// The source does not tell its end with a refusal, so it is asked for that.
+    /// Queries the lag of failing partitions, because a fetch error carries no high watermark.
     async fn find_lags(&mut self) {
         let refused = self.followed.iter_mut().filter(|of| of.1.fails.is_some());
         let refused = refused.map(|(key, of)| {
@@ -419,7 +407,7 @@ impl Copying {
         }
     }
 
-    /// What metrics show.
+    /// Publishes the lags for the metrics.
     fn tell_lags(&self) {
         let followed = self.followed.iter();
         let lags = followed.map(|((_, index), followed)| {
@@ -433,7 +421,7 @@ impl Copying {
         all.insert(self.link.name.clone(), lags.collect());
     }
 
-    /// An older source answers by names: what came is of the topic that is copied if that still has its name now, for no id is given twice.
+    /// For a source that responds with topic names: checks that no topic in the response was recreated.
     async fn names_mean_the_same(&mut self, answer: &FetchResponse) -> bool {
         let has_records =
             |data: &PartitionData| data.records.as_ref().is_some_and(|r| !r.is_empty());
@@ -467,7 +455,7 @@ impl Copying {
         }
     }
 
-    /// It is somewhere else than it was asked from.
+    /// Continues the partition from a new position.
     fn moved(&mut self, key: FollowedPartition, position: Position) {
         if let Some(followed) = self.followed.get_mut(&key)
             && let Some(broker) = self.brokers.get_mut(&followed.leader.0)
@@ -557,14 +545,14 @@ impl Copying {
                 let end = end.unwrap_or_default();
                 reports.push((key, Trouble::Unreadable, (end, end)));
             }
-            // Metadata that says who copies it now is on its way, or there is room in a moment.
+            // The partition's leadership has changed; reread the metadata.
             MirrorError::Stale => self.image = None,
             error => self.fail(key, &error),
         }
         self.refuse(key);
     }
 
-    /// The log here lies outside of the source's.
+    /// Handles OFFSET_OUT_OF_RANGE.
     async fn find_ends(
         &mut self,
         key: FollowedPartition,
@@ -611,7 +599,7 @@ impl Copying {
         Ok(())
     }
 
-    /// Nothing that is here is gone on with. `sent` is taken behind it. Blocks on the disk, on a thread for that.
+    /// Discards the local log, restarts it at `offset`, and appends `sent`. The disk work runs on a blocking thread.
     async fn begin_at(
         &mut self,
         key: FollowedPartition,

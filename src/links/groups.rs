@@ -2,7 +2,7 @@
 //! would set them. Deletions observed on the source cluster are applied here too.
 //!
 //! A group that has local members, or whose local offsets another client changes, is marked in the metadata and is never rewound after
-//! that. `replication::mirrored_offsets` decides the rest.
+//! that. `replication::mirrored_commits` decides the rest.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::slice;
@@ -11,54 +11,56 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::commits::{self, Commits};
 use super::offset_lookup::{self, Positions};
 use super::promotion::is_at_source;
 use super::source::Source;
 use super::{LinkState, Part, current, is_first, reverse_link, submit};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
+use dohle_base::types::{LeaderEpoch, TopicPartition};
 use dohle_client::{Client, ClientError, ListedGroup};
 use dohle_controller::command::{Command, CreateTopics};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{GroupNews, Link, LinkCommand, MirrorState, Note};
 use dohle_controller::topics::CONSUMER_OFFSETS;
-use dohle_group::command::{
-    OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, OffsetDelete, OffsetFetch, Reply,
-    Request,
-};
+use dohle_group::command::{OffsetDelete, Reply, Request};
 use dohle_group::share::command::{ShareReply, ShareRequest};
-use dohle_replication::mirrored_offsets::{Offsets, Owner, take_over};
+use dohle_replication::mirrored_commits::{Commit, Forward, is_returned, needs_renewal, to_copy};
+use dohle_replication::mirrored_offsets::Owner;
 use dohle_runtime::Node;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Of the time that a look takes: many groups are looked at more seldom.
+/// The pause after a round, as a multiple of its duration, which limits the load with many groups.
 const LOOKING_SHARE: u32 = 4;
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
-/// While a promotion waits.
+/// The pause while a promotion is pending.
 const HURRY: Duration = Duration::from_millis(100);
+const MAX_NAMED_GROUPS: usize = 10;
+const UNLISTED_GROUPS: &str = "groups may be missing: the source cluster lists only the groups that the link's user may describe. \
+    To see the others, grant that user Describe on the cluster";
 
 /// Offsets by group and partition.
 type Known = HashMap<(Arc<str>, TopicPartition), i64>;
-/// Up to where both clusters have the same records.
+/// The offsets below which both clusters have the same records.
 type Common = BTreeMap<TopicPartition, i64>;
 
 pub(super) struct Groups {
     node: Arc<Node>,
     client: Arc<Client>,
     link: Arc<Link>,
-    /// What the source last said, and how it has listed these groups.
-    there: Known,
+    /// The source's commits and groups, as of the previous round.
+    there: HashMap<(Arc<str>, TopicPartition), Commit>,
     listed: BTreeMap<Arc<str>, ListedGroup>,
-    /// What was last seen here, or set by the link. Of share groups apart: they are only seen when they are asked for.
+    /// The local offsets that the link last saw or wrote. Those of share groups are separate, because they are read only on demand.
     here: Known,
     shared: Known,
-    /// What was here at the look before, and is not seen now.
+    /// Local offsets that have disappeared since the previous round.
     missed: Known,
-    /// Groups that somebody has moved here, until metadata says so.
+    /// Groups that a local client has used, until the metadata records that.
     read: BTreeSet<Arc<str>>,
 }
 
-/// Who says where a group is, as far as metadata knows.
+/// The cluster whose offsets count for a group, according to the metadata.
 pub(super) fn owner(image: &MetadataImage, link: &str, group: &str) -> Owner {
     match image.links().group(link, group) {
         Some(known) if known.state == MirrorState::Own => Owner::Here,
@@ -72,15 +74,31 @@ pub(super) fn is_of_link(image: &MetadataImage, link: &str, topic: &str) -> bool
     linked.is_some_and(|topic| topic.link == link)
 }
 
-fn is_promoted(image: &MetadataImage, partition: &TopicPartition) -> bool {
-    let linked = image.links().topic(&partition.topic);
+fn is_promoted(image: &MetadataImage, topic: &str) -> bool {
+    let linked = image.links().topic(topic);
     linked.is_some_and(|topic| topic.state == MirrorState::Own)
 }
 
-/// What goes away by itself is not worth a word.
+/// Retriable errors are not reported.
 fn not_taken(group: &str, error: &ClientError) -> Option<Note> {
     let why = format!("cannot copy the offsets of group {group}: {error}");
     (!error.is_retriable()).then_some(Note::Fails(why))
+}
+
+/// Reports the groups that the link's user may not describe.
+fn omitted_groups(names: &[String]) -> Option<Note> {
+    let named = names.get(..MAX_NAMED_GROUPS).unwrap_or(names);
+    let more = match names.len() - named.len() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    (!names.is_empty()).then(|| {
+        Note::Lacks(format!(
+            "the offsets of these groups are not copied: {}{more}. If a group consumes a mirror topic, grant the link's user Describe \
+             on that group in the source cluster",
+            named.join(", ")
+        ))
+    })
 }
 
 impl Groups {
@@ -89,7 +107,7 @@ impl Groups {
             node: Arc::clone(node),
             client: Arc::clone(client),
             link: Arc::clone(link),
-            there: Known::new(),
+            there: HashMap::new(),
             listed: BTreeMap::new(),
             here: Known::new(),
             shared: Known::new(),
@@ -98,12 +116,13 @@ impl Groups {
         }
     }
 
-    /// Ends with what does not go away by itself.
+    /// Runs until an error that is not retriable.
     pub(super) async fn run(mut self) -> ClientError {
         loop {
             let started = Instant::now();
-            // Also while the source is silent.
+            // These two steps also run while the source is unreachable.
             self.notice_readers().await;
+            self.renew_offsets().await;
             let outcome = self.look().await;
             if let Some(error) =
                 LinkState::of(&self.node).record_outcome(&self.link, Part::Groups, outcome)
@@ -126,7 +145,7 @@ impl Groups {
         topics.chain(groups).any(|is| is == MirrorState::Promoting)
     }
 
-    /// Finds the groups whose offsets here are not what they were.
+    /// Marks the groups whose local offsets another client has changed.
     async fn notice_readers(&mut self) {
         let image = self.node.metadata();
         let mut before = std::mem::take(&mut self.here);
@@ -157,6 +176,33 @@ impl Groups {
         }
     }
 
+    /// Commits old offsets of mirror topics again, so that they do not expire.
+    async fn renew_offsets(&self) {
+        let (node, link) = (&self.node, self.link.name.as_str());
+        let (image, now) = (node.metadata(), node.now());
+        let retention_ms = i64::from(node.config().offsets_retention_minutes) * 60_000;
+        let old = node.groups.offsets_where(|group, topic, value| {
+            let age_ms = now.0.saturating_sub(value.commit_timestamp.0);
+            let (owner, is_promoted) = (owner(&image, link, group), is_promoted(&image, topic));
+            is_of_link(&image, link, topic)
+                && needs_renewal(age_ms, retention_ms, owner, is_promoted)
+        });
+        let mut by_group: BTreeMap<Arc<str>, Vec<TopicPartition>> = BTreeMap::new();
+        for (group, partition) in old {
+            by_group.entry(group).or_default().push(partition);
+        }
+        for (group, partitions) in by_group {
+            // Read right before the commit, because a client may have committed while the other groups were renewed.
+            let mut current = commits::read_here(node, &group).await.unwrap_or_default();
+            let renewed = partitions
+                .iter()
+                .filter_map(|key| current.remove_entry(key));
+            let renewed: Vec<_> = renewed.collect();
+            // A failed renewal is retried in the next round, and a group with members does not need one.
+            commits::write_here(node, &group, &renewed).await;
+        }
+    }
+
     async fn look(&mut self) -> Result<Vec<Note>, ClientError> {
         let image = self.node.metadata();
         let mut notes = Vec::new();
@@ -164,27 +210,35 @@ impl Groups {
             return Ok(notes);
         }
         let groups = offset_lookup::groups(&self.client).await?;
+        if is_first(&image, self.node.id)
+            && !offset_lookup::may_list_all_groups(&self.client).await?
+        {
+            notes.push(Note::Lacks(UNLISTED_GROUPS.to_owned()));
+        }
         if !groups.is_empty() && image.topic(CONSUMER_OFFSETS).is_none() {
-            return Ok(self.make_offsets_topic(&image).await);
+            notes.extend(self.make_offsets_topic(&image).await);
+            return Ok(notes);
         }
         let ours = self.groups_to_ask_for(groups).await;
-        let mut found = Vec::new();
+        let (mut found, mut omitted) = (Vec::new(), Vec::new());
         let mut partitions: BTreeSet<_> = self.there.keys().map(|key| key.1.clone()).collect();
-        for (group, positions) in offset_lookup::positions(&self.client, ours, false).await {
+        for (group, positions) in offset_lookup::all_positions(&self.client, ours, false).await {
             match positions {
                 Ok(mut positions) => {
                     positions.retain(|at, _| is_of_link(&image, &self.link.name, &at.topic));
                     partitions.extend(positions.keys().cloned());
                     found.push((group, positions));
                 }
-                // Its coordinator moves: the next look tells.
+                // The coordinator is moving; retry in the next round.
                 Err(error) if error.is_retriable() => {}
+                Err(error) if offset_lookup::is_omitted(&error) => omitted.push(group.group),
                 Err(error @ ClientError::Refused { .. }) => {
                     notes.push(Note::Fails(error.to_string()));
                 }
                 Err(error) => return Err(error),
             }
         }
+        notes.extend(omitted_groups(&omitted));
         let common = self.common(partitions).await?;
         let mut known: BTreeMap<Arc<str>, Vec<TopicPartition>> = BTreeMap::new();
         for (group, partition) in self.there.keys().cloned() {
@@ -200,12 +254,12 @@ impl Groups {
         Ok(notes)
     }
 
-    /// Those that are coordinated here. One that is not listed any more is asked for by its name: only its coordinator can say that it is deleted.
+    /// The groups that this node coordinates. A group that is no longer listed is queried by name: only its coordinator can confirm a deletion.
     async fn groups_to_ask_for(&mut self, mut groups: Vec<ListedGroup>) -> Vec<ListedGroup> {
         let node = &self.node;
         let is_ours = |group: &str| offset_lookup::coordinator_here(node, group) == Some(node.id.0);
         groups.retain(|group| is_ours(&group.group));
-        // Of groups that are gone, or another node's by now, nothing is kept.
+        // Forget groups that were deleted, or that another node now coordinates.
         self.there.retain(|(group, _), _| is_ours(group));
         self.shared.retain(|key, _| self.there.contains_key(key));
         let known: BTreeSet<&Arc<str>> = self.there.keys().map(|(group, _)| group).collect();
@@ -234,7 +288,7 @@ impl Groups {
         groups
     }
 
-    /// Behind a promotion the same offset may be another record at the source, unless that was written back from here.
+    /// After a promotion, an offset means the same record on the source only if the reverse link has copied that record.
     async fn common(&self, partitions: BTreeSet<TopicPartition>) -> Result<Common, ClientError> {
         let copied = offset_lookup::here(&self.node, partitions.clone()).await?;
         let returned = match current(&self.node, &self.link).and_then(|link| link.returns) {
@@ -243,7 +297,7 @@ impl Groups {
         };
         let mut names: Vec<&str> = partitions.iter().map(|at| &*at.topic).collect();
         names.dedup();
-        // Asked after the offsets: those in another topic of the same name would make a group skip records here.
+        // Queried after the offsets, because offsets of a recreated topic would make a group skip records.
         let source = Source::look_at(&self.client, &names).await?;
         let image = self.node.metadata();
         let common = partitions.into_iter().filter_map(|partition| {
@@ -255,7 +309,7 @@ impl Groups {
                     passed.map_or(written.there, |at| at.min(written.there))
                 }
                 (MirrorState::Own, None) => linked.own_from(partition.partition)?,
-                // Its offsets there are of other records by now.
+                // The source's offsets now refer to other records.
                 _ if linked.why_stopped().is_some() => return None,
                 _ => copied.get(&partition)?,
             };
@@ -264,7 +318,7 @@ impl Groups {
         Ok(common.collect())
     }
 
-    /// Else the first group that looks for its coordinator would have it made.
+    /// Creates `__consumer_offsets`, which otherwise exists only after a client has looked for a coordinator.
     async fn make_offsets_topic(&self, image: &MetadataImage) -> Vec<Note> {
         if !is_first(image, self.node.id) {
             return Vec::new();
@@ -278,7 +332,7 @@ impl Groups {
         failed.map(note).collect()
     }
 
-    /// `gone`: where it had an offset at the source, and has none now. Says why it cannot be done, if it cannot.
+    /// Copies one group's offsets. `gone` lists the partitions whose offsets were deleted on the source. Returns the failure, if any.
     async fn take_over(
         &mut self,
         listed: &ListedGroup,
@@ -287,13 +341,13 @@ impl Groups {
     ) -> Option<Note> {
         let group: Arc<str> = listed.group.as_str().into();
         let is_shared = offset_lookup::is_share_group(listed);
-        // Who cannot say it now would be put back.
+        // Without the local offsets, a copy could rewind the group.
         let here = match is_shared {
             true => match self.shared_here(&group).await {
                 Ok(here) => here,
                 Err(error) => return not_taken(&group, &error),
             },
-            false => self.committed_here(&group).await?,
+            false => commits::read_here(&self.node, &group).await?,
         };
         let image = self.node.metadata();
         if self.was_moved_here(&image, &group, &positions, &here) {
@@ -301,7 +355,8 @@ impl Groups {
         }
         if is_shared {
             let seen = here.iter();
-            let seen = seen.map(|(partition, at)| ((Arc::clone(&group), partition.clone()), *at));
+            let seen =
+                seen.map(|(partition, at)| ((Arc::clone(&group), partition.clone()), at.offset));
             self.shared.extend(seen);
         }
         let owner = match owner(&image, &self.link.name, &group) {
@@ -310,7 +365,7 @@ impl Groups {
         };
         let follows = |partition: &&TopicPartition| {
             owner == Owner::Source
-                && !is_promoted(&image, partition)
+                && !is_promoted(&image, &partition.topic)
                 && common.contains_key(*partition)
                 && here.contains_key(*partition)
         };
@@ -327,54 +382,52 @@ impl Groups {
                 continue;
             };
             let key = (Arc::clone(&group), partition);
-            let is_promoted = is_promoted(&image, &key.1);
-            let offsets = Offsets {
-                source: at.offset,
-                before: self.there.insert(key.clone(), at.offset),
-                here: here.get(&key.1).copied(),
-                common,
-            };
-            // What moves there is then what this cluster has told it.
-            let is_told = returns && reverse_link::is_told(owner, is_promoted);
-            if let Some(offset) = take_over(offsets, owner, is_promoted).filter(|_| !is_told) {
-                // Epochs of the source mean something here only for what was copied.
-                let has_epoch = offset == at.offset && !is_promoted;
-                let commit = OffsetCommitPartition {
-                    partition: key.1.partition.0,
-                    offset: Offset(offset),
-                    leader_epoch: LeaderEpoch(if has_epoch { at.leader_epoch } else { -1 }),
-                    metadata: at.metadata.as_str().into(),
-                };
-                wanted.push((key.1, commit));
+            let is_promoted = is_promoted(&image, &key.1.topic);
+            let source = commits::from_client(&at);
+            let before = self.there.insert(key.clone(), source.clone());
+            // The source's offset is then only an echo of this cluster's.
+            if returns && is_returned(owner, is_promoted) {
+                continue;
             }
+            let state = image.partition(&key.1.topic, key.1.partition);
+            let commit = to_copy(&Forward {
+                source: &source,
+                before: before.as_ref(),
+                here: here.get(&key.1),
+                common,
+                partition_epoch: state.map_or(LeaderEpoch::UNKNOWN, |state| state.leader_epoch),
+                owner,
+                is_promoted,
+            });
+            wanted.extend(commit.map(|commit| (key.1, commit)));
         }
         match is_shared {
             true => self.set_shared(&group, wanted).await,
-            false => self.commit(&image, &group, wanted).await,
+            false => self.commit(&group, wanted).await,
         }
     }
 
-    /// Whether somebody else has moved it. To delete its offset in a promoted topic is to set it back.
+    /// Whether another client has changed the group's local offsets. Deleting an offset of a promoted topic counts as a change.
     fn was_moved_here(
         &self,
         image: &MetadataImage,
         group: &Arc<str>,
         there: &Positions,
-        here: &BTreeMap<TopicPartition, i64>,
+        here: &Commits,
     ) -> bool {
         here.keys().chain(there.keys()).any(|partition| {
             let key = (Arc::clone(group), partition.clone());
             let seen = [&self.here, &self.shared, &self.missed];
             let known = seen.into_iter().find_map(|seen| seen.get(&key));
             match (known, here.get(partition)) {
-                (Some(known), Some(at)) => known != at,
-                (Some(_), None) => is_promoted(image, partition),
+                (Some(known), Some(at)) => *known != at.offset,
+                (Some(_), None) => is_promoted(image, &partition.topic),
                 (None, _) => false,
             }
         })
     }
 
-    /// Of a group that has `count` offsets here; it goes with the last one. Whether nothing is left to be tried again.
+    /// Deletes offsets of a group that has `count` of them, and the group with the last one. Returns false if the deletion must be retried.
     async fn delete(
         &mut self,
         listed: &ListedGroup,
@@ -400,7 +453,7 @@ impl Groups {
         }
         let topics = partitions.iter().map(|at| Arc::clone(&at.topic));
         if offset_lookup::is_share_group(listed) {
-            // It forgets whole topics only, there as here.
+            // A share group's offsets can be deleted only for whole topics.
             let request = ShareRequest::DeleteOffsets {
                 group_id: Arc::clone(&group),
                 topics: Some(topics.collect::<BTreeSet<_>>().into_iter().collect()),
@@ -423,22 +476,28 @@ impl Groups {
         matches!(reply, Reply::OffsetDelete(reply) if !reply.error.is_retriable())
     }
 
-    /// Where a share group is here.
-    async fn shared_here(&self, group: &str) -> Result<BTreeMap<TopicPartition, i64>, ClientError> {
+    /// A share group's local start offsets.
+    async fn shared_here(&self, group: &str) -> Result<Commits, ClientError> {
         let here = offset_lookup::own_client(&self.node)?;
-        here.share_offsets(group, self.node.id.0).await
+        let offsets = here.share_offsets(group, self.node.id.0).await?.into_iter();
+        let commit = |offset| Commit {
+            offset,
+            leader_epoch: -1,
+            metadata: "".into(),
+        };
+        Ok(offsets.map(|(key, offset)| (key, commit(offset))).collect())
     }
 
     async fn set_shared(
         &mut self,
         group: &Arc<str>,
-        wanted: Vec<(TopicPartition, OffsetCommitPartition)>,
+        wanted: Vec<(TopicPartition, Commit)>,
     ) -> Option<Note> {
         let mut offsets = BTreeMap::new();
         for (partition, commit) in wanted {
-            // Until the answer says so, nobody knows where it is.
+            // The offset is unknown until the response arrives.
             self.shared.remove(&(Arc::clone(group), partition.clone()));
-            offsets.insert(partition, commit.offset.0);
+            offsets.insert(partition, commit.offset);
         }
         if offsets.is_empty() {
             return None;
@@ -453,7 +512,7 @@ impl Groups {
                 let set = set.map(|(partition, at)| ((Arc::clone(group), partition), at));
                 self.shared.extend(set);
             }
-            // It has members here: they say where it is.
+            // The group has members on this cluster.
             Err(error) if error.code() == Some(ErrorCode::NonEmptyGroup) => {
                 self.read.insert(Arc::clone(group));
             }
@@ -462,77 +521,33 @@ impl Groups {
         None
     }
 
-    /// Where the group is here.
-    async fn committed_here(&self, group: &str) -> Option<BTreeMap<TopicPartition, i64>> {
-        let fetch = Request::OffsetFetch(OffsetFetch {
-            group_id: group.into(),
-            member: None,
-            topics: None,
-            require_stable: false,
-        });
-        let Reply::OffsetFetch(reply) = self.node.groups.request(group, fetch).await else {
-            return None;
-        };
-        if reply.error != ErrorCode::None {
-            return None;
-        }
-        let topics = reply.topics.into_iter().flat_map(|topic| {
-            let name = topic.name;
-            let partitions = topic.partitions.into_iter();
-            partitions.map(move |at| (TopicPartition::new(name.clone(), at.partition), at.offset.0))
-        });
-        Some(topics.filter(|(_, offset)| *offset >= 0).collect())
-    }
-
     async fn commit(
         &mut self,
-        image: &MetadataImage,
         group: &Arc<str>,
-        wanted: Vec<(TopicPartition, OffsetCommitPartition)>,
+        wanted: Vec<(TopicPartition, Commit)>,
     ) -> Option<Note> {
-        let mut topics: Vec<OffsetCommitTopic> = Vec::new();
-        let mut offsets = Vec::new();
-        for (partition, commit) in wanted {
+        let results = commits::write_here(&self.node, group, &wanted).await;
+        let mut failure = None;
+        for ((partition, commit), error) in wanted.into_iter().zip(results) {
             let key = (Arc::clone(group), partition);
-            // Until the answer says so, nobody knows what is committed.
+            // After an error, the committed offset is unknown.
             self.here.remove(&key);
-            let (name, offset) = (Arc::clone(&key.1.topic), commit.offset.0);
-            match topics.last_mut() {
-                Some(last) if last.name == name => last.partitions.push(commit),
-                _ => topics.push(OffsetCommitTopic {
-                    topic_id: image.topic_id(&name)?,
-                    name,
-                    partitions: vec![commit],
-                }),
+            match error {
+                ErrorCode::None => self.here.extend([(key, commit.offset)]),
+                // The group has members on this cluster.
+                ErrorCode::UnknownMemberId => self.read.extend([key.0]),
+                error if error.is_retriable() => {}
+                error => failure = Some(error),
             }
-            offsets.push((key, offset));
         }
-        if topics.is_empty() {
-            return None;
-        }
-        let commit = Request::OffsetCommit(OffsetCommit {
-            group_id: Arc::clone(group),
-            generation: -1,
-            member_id: "".into(),
-            group_instance_id: None,
-            retention_time_ms: -1,
-            topics,
-            supports_group_id_not_found: false,
-        });
-        let Reply::OffsetCommit(topics) = self.node.groups.request(group, commit).await else {
-            return None;
+        let error = failure?;
+        let advice = match error {
+            ErrorCode::OffsetMetadataTooLarge => {
+                "; raise offset.metadata.max.bytes on this cluster"
+            }
+            _ => "",
         };
-        let results = topics.iter().flat_map(|topic| &topic.partitions);
-        match results.map(|(_, error)| *error).find(|e| e.is_error()) {
-            None => self.here.extend(offsets),
-            // It has members here: they say where it is.
-            Some(ErrorCode::UnknownMemberId) => self.read.extend([Arc::clone(group)]),
-            Some(error) if error.is_retriable() => {}
-            Some(error) => {
-                let why = format!("cannot copy the offsets of group {group}: {error}");
-                return Some(Note::Fails(why));
-            }
-        }
-        None
+        let why = format!("cannot copy the offsets of group {group}: {error}{advice}");
+        Some(Note::Fails(why))
     }
 }

@@ -6,6 +6,7 @@
 
 pub mod access;
 mod client;
+mod commits;
 mod copying;
 mod groups;
 mod http;
@@ -16,6 +17,7 @@ mod reverse_groups;
 mod reverse_link;
 mod sealing;
 mod source;
+mod source_broker;
 pub mod status;
 mod topics;
 mod visibility;
@@ -215,16 +217,18 @@ fn is_first(image: &MetadataImage, me: NodeId) -> bool {
 /// The tasks of one link. Dropped, they end.
 struct Running {
     link: Arc<Link>,
+    files: client::OptionFiles,
     #[expect(dead_code, reason = "held only for its Drop")]
     tasks: JoinSet<()>,
 }
 
 impl Running {
     /// The way back begins and ends while it runs.
-    fn serves(&self, link: &Link) -> bool {
+    fn serves(&mut self, link: &Link) -> bool {
         let known = &self.link;
         known.has_source_of(link)
             && (&known.topics, known.copies_access) == (&link.topics, link.copies_access)
+            && !self.files.have_changed(link)
     }
 }
 
@@ -247,6 +251,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         // A server that only votes has nothing to copy.
         for link in links.links().filter(|_| image.broker(node.id).is_some()) {
             if !running.contains_key(&link.name) {
+                let files = client::OptionFiles::of(link);
                 let mut tasks = JoinSet::new();
                 for part in Part::ALL {
                     tasks.spawn(keep_going(Arc::clone(&node), Arc::clone(link), part));
@@ -254,7 +259,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
                 tasks.spawn(tell(Arc::clone(&node), link.name.clone()));
                 let link = Arc::clone(link);
                 let name = link.name.clone();
-                running.insert(name, Running { link, tasks });
+                running.insert(name, Running { link, files, tasks });
             }
         }
         tokio::select! {

@@ -8,9 +8,11 @@ use futures_util::{StreamExt as _, stream};
 use super::source::Source;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicPartition};
-use dohle_client::{Client, ClientError, Committed, FoundOffsets, ListedGroup, Refusal, When};
+use dohle_client::{Client, ClientError, Committed, FoundOffsets, ListedGroup, Refusal, To, When};
 use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_protocol::messages::DescribeClusterRequest;
 use dohle_replication::cutover::SourceEnd;
+use dohle_replication::mirrored_commits;
 use dohle_runtime::Node;
 
 /// Groups that a cluster is asked for side by side.
@@ -184,8 +186,35 @@ pub(super) async fn position(
     Ok(offsets.map(|(key, start)| (key, Some(at(start)))).collect())
 }
 
-/// The same of several, in their order.
+/// Whether `groups` returns every group, and not just those that the client's user may describe. True if the cluster does not report it.
+pub(super) async fn may_list_all_groups(client: &Client) -> Result<bool, ClientError> {
+    let request =
+        DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
+    let operations = match client.ask(To::Any, &request).await {
+        Err(error) if error.is_unsupported() => return Ok(true),
+        response => response?.cluster_authorized_operations,
+    };
+    Ok(mirrored_commits::may_list_all_groups(operations))
+}
+
+/// Whether the link leaves out a group that fails with this error.
+pub(super) fn is_omitted(error: &ClientError) -> bool {
+    error.code().is_some_and(mirrored_commits::is_omitted)
+}
+
+/// Like `all_positions`, without the groups that the client's user may not describe. `groups::Groups` reports those.
 pub(super) async fn positions(
+    client: &Client,
+    groups: Vec<ListedGroup>,
+    stable: bool,
+) -> Vec<(ListedGroup, Result<Positions, ClientError>)> {
+    let mut found = all_positions(client, groups, stable).await;
+    found.retain(|(_, positions)| !positions.as_ref().is_err_and(is_omitted));
+    found
+}
+
+/// The offsets of several groups, in order.
+pub(super) async fn all_positions(
     client: &Client,
     groups: Vec<ListedGroup>,
     stable: bool,

@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::commits::{self, Commits};
 use super::groups::{is_of_link, owner};
 use super::offset_lookup::{self, Positions};
-use super::reverse_link::{self, Noted, digests, is_compacted, is_told};
+use super::reverse_link::{self, Noted, digests, is_compacted};
 use super::{LinkState, Part, current, is_first, submit};
 use dohle_base::types::TopicPartition;
-use dohle_client::{Client, ClientError, Committed, ListedGroup, Position};
+use dohle_client::{Client, ClientError, ListedGroup, Position};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{Link, LinkCommand, MirrorState, Note, Returns, Reverse};
 use dohle_replication::cutover::{self, Progress, Seen};
-use dohle_replication::mirrored_offsets::Owner;
+use dohle_replication::mirrored_commits::{self, Commit, Return, to_return};
 use dohle_replication::reverse_link::{Translation, Written, translation};
 use dohle_runtime::Node;
 use dohle_runtime::monotonic_clock;
@@ -35,7 +36,9 @@ struct OffsetCopy<'a> {
     /// Where each group was found to be, here and there.
     translated: BTreeMap<(String, TopicPartition), Written>,
     /// What the other cluster has been told.
-    told: BTreeMap<(String, TopicPartition), i64>,
+    told: BTreeMap<(String, TopicPartition), Commit>,
+    /// The groups whose offsets on the source were checked since the reverse link began to finish.
+    verified: BTreeSet<String>,
     seen: Option<Seen>,
 }
 
@@ -47,6 +50,7 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
         link,
         translated: BTreeMap::new(),
         told: BTreeMap::new(),
+        verified: BTreeSet::new(),
         seen: None,
     };
     let returns = || current(node, link).and_then(|link| link.returns);
@@ -57,6 +61,8 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
             Some(Returns::Finishing) => telling.finish().await,
             Some(Returns::Stopped) | None => {
                 telling.told.clear();
+                telling.translated.clear();
+                telling.verified.clear();
                 Ok(Vec::new())
             }
         };
@@ -125,6 +131,7 @@ impl OffsetCopy<'_> {
         let is_there = |group: &String| names.contains(group.as_str());
         self.translated.retain(|(group, _), _| is_there(group));
         self.told.retain(|(group, _), _| is_there(group));
+        self.verified.retain(|group| is_last && is_there(group));
         let image = self.node.metadata();
         let mut notes: Vec<Note> = Vec::new();
         for (listed, positions) in offset_lookup::positions(&here, groups, is_last).await {
@@ -161,7 +168,7 @@ impl OffsetCopy<'_> {
         here: &Client,
         (group, positions): (&str, Positions),
         noted: &Noted,
-    ) -> Result<BTreeMap<TopicPartition, Committed>, ClientError> {
+    ) -> Result<Commits, ClientError> {
         let image = self.node.metadata();
         let mut offsets = BTreeMap::new();
         for (partition, at) in positions {
@@ -197,10 +204,10 @@ impl OffsetCopy<'_> {
                 let (here, there) = (at.offset, offset);
                 self.translated.insert(key.clone(), Written { here, there });
             }
-            let there = Committed {
+            let there = Commit {
                 offset,
                 leader_epoch: -1,
-                metadata: at.metadata,
+                metadata: at.metadata.into(),
             };
             offsets.insert(key.1, there);
         }
@@ -211,12 +218,16 @@ impl OffsetCopy<'_> {
         &mut self,
         image: &MetadataImage,
         listed: &ListedGroup,
-        mut offsets: BTreeMap<TopicPartition, Committed>,
+        mut offsets: Commits,
         is_last: bool,
     ) -> Result<(), ClientError> {
         let group = listed.group.as_str();
         let key = |partition: &TopicPartition| (group.to_owned(), partition.clone());
-        offsets.retain(|partition, at| self.told.get(&key(partition)) != Some(&at.offset));
+        // An unchanged offset may have expired on the source, so each group is checked once more at the end.
+        let verifies = is_last && !self.verified.contains(group);
+        offsets.retain(|partition, here| {
+            verifies || mirrored_commits::Reverse::has_changed(here, self.told.get(&key(partition)))
+        });
         if offsets.is_empty() {
             return Ok(());
         }
@@ -225,40 +236,41 @@ impl OffsetCopy<'_> {
             coordinator,
             ..listed.clone()
         };
-        let there = offset_lookup::position(self.there, &listed, false).await?;
-        let owner = owner(image, &self.link.name, group);
-        let mut settled = Vec::new();
-        offsets.retain(|partition, at| {
+        let positions = offset_lookup::position(self.there, &listed, false).await?;
+        let (mut changed, mut renewed) = (Vec::new(), Vec::new());
+        for (partition, here) in offsets {
             let linked = image.links().topic(&partition.topic);
-            let is_promoted = linked.is_some_and(|topic| topic.state == MirrorState::Own);
-            let is_ours = is_told(owner, is_promoted);
-            match offset_lookup::offset_in(&there, partition) {
-                // One that only follows the other cluster may have been deleted there a moment ago.
-                None => owner != Owner::Source || is_last,
-                Some(there) if there == at.offset => {
-                    settled.push((key(partition), there));
-                    false
-                }
-                Some(there) if there < at.offset => is_ours || is_last,
-                // It was set back here, unless it has gone back to the other cluster already.
-                Some(there) => {
-                    is_ours && (is_last || self.told.get(&key(partition)) == Some(&there))
-                }
+            let there = positions.get(&partition).and_then(Option::as_ref);
+            let decision = to_return(&mirrored_commits::Reverse {
+                here: &here,
+                there: there.map(commits::from_client).as_ref(),
+                sent: self.told.get(&key(&partition)),
+                owner: owner(image, &self.link.name, group),
+                is_promoted: linked.is_some_and(|topic| topic.state == MirrorState::Own),
+                is_last,
+            });
+            match decision {
+                Return::Skip => {}
+                Return::InSync => self.told.extend([(key(&partition), here)]),
+                Return::Commit => changed.push((partition, here)),
+                Return::Renew => renewed.push((partition, here)),
             }
-        });
-        self.told.extend(settled);
-        if offsets.is_empty() {
-            return Ok(());
         }
-        if offset_lookup::is_share_group(&listed) {
-            let starts = offsets.iter().map(|(key, at)| (key.clone(), at.offset));
+        if !offset_lookup::is_share_group(&listed) {
+            commits::write_to_source(self.there, group, &changed).await?;
+            match commits::write_to_source(self.there, group, &renewed).await {
+                Err(error) if error.is_retriable() => return Err(error),
+                Ok(()) | Err(_) => {}
+            }
+        } else if !changed.is_empty() {
+            let starts = changed.iter().map(|(key, at)| (key.clone(), at.offset));
             let starts: BTreeMap<TopicPartition, i64> = starts.collect();
             self.there.set_share_offsets(group, &starts).await?;
-        } else {
-            self.there.commit_all(group, &offsets).await?;
         }
-        let told = offsets.iter().map(|(at, now)| (key(at), now.offset));
-        self.told.extend(told);
+        let sent = changed.into_iter().chain(renewed);
+        self.told
+            .extend(sent.map(|(partition, commit)| (key(&partition), commit)));
+        self.verified.extend(is_last.then(|| group.to_owned()));
         Ok(())
     }
 }

@@ -14,57 +14,50 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::offset_lookup::{self, NOTES};
-use super::{LinkState, Part, current, submit};
+use super::{LinkState, Part, commits, current, submit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TopicPartition};
 use dohle_client::{
-    Client, ClientError, Committed, Fetched, NewRecord, Placed, Position, Producer,
-    ProducerOptions, Read, Reader, When, each_record,
+    Client, ClientError, Fetched, NewRecord, Placed, Position, Producer, ProducerOptions, Read,
+    Reader, When, each_record,
 };
 use dohle_controller::links::{
     Link, LinkCommand, Note, PartitionTrouble, Report, Returns, Trouble,
 };
 use dohle_controller::records::ConfigResourceType;
-use dohle_protocol::compression::Compression;
-use dohle_protocol::record::Header;
-use dohle_replication::mirrored_offsets::Owner;
-use dohle_replication::reverse_link::{self, Digest, Written, behind_others, recognize};
+use dohle_protocol::record::{Header, Record};
+use dohle_replication::reverse_batches::{Placement, Round, RoundSize};
+use dohle_replication::reverse_link::{self, Digest, Promotion, Written, behind_others, recognize};
 use dohle_runtime::Node;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// A partition that has stopped is looked at again so often.
+/// How often a stopped partition is retried.
 const TRY_AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// Everything is noted again so often: Kafka forgets offsets that nobody commits.
+/// How often all checkpoints are committed again, so that they do not expire.
 const NOTE_AGAIN_AFTER: Duration = Duration::from_secs(3600);
-/// Of what is read here at once.
+/// The size of one local fetch, before decompression.
 const MAX_BYTES: i32 = 8 << 20;
+/// The uncompressed bytes that one call of `digests` hashes.
+const MAX_DIGEST_BYTES: usize = 32 << 20;
+/// How long a produce request is retried before its error appears in the status.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Upper bounds of the lengths and deltas in an encoded record and header.
+const RECORD_OVERHEAD_BYTES: usize = 32;
+const HEADER_OVERHEAD_BYTES: usize = 10;
 
-/// Partitions of promoted topics, and where this cluster's own records begin in each.
-type Own = BTreeMap<TopicPartition, i64>;
+/// The promoted partitions that this node leads.
+type Own = BTreeMap<TopicPartition, Promotion>;
 pub(super) type Noted = BTreeMap<TopicPartition, Written>;
 
-/// Whether the other cluster is told where a group is, instead of being asked.
-pub(super) fn is_told(owner: Owner, is_promoted: bool) -> bool {
-    owner == Owner::Here || owner == Owner::Both && is_promoted
-}
-
-/// What a note begins with. Another cluster, or an earlier move, may have had a link of the same name.
-fn mark(node: &Node, own_from: i64) -> String {
-    format!("{} {own_from} ", node.metadata().cluster_id())
-}
-
-/// How far each partition is written back. The committed offset is of this cluster, and its metadata ends with the other one.
+/// The checkpoints on the source: how far each partition is copied back.
 pub(super) async fn noted(node: &Node, there: &Client, link: &Link) -> Result<Noted, ClientError> {
     let group = format!("{NOTES}{}", link.name);
     let coordinator = there.coordinator(&group).await?;
     let committed = there.committed(&group, coordinator).await?.into_iter();
     let image = node.metadata();
     let written = committed.filter_map(|(partition, at)| {
-        let linked = image.links().topic(&partition.topic)?;
-        let mark = mark(node, linked.own_from(partition.partition)?);
-        let there = at.metadata.strip_prefix(&mark)?.parse().ok()?;
-        let here = at.offset;
-        Some((partition, Written { here, there }))
+        let promotion = Promotion::of(&image, &partition.topic, partition.partition)?;
+        Some((partition, promotion.progress(&commits::from_client(&at))?))
     });
     Ok(written.collect())
 }
@@ -76,7 +69,7 @@ pub(super) fn is_compacted(node: &Node, partition: &TopicPartition) -> bool {
     config.cleanup_policy.compact
 }
 
-/// What is to be written back from here now.
+/// The partitions that this node must currently copy back.
 fn own(node: &Node, link: &Link) -> Own {
     let image = node.metadata();
     let mut found = Own::new();
@@ -88,27 +81,51 @@ fn own(node: &Node, link: &Link) -> Own {
             continue;
         };
         for (index, state) in topic.partitions() {
-            if let Some(from) = linked.own_from(index).filter(|_| state.leader == node.id) {
-                found.insert(TopicPartition::new(Arc::clone(&topic.name), index.0), from);
+            if state.leader == node.id
+                && let Some(promotion) = Promotion::of(&image, &linked.name, index)
+            {
+                found.insert(
+                    TopicPartition::new(Arc::clone(&topic.name), index.0),
+                    promotion,
+                );
             }
         }
     }
     found
 }
 
-/// Ends with what does not go away by itself.
+/// The state that outlasts a restart from the checkpoints.
+#[derive(Default)]
+struct History {
+    /// Partitions whose records below an offset were deleted before they were copied back.
+    lost: BTreeMap<TopicPartition, i64>,
+    /// The generation of each partition's producer id, if it is not 0.
+    generations: BTreeMap<TopicPartition, u32>,
+    /// The last produce error of each partition, until the partition makes progress.
+    errors: BTreeMap<TopicPartition, String>,
+    round_size: RoundSize,
+}
+
+/// Runs until an error that is not retriable.
 pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError {
-    // What was deleted here before it was written back.
-    let mut lost = BTreeMap::new();
-    let mut generations = BTreeMap::new();
+    // A produce quota must not delay the link's other requests.
+    let there = &there.with_own_connections();
+    let mut history = History::default();
     loop {
+        // The link may have been deleted and created again.
+        if current(node, link).is_none_or(|link| link.returns.is_none()) {
+            history = History::default();
+        }
         let own = own(node, link);
+        history
+            .errors
+            .retain(|partition, _| own.contains_key(partition));
         if own.is_empty() {
             LinkState::of(node).set_notes(link, Part::Returning, Vec::new());
             sleep(LOOK_EVERY).await;
             continue;
         }
-        // Who leads no more stops at once, also in the middle of a retry: the next leader writes the same records.
+        // A former leader stops at once, even during a retry, because its successor writes the same records.
         let changed = async {
             while own == self::own(node, link) {
                 sleep(LOOK_EVERY).await;
@@ -121,8 +138,7 @@ pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError
             own: &own,
             written: Noted::new(),
             stopped: BTreeMap::new(),
-            lost: &mut lost,
-            generations: &mut generations,
+            history: &mut history,
             compared: BTreeSet::new(),
             is_overtaken: false,
         };
@@ -146,21 +162,19 @@ struct Writing<'a> {
     there: &'a Client,
     link: &'a Link,
     own: &'a Own,
-    /// Of the partitions that go on.
+    /// The position of each running partition.
     written: Noted,
-    /// Why the others do not.
+    /// The reason for each stopped partition.
     stopped: BTreeMap<TopicPartition, String>,
-    lost: &'a mut BTreeMap<TopicPartition, i64>,
-    /// Of the producer of each partition, where it is not the first.
-    generations: &'a mut BTreeMap<TopicPartition, u32>,
-    /// Compacted partitions whose first records were seen to have arrived.
+    history: &'a mut History,
+    /// Compacted partitions whose first records were verified on the source.
     compared: BTreeSet<TopicPartition>,
-    /// A partition has got records there that this node has not seen arrive.
+    /// The source may have records that this node has no acknowledgment for.
     is_overtaken: bool,
 }
 
 impl<'a> Writing<'a> {
-    /// Until it is time to begin again.
+    /// Copies until the positions must be recomputed from the checkpoints.
     async fn run(&mut self) -> Result<(), ClientError> {
         let here = offset_lookup::own_client(self.node)?;
         self.begin(&here).await?;
@@ -182,7 +196,7 @@ impl<'a> Writing<'a> {
                 sleep(LOOK_EVERY).await;
                 return Ok(());
             }
-            // The end waits for the notes, and a leader before this one may have left the last.
+            // Finishing waits for the checkpoints, and a late commit of the previous leader may have replaced one.
             let returns = current(self.node, self.link).and_then(|link| link.returns);
             let lasts = match self.stopped.is_empty() && returns != Some(Returns::Finishing) {
                 true => NOTE_AGAIN_AFTER,
@@ -196,7 +210,7 @@ impl<'a> Writing<'a> {
                 continue;
             }
             let reads = reader.next().await?;
-            // What came after the end is not written back.
+            // Records written after the reverse link has ended are not copied.
             if !current(self.node, self.link).is_some_and(|link| link.writes_back()) {
                 return Ok(());
             }
@@ -212,11 +226,13 @@ impl<'a> Writing<'a> {
     }
 
     fn report_notes(&self) {
-        let stopped = self.stopped.iter();
+        let errors = self.history.errors.iter();
+        let errors = errors.filter(|(partition, _)| !self.stopped.contains_key(*partition));
+        let stopped = self.stopped.iter().chain(errors);
         let stopped = stopped.map(|(partition, why)| {
             format!("cannot copy {partition} back to the source cluster: {why}")
         });
-        let lost = self.lost.iter().map(|(partition, before)| {
+        let lost = self.history.lost.iter().map(|(partition, before)| {
             format!("{partition}: records before offset {before} were deleted before they could be copied back to the source cluster")
         });
         let notes = stopped.map(Note::Fails).chain(lost.map(Note::Lacks));
@@ -224,15 +240,15 @@ impl<'a> Writing<'a> {
         LinkState::of(self.node).set_notes(self.link, Part::Returning, notes);
     }
 
-    /// Finds where each partition goes on. That is noted before anything is written.
+    /// Finds each partition's position, and commits it before any record is written.
     async fn begin(&mut self, here: &Client) -> Result<(), ClientError> {
         let noted = noted(self.node, self.there, self.link).await?;
         let own = self.own;
         let leaders = self.there.leaders_of(own.keys()).await?;
         let ends = self.there.offsets(&leaders, When::End, false).await?;
-        for (partition, from) in own {
+        for (partition, promotion) in own {
             let known = noted.get(partition).copied();
-            let known = known.unwrap_or(Written::at_promotion(*from));
+            let known = known.unwrap_or(Written::at_promotion(promotion.own_from));
             let resumed = match (ends.get(partition), leaders.get(partition)) {
                 (Some(Ok(end)), Some(leader)) => {
                     let at = (*leader, end.offset);
@@ -245,6 +261,12 @@ impl<'a> Writing<'a> {
                         .to_owned(),
                 ),
             };
+            if resumed
+                .as_ref()
+                .is_ok_and(|resumed| resumed.there > known.there)
+            {
+                self.history.errors.remove(partition);
+            }
             match resumed {
                 Ok(written) => self.written.extend([(partition.clone(), written)]),
                 Err(why) => self.stopped.extend([(partition.clone(), why)]),
@@ -253,7 +275,7 @@ impl<'a> Writing<'a> {
         self.note(&self.written).await
     }
 
-    /// Passes over what has arrived there without being noted. `None`: the partition does not end there with records from here.
+    /// Skips records that were written but not checkpointed. `None` if the source's log ends with other records.
     async fn resume(
         &self,
         here: &Client,
@@ -277,7 +299,7 @@ impl<'a> Writing<'a> {
             let (theirs, _) = digests(self.there, partition, theirs).await?;
             match recognize(written, &theirs, &ours) {
                 Some(further) => written = further,
-                // A cleaner may have removed what would be compared. Nothing here is skipped: some records may arrive twice.
+                // Compaction may have removed the records to compare. No local record is skipped, but some may be copied twice.
                 None if is_compacted(self.node, partition) => {
                     let Some(behind) = behind_others(&theirs, &ours) else {
                         return Ok(None);
@@ -291,7 +313,7 @@ impl<'a> Writing<'a> {
         Ok(Some(written).filter(|written| written.there == end))
     }
 
-    /// Offsets there are no longer the same as here, or lower, and somebody may miss the records in between.
+    /// Records in the metadata that the source may have other records from `from` onward.
     async fn pass(&self, partition: &TopicPartition, from: i64) {
         let image = self.node.metadata();
         let linked = image.links().topic(&partition.topic);
@@ -312,7 +334,7 @@ impl<'a> Writing<'a> {
         }
     }
 
-    /// Writes what was read, and says which partitions have got how far by that.
+    /// Writes one round. Returns the new positions.
     async fn write(
         &mut self,
         reads: Vec<Read>,
@@ -333,75 +355,65 @@ impl<'a> Writing<'a> {
                         written.here = begins;
                         moved.insert(partition.clone(), *written);
                     }
-                    self.lost.insert(partition, begins);
+                    self.history.lost.insert(partition, begins);
                 }
             }
         }
+        let partitions = by_topic.values().map(Vec::len).sum();
+        let mut round = self.history.round_size.round(partitions);
         for (topic, all) in by_topic {
             let mut producer = match producers.remove(&topic) {
                 Some(producer) => producer,
-                None => Producer::new(self.there, &topic, ProducerOptions::default()).await?,
+                None => Producer::new(self.there, &topic, ProducerOptions::default())
+                    .await?
+                    .with_delivery_timeout(DELIVERY_TIMEOUT),
             };
-            moved.extend(self.send(&mut producer, &all).await?);
+            moved.extend(self.send(&mut producer, &all, &mut round).await?);
             producers.insert(topic, producer);
         }
         Ok(moved)
     }
 
-    /// The same of one topic. What has not arrived whole is read and sent again.
+    /// Writes one topic's part of a round.
     async fn send(
         &mut self,
         producer: &mut Producer<'_>,
         all: &[Fetched],
+        round: &mut Round,
     ) -> Result<Noted, ClientError> {
         let mut sent = Vec::new();
         for fetched in all {
+            round.next_partition();
             let partition = &fetched.partition;
             let known = self.written.get(partition).zip(self.own.get(partition));
-            let Some((&before, &own_from)) = known else {
+            let Some((&before, promotion)) = known else {
                 continue;
             };
-            let generation = self.generations.get(partition).copied().unwrap_or(0);
-            let id = reverse_link::producer(&mark(self.node, own_from), generation);
-            let sequence = reverse_link::sequence(own_from, before);
+            let generation = self.history.generations.get(partition).copied();
+            let id = promotion.producer(generation.unwrap_or(0));
+            let sequence = reverse_link::sequence(promotion.own_from, before);
             producer.go_on_as(partition.partition.0, id, sequence);
-            sent.push((partition, before, add(producer, fetched)?));
+            sent.push((partition, before, add(producer, fetched, round)?));
         }
         let mut placed = Vec::new();
         let flushed = producer.flush(&mut placed).await;
-        let refused = match (flushed, producer.refused_partition()) {
-            (Ok(()), _) => None,
-            (Err(error), Some(index)) => Some((index, error)),
-            (Err(error), None) => return Err(error),
+        let failure = match (flushed, producer.refused_partition()) {
+            (Ok(()), _) => {
+                self.history.round_size.on_success();
+                None
+            }
+            (Err(error), None) if !error.is_retriable() => return Err(error),
+            (Err(error), rejected) => {
+                if error.code().is_none() {
+                    self.history.round_size.on_failure();
+                }
+                Some((rejected, error))
+            }
         };
         let mut moved = Noted::new();
-        for (partition, mut before, (next, count)) in sent {
-            let index = partition.partition.0;
-            // A compacted partition goes on behind somebody else's records.
-            let first = placed.iter().find(|batch| batch.partition == index);
-            let further = first.filter(|batch| batch.first_offset > before.there);
-            if let Some(batch) = further.filter(|_| is_compacted(self.node, partition)) {
-                self.pass(partition, before.there).await;
-                before.there = batch.first_offset;
-                self.compared.remove(partition);
-            }
-            let Some(there) = end_of(&placed, index, before.there) else {
-                self.stop(partition, foreign(before, i64::MAX));
-                continue;
-            };
-            if let Some((_, error)) = refused.as_ref().filter(|(of, _)| *of == index) {
-                match error.code() {
-                    Some(ErrorCode::OutOfOrderSequenceNumber) => {
-                        self.out_of_turn(partition, there).await?;
-                    }
-                    _ => self.stop(partition, without_subject(error)),
-                }
-            } else if there == before.there + count {
-                let written = Written { here: next, there };
-                let Some(written) = self.arrived(partition, before, written).await? else {
-                    self.is_overtaken = true;
-                    continue;
-                };
+        for (partition, before, added) in sent {
+            let written = self.settle((partition, before), added, &placed, failure.as_ref());
+            if let Some(written) = written.await? {
                 self.written.insert(partition.clone(), written);
                 moved.insert(partition.clone(), written);
             }
@@ -409,8 +421,57 @@ impl<'a> Writing<'a> {
         Ok(moved)
     }
 
-    /// How far a batch has really got. The leader before this one may have sent one with the same numbers, which the other cluster then takes for the same.
-    /// It has other records only if the two logs were compacted differently.
+    /// Evaluates a flush for one partition, whose `count` records end at the local offset `next`. `failure` has the flush's error, and
+    /// the partition that the source rejected, if any. Returns the new position if all records were written.
+    async fn settle(
+        &mut self,
+        (partition, mut before): (&TopicPartition, Written),
+        (next, count): (i64, i64),
+        placed: &[Placed],
+        failure: Option<&(Option<i32>, ClientError)>,
+    ) -> Result<Option<Written>, ClientError> {
+        let index = partition.partition.0;
+        // A compacted partition continues after another producer's records.
+        let first = placed.iter().find(|batch| batch.partition == index);
+        let further = first.filter(|batch| batch.first_offset > before.there);
+        if let Some(batch) = further.filter(|_| is_compacted(self.node, partition)) {
+            self.pass(partition, before.there).await;
+            before.there = batch.first_offset;
+            self.compared.remove(partition);
+        }
+        let Some(there) = end_of(placed, index, before.there) else {
+            self.stop(partition, foreign(before, i64::MAX));
+            return Ok(None);
+        };
+        if there == before.there + count {
+            if next > before.here {
+                self.history.errors.remove(partition);
+            }
+            let written = Written { here: next, there };
+            let written = self.arrived(partition, before, written).await?;
+            self.is_overtaken |= written.is_none();
+            return Ok(written);
+        }
+        match failure {
+            Some((Some(rejected), error))
+                if *rejected == index
+                    && error.code() == Some(ErrorCode::OutOfOrderSequenceNumber) =>
+            {
+                self.out_of_turn(partition, there).await?;
+            }
+            Some((rejected, error)) if rejected.is_none_or(|rejected| rejected == index) => {
+                let why = explain(error, rejected.is_some());
+                self.history.errors.insert(partition.clone(), why.clone());
+                self.stop(partition, why);
+            }
+            // Another partition's rejection interrupted the flush, and some batches may have been written.
+            _ => self.is_overtaken = true,
+        }
+        Ok(None)
+    }
+
+    /// Verifies the position after a write. The source acknowledges a batch as a duplicate if the previous leader used the same sequence numbers.
+    /// That batch holds other records only if the two replicas were compacted differently.
     async fn arrived(
         &mut self,
         partition: &TopicPartition,
@@ -438,7 +499,7 @@ impl<'a> Writing<'a> {
         self.stopped.insert(partition.clone(), why);
     }
 
-    /// The other cluster has not taken records that were to begin at `there`. If its log ends there all the same, nobody has come first: the numbers have a gap.
+    /// Handles OUT_OF_ORDER_SEQUENCE_NUMBER. If the source's log still ends at `there`, no other leader has written, and the sequence has a gap.
     async fn out_of_turn(
         &mut self,
         partition: &TopicPartition,
@@ -447,42 +508,40 @@ impl<'a> Writing<'a> {
         let leaders = self.there.leaders_of([partition].into_iter()).await?;
         let ends = offset_lookup::ends_of(self.there, &leaders).await?;
         if ends.get(partition).is_some_and(|found| found.end == there) {
-            *self.generations.entry(partition.clone()).or_default() += 1;
+            *self
+                .history
+                .generations
+                .entry(partition.clone())
+                .or_default() += 1;
         }
         self.is_overtaken = true;
         Ok(())
     }
 
     async fn note(&self, written: &Noted) -> Result<(), ClientError> {
-        let mut offsets = BTreeMap::new();
-        for (partition, written) in written {
-            let own_from = self.own.get(partition).copied().unwrap_or_default();
-            let at = Committed {
-                offset: written.here,
-                leader_epoch: -1,
-                metadata: format!("{}{}", mark(self.node, own_from), written.there),
-            };
-            offsets.insert(partition.clone(), at);
-        }
-        if offsets.is_empty() {
-            return Ok(());
-        }
+        let checkpoints = written.iter().filter_map(|(partition, written)| {
+            Some((
+                partition.clone(),
+                self.own.get(partition)?.checkpoint(*written),
+            ))
+        });
+        let checkpoints: Vec<_> = checkpoints.collect();
         let group = format!("{NOTES}{}", self.link.name);
-        self.there.commit_all(&group, &offsets).await
+        commits::write_to_source(self.there, &group, &checkpoints).await
     }
 }
 
-/// Where the batches of a partition end that were to begin at `there`; `None` where they lie elsewhere.
+/// The end offset of a partition's batches. `None` unless they are contiguous from `there`.
 fn end_of(placed: &[Placed], partition: i32, there: i64) -> Option<i64> {
     let mut batches = placed.iter().filter(|at| at.partition == partition);
     batches.try_fold(there, |there, batch| {
-        // An old broker does not say where a batch is that it has got twice.
+        // An old broker returns no offset for a duplicate.
         let is_next = batch.first_offset == there || batch.first_offset < 0;
         is_next.then_some(there + i64::from(batch.count))
     })
 }
 
-/// Why a partition stops that was to end at `known` there, and ends at `end`.
+/// Explains why the source's log ends at `end` instead of at `known`.
 fn foreign(known: Written, end: i64) -> String {
     let at = known.there;
     match end < at {
@@ -495,10 +554,14 @@ fn foreign(known: Written, end: i64) -> String {
     }
 }
 
-fn without_subject(error: &ClientError) -> String {
+/// Describes a produce error. `names_partition`: the error is about the partition that the caller's message already names.
+fn explain(error: &ClientError, names_partition: bool) -> String {
     match error {
-        ClientError::Refused { refusal, .. } => refusal.to_string(),
-        other => other.to_string(),
+        ClientError::Refused { refusal, .. } if names_partition => refusal.to_string(),
+        ClientError::Connection { .. } => format!(
+            "{error}. If the broker is otherwise reachable, a record may exceed its socket.request.max.bytes"
+        ),
+        _ => error.to_string(),
     }
 }
 
@@ -506,20 +569,41 @@ fn unreadable(fetched: &Fetched, error: impl std::fmt::Display) -> ClientError {
     ClientError::Other(format!("{}: {error}", fetched.partition))
 }
 
-/// Hands the records to the producer. Says from which offset to read on, and how many they are.
-fn add(producer: &mut Producer<'_>, fetched: &Fetched) -> Result<(i64, i64), ClientError> {
-    let (mut added, mut count) = (Ok(false), 0);
+/// An upper bound of a record's uncompressed size in a batch.
+fn size_of(record: &Record<'_>) -> usize {
+    let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+    let headers = record.headers;
+    let headers =
+        headers.map(|header| HEADER_OVERHEAD_BYTES + header.key.len() + len(header.value));
+    RECORD_OVERHEAD_BYTES + len(record.key) + len(record.value) + headers.sum::<usize>()
+}
+
+/// Adds as many records to the producer as fit the round. Returns the next offset to read, and the number of records.
+fn add(
+    producer: &mut Producer<'_>,
+    fetched: &Fetched,
+    round: &mut Round,
+) -> Result<(i64, i64), ClientError> {
+    let partition = fetched.partition.partition.0;
+    let (mut added, mut count, mut deferred) = (Ok(false), 0, None);
     let next = each_record(fetched, |batch, record| {
+        let compression = batch.compression().unwrap_or_default();
+        match round.place(size_of(record), compression.id()) {
+            Placement::Append => {}
+            Placement::NewBatch => producer.start_batch(partition, compression),
+            Placement::Defer => {
+                deferred = Some(record.offset.0);
+                return ControlFlow::Break(());
+            }
+        }
         count += 1;
-        // A record may fit into its topic only because it is compressed.
-        producer.compress_by(batch.compression().unwrap_or(Compression::None));
         let headers: Vec<Header<'_>> = record.headers.collect();
         added = producer.add(&NewRecord {
             key: record.key,
             value: record.value,
             headers: &headers,
             timestamp: Some(record.timestamp.0),
-            partition: Some(fetched.partition.partition.0),
+            partition: Some(partition),
         });
         match added {
             Ok(_) => ControlFlow::Continue(()),
@@ -527,17 +611,18 @@ fn add(producer: &mut Producer<'_>, fetched: &Fetched) -> Result<(i64, i64), Cli
         }
     });
     added?;
-    Ok((next.map_err(|error| unreadable(fetched, error))?, count))
+    let next = next.map_err(|error| unreadable(fetched, error))?;
+    Ok((deferred.unwrap_or(next), count))
 }
 
-/// Of the committed records that one fetch gives, and from which offset to read on. Timestamps are left out: a topic may set its own.
+/// Hashes the committed records of one fetch, and returns the next offset to read. Timestamps are excluded, because a topic may set its own.
 pub(super) async fn digests(
     client: &Client,
     partition: &TopicPartition,
     position: Position,
 ) -> Result<(Vec<Digest>, i64), ClientError> {
     let positions = BTreeMap::from([(partition.clone(), position)]);
-    let (mut digests, mut next) = (Vec::new(), position.next);
+    let (mut digests, mut next, mut bytes) = (Vec::new(), position.next, 0);
     let reads = Reader::new(client, positions, true).next().await?;
     for read in reads {
         next = match read {
@@ -549,7 +634,11 @@ pub(super) async fn digests(
                     (header.key, header.value).hash(&mut digest);
                 }
                 digests.push((record.offset.0, digest.finish()));
-                ControlFlow::Continue(())
+                bytes += size_of(record);
+                match bytes < MAX_DIGEST_BYTES {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
             })
             .map_err(|error| unreadable(&fetched, error))?,
         };

@@ -36,7 +36,7 @@ pub use partition::log_validator::{Validated, validate};
 pub use partition::partition_log::{FetchedSlice, PartitionLog, ReadError, TimestampOffset};
 pub use partition::read::TimeSearch;
 pub use partition::retention::{DoomedFiles, FilesToDelete};
-pub use producers::producer_state_manager::{ProducerEntry, ProducerStateManager};
+pub use producers::producer_state_manager::{Checked, ProducerEntry, ProducerStateManager};
 pub use producers::verification::{NewTransaction, VerificationGuard};
 pub use segment::segment_reader::{NotCached, Reads};
 pub use segment::transaction_index::AbortedTxn;

@@ -1,17 +1,20 @@
 //! Pure replication logic: the ISR, the high watermark, both sides of a fetch session, and the pacing of consumers.
 
 pub mod admission;
+pub mod copied_producers;
 pub mod cutover;
 pub mod diverging;
 pub mod fetch_session;
 pub mod fetcher;
 pub mod high_watermark;
+pub mod mirrored_commits;
 pub mod mirrored_offsets;
 pub mod mirroring;
 pub mod pace;
 pub mod quota;
 pub mod repair;
 pub mod replicas;
+pub mod reverse_batches;
 pub mod reverse_link;
 pub mod stall_detector;
 pub mod trust;

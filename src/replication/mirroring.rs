@@ -102,6 +102,35 @@ impl Allowance {
     }
 }
 
+const MAX_THROTTLE_MS: i64 = 300_000;
+/// Keeps the status steady between two throttled fetches.
+const REPORT_THROTTLE_FOR_MS: i64 = 10_000;
+
+/// The link's fetch quota on one source broker. The broker responds at once, and then ignores the connection for the throttle time
+/// (KIP-219), so an earlier fetch could time out.
+#[derive(Debug, Default)]
+pub struct SourceQuota {
+    throttled_until: Option<Tick>,
+}
+
+impl SourceQuota {
+    pub fn on_response(&mut self, throttle_ms: i32, now: Tick) {
+        if throttle_ms > 0 {
+            self.throttled_until = Some(now.plus_ms(i64::from(throttle_ms).min(MAX_THROTTLE_MS)));
+        }
+    }
+
+    pub fn allows_fetch(&self, now: Tick) -> bool {
+        self.throttled_until.is_none_or(|until| now >= until)
+    }
+
+    /// Whether the link's status mentions the quota.
+    pub fn is_reported(&self, now: Tick) -> bool {
+        let until = self.throttled_until;
+        until.is_some_and(|until| now < until.plus_ms(REPORT_THROTTLE_FOR_MS))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -169,6 +198,19 @@ mod tests {
         assert_eq!(allowance.grant(10, Tick(9_000)), Some(10));
         allowance.spend(10);
         assert_eq!(allowance.grant(10, Tick(9_000)), None);
+    }
+
+    #[test]
+    fn a_source_quota_delays_fetches_and_is_reported() {
+        let mut quota = SourceQuota::default();
+        let at =
+            |quota: &SourceQuota, ms| (quota.allows_fetch(Tick(ms)), quota.is_reported(Tick(ms)));
+        quota.on_response(0, Tick(0));
+        assert_eq!(at(&quota, 0), (true, false));
+        quota.on_response(40_000, Tick(0));
+        assert_eq!(at(&quota, 39_999), (false, true));
+        assert_eq!(at(&quota, 40_000), (true, true));
+        assert_eq!(at(&quota, 50_000), (true, false));
     }
 
     #[test]

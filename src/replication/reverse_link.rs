@@ -6,9 +6,11 @@
 //! Every leader writes with the same producer id and derives each sequence number from the record's intended offset in the source. The source
 //! therefore accepts batches only in order, and does not store duplicates from a replaced leader or a delayed request.
 
-use dohle_base::types::ProducerId;
+use crate::mirrored_commits::Commit;
+use dohle_base::types::{PartitionId, ProducerId};
+use dohle_controller::image::MetadataImage;
 
-/// The same place in a partition: the next offset here, and there.
+/// The same position in a partition on both clusters: the next offset here, and on the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Written {
     pub here: i64,
@@ -16,7 +18,7 @@ pub struct Written {
 }
 
 impl Written {
-    /// Nothing was written back yet.
+    /// The position before any record is copied back.
     pub fn at_promotion(own_from: i64) -> Self {
         Self {
             here: own_from,
@@ -25,30 +27,99 @@ impl Written {
     }
 }
 
-/// No cluster gives ids with this bit.
+/// One promotion of a partition. A repeated migration may use the same link name, cluster id and offset, and must not resume from the
+/// checkpoints of the earlier one.
+///
+/// A checkpoint is an offset commit on the source. Its offset is this cluster's, and its metadata ends with the source's. Its leader
+/// epoch holds a fingerprint of the promotion, because release 0.1 ignores that field and can still read the rest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Promotion {
+    /// The offset at which this cluster's own records start.
+    pub own_from: i64,
+    prefix: String,
+    fingerprint: i32,
+    /// The fingerprint from before an upgraded cluster got its cluster mark.
+    unmarked_fingerprint: i32,
+    /// A topic takes its source's id only the first time that it is mirrored.
+    is_first: bool,
+}
+
+impl Promotion {
+    /// `None` until the partition is promoted and `own_from` is known.
+    pub fn of(image: &MetadataImage, topic: &str, partition: PartitionId) -> Option<Self> {
+        let (linked, id) = image.links().topic(topic).zip(image.topic_id(topic))?;
+        let own_from = linked.own_from(partition)?;
+        let fingerprint = |mark: Option<u64>| {
+            let bytes = id.0.into_bytes().into_iter();
+            let hash = fnv1a(bytes.chain(mark.unwrap_or(0).to_be_bytes()));
+            i32::try_from(hash >> 33).unwrap_or(0)
+        };
+        Some(Self {
+            own_from,
+            prefix: format!("{} {own_from} ", image.cluster_id()),
+            fingerprint: fingerprint(image.founding()),
+            unmarked_fingerprint: fingerprint(None),
+            is_first: id == linked.source_id,
+        })
+    }
+
+    pub fn producer(&self, generation: u32) -> ProducerId {
+        producer(&self.prefix, generation)
+    }
+
+    pub fn checkpoint(&self, written: Written) -> Commit {
+        Commit {
+            offset: written.here,
+            leader_epoch: self.fingerprint,
+            metadata: format!("{}{}", self.prefix, written.there).into(),
+        }
+    }
+
+    /// Reads a checkpoint. `None` if it may belong to another promotion.
+    pub fn progress(&self, checkpoint: &Commit) -> Option<Written> {
+        let there = checkpoint
+            .metadata
+            .strip_prefix(&self.prefix)?
+            .parse()
+            .ok()?;
+        let here = checkpoint.offset;
+        let is_ours = match checkpoint.leader_epoch {
+            // Written by release 0.1. An earlier promotion at the same offset cannot have added records to the source.
+            ..0 => self.is_first || there > self.own_from || here == self.own_from,
+            found => found == self.fingerprint || found == self.unmarked_fingerprint,
+        };
+        is_ours.then_some(Written { here, there })
+    }
+}
+
+/// FNV-1a, because every release must compute the same hash.
+fn fnv1a(bytes: impl Iterator<Item = u8>) -> u64 {
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    })
+}
+
+/// No cluster issues ids with this bit.
 const OWN_IDS: i64 = 1 << 62;
 
-/// Who writes a partition back. `mark` tells this move from others. Somebody else's records in between break the numbers: then the next generation goes on.
+/// The reverse link's producer id for a partition. Another producer's records leave a gap in the sequence numbers, after which the next
+/// `generation` continues.
 pub fn producer(mark: &str, generation: u32) -> ProducerId {
-    // FNV-1a: all releases have to find the same.
-    let bytes = mark.bytes().chain(generation.to_be_bytes());
-    let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
+    let hash = fnv1a(mark.bytes().chain(generation.to_be_bytes()));
     ProducerId(OWN_IDS | (hash.cast_signed() & (OWN_IDS - 1)))
 }
 
-/// The number of the next record. Behind the largest one comes 0.
+/// The sequence number of the next record. It wraps to 0.
 pub fn sequence(own_from: i64, written: Written) -> i32 {
     let count = (written.there - own_from).rem_euclid(1 << 31);
     i32::try_from(count).unwrap_or(0)
 }
 
-/// A record's offset, and a digest of what it holds.
+/// A record's offset, and a hash of its contents.
 pub type Digest = (i64, u64);
 
-/// The other cluster has records behind what is noted. They may have been written back just before a crash, or be somebody else's: taking those for ours would skip records.
-/// Given the next records of both, says how far they are the same; `None` where the first ones differ.
+/// Compares the source's records after the checkpoint with the local ones. They were either copied just before a crash, or written by another producer.
+/// Returns the position up to which they match, or `None` if the first ones differ.
 pub fn recognize(noted: Written, there: &[Digest], here: &[Digest]) -> Option<Written> {
     let mut written = noted;
     for (theirs, ours) in there.iter().zip(here) {
@@ -63,7 +134,7 @@ pub fn recognize(noted: Written, there: &[Digest], here: &[Digest]) -> Option<Wr
     (written != noted).then_some(written)
 }
 
-/// Where the comparison goes on in a compacted partition whose next records there are not these: at the next one that is, or behind all of them.
+/// The source offset at which the comparison of a compacted partition continues: the next matching record, or the end of `there`.
 pub fn behind_others(there: &[Digest], here: &[Digest]) -> Option<i64> {
     let next = here.first().map(|ours| ours.1);
     let same = there.iter().find(|theirs| Some(theirs.1) == next);
@@ -71,18 +142,18 @@ pub fn behind_others(there: &[Digest], here: &[Digest]) -> Option<i64> {
     same.map(|same| same.0).or(behind)
 }
 
-/// How it is found out where a group goes on there.
+/// How to compute a group's offset on the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Translation {
     Known(i64),
-    /// So far behind this place as there are records between it and the group.
+    /// Add the number of records between this position and the group.
     CountFrom(Written),
-    /// So far before this place.
+    /// Subtract the number of records between the group and this position.
     CountTo(Written),
 }
 
-/// Of a group that is at `offset` here. `last` is what was found for it before. Compaction takes records out of a count: counting forward then gives an offset that is too low, and
-/// the group misses nothing, while counting back would make it skip records.
+/// Translates a group's local `offset`. `last` is its previous translation. Compaction removes records from a count, so counting forward
+/// makes the group repeat records, while counting backward would make it skip them.
 pub fn translation(
     offset: i64,
     (own_from, written): (i64, Written),
@@ -105,8 +176,81 @@ pub fn translation(
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+    use dohle_base::types::{LeaderEpoch, TopicId};
+    use dohle_controller::command::{Command, Reply};
+    use dohle_controller::links::{Link, LinkCommand, MirrorTopic, Promote, Promoted};
+    use dohle_controller::records::{Record, RemoveTopicRecord};
+    use dohle_controller::testing::{cluster_of, commit, run};
+
+    pub(crate) fn decide(image: &mut MetadataImage, command: LinkCommand) {
+        let reply = run(image, Command::Link(command));
+        assert!(matches!(reply, Reply::Done(Ok(()))), "{reply:?}");
+    }
+
+    /// Creates the link `old`, and promotes its topic `t` at `end`.
+    pub(crate) fn promoted_at(image: &mut MetadataImage, end: i64) -> Promotion {
+        let (link, topic) = ("old".to_owned(), "t".to_owned());
+        let commands = [
+            LinkCommand::Create(Link {
+                name: link.clone(),
+                bootstrap: "old:9092".to_owned(),
+                command_config: None,
+                topics: ".*".to_owned(),
+                returns: None,
+                copies_access: None,
+            }),
+            LinkCommand::MirrorTopic(MirrorTopic {
+                link: link.clone(),
+                name: topic.clone(),
+                source_id: TopicId(uuid::Uuid::from_u128(77)),
+                epochs: vec![LeaderEpoch(0)],
+                configs: Vec::new(),
+                replicas: 1,
+            }),
+            LinkCommand::Promote(Promote {
+                link,
+                ..Promote::default()
+            }),
+            LinkCommand::Promoted(Promoted {
+                topic,
+                ends: vec![end],
+                closed_ms: 1000,
+            }),
+        ];
+        for command in commands {
+            decide(image, command);
+        }
+        Promotion::of(image, "t", PartitionId(0)).unwrap()
+    }
+
+    #[test]
+    fn a_checkpoint_counts_only_for_its_own_promotion() {
+        let mut image = cluster_of(&[(1, None)]);
+        let first = promoted_at(&mut image, 100);
+        decide(&mut image, LinkCommand::Delete("old".to_owned()));
+        let topic_id = image.topic_id("t").unwrap();
+        commit(
+            &mut image,
+            &[Record::RemoveTopic(RemoveTopicRecord { topic_id })],
+        );
+        let second = promoted_at(&mut image, 100);
+
+        let (aborted, copied) = (at(111, 100), at(111, 105));
+        assert_eq!(first.progress(&first.checkpoint(aborted)), Some(aborted));
+        assert_eq!(second.progress(&second.checkpoint(aborted)), Some(aborted));
+        assert_eq!(second.progress(&first.checkpoint(aborted)), None);
+        assert_eq!(second.progress(&first.checkpoint(copied)), None);
+
+        let of_release_0_1 = |written| Commit {
+            leader_epoch: -1,
+            ..first.checkpoint(written)
+        };
+        assert_eq!(first.progress(&of_release_0_1(aborted)), Some(aborted));
+        assert_eq!(second.progress(&of_release_0_1(aborted)), None);
+        assert_eq!(second.progress(&of_release_0_1(copied)), Some(copied));
+    }
 
     fn at(here: i64, there: i64) -> Written {
         Written { here, there }

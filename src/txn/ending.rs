@@ -19,6 +19,7 @@ use crate::metadata::{TransactionMetadata, TransactionState};
 use crate::shard::{Next, Turn};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId};
+use dohle_controller::producer_ids::supersedes;
 
 /// What an EndTxn is to the transaction there is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +38,10 @@ pub(crate) fn end(
     let known = hard
         .get(&end.transactional_id)
         .ok_or(ErrorCode::InvalidProducerIdMapping)?;
+    let last_epoch = turn.last_epoch(&end.transactional_id);
+    if known.has_just_replaced((end.producer_id, end.epoch), last_epoch) {
+        return end_again(turn, known, end);
+    }
     match asked(known, end)? {
         Asked::Now => end_now(turn, known, end),
         Asked::Again => end_again(turn, known, end),
@@ -128,6 +133,7 @@ fn decide(turn: &mut Turn<'_>, known: &TransactionMetadata, end: &EndTxn) -> Nex
         return Next::Answer(Answer::Producer(ProducerId::NONE, ProducerEpoch::NONE));
     }
     let next_producer_id = match (known.is_epoch_exhausted(), end.fresh_id) {
+        (false, Some(fresh_id)) if supersedes(fresh_id, known.producer_id) => fresh_id,
         (false, _) => ProducerId::NONE,
         (true, Some(fresh_id)) => fresh_id,
         (true, None) => return Next::Answer(Answer::NeedsProducerId),

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use super::{EPOCH_BUMPED_SINCE, LAST_EPOCH};
 use dohle_base::types::{ProducerEpoch, ProducerId, TimestampMs, TopicPartition};
+use dohle_controller::producer_ids::supersedes;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TransactionState {
@@ -116,6 +117,17 @@ impl TransactionMetadata {
     /// Whether no further epoch may be given to a client under this producer id.
     pub fn is_epoch_exhausted(&self) -> bool {
         self.epoch >= LAST_EPOCH
+    }
+
+    /// Whether the last transition replaced this producer's id from before a cluster link. `last_epoch` is the epoch that the producer
+    /// had then; an instance with any other epoch is fenced.
+    pub(crate) fn has_just_replaced(
+        &self,
+        (producer_id, epoch): (ProducerId, ProducerEpoch),
+        last_epoch: ProducerEpoch,
+    ) -> bool {
+        (producer_id, epoch) == (self.previous_producer_id, last_epoch)
+            && supersedes(self.producer_id, producer_id)
     }
 
     pub fn bumps_epochs(&self) -> bool {

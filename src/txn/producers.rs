@@ -1,7 +1,8 @@
 //! InitProducerId: assigns a producer id and epoch to a transactional producer, and fences earlier instances.
 //!
 //! A producer that sends its current id and epoch (KIP-360) continues from them, unless another instance has initialized since. A retry gets
-//! the same response. An open transaction is aborted first.
+//! the same response. An open transaction is aborted first. A producer id from before a cluster link is replaced, if the request
+//! carries a fresh one.
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use crate::metadata::TransactionMetadata;
 use crate::shard::{Next, Turn};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId};
+use dohle_controller::producer_ids::supersedes;
 
 /// What the producer of a transactional id is to have now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +41,14 @@ pub(crate) fn init(
     };
     let last_epoch = turn.last_epoch(id);
     if let Some(expected) = init.expected
+        && known.state.is_over()
+        && known.has_just_replaced(expected, last_epoch)
+    {
+        // A retry: the response with the new id was lost.
+        let answer = Answer::Producer(known.producer_id, known.epoch);
+        return Ok(Next::Answer(answer));
+    }
+    if let Some(expected) = init.expected
         && !is_its_producer(known, expected)
     {
         return Err(ErrorCode::ProducerFenced);
@@ -58,6 +68,10 @@ pub(crate) fn init(
         return Ok(Next::Wait);
     }
     let wall = turn.now.wall;
+    let grant = match init.fresh_id {
+        Some(fresh_id) if supersedes(fresh_id, known.producer_id) => Grant::NewProducerId,
+        _ => grant,
+    };
     match grant {
         Grant::Same => Ok(Next::Answer(Answer::Producer(
             known.producer_id,

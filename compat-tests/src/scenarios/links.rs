@@ -115,7 +115,7 @@ fn address_of(kafka: &KafkaRelease) -> Result<String> {
 }
 
 /// The servers of one cluster, not started.
-fn servers(count: usize) -> Result<Vec<Broker>> {
+pub(super) fn servers(count: usize) -> Result<Vec<Broker>> {
     let mut voters = Vec::new();
     for id in 1..=count {
         voters.push(format!("{id}@127.0.0.1:{}", free_port()?));
@@ -141,7 +141,7 @@ fn servers(count: usize) -> Result<Vec<Broker>> {
 }
 
 /// They may need each other to answer.
-fn launch(servers: &mut [Broker]) -> Result<()> {
+pub(super) fn launch(servers: &mut [Broker]) -> Result<()> {
     servers.iter_mut().try_for_each(Broker::spawn)?;
     wait::until("all servers answer", wait::SOON * 2, || {
         let answer = servers.iter().all(|server| answers(&server.address));

@@ -26,6 +26,7 @@ pub mod java;
 pub mod kcat;
 pub mod kill;
 mod links;
+mod links_data;
 mod links_in_trouble;
 mod links_of_clusters;
 mod load;
@@ -307,6 +308,7 @@ pub fn listed() -> Vec<Test> {
     tests.extend(client_metrics::listed());
     tests.extend(connect::listed());
     tests.extend(links::listed());
+    tests.extend(links_data::listed());
     tests.extend(links_in_trouble::listed());
     tests.extend(links_of_clusters::listed());
     tests.extend(cross::listed());

@@ -1,5 +1,6 @@
 //! Produce, fetch, and look up offsets.
 
+mod copied_producers;
 pub(crate) mod delete_records;
 pub(crate) mod describe_producers;
 pub(crate) mod fetch;

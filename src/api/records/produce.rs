@@ -15,6 +15,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::copied_producers;
 use super::refused_batches::{Sequenced, Target};
 use super::transactional_produce::{self, Postponed, is_of_several, new_transaction};
 use crate::topics::partition_view::serving_leader;
@@ -359,6 +360,9 @@ fn append(
     if dohle_controller::topics::is_internal(topic) && ctx.client_id() != ADMIN_CLIENT {
         // Only coordinators write there, and who repairs what they have written.
         return Err(failed(ErrorCode::InvalidTopicException));
+    }
+    if let Some(rejection) = copied_producers::rejection(ctx, &partition, &records) {
+        return Err(rejection);
     }
     if let Some(new) = new_transaction(&records, ctx.version)
         && let Some(guard) = partition.begin_transaction(new, now).map_err(failed)?

@@ -79,7 +79,8 @@ impl RefusedBatches {
     }
 
     pub fn refused(&self, target: impl FnOnce() -> Target, batch: Sequenced, error: ErrorCode) {
-        if !error.is_retriable() {
+        // Clients also resend a batch after UNKNOWN_PRODUCER_ID, so its successors must not overtake it.
+        if !error.is_retriable() && error != ErrorCode::UnknownProducerId {
             return;
         }
         let mut refused = self.0.lock();

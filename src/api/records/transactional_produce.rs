@@ -20,7 +20,7 @@ use dohle_runtime::coordinators::txn_partitions::{TransactionWriter, Unverified}
 /// From this version on partitions join a transaction by being written to.
 const JOINS_SINCE: i16 = 12;
 /// From this version on clients know TRANSACTION_ABORTABLE.
-const KNOWS_ABORTABLE_SINCE: i16 = 11;
+pub(super) const KNOWS_ABORTABLE_SINCE: i16 = 11;
 
 /// A batch that waits for the coordinator's word, and its place in the reply.
 #[derive(Debug)]

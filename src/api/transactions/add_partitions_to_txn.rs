@@ -20,6 +20,7 @@ use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, ProducerEpoch, ProducerId, TopicPartition};
 use dohle_controller::topics::is_internal;
+use dohle_replication::copied_producers::must_abort;
 use dohle_runtime::coordinators::txn_partitions::by_partition;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
@@ -111,6 +112,7 @@ fn check(
         return Err(all(partitions, refused));
     }
     let image = ctx.node.metadata();
+    let producer = ProducerId(transaction.producer_id.0);
     let error_of = |partition: &TopicPartition| {
         let topic = &partition.topic;
         let may_write = !is_client
@@ -122,6 +124,10 @@ fn check(
                 None => ErrorCode::UnknownTopicOrPartition,
                 // Nobody could end the transaction before the topic is promoted: clients ask again.
                 Some(state) if state.is_mirrored() => ErrorCode::ConcurrentTransactions,
+                // The client aborts and asks for a new epoch, which comes with a new id.
+                Some(_) if is_client && must_abort(&image, topic, producer) => {
+                    ErrorCode::UnknownProducerId
+                }
                 Some(_) => ErrorCode::OperationNotAttempted,
             }
         }

@@ -14,7 +14,7 @@ use crate::replicas::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs, TopicPartition};
 use dohle_controller::command::CreatableTopic;
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
 use dohle_controller::image::MetadataImage;
@@ -29,7 +29,7 @@ use dohle_group::command::{
 };
 use dohle_group::consumer::{ConsumerGroupConfig, ConsumerRecord};
 use dohle_group::coordinator::{ReplyToken, TransactionEnd};
-use dohle_group::records::{self, Record};
+use dohle_group::records::{self, OffsetCommitValue, Record};
 use dohle_group::share::{ShareGroupConfig, ShareRecord};
 use dohle_group::streams::command::{StreamsReply, StreamsRequest};
 use dohle_group::streams::{StreamsGroupConfig, StreamsRecord};
@@ -352,6 +352,25 @@ impl GroupCoordinators {
                 each(&group, &topic, PartitionId(index), offset);
             }
         }
+    }
+
+    /// The group and partition of each offset coordinated here that passes `filter`. `filter` runs under a shard's lock.
+    pub fn offsets_where(
+        &self,
+        filter: impl Fn(&str, &str, &OffsetCommitValue) -> bool,
+    ) -> Vec<(Arc<str>, TopicPartition)> {
+        let mut found = Vec::new();
+        for shard in self.shards.active() {
+            shard.look(|hard, _| {
+                for (group, topic, index, known) in hard.offsets().iter() {
+                    if filter(group, topic, &known.value) {
+                        let partition = TopicPartition::new(Arc::clone(topic), index);
+                        found.push((Arc::clone(group), partition));
+                    }
+                }
+            });
+        }
+        found
     }
 
     /// Why a group is rebalancing, if it is.

@@ -11,6 +11,7 @@ use crate::peers::broker_connection::Asks;
 use crate::replicas::partition::Partition;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, PartitionId, ProducerEpoch, ProducerId, TopicPartition};
+use dohle_controller::producer_ids::is_left_to_others;
 use dohle_controller::topics::TRANSACTION_STATE;
 use dohle_log::VerificationGuard;
 use dohle_protocol::messages::add_partitions_to_txn_request::{
@@ -155,6 +156,17 @@ impl Node {
     /// Asks the coordinator here, with a new producer id where it needs one.
     pub async fn init_transactional_producer(&self, mut init: InitProducerId) -> Reply {
         let id = Arc::clone(&init.transactional_id);
+        // Only a cluster that has had a link pays for the lookup.
+        if is_left_to_others(&self.metadata(), 0) {
+            let describe = Request::Describe(Arc::clone(&id));
+            match self.transactions.request(&id, describe).await {
+                Ok(Answer::Described(known)) => {
+                    init.fresh_id = self.replacement_of(known.producer_id).await?;
+                }
+                Ok(_) | Err(ErrorCode::TransactionalIdNotFound) => {}
+                Err(error) => return Err(error),
+            }
+        }
         loop {
             let request = Request::InitProducerId(init.clone());
             match self.transactions.request(&id, request).await {
@@ -166,9 +178,21 @@ impl Node {
         }
     }
 
-    /// The same for the end of a transaction.
+    /// A new id for a producer whose id a link's source cluster may have issued too.
+    async fn replacement_of(&self, id: ProducerId) -> Result<Option<ProducerId>, ErrorCode> {
+        if !is_left_to_others(&self.metadata(), id.0) {
+            return Ok(None);
+        }
+        self.generate_producer_id().await.map(Some)
+    }
+
+    /// Ends a transaction at the local coordinator, with a new producer id if it needs one.
     pub async fn end_transaction(&self, mut end: EndTxn) -> Reply {
         let id = Arc::clone(&end.transactional_id);
+        if end.client_version >= JOINING_VERSION {
+            // Without a quorum, the transaction still ends, and a later one replaces the id.
+            end.fresh_id = self.replacement_of(end.producer_id).await.ok().flatten();
+        }
         loop {
             let request = Request::EndTxn(end.clone());
             match self.transactions.request(&id, request).await {

@@ -153,6 +153,11 @@ impl World {
         self.reply(token).expect("an answer at once")
     }
 
+    /// Later producer ids come from a range of the cluster's own.
+    pub(super) fn create_link(&mut self) {
+        self.producer_ids = 5 << 40;
+    }
+
     pub(super) fn fresh_id(&mut self) -> Option<ProducerId> {
         self.producer_ids += 1;
         Some(ProducerId(self.producer_ids))

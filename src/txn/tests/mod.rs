@@ -460,3 +460,42 @@ fn a_transaction_has_no_more_time_where_its_coordinator_could_not_be_heard() {
         assert_eq!(world.state(), State::PrepareAbort, "{has_moved}");
     }
 }
+
+#[test]
+fn a_restart_replaces_a_producer_id_from_before_a_link() {
+    let mut world = World::new();
+    let old = world.init_as(None).unwrap();
+    world.create_link();
+    let new = world.init_as(None).unwrap();
+    assert!(new.0.0 >= 5 << 40 && new.1 == 0, "{new:?}");
+    assert_eq!(world.init_as(Some(old)), Err(FENCED));
+    assert_eq!(world.init_as(None), Ok((new.0, 1)));
+}
+
+#[test]
+fn an_epoch_bump_replaces_a_producer_id_from_before_a_link() {
+    let mut world = World::new();
+    let fenced = world.init_as(None).unwrap();
+    let old = world.init_as(None).unwrap();
+    world.create_link();
+    let new = world.init_as(Some(old)).unwrap();
+    assert_ne!(new.0, old.0);
+    assert_eq!(world.init_as(Some(old)), Ok(new), "a retry");
+    assert_eq!(world.init_as(Some(fenced)), Err(FENCED));
+}
+
+#[test]
+fn the_end_of_a_transaction_replaces_a_producer_id_from_before_a_link() {
+    let (mut world, old) = ongoing(2);
+    world.create_link();
+    let end = world.end(old, true, 2);
+    let new = producer(world.ask(end)).unwrap();
+    assert!(new.0.0 >= 5 << 40 && new.1 == 0, "{new:?}");
+    assert_eq!(world.write_markers()[0].transaction.producer_id, old.0);
+    let retry = world.end(old, true, 2);
+    assert_eq!(producer(world.ask(retry)), Ok(new));
+    let other = world.end((old.0, old.1 + 1), true, 2);
+    assert_eq!(world.ask(other), Err(ErrorCode::InvalidProducerIdMapping));
+    let next = world.add(new, &["t"], 2);
+    assert!(world.ask(next).is_ok());
+}

@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use super::{Partition, State};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
-use dohle_log::{AppendError, AppendOrigin};
+use dohle_log::{AppendError, AppendOrigin, Checked};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchHeader, next_batch};
+use dohle_replication::copied_producers::LogCheck;
 use dohle_replication::fetcher::Position;
 
 /// What the source sent of a partition.
@@ -59,6 +60,30 @@ impl State {
 }
 
 impl Partition {
+    /// Checks a client's batch against the producer state, without appending it. Only a leader finds fault with a batch.
+    pub fn check_producer(&self, batch: &BatchHeader) -> LogCheck {
+        let state = self.state.lock();
+        if state.leading_epoch().is_err() {
+            return LogCheck::Accepted;
+        }
+        let producers = state.log.producers();
+        match producers.check(batch, None, AppendOrigin::Client) {
+            Ok(Checked::Fresh) => LogCheck::Accepted,
+            Ok(Checked::Duplicate(known)) => LogCheck::Duplicate {
+                last_offset: known.last_offset,
+                timestamp: known.timestamp,
+            },
+            Err(_) => {
+                let mut entries = producers.entries().into_iter();
+                let entry = entries.find(|(id, _)| *id == batch.producer_id);
+                let last = entry.and_then(|(_, entry)| entry.batches.back());
+                LogCheck::Rejected {
+                    last_offset: last.map(|last| last.last_offset),
+                }
+            }
+        }
+    }
+
     /// From where the source is asked; `None` where it is not.
     pub fn mirrored_position(&self) -> Option<Position> {
         let state = self.state.lock();

@@ -1,0 +1,52 @@
+//! Rejects produced batches whose producer id a cluster link's source has issued too, with an error from which clients recover.
+//!
+//! `replication::copied_producers` decides which batches those are.
+
+use std::sync::Arc;
+
+use super::transactional_produce::KNOWS_ABORTABLE_SINCE;
+use crate::RequestContext;
+use dohle_base::config::TimestampType;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_controller::producer_ids::is_left_to_others;
+use dohle_protocol::messages::StrBytes;
+use dohle_protocol::produce::ProducePartitionResponse;
+use dohle_protocol::record_batch::BatchHeader;
+use dohle_replication::copied_producers::{Batch, is_mistaken, must_abort};
+use dohle_runtime::replicas::partition::Partition;
+
+const MESSAGE: &str = "The producer id is also used by records that were copied from another cluster. \
+    Abort the open transaction, if any, and retry. If the error persists, restart the producer.";
+
+/// The response for a batch that must not be appended under its current producer id and epoch.
+pub(super) fn rejection(
+    ctx: &RequestContext,
+    partition: &Partition,
+    records: &[u8],
+) -> Option<ProducePartitionResponse> {
+    let header = BatchHeader::parse(records).ok()?;
+    let (image, producer) = (ctx.node.metadata(), header.producer_id);
+    if !is_left_to_others(&image, producer.0) {
+        return None;
+    }
+    let batch = Batch {
+        producer,
+        max_timestamp: header.max_timestamp,
+        keeps_timestamp: partition.config().message_timestamp_type == TimestampType::CreateTime,
+    };
+    let name = TopicPartition::new(Arc::clone(&partition.topic), partition.index.0);
+    let is_transactional = header.is_transactional();
+    let is_rejected = (is_transactional && must_abort(&image, &name.topic, producer))
+        || is_mistaken(&image, &name, batch, partition.check_producer(&header));
+    let error = match is_transactional && ctx.version >= KNOWS_ABORTABLE_SINCE {
+        true => ErrorCode::TransactionAbortable,
+        false => ErrorCode::UnknownProducerId,
+    };
+    is_rejected.then(|| ProducePartitionResponse {
+        error_message: Some(StrBytes::from_static_str(MESSAGE)),
+        // Java producers bump their epoch only if they get the log start offset.
+        log_start_offset: partition.with_log(|log| log.log_start_offset()),
+        ..ProducePartitionResponse::failed(partition.index, error)
+    })
+}
