@@ -73,12 +73,26 @@ pub fn init_producer_id(address: &str, within: Duration) -> Result<i16> {
 
 /// The same, with the id after the error code.
 pub fn new_producer_id(address: &str, within: Duration) -> Result<(i16, i64)> {
-    let mut body = (-1i16).to_be_bytes().to_vec();
+    init_producer(address, None, within).map(|(error, id, _)| (error, id))
+}
+
+/// InitProducerId, version 0. Returns the error code, the producer id and the epoch.
+pub fn init_producer(
+    address: &str,
+    transactional_id: Option<&str>,
+    within: Duration,
+) -> Result<(i16, i64, i16)> {
+    let mut body = Vec::new();
+    match transactional_id {
+        Some(id) => put(&mut body, id),
+        None => body.extend((-1i16).to_be_bytes()),
+    }
     body.extend(60_000i32.to_be_bytes());
     let mut answer = ask(address, 22, 0, &body, within)?;
     answer.i32()?;
     let error = answer.i16()?;
-    Ok((error, i64::from_be_bytes(answer.take(8)?.try_into()?)))
+    let id = i64::from_be_bytes(answer.take(8)?.try_into()?);
+    Ok((error, id, answer.i16()?))
 }
 
 /// FindCoordinator, version 1: the node that coordinates a group, if any does.

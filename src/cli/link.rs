@@ -18,6 +18,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(150);
 const SAY_NEWS_AFTER: Duration = Duration::from_secs(1);
 /// What has not changed for so long is said again.
 const SAY_AGAIN_AFTER: Duration = Duration::from_secs(10);
+/// The number of blockers, and of errors, that a waiting command prints. `dohle link status` lists the rest.
+const MAX_BLOCKERS: usize = 3;
 
 #[derive(Debug, Args)]
 pub struct LinkArgs {
@@ -250,7 +252,7 @@ fn status_of(config: &BrokerConfig, name: &str) -> LinkStatus {
 fn made(link: &LinkStatus, name: &str) -> String {
     let is_idle = link.topics.is_empty() && link.coming.as_ref().is_some_and(Vec::is_empty);
     let why = match link.errors.first() {
-        Some(error) => error.replace("--bootstrap-server", "--from"),
+        Some(error) => error.clone(),
         None if is_idle => format!("no topic matching {} can be mirrored", link.topics_wanted),
         None => {
             return format!(
@@ -287,7 +289,7 @@ fn remarks(shown: &[LinkStatus]) -> String {
     for link in shown {
         let mut say = |what: &str| text += &format!("{}: {what}\n", link.name);
         for error in &link.errors {
-            say(&error.replace("--bootstrap-server", "--from"));
+            say(error);
         }
         match link.coming.as_deref() {
             Some([first, more @ ..]) => say(&format!(
@@ -390,7 +392,15 @@ fn promote(
     Ok(())
 }
 
-/// What a promotion still waits for, in one line; or why it will not come about.
+/// The link's blockers and errors in one line. An error may be the cause of a blocker, so neither hides the other.
+fn blockers(link: &LinkStatus) -> Option<String> {
+    let waiting = link.waiting.iter().take(MAX_BLOCKERS);
+    let all = waiting.chain(link.errors.iter().take(MAX_BLOCKERS));
+    let all: Vec<&str> = all.map(String::as_str).collect();
+    (!all.is_empty()).then(|| all.join("; "))
+}
+
+/// Describes the remaining work of a promotion in one line. Fails if the promotion cannot complete.
 fn waiting(link: &LinkStatus, what: &Promotion) -> Result<Option<String>, String> {
     let meant = link.topics.iter().filter(|topic| what.means(&topic.name));
     // A topic that is new since the promotion was asked for is no part of it.
@@ -401,7 +411,7 @@ fn waiting(link: &LinkStatus, what: &Promotion) -> Result<Option<String>, String
     let mut groups = link.groups.iter().filter(|group| group.state != "own");
     let group = groups.find(|group| what.group.contains(&group.name));
     let lag: Option<i64> = left.iter().map(|topic| topic.lag).sum();
-    let said = link.waiting.first().or(link.errors.first()).cloned();
+    let said = blockers(link);
     let ours = match (left.split_first(), group) {
         (Some((first, others)), _) => match lag {
             Some(0) => named(
@@ -490,16 +500,21 @@ fn reverse(
     Ok(())
 }
 
-/// What the end of the way back still waits for.
+/// Describes the remaining work of `reverse --finish` in one line. Fails if the reverse link ended without finishing.
 fn returning(link: &LinkStatus) -> Result<Option<String>, String> {
     let left: i64 = link.topics.iter().filter_map(|topic| topic.to_return).sum();
-    let said = link.errors.first().or(link.waiting.first()).cloned();
+    let said = blockers(link);
     match link.returns {
         Some(Returns::Finishing) => Ok(Some(said.unwrap_or_else(|| match left {
             0 => "all records have been copied back; checking that writes to this cluster have stopped".to_owned(),
             left => format!("{left} records remain to be copied back"),
         }))),
         Some(Returns::Stopped) if left == 0 => Ok(None),
+        Some(Returns::Running) => Err(format!(
+            "the reverse link did not finish and is still running: {}\nRun `dohle link reverse {} --stop` to stop it without the remaining records",
+            said.unwrap_or_else(|| "see `dohle link status`".to_owned()),
+            link.name
+        )),
         _ => Err(format!(
             "the reverse link did not finish: {left} records remain. Stop the producers on this cluster and run the command again"
         )),
@@ -590,6 +605,21 @@ mod tests {
             let (before, now) = (link(&[before], None), link(&[now], None));
             assert_eq!(promoted((&before, &now), &everything), expected);
         }
+    }
+
+    #[test]
+    fn a_finish_that_cannot_complete_fails_with_the_cause() {
+        let link = |returns| LinkStatus {
+            returns: Some(returns),
+            waiting: vec!["a blocker".to_owned()],
+            errors: vec!["its cause".to_owned()],
+            ..LinkStatus::default()
+        };
+        let waiting = returning(&link(Returns::Finishing));
+        assert_eq!(waiting, Ok(Some("a blocker; its cause".to_owned())));
+        let error = returning(&link(Returns::Running)).unwrap_err();
+        assert!(error.contains("its cause"), "{error}");
+        assert_eq!(returning(&link(Returns::Stopped)), Ok(None));
     }
 
     #[test]

@@ -96,7 +96,7 @@ fn unreachable(error: &ConnectionError) -> String {
             }
             ConnectionError::Speaks(ENSEMBLE) => {
                 "this controller port does not accept tools (it requires the ensemble secret, TLS, or a different OS account): \
-                 connect to a broker with --bootstrap-server".to_owned()
+                 use the address of a broker".to_owned()
             }
             ConnectionError::Speaks(other) => {
                 format!("not a Kafka listener: the port uses {other}")
@@ -106,10 +106,10 @@ fn unreachable(error: &ConnectionError) -> String {
     };
     match io.kind() {
         ErrorKind::ConnectionRefused => {
-            "connection refused: check that the broker is running and that the address is correct (--bootstrap-server)".to_owned()
+            "connection refused: check that the broker is running and that the address is correct".to_owned()
         }
         ErrorKind::TimedOut => {
-            "connection timed out: check the address (--bootstrap-server) and any firewalls".to_owned()
+            "connection timed out: check the address and any firewalls".to_owned()
         }
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
             "the broker closed the connection: the listener may require authentication or a different security.protocol \

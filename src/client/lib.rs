@@ -347,7 +347,7 @@ impl Client {
         self.metadata(Some(&[]), false).await?;
         known().ok_or_else(|| match self.brokers.lock().are_controllers {
             true => ClientError::Other(format!(
-                "node {broker} is not a controller: connect to a broker with --bootstrap-server"
+                "node {broker} is not a controller: use the address of a broker"
             )),
             false => ClientError::NoBroker(broker),
         })
@@ -573,7 +573,7 @@ impl Link {
         let address = || shown(&self.address);
         version.map_err(|error| match self.is_to_controller() {
             true => ClientError::Other(format!(
-                "{}: this is a controller port, which does not support {}: connect to a broker with --bootstrap-server",
+                "{}: this is a controller port, which does not support {}: use the address of a broker",
                 address(),
                 error.api
             )),

@@ -218,8 +218,16 @@ fn delete(image: &MetadataImage, name: &str) -> Result<Vec<Record>, ApiError> {
             "Cluster link {name} still has an active reverse link: run dohle link reverse with --finish or --stop first"
         ));
     }
+    // Every future leader of these topics must still abort the transactions that the source left open.
+    let kept = image.links().topics_of(name).map(|topic| {
+        LinkRecord::Topic(LinkedTopic {
+            link: image::DELETED_LINK.to_owned(),
+            troubles: Vec::new(),
+            ..(**topic).clone()
+        })
+    });
     let remove = LinkRecord::RemoveLink(name.to_owned());
-    Ok(vec![Record::Link(remove)])
+    Ok(kept.chain([remove]).map(Record::Link).collect())
 }
 
 /// Goes with the deletion of a topic. One that was promoted is this cluster's to delete: its old records must not come back.

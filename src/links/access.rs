@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::{LinkState, Part, is_first, offset_lookup, source_client, submit};
+use super::{LinkState, Part, offset_lookup, source_client, submit};
 use dohle_base::error::ErrorCode;
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_controller::links::access::{self, Bring, Grant};
@@ -19,6 +19,7 @@ use dohle_protocol::messages::{
     DescribeAclsRequest, DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest,
     ListConfigResourcesRequest,
 };
+use dohle_replication::link_lifecycle::is_coordinator;
 use dohle_runtime::Node;
 use dohle_security::acl::AclCodes;
 use dohle_security::quota::Limit;
@@ -47,7 +48,7 @@ struct Found {
 /// Ends with what does not go away by itself.
 pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientError {
     loop {
-        let outcome = match is_first(&node.metadata(), node.id) {
+        let outcome = match is_coordinator(&node.metadata(), node.id) {
             true => follow(node, client, link).await,
             false => Ok(Vec::new()),
         };

@@ -15,7 +15,7 @@ use super::commits::{self, Commits};
 use super::offset_lookup::{self, Positions};
 use super::promotion::is_at_source;
 use super::source::Source;
-use super::{LinkState, Part, current, is_first, reverse_link, submit};
+use super::{LinkState, Part, current, reverse_link, submit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, TopicPartition};
 use dohle_client::{Client, ClientError, ListedGroup};
@@ -25,6 +25,7 @@ use dohle_controller::links::{GroupNews, Link, LinkCommand, MirrorState, Note};
 use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_group::command::{OffsetDelete, Reply, Request};
 use dohle_group::share::command::{ShareReply, ShareRequest};
+use dohle_replication::link_lifecycle::{is_coordinator, owner};
 use dohle_replication::mirrored_commits::{Commit, Forward, is_returned, needs_renewal, to_copy};
 use dohle_replication::mirrored_offsets::Owner;
 use dohle_runtime::Node;
@@ -58,15 +59,6 @@ pub(super) struct Groups {
     missed: Known,
     /// Groups that a local client has used, until the metadata records that.
     read: BTreeSet<Arc<str>>,
-}
-
-/// The cluster whose offsets count for a group, according to the metadata.
-pub(super) fn owner(image: &MetadataImage, link: &str, group: &str) -> Owner {
-    match image.links().group(link, group) {
-        Some(known) if known.state == MirrorState::Own => Owner::Here,
-        Some(known) if known.is_read => Owner::Both,
-        _ => Owner::Source,
-    }
 }
 
 pub(super) fn is_of_link(image: &MetadataImage, link: &str, topic: &str) -> bool {
@@ -210,7 +202,7 @@ impl Groups {
             return Ok(notes);
         }
         let groups = offset_lookup::groups(&self.client).await?;
-        if is_first(&image, self.node.id)
+        if is_coordinator(&image, self.node.id)
             && !offset_lookup::may_list_all_groups(&self.client).await?
         {
             notes.push(Note::Lacks(UNLISTED_GROUPS.to_owned()));
@@ -320,7 +312,7 @@ impl Groups {
 
     /// Creates `__consumer_offsets`, which otherwise exists only after a client has looked for a coordinator.
     async fn make_offsets_topic(&self, image: &MetadataImage) -> Vec<Note> {
-        if !is_first(image, self.node.id) {
+        if !is_coordinator(image, self.node.id) {
             return Vec::new();
         }
         let create = Command::CreateTopics(CreateTopics {

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{is_first, submit};
+use super::submit;
 use dohle_controller::balance::coordinators::missing_copies;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::LinkCommand;
+use dohle_replication::link_lifecycle::is_coordinator;
 use dohle_runtime::Node;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -24,7 +25,7 @@ pub(super) async fn run(node: Arc<Node>) {
         sleep(LOOK_EVERY).await;
         let image = node.metadata();
         let is_new = seen != Some(image.applied());
-        if !is_new || image.brokers().count() < 2 || !is_first(&image, node.id) {
+        if !is_new || image.brokers().count() < 2 || !is_coordinator(&image, node.id) {
             continue;
         }
         match look(&node, &image).await {

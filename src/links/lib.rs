@@ -1,8 +1,10 @@
 //! Runs this node's share of the cluster links (`controller/links.rs`): one task for each part of each link in the metadata.
 //!
 //! A mirrored partition is copied by its leader, and a group's offsets by its coordinator, so the work is distributed like leadership.
-//! Cluster-wide work runs on the first live broker (`is_first`). Two brokers can safely do it at once, because the controller decides. A
+//! Cluster-wide work runs on the first live broker (`is_coordinator`). Two brokers can safely do it at once, because the controller decides. A
 //! partition's progress is read from its log. A part that fails is restarted while the others continue.
+//!
+//! The data tasks copy records, offsets and settings. `lifecycle` and `sealing` drive the state machine that completes an operator's steps.
 
 pub mod access;
 mod client;
@@ -11,6 +13,7 @@ mod copying;
 mod groups;
 mod http;
 mod imported;
+mod lifecycle;
 mod offset_lookup;
 pub mod promotion;
 mod reverse_groups;
@@ -28,6 +31,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -37,22 +41,25 @@ pub use self::client::connect;
 use self::copying::Copying;
 use self::groups::Groups;
 use dohle_base::metrics::{Samples, table};
-use dohle_base::types::{NodeId, TopicPartition};
+use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError};
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{Link, LinkCommand, Note, Notes};
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
+use dohle_replication::link_lifecycle::is_same_link;
 use dohle_runtime::Node;
 use dohle_service::{Context, Service, Stop, Task};
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// After a login that was refused, or a file that cannot be read: somebody has to act.
+/// The pause after an error that needs an operator, such as a failed login.
 const CONNECT_AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// No more often does a node write its notes into metadata, and no more of one part.
+/// The minimum interval between two writes of a node's notes to the metadata.
 const TELL_EVERY: Duration = Duration::from_millis(500);
+/// Per task.
 const MOST_NOTES: usize = 20;
+const MAX_COMMANDS_IN_FLIGHT: usize = 200;
 
 /// The cluster links service. Its state is in the node; `dohle_runtime::links` explains why.
 pub struct ClusterLinks;
@@ -90,20 +97,18 @@ enum Part {
     Topics,
     Groups,
     Access,
-    Promotion,
+    LifeCycle,
     Returning,
-    ReturningGroups,
 }
 
 impl Part {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 6] = [
         Self::Copying,
         Self::Topics,
         Self::Groups,
         Self::Access,
-        Self::Promotion,
+        Self::LifeCycle,
         Self::Returning,
-        Self::ReturningGroups,
     ];
 }
 
@@ -208,13 +213,7 @@ fn source_client(node: &Node, image: &MetadataImage, link: &Link) -> Result<Arc<
     Ok(client)
 }
 
-/// Whether this node is the first live broker, which does the cluster-wide work.
-fn is_first(image: &MetadataImage, me: NodeId) -> bool {
-    let mut active = image.brokers().filter(|broker| broker.is_active());
-    active.next().is_some_and(|broker| broker.id == me)
-}
-
-/// The tasks of one link. Dropped, they end.
+/// The tasks of one link. Dropping it cancels them.
 struct Running {
     link: Arc<Link>,
     files: client::OptionFiles,
@@ -223,12 +222,10 @@ struct Running {
 }
 
 impl Running {
-    /// The way back begins and ends while it runs.
-    fn serves(&mut self, link: &Link) -> bool {
-        let known = &self.link;
-        known.has_source_of(link)
-            && (&known.topics, known.copies_access) == (&link.topics, link.copies_access)
-            && !self.files.have_changed(link)
+    /// Whether the tasks can continue with `link`, which they then remember.
+    fn serves(&mut self, link: &Arc<Link>) -> bool {
+        let known = std::mem::replace(&mut self.link, Arc::clone(link));
+        is_same_link(&known, link) && !self.files.have_changed(link)
     }
 }
 
@@ -248,10 +245,12 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
             }
             stays
         });
-        // A server that only votes has nothing to copy.
+        // A controller that is not a broker has nothing to copy.
         for link in links.links().filter(|_| image.broker(node.id).is_some()) {
             if !running.contains_key(&link.name) {
                 let files = client::OptionFiles::of(link);
+                // A status request may have created the client from an earlier version of the files.
+                LinkState::of(&node).clients.lock().remove(&link.name);
                 let mut tasks = JoinSet::new();
                 for part in Part::ALL {
                     tasks.spawn(keep_going(Arc::clone(&node), Arc::clone(link), part));
@@ -264,7 +263,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         }
         tokio::select! {
             () = sleep(LOOK_EVERY) => {}
-            // The sender gone means the same.
+            // A dropped sender also means shutdown.
             _ = shutdown.wait_for(|stopping| *stopping) => return,
         }
     }
@@ -284,16 +283,15 @@ async fn keep_going(node: Arc<Node>, link: Arc<Link>, part: Part) {
     }
 }
 
-/// Ends with what does not go away by itself.
+/// Returns the first error that is not retriable.
 async fn work(node: &Arc<Node>, client: &Arc<Client>, link: &Arc<Link>, part: Part) -> ClientError {
     match part {
         Part::Copying => Copying::new(node, client, link).run().await,
         Part::Topics => topics::run(node, client, link).await,
         Part::Groups => Groups::new(node, client, link).run().await,
         Part::Access => access::run(node, client, link).await,
-        Part::Promotion => promotion::run(node, client, link).await,
+        Part::LifeCycle => lifecycle::run(node, client, link).await,
         Part::Returning => reverse_link::run(node, client, link).await,
-        Part::ReturningGroups => reverse_groups::run(node, client, link).await,
     }
 }
 
@@ -315,7 +313,7 @@ async fn tell(node: Arc<Node>, link: String) {
     }
 }
 
-/// Asks the controller.
+/// Submits a command to the controller.
 async fn submit(node: &Node, command: LinkCommand) -> Result<(), String> {
     match node.submit(Command::Link(command)).await {
         Ok(Reply::Done(Err(error))) => Err(error.to_string()),
@@ -324,7 +322,18 @@ async fn submit(node: &Node, command: LinkCommand) -> Result<(), String> {
     }
 }
 
-/// The link as it is now: the way back may have begun or ended.
+/// Submits independent commands concurrently, and returns the errors.
+async fn submit_all(node: &Node, commands: Vec<LinkCommand>) -> Vec<String> {
+    let mut pending = Vec::new();
+    for command in commands {
+        pending.push(submit(node, command));
+    }
+    let results = stream::iter(pending).buffered(MAX_COMMANDS_IN_FLIGHT);
+    let results: Vec<_> = results.collect().await;
+    results.into_iter().filter_map(Result::err).collect()
+}
+
+/// The link's current record. The state of its reverse link may have changed since a task started.
 fn current(node: &Node, link: &Link) -> Option<Arc<Link>> {
     node.metadata().links().link(&link.name).cloned()
 }
@@ -332,22 +341,9 @@ fn current(node: &Node, link: &Link) -> Option<Arc<Link>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dohle_controller::testing::{cluster_of, fence};
 
     #[test]
-    fn one_broker_does_what_is_done_once() {
-        let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
-        let first = |image: &MetadataImage| {
-            let ids = (1..=3).filter(|id| is_first(image, NodeId(*id)));
-            ids.collect::<Vec<_>>()
-        };
-        assert_eq!(first(&image), [1]);
-        fence(&mut image, 1);
-        assert_eq!(first(&image), [2]);
-    }
-
-    #[test]
-    fn a_part_that_gets_on_does_not_hide_one_that_fails() {
+    fn a_healthy_task_does_not_hide_a_failing_one() {
         let links = LinkState::default();
         let link = Link {
             name: "old".to_owned(),

@@ -228,8 +228,3 @@ pub(super) async fn all_positions(
     }
     stream::iter(asked).buffered(AT_ONCE).collect().await
 }
-
-/// The offset of a partition, if there is one that is sure.
-pub(super) fn offset_in(positions: &Positions, partition: &TopicPartition) -> Option<i64> {
-    Some(positions.get(partition)?.as_ref()?.offset)
-}

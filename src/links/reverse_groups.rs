@@ -1,35 +1,23 @@
-//! Copies the offsets of local groups back to the source cluster, and ends the reverse link once everything has been copied (`dohle link
-//! reverse --finish`). Runs on one node.
+//! Copies the offsets of local groups back to the source cluster, when `replication::link_lifecycle` asks for it.
 //!
 //! `replication::reverse_link` translates the offsets. A group that still consumes from the source cluster is left to the forward link.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
-use tokio::time::{Instant, sleep};
 
 use super::commits::{self, Commits};
-use super::groups::{is_of_link, owner};
+use super::groups::is_of_link;
 use super::offset_lookup::{self, Positions};
 use super::reverse_link::{self, Noted, digests, is_compacted};
-use super::{LinkState, Part, current, is_first, submit};
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, ListedGroup, Position};
 use dohle_controller::image::MetadataImage;
-use dohle_controller::links::{Link, LinkCommand, MirrorState, Note, Returns, Reverse};
-use dohle_replication::cutover::{self, Progress, Seen};
+use dohle_controller::links::{Link, MirrorState, Note};
+use dohle_replication::link_lifecycle::owner;
 use dohle_replication::mirrored_commits::{self, Commit, Return, to_return};
 use dohle_replication::reverse_link::{Translation, Written, translation};
 use dohle_runtime::Node;
-use dohle_runtime::monotonic_clock;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Of the time that a look takes: many groups are looked at more seldom.
-const LOOKING_SHARE: u32 = 4;
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
-const HURRY: Duration = Duration::from_millis(100);
-
-struct OffsetCopy<'a> {
+pub(super) struct OffsetCopy<'a> {
     node: &'a Node,
     there: &'a Client,
     link: &'a Link,
@@ -39,90 +27,22 @@ struct OffsetCopy<'a> {
     told: BTreeMap<(String, TopicPartition), Commit>,
     /// The groups whose offsets on the source were checked since the reverse link began to finish.
     verified: BTreeSet<String>,
-    seen: Option<Seen>,
 }
 
-/// Ends with what does not go away by itself.
-pub(super) async fn run(node: &Node, there: &Client, link: &Link) -> ClientError {
-    let mut telling = OffsetCopy {
-        node,
-        there,
-        link,
-        translated: BTreeMap::new(),
-        told: BTreeMap::new(),
-        verified: BTreeSet::new(),
-        seen: None,
-    };
-    let returns = || current(node, link).and_then(|link| link.returns);
-    loop {
-        let started = Instant::now();
-        let outcome = match returns().filter(|_| is_first(&node.metadata(), node.id)) {
-            Some(Returns::Running) => telling.tell_all(false).await,
-            Some(Returns::Finishing) => telling.finish().await,
-            Some(Returns::Stopped) | None => {
-                telling.told.clear();
-                telling.translated.clear();
-                telling.verified.clear();
-                Ok(Vec::new())
-            }
-        };
-        if let Some(error) =
-            LinkState::of(node).record_outcome(link, Part::ReturningGroups, outcome)
-        {
-            return error;
-        }
-        let pause = (started.elapsed() * LOOKING_SHARE).clamp(LOOK_EVERY, LONGEST_PAUSE);
-        let until = Instant::now() + pause;
-        sleep(HURRY).await;
-        while Instant::now() < until && returns() != Some(Returns::Finishing) {
-            sleep(HURRY).await;
+impl<'a> OffsetCopy<'a> {
+    pub(super) fn new(node: &'a Node, there: &'a Client, link: &'a Link) -> Self {
+        Self {
+            node,
+            there,
+            link,
+            translated: BTreeMap::new(),
+            told: BTreeMap::new(),
+            verified: BTreeSet::new(),
         }
     }
-}
 
-impl OffsetCopy<'_> {
-    /// The cutover, the other way round: nothing new here for a while, all of it there, and then the groups.
-    async fn finish(&mut self) -> Result<Vec<Note>, ClientError> {
-        let image = self.node.metadata();
-        let mut names: Vec<&str> = Vec::new();
-        for topic in image.links().topics_of(&self.link.name) {
-            names.extend((topic.state == MirrorState::Own).then_some(topic.name.as_str()));
-        }
-        let partitions = offset_lookup::partitions_of(self.node, names);
-        let noted = reverse_link::noted(self.node, self.there, self.link).await?;
-        let own = offset_lookup::own_client(self.node)?;
-        let leaders = own.leaders_of(partitions.iter()).await?;
-        let ends = offset_lookup::ends_of(&own, &leaders).await?;
-        let (mut here, mut written) = (Vec::new(), Vec::new());
-        for partition in &partitions {
-            let Some((ends, noted)) = ends.get(partition).zip(noted.get(partition)) else {
-                let why = format!("{partition} has not been copied back to the source cluster yet");
-                return Ok(vec![Note::Waits(why)]);
-            };
-            here.push(ends);
-            written.push(noted.here.min(ends.end));
-        }
-        let progress = cutover::look(&mut self.seen, &here, &written, monotonic_clock());
-        if cutover::is_held_back(&here, &written) {
-            let why = "this cluster has uncommitted records: a transaction is open, or a replica is lagging";
-            return Ok(vec![Note::Waits(why.to_owned())]);
-        }
-        if !matches!(progress, Progress::Complete { .. }) {
-            return Ok(Vec::new());
-        }
-        let mut notes = self.tell_all(true).await?;
-        if notes.iter().all(|note| matches!(note, Note::Lacks(_))) {
-            let stop = LinkCommand::Reverse(Reverse {
-                link: self.link.name.clone(),
-                returns: Returns::Stopped,
-            });
-            notes.extend(submit(self.node, stop).await.err().map(Note::Fails));
-        }
-        Ok(notes)
-    }
-
-    /// Says which groups are not where they should be. `is_last`: they have to have stopped here.
-    async fn tell_all(&mut self, is_last: bool) -> Result<Vec<Note>, ClientError> {
+    /// Returns a note for each group that was not copied. With `is_last`, a group must have no members on this cluster.
+    pub(super) async fn tell_all(&mut self, is_last: bool) -> Result<Vec<Note>, ClientError> {
         let here = offset_lookup::own_client(self.node)?;
         let noted = reverse_link::noted(self.node, self.there, self.link).await?;
         let groups = offset_lookup::groups(&here).await?;
@@ -180,7 +100,9 @@ impl OffsetCopy<'_> {
             let key = (group.to_owned(), partition);
             let last = self.translated.get(&key).copied();
             let own_from = linked.own_from(key.1.partition);
-            let how = match own_from.zip(noted.get(&key.1).copied()) {
+            // A partition has no checkpoint if the reverse link has never been able to write to it.
+            let written = noted.get(&key.1).copied();
+            let how = match own_from.zip(written.or(own_from.map(Written::at_promotion))) {
                 Some(known) => translation(at.offset, known, last, is_compacted(self.node, &key.1)),
                 None if linked.state == MirrorState::Own => continue,
                 None => Translation::Known(at.offset),

@@ -17,6 +17,8 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::links::source::{absent, name_is_taken};
 use dohle_controller::links::{Link, LinkedTopic, MirrorState, Note, Returns};
 use dohle_replication::cutover::SourceEnd;
+use dohle_replication::link_lifecycle::blocker::Blocker;
+use dohle_replication::link_lifecycle::sealing;
 use dohle_replication::reverse_link::Written;
 use dohle_runtime::Node;
 
@@ -143,7 +145,13 @@ async fn of_link(node: &Node, link: &Link) -> LinkStatus {
         shown.coming = Some(absent.coming);
     }
     for topic in image.links().topics_of(&link.name) {
-        shown.topics.push(of_topic(&image, topic, asked.as_ref()));
+        let mut status = of_topic(&image, topic, asked.as_ref());
+        // A forced promotion and a deletion do not wait for sealing, so they print a lasting blocker as a trouble.
+        match sealing::blocker(&image, topic) {
+            Some(blocker @ Blocker::NotSealed(_)) => shown.waiting.push(blocker.to_string()),
+            lasting => status.troubles.extend(lasting.map(|it| it.to_string())),
+        }
+        shown.topics.push(status);
     }
     let groups = image.links().groups_of(&link.name);
     for group in groups.filter(|group| group.state != MirrorState::Mirrored) {

@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
 use super::source::Source;
-use super::{LinkState, Part, is_first, submit};
+use super::{LinkState, Part, submit};
 use dohle_base::config::ConfigOverrides;
 use dohle_client::configs::TOPIC;
 use dohle_client::{Client, ClientError, Refusal, To};
@@ -26,6 +26,7 @@ use dohle_controller::records::ConfigResourceType;
 use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use dohle_protocol::messages::describe_configs_response::DescribeConfigsResult;
 use dohle_protocol::messages::{DescribeConfigsRequest, StrBytes};
+use dohle_replication::link_lifecycle::is_coordinator;
 use dohle_runtime::Node;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -105,7 +106,7 @@ pub(super) async fn run(node: &Node, client: &Client, link: &Link) -> ClientErro
     let mut of_options = (Instant::now(), Vec::new());
     loop {
         let started = Instant::now();
-        let outcome = match is_first(&node.metadata(), node.id) {
+        let outcome = match is_coordinator(&node.metadata(), node.id) {
             true => look(node, client, link, &mut of_options).await,
             false => Ok(Vec::new()),
         };

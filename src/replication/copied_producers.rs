@@ -9,7 +9,7 @@ use dohle_controller::producer_ids::is_left_to_others;
 
 /// Whether a transaction must abort instead of writing to `topic`. The abort gives its producer a new id.
 pub fn must_abort(image: &MetadataImage, topic: &str, producer: ProducerId) -> bool {
-    is_left_to_others(image, producer.0) && image.links().topic(topic).is_some()
+    is_left_to_others(image, producer.0) && image.links().copied_topic(topic).is_some()
 }
 
 /// A produced batch.
@@ -47,12 +47,12 @@ pub fn is_mistaken(
     if !is_left_to_others(image, batch.producer.0) {
         return false;
     }
-    let linked = image.links().topic(&partition.topic);
+    let linked = image.links().copied_topic(&partition.topic);
     let own_from = linked.map(|topic| topic.own_from(partition.partition).unwrap_or(i64::MAX));
     let is_copied = |offset: Offset| own_from.is_some_and(|own_from| offset.0 < own_from);
     match check {
         LogCheck::Accepted => false,
-        // A retry has the same timestamp. This also works after the link is deleted, when the copied offsets are no longer known.
+        // A retry has the same timestamp. This also works if release 0.1 has deleted the link, and with it the copied offsets.
         LogCheck::Duplicate {
             last_offset,
             timestamp,
@@ -87,6 +87,8 @@ mod tests {
         assert!(must_abort(&image, "t", OLD));
         assert!(!must_abort(&image, "other", OLD));
         assert!(!must_abort(&image, "t", image.next_producer_id()));
+        decide(&mut image, LinkCommand::Delete("old".to_owned()));
+        assert!(must_abort(&image, "t", OLD), "after the link is deleted");
     }
 
     #[test]
@@ -116,12 +118,11 @@ mod tests {
             (true, rejected(None), true),
             (true, rejected(Some(100)), false),
         ];
+        let mut without_link = image.clone();
+        decide(&mut without_link, LinkCommand::Delete("old".to_owned()));
         for (keeps_timestamp, check, expected) in table {
-            let found = mistaken(&image, keeps_timestamp, check);
-            assert_eq!(found, expected, "{check:?}");
+            let found = [&image, &without_link].map(|it| mistaken(it, keeps_timestamp, check));
+            assert_eq!(found, [expected; 2], "{check:?}");
         }
-        decide(&mut image, LinkCommand::Delete("old".to_owned()));
-        assert!(mistaken(&image, true, duplicate(99, 4)));
-        assert!(!mistaken(&image, true, rejected(None)));
     }
 }

@@ -5,18 +5,18 @@
 
 use dohle_base::state_machine::Tick;
 
-/// Longer than a producer's linger and its retries after a hiccup, and short enough to be waited for.
+/// The quiet period. It exceeds a producer's linger time and its first retries.
 pub const QUIET_MS: u64 = 1_000;
 
-/// Of one partition at the source.
+/// The end of one partition on the source.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SourceEnd {
     pub end: i64,
-    /// Below it every transaction is decided.
+    /// The last stable offset.
     pub stable: i64,
 }
 
-/// The ends at the source, and since when they are so.
+/// The source's ends, and when they last changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
     ends: Vec<SourceEnd>,
@@ -25,19 +25,19 @@ pub struct Seen {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
-    /// Records that are not here yet.
+    /// The number of records that remain to be copied.
     Copying(i64),
-    /// Records of transactions that are not decided.
+    /// The number of records at or after the last stable offset.
     Open(i64),
-    /// More is here than the source has: it has lost records.
+    /// The source has lost records that were copied.
     Ahead,
-    /// Something was written a moment ago.
+    /// The quiet period is not over.
     Written,
-    /// Where each partition ends, and for how long nothing new has come.
+    /// The end of each partition, and the time since the last write.
     Complete { ends: Vec<i64>, closed_ms: u64 },
 }
 
-/// One look at all partitions of a topic; `here` is how far each is copied and committed. The source was asked after `seen` was made.
+/// Evaluates one observation of a topic's partitions. `here` has the local high watermarks.
 pub fn look(seen: &mut Option<Seen>, source: &[SourceEnd], here: &[i64], now: Tick) -> Progress {
     let since = match seen {
         Some(seen) if seen.ends == source => seen.since,
@@ -75,7 +75,45 @@ pub fn look(seen: &mut Option<Seen>, source: &[SourceEnd], here: &[i64], now: Ti
     }
 }
 
-/// Whether all that is missing lies behind what is decided at the source, so that it may not be given to anybody yet.
+/// How long after the last write a producer is still reported.
+const REPORT_WRITES_FOR_MS: u64 = 3_000;
+
+/// Observes the same partitions repeatedly.
+#[derive(Debug, Default)]
+pub(crate) struct Watch {
+    seen: Option<Seen>,
+    started: Option<Tick>,
+}
+
+impl Watch {
+    /// Like `look`, for ends that were read at some time between `asked_at` and `now`.
+    pub(crate) fn observe(
+        &mut self,
+        source: &[SourceEnd],
+        here: &[i64],
+        (asked_at, now): (Tick, Tick),
+    ) -> Progress {
+        self.started.get_or_insert(now);
+        let delay_ms = now.0.saturating_sub(asked_at.0);
+        match look(&mut self.seen, source, here, now) {
+            // A slow response does not count as quiet time.
+            Progress::Complete { closed_ms, .. } if closed_ms < QUIET_MS + delay_ms => {
+                Progress::Written
+            }
+            progress => progress,
+        }
+    }
+
+    /// Whether writes have continued for longer than a stopping producer needs.
+    pub(crate) fn is_written(&self, now: Tick) -> bool {
+        let known = self.seen.as_ref().zip(self.started);
+        known.is_some_and(|(seen, started)| {
+            seen.since.0 >= started.0 + QUIET_MS && now.0 < seen.since.0 + REPORT_WRITES_FOR_MS
+        })
+    }
+}
+
+/// Whether all missing records are at or after the source's last stable offset, so that a fetch may not return them yet.
 pub fn is_held_back(source: &[SourceEnd], here: &[i64]) -> bool {
     let both = || source.iter().zip(here);
     both().any(|(there, here)| there.end > *here)
@@ -87,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_source_does_not_give_yet_is_told_from_a_lag() {
+    fn uncommitted_records_are_distinguished_from_lag() {
         let source = [SourceEnd { end: 9, stable: 5 }];
         let found = [4, 5, 8, 9].map(|here| is_held_back(&source, &[here]));
         assert_eq!(found, [false, true, true, false]);

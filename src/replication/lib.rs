@@ -7,6 +7,8 @@ pub mod diverging;
 pub mod fetch_session;
 pub mod fetcher;
 pub mod high_watermark;
+#[doc(hidden)]
+pub mod link_lifecycle;
 pub mod mirrored_commits;
 pub mod mirrored_offsets;
 pub mod mirroring;

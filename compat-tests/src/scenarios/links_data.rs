@@ -11,8 +11,8 @@ use super::Test;
 use super::links::{launch, servers};
 use super::links_in_trouble::{link, shows};
 use crate::broker::{Broker, free_port};
-use crate::requests::set_topic_config;
-use crate::spoken::{self, ask, create, each, number, read, settled, shown, values, write};
+use crate::requests::{init_producer, set_topic_config};
+use crate::spoken::{self, ask, create, each, read, settled, shown, values, write};
 use crate::wait;
 
 type Scenario = fn() -> Result<()>;
@@ -61,16 +61,17 @@ fn reaches(address: &str, topic: &str, end: i64) -> Result<()> {
 }
 
 /// A producer id and epoch.
-type Producer = (i64, i64);
+type Producer = (i64, i16);
 
 fn init(broker: &Broker, transactional_id: Option<&str>) -> Result<Producer> {
     if let Some(id) = transactional_id {
         spoken::coordinator(&broker.address, 1, id)?;
     }
-    let request = json!({"transactional_id": transactional_id, "transaction_timeout_ms": 60_000});
-    let response = settled(&broker.address, "InitProducerId", 2, &request)?;
-    let field = |name| number(&response[name]);
-    Ok((field("producer_id"), field("producer_epoch")))
+    // `spoken` replaces producer ids with names that are valid on one connection only.
+    wait::until("InitProducerId succeeds", wait::SOON, || {
+        let (error, id, epoch) = init_producer(&broker.address, transactional_id, wait::SOON)?;
+        Ok((error == 0).then_some((id, epoch)))
+    })
 }
 
 /// A Produce request for `t` with sequence number 0.

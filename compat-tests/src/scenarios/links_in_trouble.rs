@@ -20,6 +20,12 @@ pub fn listed() -> Vec<Test> {
             hasty()
         }),
         Test::new("moving::the_way_back_skips_no_record", |_| foreign_record()),
+        Test::new("moving::a_stray_record_does_not_hold_up_a_failback", |_| {
+            stray_during_failback()
+        }),
+        Test::new("moving::a_mirror_follows_the_source_at_both_ends", |_| {
+            log_bounds()
+        }),
         Test::new("moving::a_compacted_topic_goes_back_behind_a_stray", |_| {
             behind_a_stray()
         }),
@@ -124,6 +130,40 @@ fn foreign_record() -> Result<()> {
     })?;
     ensure!(values(&old, "a")? == "0 1 2 3 4 5 stray");
     refused(&new, "delete old", "still has an active reverse link")
+}
+
+fn stray_during_failback() -> Result<()> {
+    let (old, new) = clusters()?;
+    link(&new, &format!("create old --from {}", old.address))?;
+    link(&new, "promote old")?;
+    typed(&old, "produce b stray")?;
+    typed(&new, "produce a 5 6")?;
+    spoken::commit(&new.address, "readers", "a", 6)?;
+    link(&new, "reverse old --finish")?;
+    ensure!(committed(&old, "readers", "a")? == 6);
+
+    // Now both clusters have new records in `b`.
+    typed(&new, "produce b own")?;
+    typed(&new, "produce a 7")?;
+    spoken::commit(&new.address, "readers", "a", 8)?;
+    refused(&new, "reverse old --finish", "cannot copy b-0 back")?;
+    ensure!(committed(&old, "readers", "a")? == 8);
+    ensure!(values(&old, "a")? == "0 1 2 3 4 5 6 7" && values(&old, "b")? == "stray");
+    Ok(())
+}
+
+/// Only the source moves a mirror's log start, and a group cannot be ahead of its log end.
+fn log_bounds() -> Result<()> {
+    let (old, new) = clusters()?;
+    spoken::commit(&old.address, "ahead", "a", 500)?;
+    link(&new, &format!("create old --from {}", old.address))?;
+    link(&new, "promote old --group ahead")?;
+    ensure!(committed(&new, "ahead", "a")? == 5);
+    let trim = ["log", "trim", "a", "--before", "2"];
+    ensure!(new.client_command(&trim).is_err());
+    ensure!(spoken::start(&new.address, "a")? == 0);
+    old.client_command(&trim)?;
+    comes("the log start", &2, || spoken::start(&new.address, "a"))
 }
 
 pub(super) fn shows(broker: &Broker, what: &str) -> Result<()> {

@@ -130,7 +130,7 @@ fn delete(
     }
     // Compacted only: nothing may be cut off, or the latest value of a key would be.
     let policy = partition.config().cleanup_policy;
-    if policy.compact && !policy.delete {
+    if (policy.compact && !policy.delete) || !partition.may_delete_records() {
         return Err(ErrorCode::PolicyViolation);
     }
     let start = partition.with_leader_log(LeaderEpoch::UNKNOWN, |view| {

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::access::{Brought, Grant};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 
+/// The `link` of a promoted topic after its link is deleted. No link can have this name, so earlier releases ignore such a topic.
+pub(super) const DELETED_LINK: &str = "";
+
 /// Under the rules of `records`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum LinkRecord {
@@ -320,8 +323,23 @@ impl LinksImage {
         self.links.values()
     }
 
+    /// A topic of an existing link.
     pub fn topic(&self, name: &str) -> Option<&Arc<LinkedTopic>> {
+        self.copied_topic(name)
+            .filter(|topic| topic.link != DELETED_LINK)
+    }
+
+    /// Like `topic`, including the topics of deleted links.
+    #[doc(hidden)]
+    pub fn copied_topic(&self, name: &str) -> Option<&Arc<LinkedTopic>> {
         self.topics.get(name)
+    }
+
+    /// All promoted topics, including those of deleted links.
+    #[doc(hidden)]
+    pub fn promoted_topics(&self) -> impl Iterator<Item = &Arc<LinkedTopic>> {
+        let topics = self.topics.values();
+        topics.filter(|topic| topic.state == MirrorState::Own)
     }
 
     /// Of one link, by name.

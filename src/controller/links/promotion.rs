@@ -186,7 +186,7 @@ fn make_own(image: &MetadataImage, linked: &LinkedTopic, seen: Option<&Promoted>
 
 /// What is known stays.
 pub(super) fn own_from(image: &MetadataImage, found: &OwnFrom) -> Option<Record> {
-    let before = image.links().topic(&found.topic)?;
+    let before = image.links().copied_topic(&found.topic)?;
     let mut topic = (**before).clone();
     for (partition, offset) in &found.offsets {
         let known = topic.own_from.get_mut(usize::try_from(partition.0).ok()?);

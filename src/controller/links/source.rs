@@ -28,7 +28,9 @@ impl LinkedTopic {
 }
 
 fn is_wanted(image: &MetadataImage, (link, wanted): (&Link, &TopicPattern), topic: &str) -> bool {
-    wanted.matches(topic) && !image.links().was_deleted(&link.name, topic)
+    // Kafka does not flag its tiered storage metadata as internal.
+    let is_internal = crate::topics::is_internal(topic) || topic == "__remote_log_metadata";
+    !is_internal && wanted.matches(topic) && !image.links().was_deleted(&link.name, topic)
 }
 
 /// What the controller is to be asked for. Nothing that is here already is asked for again.
@@ -120,6 +122,29 @@ mod tests {
     use super::*;
     use crate::command::Command;
     use crate::testing::{cluster_of, make, run, topic};
+
+    #[test]
+    fn the_sources_tiered_storage_metadata_is_never_mirrored() {
+        let image = cluster_of(&[(1, None)]);
+        let source = [SourceTopic {
+            name: "__remote_log_metadata".to_owned(),
+            id: TopicId(Uuid::from_u128(7)),
+            epochs: vec![LeaderEpoch(0)],
+            replicas: 1,
+        }];
+        for topics in [".*", "__remote_log_metadata"] {
+            let link = Link {
+                name: "old".to_owned(),
+                bootstrap: "old:9092".to_owned(),
+                command_config: None,
+                topics: topics.to_owned(),
+                returns: None,
+                copies_access: None,
+            };
+            assert_eq!(news(&image, &link, &source), []);
+            assert_eq!(absent(&image, &link, &source), Absent::default());
+        }
+    }
 
     #[test]
     fn what_is_new_at_the_source_is_asked_for_once() {

@@ -44,12 +44,23 @@ impl PartitionLog {
         bound: Offset,
         now: TimestampMs,
     ) -> io::Result<Option<FilesToDelete>> {
+        self.delete_segments(bound, now, true)
+    }
+
+    /// Like `delete_old_segments`. Without `applies_retention`, only segments below the log start offset are deleted.
+    #[doc(hidden)]
+    pub fn delete_segments(
+        &mut self,
+        bound: Offset,
+        now: TimestampMs,
+        applies_retention: bool,
+    ) -> io::Result<Option<FilesToDelete>> {
         // Nothing was ever in it, or what it holds is being replaced.
         if self.log_end == Offset::ZERO || self.cleaning.is_running() {
             return Ok(None);
         }
         let mut count = self.count_below_log_start(bound);
-        if self.config.cleanup_policy.delete {
+        if applies_retention && self.config.cleanup_policy.delete {
             count = count
                 .max(self.count_expired(bound, now)?)
                 .max(self.count_oversized(bound));

@@ -507,7 +507,8 @@ impl Partition {
         let mut state = self.state.lock();
         let bound = state.high_watermark;
         state.log.release_unwanted_reserve()?;
-        state.log.delete_old_segments(bound, now)
+        let applies_retention = state.applies_retention();
+        state.log.delete_segments(bound, now, applies_retention)
     }
 
     /// The log directory that the log lies in.

@@ -237,10 +237,10 @@ impl LogCleaner {
     fn take_filthiest(&self, now: TimestampMs) -> Option<(Arc<Partition>, CleaningPlan, i64)> {
         let _alone = self.choosing.lock();
         let mut candidates: Vec<(Arc<Partition>, Cleanable)> = Vec::new();
-        // A log that moves is left alone until it has.
+        // A log is not compacted while it moves between directories.
         let staying = self
             .compacted()
-            .filter(|partition| partition.future().is_none());
+            .filter(|partition| partition.future().is_none() && partition.may_compact());
         for partition in staying {
             let high_watermark = partition.offsets().high_watermark;
             match partition.with_log(|log| log.cleanable(high_watermark, now)) {

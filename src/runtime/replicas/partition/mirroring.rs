@@ -12,6 +12,8 @@ use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchHeader, next_batch};
 use dohle_replication::copied_producers::LogCheck;
 use dohle_replication::fetcher::Position;
+use dohle_replication::link_lifecycle::cleanup::{self, DiskUsage};
+use dohle_replication::link_lifecycle::sealing;
 
 /// What the source sent of a partition.
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +45,15 @@ pub enum MirrorError {
 }
 
 impl State {
+    /// Whether the log may be a mirror. That is unknown until the partition has seen its metadata.
+    fn may_be_mirrored(&self) -> bool {
+        self.mirrors || self.leader_epoch == LeaderEpoch::UNKNOWN
+    }
+
+    pub(super) fn applies_retention(&self) -> bool {
+        cleanup::may_delete_records(self.may_be_mirrored())
+    }
+
     /// Whether the source's batches are taken here, and those asked for under this epoch are still wanted.
     fn mirrors_under(&self, epoch: LeaderEpoch) -> bool {
         let is_its = (self.reign..=self.leader_epoch).contains(&epoch);
@@ -82,6 +93,23 @@ impl Partition {
                 }
             }
         }
+    }
+
+    /// Whether a DeleteRecords request may move the log start offset.
+    #[doc(hidden)]
+    pub fn may_delete_records(&self) -> bool {
+        cleanup::may_delete_records(self.state.lock().mirrors)
+    }
+
+    pub(crate) fn may_compact(&self) -> bool {
+        let state = self.state.lock();
+        let space = state.place.dir.space();
+        let disk = DiskUsage {
+            log: state.log.size_bytes(),
+            free: space.usable(),
+            min_free: space.floor(),
+        };
+        cleanup::may_compact(state.may_be_mirrored(), disk)
     }
 
     /// From where the source is asked; `None` where it is not.
@@ -135,18 +163,32 @@ impl Partition {
         Ok(state.position())
     }
 
-    /// Of a promoted partition that was last copied under `last_epoch`: aborts the transactions that the source has left open, which no coordinator here knows. Says
-    /// where this cluster's own records begin; `None` while it is not led here as this cluster's own.
+    /// `seal_at` for a partition whose metadata does not record where its own records start.
     pub fn seal(self: &Arc<Self>, last_epoch: LeaderEpoch, now: TimestampMs) -> Option<Offset> {
+        self.seal_at(last_epoch, None, now)
+    }
+
+    /// Aborts the transactions that the source left open in a promoted partition, and returns the offset at which this cluster's own
+    /// records start. `last_epoch` and `recorded` come from the metadata. Returns `None` if the call must be repeated later.
+    #[doc(hidden)]
+    pub fn seal_at(
+        self: &Arc<Self>,
+        last_epoch: LeaderEpoch,
+        recorded: Option<i64>,
+        now: TimestampMs,
+    ) -> Option<Offset> {
         let (own_from, markers) = {
             let state = self.state.lock();
-            if state.mirrors || state.leading_epoch().is_err() {
+            if state.mirrors || state.leading_epoch().is_err() || state.log.are_producers_unknown()
+            {
                 return None;
             }
             let log = &state.log;
             let mut epochs = log.leader_epochs().entries().iter();
             let own = epochs.find(|(epoch, _)| *epoch > last_epoch);
-            let is_copied = |first| log.epoch_of(first).is_some_and(|epoch| epoch <= last_epoch);
+            let is_copied = |first: Offset| {
+                sealing::is_copied((first.0, log.epoch_of(first)), last_epoch, recorded)
+            };
             let mut markers = Vec::new();
             if log.producers().first_undecided_offset().is_some() {
                 for (id, producer) in log.producers().entries() {
@@ -168,7 +210,7 @@ impl Partition {
             self.append(&marker, origin, false, now).ok()?;
             dohle_base::warn!(partition = %self, "aborted a transaction that the source cluster left open");
         }
-        Some(own_from)
+        sealing::is_final(own_from.0, self.offsets().high_watermark.0).then_some(own_from)
     }
 }
 

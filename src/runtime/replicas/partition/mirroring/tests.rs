@@ -173,3 +173,49 @@ fn a_transaction_that_the_source_left_open_holds_nobody_back() {
         assert_eq!((undecided(), mirrored.offsets().log_end), (None, Offset(2)));
     }
 }
+
+#[test]
+fn an_open_transaction_is_aborted_after_its_first_record_was_deleted() {
+    let mirrored = partition(&[("durable.acks", "false")]);
+    let mut state = PartitionState::alone(ME, LeaderEpoch(0));
+    changed(&mut state, Some(true), 3);
+    mirrored.on_metadata(&state, ME, &Arc::default());
+    let mut open = BatchBuilder::new(Offset::ZERO, Compression::None)
+        .leader_epoch(LeaderEpoch(3))
+        .producer(ProducerId(7), ProducerEpoch(2), 0)
+        .transactional(true);
+    open.append(NOW, None, Some(b"v"), &[]);
+    let records = [open.build(), of_source(1, 3)].concat();
+    let copied = mirrored.append_from_source(sent(&records, 3, 1), NOW);
+    assert_eq!(copied.unwrap().log_start, Offset(1));
+    changed(&mut state, Some(false), 0);
+    mirrored.on_metadata(&state, ME, &Arc::default());
+    assert_eq!(mirrored.seal(LeaderEpoch(3), NOW), Some(Offset(4)));
+    let undecided = mirrored.with_log(|log| log.producers().first_undecided_offset());
+    assert_eq!(undecided, None);
+}
+
+#[test]
+fn local_retention_starts_with_the_promotion() {
+    let later = TimestampMs(1_000_000);
+    for limits in [["1000", "-1"], ["-1", "0"]] {
+        let mirrored = partition(&[
+            ("durable.acks", "false"),
+            ("retention.ms", limits[0]),
+            ("retention.bytes", limits[1]),
+        ]);
+        let mut state = PartitionState::alone(ME, LeaderEpoch(0));
+        changed(&mut state, Some(true), 1);
+        mirrored.on_metadata(&state, ME, &Arc::default());
+        let records = of_source(0, 1);
+        let copied = mirrored.append_from_source(sent(&records, 1, 0), NOW);
+        assert_eq!(copied.unwrap().offset, Offset(3));
+        assert_eq!(mirrored.delete_old_segments(later).unwrap(), None);
+        assert!(!mirrored.may_delete_records());
+        changed(&mut state, Some(false), 0);
+        mirrored.on_metadata(&state, ME, &Arc::default());
+        assert!(mirrored.may_delete_records() && mirrored.may_compact());
+        assert!(mirrored.delete_old_segments(later).unwrap().is_some());
+        assert_eq!(mirrored.offsets().log_start, Offset(3));
+    }
+}

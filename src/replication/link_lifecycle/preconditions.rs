@@ -1,0 +1,61 @@
+//! Rejects a promotion that would leave records or offsets behind, based on facts that only the source cluster has.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::blocker::Blocker;
+use dohle_base::types::TopicId;
+use dohle_controller::image::MetadataImage;
+use dohle_controller::links::source::{SourceTopic, absent, name_is_taken};
+use dohle_controller::links::{Link, LinkedTopic, MirrorState, Promote};
+
+/// Whether a request must pass `check_promotion`. Forced promotions and cancellations work without the source.
+pub fn needs_source(promote: &Promote) -> bool {
+    !promote.as_it_is && !promote.cancels
+}
+
+/// Fails if the source has no topic of this name, or has recreated it.
+pub fn check_on_source(linked: &LinkedTopic, source_id: Option<TopicId>) -> Result<(), Blocker> {
+    match source_id {
+        Some(id) if !linked.was_made_again(id) => Ok(()),
+        _ => Err(Blocker::NotOnSource(linked.name.clone())),
+    }
+}
+
+/// `consumed` has the topics in which each group of the request has offsets on the source.
+pub fn check_promotion(
+    image: &MetadataImage,
+    (link, promote): (&Link, &Promote),
+    source: &[SourceTopic],
+    consumed: &BTreeMap<String, BTreeSet<String>>,
+) -> Result<(), String> {
+    let absent = absent(image, link, source);
+    let is_requested = |name: &&String| promote.is_of_everything() || promote.topics.contains(name);
+    if let Some(topic) = absent.taken.iter().find(is_requested) {
+        return Err(name_is_taken(topic));
+    }
+    if let Some(topic) = absent.coming.iter().find(is_requested) {
+        return Err(format!(
+            "mirror topic {topic} has not been created yet; see `dohle link status`"
+        ));
+    }
+    let ids: BTreeMap<&str, TopicId> = source.iter().map(|it| (&*it.name, it.id)).collect();
+    for linked in image.links().topics_of(&link.name) {
+        if is_requested(&&linked.name) && linked.state != MirrorState::Own {
+            let id = ids.get(linked.name.as_str()).copied();
+            check_on_source(linked, id).map_err(|blocker| blocker.to_string())?;
+        }
+    }
+    for (group, topics) in consumed {
+        let is_foreign = |topic: &&String| {
+            let linked = image.links().topic(topic);
+            linked.is_none_or(|linked| linked.link != link.name)
+        };
+        if let Some(topic) = topics.iter().find(is_foreign) {
+            return Err(format!(
+                "group {group} also consumes {topic}, which cluster link {} does not mirror. Use --as-it-is to promote the group without that topic",
+                link.name
+            ));
+        }
+    }
+    Ok(())
+}
