@@ -19,6 +19,8 @@ mod founding;
 #[cfg(test)]
 mod groups;
 mod history;
+#[cfg(test)]
+mod links;
 mod metadata;
 mod network;
 mod plan;
