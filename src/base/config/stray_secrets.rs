@@ -14,6 +14,20 @@ use super::value::ConfigType;
 /// The endings of the names of secrets that only clients and plug-ins have.
 const SECRET_ENDINGS: [&str; 4] = [".password", ".passphrase", ".secret", ".user.info"];
 
+/// The other options of librdkafka and of Kafka's Java clients that can hold a password or a private key.
+const CLIENT_SECRETS: [&str; 10] = [
+    "sasl.jaas.config",
+    "sasl.oauthbearer.assertion.private.key.pem",
+    "sasl.oauthbearer.config",
+    "sasl.oauthbearer.extensions",
+    "ssl.ca.pem",
+    "ssl.certificate.pem",
+    "ssl.key.pem",
+    "ssl.keystore.certificate.chain",
+    "ssl.keystore.key",
+    "ssl.truststore.certificates",
+];
+
 /// The beginnings of the client options whose values may be quoted in an error.
 const CLIENT_PREFIXES: [&str; 9] = [
     "bootstrap.",
@@ -30,7 +44,8 @@ const CLIENT_PREFIXES: [&str; 9] = [
 fn secret_names() -> impl Iterator<Item = &'static str> {
     let options = BROKER_OPTIONS.iter();
     let secrets = options.filter(|spec| spec.config_type == ConfigType::Password);
-    secrets.map(|spec| spec.name).chain(SECRET_ENDINGS)
+    let names = secrets.map(|spec| spec.name);
+    names.chain(CLIENT_SECRETS).chain(SECRET_ENDINGS)
 }
 
 fn is_secret(key: &str) -> bool {
@@ -41,14 +56,27 @@ fn is_known(key: &str) -> bool {
     spec(key).is_some() || own_option(key).is_some()
 }
 
+/// Whether the text contains `name` followed by a separator of a properties file: `=`, `:` or whitespace.
+fn assigns(text: &str, name: &str) -> bool {
+    text.match_indices(name).any(|(start, _)| {
+        let before = text.get(..start).unwrap_or("");
+        let rest = text.get(start + name.len()..).unwrap_or("");
+        // An ending and a space also occur in valid values, such as the scopes `read.secret write`.
+        let stem = before.rsplit(|c| !is_name_char(c)).next().unwrap_or("");
+        let is_option = !name.starts_with('.')
+            || ["sasl", "ssl", ".auth"]
+                .iter()
+                .any(|word| stem.contains(word));
+        rest.trim_start().starts_with(['=', ':'])
+            || is_option && rest.trim_end().starts_with(char::is_whitespace)
+    })
+}
+
 /// Whether the value contains the assignment of a secret option, or part of a login module or of a private key.
 fn contains_secret(value: &str) -> bool {
-    let assigns = |name: &str| {
-        let mut rests = value.split(name).skip(1);
-        rests.any(|rest| rest.trim_start().starts_with(['=', ':']))
-    };
     let markers = ["LoginModule ", " password=", "password=\"", "PRIVATE KEY-"];
-    secret_names().any(assigns) || markers.iter().any(|marker| value.contains(marker))
+    secret_names().any(|name| assigns(value, name))
+        || markers.iter().any(|marker| value.contains(marker))
 }
 
 /// Removes the options that are not secrets but whose values contain one, and returns an error for each.
@@ -95,4 +123,42 @@ fn is_name_char(c: char) -> bool {
 /// The option name at the start of an argument. The rest may be a secret after a wrong separator.
 pub(super) fn leading_name(argument: &str) -> &str {
     argument.split(|c| !is_name_char(c)).next().unwrap_or("")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_options_that_hold_secrets_are_recognized() {
+        for (key, expected) in [
+            ("ssl.key.pem", true),
+            ("ssl.keystore.key", true),
+            ("sasl.oauthbearer.config", true),
+            ("sasl.oauthbearer.assertion.private.key.pem", true),
+            ("sasl.oauthbearer.assertion.private.key.passphrase", true),
+            ("ssl.key.location", false),
+            ("sasl.mechanism", false),
+        ] {
+            assert_eq!(is_secret(key), expected, "{key}");
+        }
+    }
+
+    #[test]
+    fn a_joined_secret_is_found_with_every_separator() {
+        for (value, expected) in [
+            ("PLAINsasl.password=hunter2", true),
+            ("PLAINsasl.password : hunter2", true),
+            ("PLAINsasl.password hunter2", true),
+            ("PLAINsasl.password\thunter2", true),
+            ("/xssl.truststore.password hunter2", true),
+            ("PLAINbasic.auth.user.info a:hunter2", true),
+            ("PLAINssl.key.pem abc", true),
+            ("read.secret write", false),
+            ("${file:/x:ssl.password}", false),
+            ("/etc/ssl.password ", false),
+        ] {
+            assert_eq!(contains_secret(value), expected, "{value}");
+        }
+    }
 }
