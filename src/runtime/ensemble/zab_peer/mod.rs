@@ -447,7 +447,18 @@ impl MetadataHandle {
     }
 }
 
-/// What the disk says of the voters, and what the options do.
+/// Stops the thread if `start` is cancelled. The driver holds senders of its own queue, so the queue never closes.
+struct CloseOnCancel<'a>(Option<&'a mpsc::Sender<Message>>);
+
+impl Drop for CloseOnCancel<'_> {
+    fn drop(&mut self) {
+        if let Some(queue) = self.0 {
+            let _ = queue.try_send(Message::Close);
+        }
+    }
+}
+
+/// Compares the stored voters with the configured ones.
 fn compare_voters(peer: &Peer, options: &ZabPeerOptions) -> Result<(), Conflict> {
     let voters = peer.voters();
     if options.links.is_none() {
@@ -640,9 +651,12 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         })
         .map_err(ZabPeerError::Thread)?;
     // A thread that has panicked shows as one that has stopped.
+    let mut guard = CloseOnCancel(Some(&queue));
     if let Ok(linked) = linked.await {
         linked?;
     }
+    guard.0 = None;
+    drop(guard);
     Ok(MetadataHandle {
         image,
         queue,
