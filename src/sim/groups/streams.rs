@@ -37,7 +37,7 @@ const PER_SUBTOPOLOGY: i32 = 100;
 /// The additional topics of the stateful variant, and the additional tasks that result from them.
 const STATEFUL_TOPICS: [(&str, i32); 6] = [
     ("changelog", TASKS),
-    ("orders", 2),
+    ("purchases", 2),
     ("customers", 1),
     ("by-customer", 1),
     ("by-country", 2),
@@ -327,7 +327,7 @@ fn topology(is_stateful: bool) -> Topology {
         },
         Subtopology {
             repartition_sink_topics: vec!["by-customer".into()],
-            ..reading("9", &["orders"])
+            ..reading("9", &["purchases"])
         },
         Subtopology {
             repartition_source_topics: internal("by-customer"),

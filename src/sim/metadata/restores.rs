@@ -264,7 +264,7 @@ fn a_restore_reissues_no_producer_id_and_no_leader_epoch() {
 #[test]
 fn every_mutation_is_found() {
     soak::find(Mutation::NoSkip, 1, "issued twice", run);
-    soak::find(Mutation::FixedSkip, 1, "issued twice", run);
+    soak::find(Mutation::FixedSkip, 2, "issued twice", run);
     soak::find(Mutation::KeepLeaderEpochs, 1, "clients ignore", run);
 }
 

@@ -212,8 +212,8 @@ fn an_upgraded_cluster_gets_one_mark() {
 #[test]
 fn every_mutation_is_found() {
     soak::find(Mutation::NoMark, 1, "another cluster", run);
-    soak::find(Mutation::RandomMark, 1, "its own cluster", run);
-    soak::find(Mutation::IgnoreVoterReleases, 1, "before its upgrade", run);
+    soak::find(Mutation::RandomMark, 10, "its own cluster", run);
+    soak::find(Mutation::IgnoreVoterReleases, 14, "before its upgrade", run);
 }
 
 #[test]

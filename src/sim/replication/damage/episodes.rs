@@ -327,10 +327,10 @@ type Episode = fn(u64, Mistake) -> Result<(), String>;
 /// Each episode with the mistake that it finds, the seed that found it last, and words of the check that fails.
 #[rustfmt::skip]
 const EPISODES: [(Episode, Mistake, u64, &str); 5] = [
-    (lost_first_segment, Mistake::LostSegmentExpires, 1, "unexpired records"),
-    (zeroed_time_index, Mistake::UncheckedTimeIndex, 1, "unexpired records"),
+    (lost_first_segment, Mistake::LostSegmentExpires, 3, "unexpired records"),
+    (zeroed_time_index, Mistake::UncheckedTimeIndex, 2, "unexpired records"),
     (lost_middle_segment, Mistake::HolesAccepted, 1, "skips"),
-    (lost_transaction_index, Mistake::UncheckedTransactionIndex, 1, "aborted record"),
+    (lost_transaction_index, Mistake::UncheckedTransactionIndex, 27, "aborted record"),
     (no_good_copy, Mistake::DamageConfirmsGap, 1, "skips"),
 ];
 
