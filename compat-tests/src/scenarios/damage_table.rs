@@ -47,7 +47,7 @@ const PARTITION_FILES: [&str; 10] = [
     FOLDER,
 ];
 /// `FOLDER/TEXT` stands for the first file in that folder with the text in its name.
-const DIRECTORY_FILES: [&str; 14] = [
+const DIRECTORY_FILES: [&str; 9] = [
     "recovery-point-offset-checkpoint",
     "replication-offset-checkpoint",
     "log-start-offset-checkpoint",
@@ -57,6 +57,8 @@ const DIRECTORY_FILES: [&str; 14] = [
     ".kafka_cleanshutdown",
     "meta.properties",
     "meta.properties.copy",
+];
+const METADATA_FILES: [&str; 5] = [
     "zab/log.",
     "zab/snapshot.",
     "zab/currentEpoch",
@@ -66,9 +68,13 @@ const DIRECTORY_FILES: [&str; 14] = [
 const STOPS: [(Signal, &str); 2] = [(Signal::TERM, "clean stop"), (Signal::KILL, "kill -9")];
 
 pub fn listed() -> Vec<Test> {
+    let long = |name: &str, files: &'static [&'static str]| {
+        only_when_long(Test::new(name, move |_| table(files)).ours_only())
+    };
     vec![
         Test::new("damage::files_of_partitions", |_| table(&[])).ours_only(),
-        only_when_long(Test::new("damage::full_table", |_| table(&DIRECTORY_FILES)).ours_only()),
+        long("damage::full_table::log_directory", &DIRECTORY_FILES),
+        long("damage::full_table::metadata", &METADATA_FILES),
     ]
 }
 
@@ -132,19 +138,21 @@ fn with_faults(files: &[&'static str]) -> Vec<(&'static str, Fault)> {
 }
 
 fn table(directory_files: &[&'static str]) -> Result<()> {
-    let options = [
+    let mut options = vec![
         "auto.rebalance.enable=false",
         "log.scrub.max.bytes.per.second=1GiB",
         "transaction.state.log.num.partitions=1",
         "offsets.topic.num.partitions=1",
     ];
+    if directory_files == METADATA_FILES {
+        options.push("metadata.log.max.record.bytes.between.snapshots=1024");
+    }
     let cluster = Cluster::start(3, &options)?;
-    let mut rounds = vec![with_faults(&PARTITION_FILES)];
-    rounds.extend(
-        with_faults(directory_files)
-            .into_iter()
-            .map(|fault| vec![fault]),
-    );
+    let alone = with_faults(directory_files).into_iter();
+    let mut rounds: Vec<_> = alone.map(|fault| vec![fault]).collect();
+    if rounds.is_empty() {
+        rounds.push(with_faults(&PARTITION_FILES));
+    }
     let rounds = rounds
         .iter()
         .flat_map(|faults| STOPS.map(|stop| (faults, stop)));
@@ -187,8 +195,9 @@ fn round(cluster: &Cluster, cells: &mut [Cell], signal: Signal) -> Result<()> {
     delete_first_records(cluster, cells)?;
     stop(cluster, VICTIM, signal)?;
     let mut damaged = BTreeMap::new();
-    for cell in cells.iter_mut() {
-        let path = cell.path(&cluster.data_dir(VICTIM));
+    let data = cluster.data_dir(VICTIM);
+    let paths: Vec<_> = cells.iter().map(|cell| cell.path(&data)).collect();
+    for (cell, path) in cells.iter_mut().zip(paths) {
         // The two cells of a directory's file share it.
         let is_damaged = match path {
             Some(path) if damaged.contains_key(&path) => damaged[&path],
