@@ -88,7 +88,10 @@ async fn find(ctx: &RequestContext, key_type: i8, key: &str) -> Result<Found, Ap
             let index = ctx.node.share_coordinators.partition_of(key);
             Ok(find_leader(ctx, SHARE_GROUP_STATE, index)?)
         }
-        _ => Err(absent(&format!("of kind {key_type}"))),
+        _ => Err(ApiError::new(
+            ErrorCode::InvalidRequest,
+            format!("Unknown coordinator key type {key_type}."),
+        )),
     }
 }
 
@@ -99,11 +102,6 @@ fn is_share_key(key: &str) -> bool {
     let topic = parts.next().and_then(|text| text.parse::<TopicId>().ok());
     let group = parts.next().filter(|group| !group.trim().is_empty());
     partition.is_some() && topic.is_some() && group.is_some()
-}
-
-fn absent(which: &str) -> ApiError {
-    let why = format!("There are no coordinators {which}.");
-    ApiError::new(ErrorCode::InvalidRequest, why)
 }
 
 fn find_leader(ctx: &RequestContext, topic: &str, index: PartitionId) -> Result<Found, ErrorCode> {

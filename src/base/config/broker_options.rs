@@ -182,11 +182,11 @@ option_table! {
         log_segment_bytes: i32 = "log.segment.bytes" "1073741824" AtLeast(1048576), Bytes, ClusterWide, [] "The maximum size of a segment file. The log rolls to a new segment before it exceeds this size.";
         log_roll_ms: Option<i64> = "log.roll.ms" "" Any, Ms, ClusterWide, [] "How long a segment stays active before the log rolls to a new one, even if it is not full. If unset, log.roll.hours applies.";
         log_roll_hours: i32 = "log.roll.hours" "168" AtLeast(1), Hours, ReadOnly, [] "How many hours a segment stays active before the log rolls to a new one. Used only if log.roll.ms is unset.";
-        log_roll_jitter_ms: Option<i64> = "log.roll.jitter.ms" "" Any, Ms, ClusterWide, [] "The maximum random time by which a segment rolls early, so that segments do not all roll at once. If unset, log.roll.jitter.hours applies.";
+        log_roll_jitter_ms: Option<i64> = "log.roll.jitter.ms" "" Any, Ms, ClusterWide, [] "The maximum random jitter subtracted from log.roll.ms, so that segments do not all roll at once. If unset, log.roll.jitter.hours applies.";
         log_roll_jitter_hours: i32 = "log.roll.jitter.hours" "0" AtLeast(0), Hours, ReadOnly, [] "The maximum random number of hours by which a segment rolls early. Used only if log.roll.jitter.ms is unset.";
         log_retention_ms: Option<i64> = "log.retention.ms" "" Any, Ms, ClusterWide, [] "How long records are retained. -1 means forever. If unset, log.retention.minutes applies.";
-        log_retention_minutes: Option<i32> = "log.retention.minutes" "" Any, Minutes, ReadOnly, [] "How many minutes records are retained, if log.retention.ms is unset. If both are unset, log.retention.hours applies.";
-        log_retention_hours: i32 = "log.retention.hours" "168" Any, Hours, ReadOnly, [] "How many hours records are retained, if log.retention.ms and log.retention.minutes are both unset.";
+        log_retention_minutes: Option<i32> = "log.retention.minutes" "" Any, Minutes, ReadOnly, [] "The retention time in minutes, used if log.retention.ms is unset. If both are unset, log.retention.hours applies.";
+        log_retention_hours: i32 = "log.retention.hours" "168" Any, Hours, ReadOnly, [] "The retention time in hours, used if log.retention.ms and log.retention.minutes are both unset.";
         log_retention_bytes: i64 = "log.retention.bytes" "-1" Any, Bytes, ClusterWide, [] "The amount of data retained per partition. -1 means unlimited.";
         log_retention_check_interval_ms: i64 = "log.retention.check.interval.ms" "300000" AtLeast(1), Ms, ReadOnly, [] "How often to check for segments that are past their retention limit.";
         log_scrub_max_bytes_per_second: i64 = "log.scrub.max.bytes.per.second" "8388608" AtLeast(0), Bytes, ClusterWide, [] "The rate at which the background scrubber reads segments to detect damage, in bytes per second across all log directories. 0 disables the scrubber.";

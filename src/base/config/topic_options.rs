@@ -45,7 +45,7 @@ option_table! {
         retention_ms: i64 = "retention.ms" "604800000" AtLeast(-1), Ms, ClusterWide, ["log.retention.ms", "log.retention.minutes", "log.retention.hours"] "How long records are retained. -1 means forever.";
         segment_bytes: i32 = "segment.bytes" "1073741824" AtLeast(1048576), Bytes, ClusterWide, ["log.segment.bytes"] "The maximum size of a segment file. The log rolls to a new segment before it exceeds this size.";
         segment_index_bytes: i32 = "segment.index.bytes" "10485760" AtLeast(4), Bytes, ClusterWide, ["log.index.size.max.bytes"] "The maximum size of a segment's index. The log rolls to a new segment when the index is full.";
-        segment_jitter_ms: i64 = "segment.jitter.ms" "0" AtLeast(0), Ms, ClusterWide, ["log.roll.jitter.ms", "log.roll.jitter.hours"] "The maximum random time by which a segment rolls before segment.ms, so that segments do not all roll at once.";
+        segment_jitter_ms: i64 = "segment.jitter.ms" "0" AtLeast(0), Ms, ClusterWide, ["log.roll.jitter.ms", "log.roll.jitter.hours"] "The maximum random jitter subtracted from segment.ms, so that segments do not all roll at once.";
         segment_ms: i64 = "segment.ms" "604800000" AtLeast(1), Ms, ClusterWide, ["log.roll.ms", "log.roll.hours"] "How long a segment stays active before the log rolls to a new one, even if it is not full.";
         unclean_leader_election_enable: bool = "unclean.leader.election.enable" "false" Any, None, ClusterWide, ["unclean.leader.election.enable"] "Whether an out-of-sync replica may become leader when no in-sync replica is available. Such an election can lose records.";
     }

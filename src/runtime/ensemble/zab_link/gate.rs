@@ -137,7 +137,7 @@ impl Gate {
         match server_certificate::check(&shown, right, &self.hosts, &servers) {
             Ok(()) | Err(NoServer::Unknown | NoServer::NotSeenThere) => None,
             Err(why) if right == Right::Refused => Some(format!(
-                "the certificate {why}, so its principal needs the ClusterAction permission"
+                "the certificate {why}; other nodes accept it only if its principal has the ClusterAction permission"
             )),
             Err(why) => Some(format!("the certificate {why}")),
         }
