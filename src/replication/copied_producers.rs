@@ -3,22 +3,58 @@
 //! Both clusters have issued those ids, and a mirror topic's log holds the state of the source's producer under the same id. Without
 //! these checks, the log could acknowledge a new batch as a duplicate, fence its producer, or reject its transaction marker.
 
-use dohle_base::types::{Offset, ProducerId, TimestampMs, TopicPartition};
+use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs, TopicPartition};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::producer_ids::is_left_to_others;
+
+/// An idempotent producer raises its epoch by one per rejection. It would time out before it closed a large gap.
+const MAX_EPOCH_GAP: i16 = 3;
 
 /// Whether a transaction must abort instead of writing to `topic`. The abort gives its producer a new id.
 pub fn must_abort(image: &MetadataImage, topic: &str, producer: ProducerId) -> bool {
     is_left_to_others(image, producer.0) && image.links().copied_topic(topic).is_some()
 }
 
+/// A partition's state for one producer id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StoredProducer {
+    pub epoch: ProducerEpoch,
+    /// The end of the last batch. `None` if a transaction marker has raised the epoch since.
+    pub last_offset: Option<Offset>,
+    /// The coordinator epoch of the last transaction marker, or -1.
+    pub coordinator_epoch: i32,
+}
+
+/// Whether copied producer state could conflict with a transaction, whose coordinator has `coordinator_epoch`.
+///
+/// Produce applies `must_abort` only in this case, because a coordinator of release 0.1 issues no new id after an abort.
+pub fn conflicts_with_transaction(
+    image: &MetadataImage,
+    partition: &TopicPartition,
+    stored: Option<StoredProducer>,
+    coordinator_epoch: i32,
+) -> bool {
+    let Some(linked) = image.links().copied_topic(&partition.topic) else {
+        return false;
+    };
+    // Until the promotion is complete, more state may be copied.
+    let Some(own_from) = linked.own_from(partition.partition) else {
+        return true;
+    };
+    // The offset of a marker is not stored. A copied marker does harm if it would fence the local coordinator.
+    stored.is_some_and(|stored| {
+        stored.last_offset.is_some_and(|last| last.0 < own_from)
+            || stored.coordinator_epoch > coordinator_epoch
+    })
+}
+
 /// A produced batch.
 #[derive(Debug, Clone, Copy)]
 pub struct Batch {
     pub producer: ProducerId,
+    pub epoch: ProducerEpoch,
     pub max_timestamp: TimestampMs,
-    /// The topic stores the producer's timestamps (`CreateTime`).
-    pub keeps_timestamp: bool,
+    pub is_transactional: bool,
 }
 
 /// The result of checking a batch against the log's producer state.
@@ -30,10 +66,8 @@ pub enum LogCheck {
         last_offset: Offset,
         timestamp: TimestampMs,
     },
-    /// The epoch is stale or the sequence is out of order. `last_offset` is that of the id's last batch.
-    Rejected {
-        last_offset: Option<Offset>,
-    },
+    /// The epoch is stale or the sequence is out of order.
+    Rejected(StoredProducer),
 }
 
 /// Whether the log mistakes the batch's producer for one of the source cluster. The response is then UNKNOWN_PRODUCER_ID, after which
@@ -52,15 +86,18 @@ pub fn is_mistaken(
     let is_copied = |offset: Offset| own_from.is_some_and(|own_from| offset.0 < own_from);
     match check {
         LogCheck::Accepted => false,
-        // A retry has the same timestamp. This also works if release 0.1 has deleted the link, and with it the copied offsets.
+        // A batch with the same timestamp is a retry of a producer that came from the source. Some clients, such as KafkaJS, retry
+        // with a new timestamp, so the timestamp proves nothing about a local batch.
         LogCheck::Duplicate {
             last_offset,
             timestamp,
-        } => {
-            let is_comparable = batch.keeps_timestamp && batch.max_timestamp.0 >= 0;
-            timestamp != batch.max_timestamp && (is_comparable || is_copied(last_offset))
+        } => timestamp != batch.max_timestamp && is_copied(last_offset),
+        LogCheck::Rejected(stored) => {
+            // A transactional producer gets a new id. Any other fails at once with INVALID_PRODUCER_EPOCH if the gap is large.
+            let gap = stored.epoch.0.saturating_sub(batch.epoch.0);
+            let can_recover = batch.is_transactional || gap <= MAX_EPOCH_GAP;
+            can_recover && stored.last_offset.map_or(linked.is_some(), is_copied)
         }
-        LogCheck::Rejected { last_offset } => last_offset.map_or(linked.is_some(), is_copied),
     }
 }
 
@@ -91,38 +128,95 @@ mod tests {
         assert!(must_abort(&image, "t", OLD), "after the link is deleted");
     }
 
+    fn stored(epoch: i16, last_offset: Option<i64>, coordinator_epoch: i32) -> StoredProducer {
+        StoredProducer {
+            epoch: ProducerEpoch(epoch),
+            last_offset: last_offset.map(Offset),
+            coordinator_epoch,
+        }
+    }
+
+    fn rejected(epoch: i16, last_offset: Option<i64>) -> LogCheck {
+        LogCheck::Rejected(stored(epoch, last_offset, -1))
+    }
+
+    /// Checks a batch with epoch 1 and timestamp 5.
+    fn mistaken(
+        image: &MetadataImage,
+        topic: &str,
+        is_transactional: bool,
+        check: LogCheck,
+    ) -> bool {
+        let batch = Batch {
+            producer: OLD,
+            epoch: ProducerEpoch(1),
+            max_timestamp: TimestampMs(5),
+            is_transactional,
+        };
+        is_mistaken(image, &TopicPartition::new(topic, 0), batch, check)
+    }
+
     #[test]
     fn copied_state_does_not_count_against_a_local_producer() {
         let mut image = cluster_of(&[(1, None)]);
-        let mistaken = |image: &MetadataImage, keeps_timestamp, check| {
-            let batch = Batch {
-                producer: OLD,
-                max_timestamp: TimestampMs(5),
-                keeps_timestamp,
-            };
-            is_mistaken(image, &TopicPartition::new("t", 0), batch, check)
-        };
-        assert!(!mistaken(&image, true, duplicate(99, 4)), "without a link");
+        assert!(
+            !mistaken(&image, "t", false, duplicate(99, 4)),
+            "without a link"
+        );
         promoted_at(&mut image, 100);
-        let rejected = |offset: Option<i64>| LogCheck::Rejected {
-            last_offset: offset.map(Offset),
-        };
         let table = [
-            (true, LogCheck::Accepted, false),
-            (true, duplicate(99, 4), true),
-            (false, duplicate(99, 4), true),
-            // Retries: of a producer that came from the source, and on a LogAppendTime topic.
-            (true, duplicate(99, 5), false),
-            (false, duplicate(100, 4), false),
-            (true, rejected(Some(99)), true),
-            (true, rejected(None), true),
-            (true, rejected(Some(100)), false),
+            (LogCheck::Accepted, false),
+            (duplicate(99, 4), true),
+            // A retry of a producer that came from the source.
+            (duplicate(99, 5), false),
+            (rejected(1, Some(99)), true),
+            (rejected(1, None), true),
+            (rejected(1, Some(100)), false),
         ];
         let mut without_link = image.clone();
         decide(&mut without_link, LinkCommand::Delete("old".to_owned()));
-        for (keeps_timestamp, check, expected) in table {
-            let found = [&image, &without_link].map(|it| mistaken(it, keeps_timestamp, check));
+        for (check, expected) in table {
+            let found = [&image, &without_link].map(|it| mistaken(it, "t", false, check));
             assert_eq!(found, [expected; 2], "{check:?}");
+        }
+    }
+
+    #[test]
+    fn a_retry_of_a_local_batch_may_have_a_new_timestamp() {
+        let mut image = cluster_of(&[(1, None)]);
+        promoted_at(&mut image, 100);
+        assert!(!mistaken(&image, "other", false, duplicate(99, 4)));
+        assert!(!mistaken(&image, "t", false, duplicate(100, 4)));
+    }
+
+    #[test]
+    fn an_idempotent_producer_retries_only_across_a_small_epoch_gap() {
+        let mut image = cluster_of(&[(1, None)]);
+        promoted_at(&mut image, 100);
+        for last_offset in [Some(99), None] {
+            assert!(mistaken(&image, "t", false, rejected(4, last_offset)));
+            assert!(!mistaken(&image, "t", false, rejected(5, last_offset)));
+            assert!(mistaken(&image, "t", true, rejected(5000, last_offset)));
+        }
+    }
+
+    #[test]
+    fn a_transaction_conflicts_only_with_copied_state() {
+        let mut image = cluster_of(&[(1, None)]);
+        promoted_at(&mut image, 100);
+        let table = [
+            ("t", None, false),
+            ("t", Some(stored(0, Some(99), -1)), true),
+            ("t", Some(stored(0, Some(100), 2)), false),
+            // The markers of the local coordinator, and of a source coordinator that would fence it.
+            ("t", Some(stored(1, None, 2)), false),
+            ("t", Some(stored(1, None, 3)), true),
+            ("other", Some(stored(0, Some(99), 3)), false),
+        ];
+        for (topic, stored, expected) in table {
+            let partition = TopicPartition::new(topic, 0);
+            let found = conflicts_with_transaction(&image, &partition, stored, 2);
+            assert_eq!(found, expected, "{topic}: {stored:?}");
         }
     }
 }

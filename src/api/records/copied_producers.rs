@@ -6,14 +6,16 @@ use std::sync::Arc;
 
 use super::transactional_produce::KNOWS_ABORTABLE_SINCE;
 use crate::RequestContext;
-use dohle_base::config::TimestampType;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_controller::producer_ids::is_left_to_others;
+use dohle_controller::topics::TRANSACTION_STATE;
 use dohle_protocol::messages::StrBytes;
 use dohle_protocol::produce::ProducePartitionResponse;
 use dohle_protocol::record_batch::BatchHeader;
-use dohle_replication::copied_producers::{Batch, is_mistaken, must_abort};
+use dohle_replication::copied_producers::{
+    Batch, conflicts_with_transaction, is_mistaken, must_abort,
+};
 use dohle_runtime::replicas::partition::Partition;
 
 const MESSAGE: &str = "The producer id is also used by records that were copied from another cluster. \
@@ -24,21 +26,30 @@ pub(super) fn rejection(
     ctx: &RequestContext,
     partition: &Partition,
     records: &[u8],
+    transactional_id: &str,
 ) -> Option<ProducePartitionResponse> {
     let header = BatchHeader::parse(records).ok()?;
     let (image, producer) = (ctx.node.metadata(), header.producer_id);
     if !is_left_to_others(&image, producer.0) {
         return None;
     }
+    let is_transactional = header.is_transactional();
     let batch = Batch {
         producer,
+        epoch: header.producer_epoch,
         max_timestamp: header.max_timestamp,
-        keeps_timestamp: partition.config().message_timestamp_type == TimestampType::CreateTime,
+        is_transactional,
     };
     let name = TopicPartition::new(Arc::clone(&partition.topic), partition.index.0);
-    let is_transactional = header.is_transactional();
-    let is_rejected = (is_transactional && must_abort(&image, &name.topic, producer))
-        || is_mistaken(&image, &name, batch, partition.check_producer(&header));
+    let conflicts = || {
+        let index = ctx.node.transactions.partition_of(transactional_id);
+        let coordinator = image.partition(TRANSACTION_STATE, index);
+        let epoch = coordinator.map_or(0, |state| state.leader_epoch.0);
+        conflicts_with_transaction(&image, &name, partition.stored_producer(producer), epoch)
+    };
+    let is_rejected =
+        (is_transactional && must_abort(&image, &name.topic, producer) && conflicts())
+            || is_mistaken(&image, &name, batch, partition.check_producer(&header));
     let error = match is_transactional && ctx.version >= KNOWS_ABORTABLE_SINCE {
         true => ErrorCode::TransactionAbortable,
         false => ErrorCode::UnknownProducerId,

@@ -156,7 +156,8 @@ fn append_all(
     pending: &mut Pending,
 ) -> ProduceResponse {
     let refusal = refuse_whole(ctx, &request);
-    let acks = request.acks;
+    let transactional_id = request.transactional_id.as_deref().unwrap_or_default();
+    let options = (transactional_id, request.acks);
     let now = ctx.node.now();
     let topics = request
         .topics
@@ -185,7 +186,7 @@ fn append_all(
                     let before = batch.and_then(|batch| ctx.refused.error_before(target, batch));
                     let appended = match (&name, before) {
                         (Ok(_), Some(code)) => Err(ProducePartitionResponse::failed(index, code)),
-                        (Ok(name), None) => match append(ctx, name, produced, acks, now) {
+                        (Ok(name), None) => match append(ctx, name, produced, options, now) {
                             Ok(Appending::Appended(appended)) => Ok(appended),
                             Ok(Appending::Postponed(unverified, records)) => {
                                 pending.postponed.push(Postponed {
@@ -345,7 +346,7 @@ fn append(
     ctx: &RequestContext,
     topic: &str,
     produced: ProducePartition,
-    acks: i16,
+    (transactional_id, acks): (&str, i16),
     now: TimestampMs,
 ) -> Result<Appending, ProducePartitionResponse> {
     let index = produced.index;
@@ -361,7 +362,9 @@ fn append(
         // Only coordinators write there, and who repairs what they have written.
         return Err(failed(ErrorCode::InvalidTopicException));
     }
-    if let Some(rejection) = copied_producers::rejection(ctx, &partition, &records) {
+    if let Some(rejection) =
+        copied_producers::rejection(ctx, &partition, &records, transactional_id)
+    {
         return Err(rejection);
     }
     if let Some(new) = new_transaction(&records, ctx.version)

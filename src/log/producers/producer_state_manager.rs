@@ -134,6 +134,11 @@ impl ProducerStateManager {
         self.producers.is_empty()
     }
 
+    #[doc(hidden)]
+    pub fn entry(&self, producer: ProducerId) -> Option<&ProducerEntry> {
+        self.producers.get(&producer)
+    }
+
     /// By producer id.
     pub fn entries(&self) -> Vec<(ProducerId, &ProducerEntry)> {
         let mut entries: Vec<_> = self.producers.iter().map(|(id, e)| (*id, e)).collect();

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use super::{Partition, State};
-use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
-use dohle_log::{AppendError, AppendOrigin, Checked};
+use dohle_base::types::{LeaderEpoch, Offset, ProducerId, TimestampMs};
+use dohle_log::{AppendError, AppendOrigin, Checked, ProducerEntry};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchHeader, next_batch};
-use dohle_replication::copied_producers::LogCheck;
+use dohle_replication::copied_producers::{LogCheck, StoredProducer};
 use dohle_replication::fetcher::Position;
 use dohle_replication::link_lifecycle::cleanup::{self, DiskUsage};
 use dohle_replication::link_lifecycle::sealing;
@@ -70,7 +70,21 @@ impl State {
     }
 }
 
+fn summarize(entry: &ProducerEntry) -> StoredProducer {
+    StoredProducer {
+        epoch: entry.epoch,
+        last_offset: entry.batches.back().map(|last| last.last_offset),
+        coordinator_epoch: entry.coordinator_epoch,
+    }
+}
+
 impl Partition {
+    #[doc(hidden)]
+    pub fn stored_producer(&self, producer: ProducerId) -> Option<StoredProducer> {
+        let state = self.state.lock();
+        state.log.producers().entry(producer).map(summarize)
+    }
+
     /// Checks a client's batch against the producer state, without appending it. Only a leader finds fault with a batch.
     pub fn check_producer(&self, batch: &BatchHeader) -> LogCheck {
         let state = self.state.lock();
@@ -85,12 +99,8 @@ impl Partition {
                 timestamp: known.timestamp,
             },
             Err(_) => {
-                let mut entries = producers.entries().into_iter();
-                let entry = entries.find(|(id, _)| *id == batch.producer_id);
-                let last = entry.and_then(|(_, entry)| entry.batches.back());
-                LogCheck::Rejected {
-                    last_offset: last.map(|last| last.last_offset),
-                }
+                let stored = producers.entry(batch.producer_id).map(summarize);
+                stored.map_or(LogCheck::Accepted, LogCheck::Rejected)
             }
         }
     }
