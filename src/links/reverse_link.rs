@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::offset_lookup::{self, NOTES};
+use super::reverse_rejections::Rejections;
 use super::{LinkState, Part, commits, current, submit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TopicPartition};
@@ -103,6 +104,7 @@ struct History {
     generations: BTreeMap<TopicPartition, u32>,
     /// The last produce error of each partition, until the partition makes progress.
     errors: BTreeMap<TopicPartition, String>,
+    rejections: Rejections,
     round_size: RoundSize,
 }
 
@@ -202,7 +204,7 @@ impl<'a> Writing<'a> {
                 true => NOTE_AGAIN_AFTER,
                 false => TRY_AGAIN_AFTER,
             };
-            if began.elapsed() > lasts {
+            if began.elapsed() > lasts || self.history.rejections.is_due(Instant::now()) {
                 return Ok(());
             }
             if self.written.is_empty() {
@@ -246,7 +248,12 @@ impl<'a> Writing<'a> {
         let own = self.own;
         let leaders = self.there.leaders_of(own.keys()).await?;
         let ends = self.there.offsets(&leaders, When::End, false).await?;
+        self.history.rejections.on_restart(Instant::now());
         for (partition, promotion) in own {
+            if let Some(why) = self.history.rejections.reason(partition) {
+                self.stopped.insert(partition.clone(), why.to_owned());
+                continue;
+            }
             let known = noted.get(partition).copied();
             let known = known.unwrap_or(Written::at_promotion(promotion.own_from));
             let resumed = match (ends.get(partition), leaders.get(partition)) {
@@ -462,6 +469,11 @@ impl<'a> Writing<'a> {
             Some((rejected, error)) if rejected.is_none_or(|rejected| rejected == index) => {
                 let why = explain(error, rejected.is_some());
                 self.history.errors.insert(partition.clone(), why.clone());
+                if rejected.is_some() {
+                    let retry_at = Instant::now() + TRY_AGAIN_AFTER;
+                    let rejections = &mut self.history.rejections;
+                    rejections.add(partition.clone(), why.clone(), retry_at);
+                }
                 self.stop(partition, why);
             }
             // Another partition's rejection interrupted the flush, and some batches may have been written.
