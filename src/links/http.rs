@@ -3,7 +3,9 @@
 //! * `GET /links`
 //! * `PUT /links/<name>?from=&topics=&command_config=&access=false`
 //! * `DELETE /links/<name>`
-//! * `PUT /links/<name>/promotion?topics=a,b&group=g&as_it_is=true&cancel=true`
+//! * `PUT /links/<name>/promotion?topics=a,b&group=g&as_it_is=true&cancel=true`. Where `GET /links` hides names from anonymous
+//!   callers, a promotion requires the header `Dohle-Authenticated-Reads: true`. Release 0.1's `dohle link promote` polls without
+//!   credentials, and would report success when it does not find its topic.
 //! * `PUT /links/<name>/reverse?on=true` (or `false`, or `finish`)
 //! * `PUT /links/<name>/access?apply=true`
 
@@ -11,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 use axum::{Json, Router};
@@ -21,11 +23,15 @@ use dohle_base::error::ErrorCode;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::links::{Link, LinkCommand, Promote, Returns, Reverse};
 use dohle_net::http::{HttpState, changed};
-use dohle_net::http_caller::{Caller, DescribesAll};
+use dohle_net::http_caller::{AUTHENTICATED_READS_HEADER, Caller, DescribesAll};
 use dohle_net::http_routes::{Authorization, Routes};
 
 /// The timeout for requests to the source cluster.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+const NEEDS_AUTHENTICATED_READS: &str = "cannot start the promotion: this node hides topic names from anonymous requests, \
+    so this client may be unable to follow the promotion. Use `dohle link promote` from version 0.2.0 or later. \
+    In a script, read /links with credentials, and add the header `Dohle-Authenticated-Reads: true` to this request\n";
 
 type Words = BTreeMap<String, String>;
 
@@ -97,6 +103,7 @@ async fn delete(State(state): State<HttpState>, Path(name): Path<String>) -> Res
 
 async fn promote(
     caller: Caller,
+    headers: HeaderMap,
     State(state): State<HttpState>,
     Path(link): Path<String>,
     Query(words): Query<Vec<(String, String)>>,
@@ -131,6 +138,9 @@ async fn promote(
     if let Err(denied) = caller.require_describe(&promote.topics, &promote.groups) {
         return denied.into_response();
     }
+    if may_poll_anonymously(&promote, &headers) && caller.needs_credentials_for_names().await {
+        return (StatusCode::BAD_REQUEST, NEEDS_AUTHENTICATED_READS).into_response();
+    }
     let checked = tokio::time::timeout(ANSWER_WITHIN, promotion::check(node, &promote)).await;
     let silent =
         "the source cluster is not responding. If it is permanently unavailable, use --as-it-is";
@@ -138,6 +148,12 @@ async fn promote(
         Ok(()) => submit(&state, LinkCommand::Promote(promote)).await,
         Err(why) => (StatusCode::CONFLICT, format!("{why}\n")).into_response(),
     }
+}
+
+/// Whether the client may then poll `GET /links` without credentials. No client polls after a cancellation.
+fn may_poll_anonymously(promote: &Promote, headers: &HeaderMap) -> bool {
+    let marker = headers.get(AUTHENTICATED_READS_HEADER);
+    !promote.cancels && marker.is_none_or(|value| value.as_bytes() != b"true")
 }
 
 async fn reverse(
@@ -171,5 +187,34 @@ async fn access(
     match access::of(node, &link, applies).await {
         Ok(shown) => Json(shown).into_response(),
         Err(why) => (StatusCode::CONFLICT, format!("{why}\n")).into_response(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn a_promotion_needs_the_marker_and_a_cancellation_does_not() {
+        let table = [
+            (false, None, true),
+            (false, Some("false"), true),
+            (false, Some("true"), false),
+            (true, None, false),
+        ];
+        for (cancels, marker, expected) in table {
+            let promote = Promote {
+                cancels,
+                ..Promote::default()
+            };
+            let mut headers = HeaderMap::new();
+            if let Some(marker) = marker {
+                headers.insert(AUTHENTICATED_READS_HEADER, HeaderValue::from_static(marker));
+            }
+            let found = may_poll_anonymously(&promote, &headers);
+            assert_eq!(found, expected, "{cancels} {marker:?}");
+        }
     }
 }

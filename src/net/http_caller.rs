@@ -22,6 +22,8 @@ pub const HIDDEN_NAME: &str = "(hidden)";
 /// Replaces a message that may name any topic or group.
 pub const HIDDEN_DETAILS: &str =
     "details are hidden: they require a login with Describe on all topics and groups";
+/// The request header by which a client declares that it reads status routes with credentials. Release 0.1's commands do not.
+pub const AUTHENTICATED_READS_HEADER: &str = "dohle-authenticated-reads";
 
 /// As an extractor, this type rejects no request, so probes work with any `Authorization` header.
 #[derive(Clone)]
@@ -148,6 +150,16 @@ impl Caller {
     /// Whether the caller may see text that can name any topic or group. The cost grows with the number of ACLs.
     pub fn may_describe_all(&self) -> bool {
         self.check(|user| self.access.allows_describing_all(user))
+    }
+
+    /// Whether names would be hidden from this caller's host if it sent no credentials.
+    pub async fn needs_credentials_for_names(&self) -> bool {
+        let visitor = self.access.visitor(Shown::Nothing, self.host).await;
+        let anonymous = Self {
+            visitor: visitor.ok(),
+            ..self.clone()
+        };
+        !anonymous.may_describe_all()
     }
 
     pub fn require_describe(&self, topics: &[String], groups: &[String]) -> Result<(), Denied> {

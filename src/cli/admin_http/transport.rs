@@ -15,6 +15,8 @@ use ureq::unversioned::transport::{
 };
 use ureq::{Agent, Error};
 
+use dohle_net::http_caller::AUTHENTICATED_READS_HEADER;
+
 /// The content type and major version at the start of a TLS alert.
 const TLS_ALERT: &[u8] = &[21, 3];
 
@@ -35,6 +37,8 @@ pub(super) fn send(
         .method(method)
         .uri(format!("http://localhost{path}"))
         .header(header::HOST, host)
+        // A header, because release 0.1 rejects a promotion with an unknown query parameter.
+        .header(AUTHENTICATED_READS_HEADER, "true")
         .header(header::CONNECTION, "close");
     if let Some(authorization) = authorization {
         request = request.header(header::AUTHORIZATION, authorization.trim_end());
@@ -172,6 +176,10 @@ mod tests {
             assert!(head.contains("\r\nhost: :8080\r\n"), "{head}");
             assert!(
                 head.contains("\r\nauthorization: bearer secret\r\n"),
+                "{head}"
+            );
+            assert!(
+                head.contains("\r\ndohle-authenticated-reads: true\r\n"),
                 "{head}"
             );
             assert!(!head.contains("transfer-encoding"), "{head}");
