@@ -1,12 +1,14 @@
 //! Parses the command line into a command and the options that select its cluster. `selection` decides what those options mean.
 
 use std::ffi::OsString;
+use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand as _};
 use dohle_base::config::{self, BrokerConfig};
 
 use crate::client_command::ClientCommand;
+use crate::link::Action;
 use crate::selection::{Inputs, Invocation, Kind, Properties};
 use crate::{Cli, Command, NodeArgs, lines, variables};
 
@@ -88,6 +90,11 @@ pub fn parse(
             Some(Command::Cluster(args)) => args.layout_flag(),
             _ => None,
         },
+        has_change_flag: match &cli.command {
+            Some(Command::Balance { pause, resume, .. }) => *pause || *resume,
+            Some(Command::Link(link)) => matches!(link.action, Action::Access { apply: true, .. }),
+            _ => false,
+        },
     };
     Ok((cli, invocation))
 }
@@ -147,6 +154,11 @@ impl Inputs for Process {
 
     fn exists(&self, file: &Path) -> bool {
         file.exists()
+    }
+
+    fn is_this_machine(&self, host: &str) -> bool {
+        // Only a local address can be bound. Nothing is sent.
+        UdpSocket::bind((host, 0_u16)).is_ok()
     }
 
     fn client_properties(&self, file: &Path) -> Result<Properties, String> {

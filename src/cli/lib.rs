@@ -187,7 +187,7 @@ fn dispatch(cli: Cli, invocation: &Invocation) -> Result<(), String> {
         ));
     }
     let target = selection::decide(invocation, &Process)?;
-    if let Some(announcement) = target.announcement(&invocation.command) {
+    if let Some(announcement) = target.announcement(invocation) {
         complain(&announcement);
     }
     match (cli.command, target) {

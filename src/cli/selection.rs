@@ -7,18 +7,19 @@ mod client_keys;
 #[cfg(test)]
 mod tests;
 
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-use dohle_base::config::BrokerConfig;
+use dohle_base::config::{BrokerConfig, Listener, Origin};
 
 const DEFAULT_SERVER: &str = "localhost:9092";
 const CONTEXT_VARIABLE: &str = "DOHLE_CONTEXT";
 const SELECT_CLUSTER: &str =
-    "select the cluster with --bootstrap-server, --context or --command-config";
+    "select the cluster with --bootstrap-server HOST:PORT or --context NAME";
 const SELECT_NODE: &str =
     "select a node with --set http.listen=HOST:PORT, or with the node's own file: --config FILE";
 
-/// The commands that can delete data, revoke access or move replicas. They name their target before they act.
+/// The commands that can delete data, change access or quotas, or move replicas. They name their target before they act.
 const DESTRUCTIVE: &[&str] = &[
     "acls deny",
     "acls remove",
@@ -33,11 +34,13 @@ const DESTRUCTIVE: &[&str] = &[
     "log skip",
     "log trim",
     "quotas reset",
+    "quotas set",
     "reassign cancel",
     "reassign move",
     "topics alter",
     "topics delete",
     "users delete",
+    "users set",
 ];
 
 /// What a command works with.
@@ -70,6 +73,8 @@ pub struct Invocation {
     pub contexts: Vec<String>,
     /// One of the flags that describe a new `dohle cluster`, such as `--port`.
     pub layout_flag: Option<&'static str>,
+    /// A flag such as `--apply` makes a read-only command change the cluster.
+    pub has_change_flag: bool,
 }
 
 pub type Properties = Vec<(String, String)>;
@@ -79,6 +84,8 @@ pub trait Inputs {
     /// `None` if the variable is unset or empty.
     fn variable(&self, name: &str) -> Option<String>;
     fn exists(&self, file: &Path) -> bool;
+    /// Whether the host name or IP address belongs to this machine.
+    fn is_this_machine(&self, host: &str) -> bool;
     fn client_properties(&self, file: &Path) -> Result<Properties, String>;
     fn node_config(&self, file: Option<&Path>, set: &[String]) -> Result<BrokerConfig, String>;
 }
@@ -111,7 +118,7 @@ pub struct Cluster {
 
 impl Target {
     /// The line that a destructive command prints before it acts.
-    pub fn announcement(&self, command: &str) -> Option<String> {
+    pub fn announcement(&self, invocation: &Invocation) -> Option<String> {
         let target = match self {
             Self::Cluster(cluster) => {
                 // An invalid address may contain a password. Connecting reports the error.
@@ -123,8 +130,8 @@ impl Target {
             }
             Self::LocalNode { .. } | Self::LocalCluster { .. } | Self::Nothing => return None,
         };
-        DESTRUCTIVE
-            .contains(&command)
+        let is_destructive = DESTRUCTIVE.contains(&invocation.command.as_str());
+        (is_destructive || invocation.has_change_flag)
             .then(|| format!("using the cluster {target}"))
     }
 }
@@ -157,7 +164,13 @@ fn ignored_option(invocation: &Invocation) -> Option<(String, &'static str)> {
     let set = (!invocation.set.is_empty()).then(|| "--set".to_owned());
     let layout_flag = invocation.layout_flag.map(str::to_owned);
     Some(match invocation.kind {
-        Kind::RunningNode | Kind::LocalNode => return None,
+        Kind::LocalNode => return None,
+        Kind::RunningNode => {
+            let pairs = invocation.set.iter();
+            let mut keys = pairs.filter_map(|pair| Some(pair.split_once('=')?.0.trim()));
+            let key = keys.find(|key| client_keys::is_address(key))?;
+            (format!("--set {key}"), SELECT_NODE)
+        }
         Kind::Client => (file.or(set)?, SELECT_CLUSTER),
         Kind::StartCluster => (
             file?,
@@ -200,6 +213,12 @@ fn running_node(
             file.display()
         ));
     }
+    if let Some(host) = other_host(&config, inputs) {
+        return Err(format!(
+            "`dohle {command}` would connect to {}, because http.listen is not set, but the node's listeners are on {host}: select the node with --set http.listen=HOST:PORT",
+            config.http_listen
+        ));
+    }
     let names_a_node = file.is_some() || config.origin("log.dirs").is_some();
     match inputs.variable(CONTEXT_VARIABLE) {
         Some(context) if !names_a_node => Err(format!(
@@ -207,6 +226,23 @@ fn running_node(
         )),
         _ => Ok(config),
     }
+}
+
+/// The host of a node that has no listener on this machine. `advertised.listeners` is no evidence, because it may name a load balancer.
+fn other_host<'a>(config: &'a BrokerConfig, inputs: &dyn Inputs) -> Option<&'a str> {
+    // Addresses such as 127.0.0.2 stand in for separate hosts, whose nodes cannot all have the default HTTP port.
+    let is_alias = |ip: Ipv4Addr| ip.is_loopback() && ip != Ipv4Addr::LOCALHOST;
+    let is_local = |listener: &Listener| {
+        let host = listener.host.as_str();
+        !listener.names_a_host()
+            || host == "localhost"
+            || !host.parse::<Ipv4Addr>().is_ok_and(is_alias) && inputs.is_this_machine(host)
+    };
+    // `KAFKA_*` variables always describe a node on this machine.
+    let is_here = config.origin("listeners") == Some(Origin::Environment)
+        || config.listeners.iter().any(is_local);
+    let listener = config.listeners.first().filter(|_| !is_here)?;
+    Some(listener.host.as_str())
 }
 
 fn cluster(invocation: &Invocation, inputs: &dyn Inputs) -> Result<Cluster, String> {
@@ -264,7 +300,7 @@ fn cluster(invocation: &Invocation, inputs: &dyn Inputs) -> Result<Cluster, Stri
     })
 }
 
-/// Why properties without an address cannot mean the default broker. A file that only holds a login for that broker can.
+/// Why properties without an address cannot mean the default broker. Only a client's file in `--command-config` can.
 fn missing_address(
     properties: &Properties,
     is_context: bool,
@@ -272,10 +308,15 @@ fn missing_address(
 ) -> Option<String> {
     const MISSING: &str = "bootstrap.servers is not set";
     const NEXT_STEP: &str = "set it, or add --bootstrap-server";
-    let has_login = properties.iter().any(|(key, _)| key == "security.protocol");
+    if let Some(key) = client_keys::node_option(properties) {
+        return Some(format!(
+            "this is a node's configuration (it sets {key}), and {MISSING}: {SELECT_CLUSTER}"
+        ));
+    }
     let fault = match (is_context, default_context) {
-        (true, _) => client_keys::misspelling(properties)
-            .or_else(|| (!has_login).then(|| format!("{MISSING}: {NEXT_STEP}"))),
+        (true, _) => {
+            client_keys::misspelling(properties).or_else(|| Some(format!("{MISSING}: {NEXT_STEP}")))
+        }
         (false, Some(context)) => Some(format!(
             "{MISSING}, and --command-config replaces {CONTEXT_VARIABLE}={context}: {NEXT_STEP}"
         )),

@@ -1,7 +1,9 @@
-//! Finds misspelled keys in client properties.
+//! Finds misspelled keys and node options in client properties.
 //!
 //! A key that resembles no option is accepted, because these files are shared with other clients and their plug-ins. It is also never
 //! printed, because it may be part of a password on a broken line.
+
+use dohle_base::config::broker::spec;
 
 use super::Properties;
 
@@ -26,6 +28,21 @@ pub(super) fn is_address(key: &str) -> bool {
     ADDRESS_KEYS.contains(&key)
 }
 
+/// The first option that only a node has. Clients share many other options with nodes, such as `ssl.*` and `message.max.bytes`.
+pub(super) fn node_option(properties: &Properties) -> Option<&str> {
+    const NAMES: &str = "\
+        advertised.listeners broker.id controller.listener.names controller.quorum.bootstrap.servers controller.quorum.voters \
+        default.replication.factor inter.broker.listener.name listener.security.protocol.map listeners log.dir log.dirs node.id \
+        process.roles";
+    // Clients have options with these prefixes too, such as librdkafka's `log.queue`.
+    const PREFIXES: [&str; 4] = ["ensemble.", "http.", "log.", "num."];
+    let mut keys = properties.iter().map(|(key, _)| key.as_str());
+    keys.find(|&key| {
+        NAMES.split(' ').any(|name| name == key)
+            || spec(key).is_some() && PREFIXES.iter().any(|&prefix| key.starts_with(prefix))
+    })
+}
+
 /// An error for the first key that is a near miss of a known option.
 pub(super) fn misspelling(properties: &Properties) -> Option<String> {
     let mut keys = properties.iter();
@@ -36,8 +53,12 @@ pub(super) fn misspelling(properties: &Properties) -> Option<String> {
 pub(super) fn misspelled_address(properties: &Properties) -> Option<String> {
     let is_meant = |key: &&String| {
         let normalized = normalized(key);
+        let mut words = normalized.split('.');
+        let resembles = normalized.contains("bootstrap")
+            || words.any(|word| strsim::osa_distance(word, "bootstrap") <= 2);
+        // `bootstrap.resolve.timeout.ms` is a valid option.
         intended(key).is_some_and(is_address)
-            || normalized.contains("bootstrap")
+            || resembles && !normalized.ends_with(".ms")
             || ["broker", "brokers", "broker.list", "server", "servers"].contains(&&*normalized)
     };
     let key = properties.iter().map(|(key, _)| key).find(is_meant)?;

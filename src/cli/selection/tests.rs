@@ -59,6 +59,10 @@ impl Inputs for Fixture {
         !file.ends_with("absent.properties")
     }
 
+    fn is_this_machine(&self, host: &str) -> bool {
+        host == "here" || host.starts_with("127.")
+    }
+
     fn client_properties(&self, file: &Path) -> Result<Properties, String> {
         let text = match file.file_stem().unwrap().to_str().unwrap() {
             "usual" => "bootstrap.servers=usual:1",
@@ -69,6 +73,10 @@ impl Inputs for Fixture {
             "shouted" => "BOOTSTRAP_SERVERS=staging:1",
             "spring" => "spring.kafka.bootstrap-servers=staging:1 security.protocol=SSL",
             "typo" => "bootstrap.servers=staging:1 secuirty.protocol=SSL",
+            "garbled" => "boostrap.url=staging:1 security.protocol=SSL",
+            "tuned" => "bootstrap.resolve.timeout.ms=1 log.queue=true message.max.bytes=1000",
+            "server" => "listeners=PLAINTEXT://staging:1 log.dirs=/data",
+            "voter" => "ensemble.bootstrap.servers=staging:1",
             other => panic!("{other}"),
         };
         let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
@@ -80,6 +88,9 @@ impl Inputs for Fixture {
         let file = file.map(|name| {
             let text = match name.to_str().unwrap() {
                 "node.toml" => "http.listen = \"node:1\"",
+                "remote.properties" => "listeners=PLAINTEXT://staging:1",
+                "local.properties" => "listeners=PLAINTEXT://here:1",
+                "any.properties" => "listeners=PLAINTEXT://:1",
                 _ => "bootstrap.servers=staging:1",
             };
             std::fs::write(dir.path().join(name), text).unwrap();
@@ -180,6 +191,15 @@ fn contradictions_and_misspellings_are_errors() {
         ("topics list --context typo", "did you mean security.protocol?"),
         ("topics list --command-config singular", "did you mean bootstrap.servers?"),
         ("topics list --command-config login", "replaces DOHLE_CONTEXT=usual"),
+        ("topics list --context login", "bootstrap.servers is not set"),
+        ("topics list --context garbled", "did you mean bootstrap.servers?"),
+        ("topics list --command-config garbled", "did you mean bootstrap.servers?"),
+        ("topics delete t --command-config server", "a node's configuration (it sets listeners)"),
+        ("topics delete t --command-config voter", "a node's configuration"),
+        ("--config remote.properties drain 1", "listeners are on staging"),
+        ("link delete l remote.properties", "listeners are on staging"),
+        ("--set listeners=PLAINTEXT://127.0.0.2:1 balance --pause", "listeners are on 127.0.0.2"),
+        ("--set bootstrap.servers=staging:1 balance --resume", "does not use --set bootstrap.servers"),
     ];
     for (line, expected) in table {
         let outcome = outcome(line, &USUAL);
@@ -191,7 +211,14 @@ fn contradictions_and_misspellings_are_errors() {
 fn unambiguous_combinations_are_accepted() {
     #[rustfmt::skip]
     let table = [
-        ("topics list --context login", "localhost:9092"),
+        ("topics list --context login --bootstrap-server b:1", "b:1"),
+        ("topics list --command-config login", "localhost:9092"),
+        ("topics list --command-config tuned", "localhost:9092"),
+        ("topics list --command-config server --bootstrap-server b:1", "b:1"),
+        ("drain 1 local.properties", "localhost:9404"),
+        ("drain 1 any.properties", "localhost:9404"),
+        ("drain 1 --set listeners=PLAINTEXT://127.0.0.1:1", "localhost:9404"),
+        ("drain 1 remote.properties --set http.listen=b:2", "b:2"),
         ("topics list --command-config nameless", "localhost:9092"),
         ("topics list --command-config typo", "staging:1"),
         ("topics list --context staging --bootstrap-server b:1", "b:1"),
@@ -212,7 +239,7 @@ fn destructive_commands_name_their_target() {
     let announcement = |line| {
         let invocation = invocation(line).unwrap();
         let target = decide(&invocation, &USUAL).unwrap();
-        target.announcement(&invocation.command)
+        target.announcement(&invocation)
     };
     assert_eq!(
         announcement("topic delete t").unwrap(),
@@ -222,5 +249,16 @@ fn destructive_commands_name_their_target() {
         announcement("drain 1 node.toml").unwrap(),
         "using the cluster of the node at node:1 (http.listen)"
     );
-    assert_eq!(announcement("topics list"), None);
+    for (line, expected) in [
+        ("topics list", false),
+        ("users set a", true),
+        ("quotas set --user a produce=1", true),
+        ("balance node.toml", false),
+        ("balance --pause node.toml", true),
+        ("balance --resume node.toml", true),
+        ("link access l node.toml", false),
+        ("link access l --apply node.toml", true),
+    ] {
+        assert_eq!(announcement(line).is_some(), expected, "{line}");
+    }
 }
