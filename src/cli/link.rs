@@ -1,5 +1,6 @@
 //! `dohle link`: manages cluster links, which mirror topics and groups from a running Kafka cluster until they are promoted.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -61,6 +62,8 @@ pub(crate) enum Action {
     /// Promote mirror topics or groups so that clients can use them on this cluster, and wait for completion
     ///
     /// Stop their clients first. A topic is promoted once all of its records are copied and writes to it on the source cluster have stopped. A group is promoted once it has no members on the source cluster and its offsets are copied.
+    ///
+    /// Consumers may move later than producers. A group that keeps consuming a promoted topic on the source cluster also advances on this cluster, but never past the records that both clusters have.
     Promote {
         /// The name of the cluster link
         name: String,
@@ -253,7 +256,10 @@ fn made(link: &LinkStatus, name: &str) -> String {
     let is_idle = link.topics.is_empty() && link.coming.as_ref().is_some_and(Vec::is_empty);
     let why = match link.errors.first() {
         Some(error) => error.clone(),
-        None if is_idle => format!("no topic matching {} can be mirrored", link.topics_wanted),
+        None if is_idle => format!(
+            "the source cluster has no topics that match '{}', other than internal topics and topics that already exist on this cluster",
+            link.topics_wanted
+        ),
         None => {
             return format!(
                 "link {name} is mirroring; run `dohle link status` to see its progress"
@@ -325,11 +331,18 @@ fn named(first: &str, others: usize, rest: &str) -> String {
     }
 }
 
+fn records_remain(count: i64) -> String {
+    match count {
+        1 => "1 record remains".to_owned(),
+        _ => format!("{count} records remain"),
+    }
+}
+
 /// Looks at a link until `waits` finds nothing to wait for, and says meanwhile what it finds.
 fn wait(
     config: &BrokerConfig,
     name: &str,
-    waits: impl Fn(&LinkStatus) -> Result<Option<String>, String>,
+    mut waits: impl FnMut(&LinkStatus) -> Result<Option<String>, String>,
 ) -> Result<LinkStatus, String> {
     let (mut told, mut told_at) = (String::new(), Instant::now());
     loop {
@@ -419,7 +432,7 @@ fn waiting(link: &LinkStatus, what: &Promotion) -> Result<Option<String>, String
                 others.len(),
                 " caught up; checking that writes to the source cluster have stopped",
             ),
-            Some(lag) => format!("{lag} records remain to be copied"),
+            Some(lag) => format!("{} to be copied", records_remain(lag)),
             None => "the source cluster has not reported its end offsets".to_owned(),
         },
         (None, Some(group)) => format!(
@@ -433,6 +446,12 @@ fn waiting(link: &LinkStatus, what: &Promotion) -> Result<Option<String>, String
 
 /// Nothing is being promoted any more: whether all that was meant is this cluster's own.
 fn is_complete(link: &LinkStatus, what: &Promotion) -> Result<(), String> {
+    if link.topics.is_empty() && what.group.is_empty() {
+        return Err(format!(
+            "link {} has no mirror topics, so nothing was promoted; see `dohle link status`",
+            link.name
+        ));
+    }
     let mut topics = link.topics.iter().filter(|topic| what.means(&topic.name));
     let topic = topics.find(|topic| topic.state != "own");
     let is_own = |name: &&String| link.groups.iter().any(|group| group.name == **name);
@@ -467,9 +486,6 @@ fn promoted((before, link): (&LinkStatus, &LinkStatus), what: &Promotion) -> Str
     for group in &what.group {
         text += &format!("group {group} is promoted\n");
     }
-    if text.is_empty() {
-        text = format!("link {} has no topics\n", link.name);
-    }
     text.extend(link.remarks.iter().map(|remark| format!("{remark}\n")));
     text
 }
@@ -494,7 +510,16 @@ fn reverse(
     let path = format!("PUT /links/{}/reverse?on={on}", quoted(name));
     admin_http::changed(config, &path, user)?;
     if finish {
-        wait(config, name, returning)?;
+        // The reverse link's remarks disappear from the status when it stops.
+        let mut printed = BTreeSet::new();
+        wait(config, name, |link| {
+            for remark in &link.remarks {
+                if printed.insert(remark.clone()) {
+                    println_line(remark);
+                }
+            }
+            returning(link)
+        })?;
     }
     println_line(done);
     Ok(())
@@ -507,7 +532,7 @@ fn returning(link: &LinkStatus) -> Result<Option<String>, String> {
     match link.returns {
         Some(Returns::Finishing) => Ok(Some(said.unwrap_or_else(|| match left {
             0 => "all records have been copied back; checking that writes to this cluster have stopped".to_owned(),
-            left => format!("{left} records remain to be copied back"),
+            left => format!("{} to be copied back", records_remain(left)),
         }))),
         Some(Returns::Stopped) if left == 0 => Ok(None),
         Some(Returns::Running) => Err(format!(
@@ -516,7 +541,8 @@ fn returning(link: &LinkStatus) -> Result<Option<String>, String> {
             link.name
         )),
         _ => Err(format!(
-            "the reverse link did not finish: {left} records remain. Stop the producers on this cluster and run the command again"
+            "the reverse link did not finish: {}. Stop the producers on this cluster and run the command again",
+            records_remain(left)
         )),
     }
 }
@@ -625,5 +651,23 @@ mod tests {
     #[test]
     fn what_is_typed_arrives_as_it_is() {
         assert_eq!(quoted("a.b|c d&e=ü"), "a.b%7Cc%20d%26e%3D%C3%BC");
+    }
+
+    #[test]
+    fn promoting_a_link_without_topics_fails() {
+        let everything = Promotion {
+            topic: Vec::new(),
+            group: Vec::new(),
+            as_it_is: false,
+            cancel: false,
+        };
+        let error = waiting(&LinkStatus::default(), &everything).unwrap_err();
+        assert!(error.contains("has no mirror topics"), "{error}");
+    }
+
+    #[test]
+    fn one_remaining_record_is_singular() {
+        assert_eq!(records_remain(1), "1 record remains");
+        assert_eq!(records_remain(2), "2 records remain");
     }
 }

@@ -260,7 +260,7 @@ async fn trim(
     let mut failed = Vec::new();
     for (partition, begin) in begins {
         match begin {
-            Err(refusal) => failed.push(refusal.about(partition).to_string()),
+            Err(refusal) => failed.push(explain_trim(refusal).about(partition).to_string()),
             Ok(start) => rows.push(vec![
                 json!(topic),
                 json!(partition.partition.0),
@@ -270,6 +270,16 @@ async fn trim(
     }
     rows.print(output);
     all_well(&failed)
+}
+
+/// A DeleteRecords response has no error message, and `POLICY_VIOLATION` has two causes.
+fn explain_trim(mut refusal: Refusal) -> Refusal {
+    if refusal.code == ErrorCode::PolicyViolation {
+        let why = "the topic is a mirror topic, or its cleanup.policy does not include delete. \
+                   For a mirror topic, delete the records on the source cluster, or promote the topic first";
+        refusal.told = Some(why.to_owned());
+    }
+    refusal
 }
 
 #[cfg(test)]
@@ -303,5 +313,12 @@ broker  directory  replicas  bytes  disk bytes  free bytes  state
 2       /d         1         5      -           5           online
 ";
         assert_eq!(dirs(&all).table(), expected);
+    }
+
+    #[test]
+    fn a_policy_violation_is_explained() {
+        let explained = |code| explain_trim(Refusal { code, told: None }).to_string();
+        assert!(explained(ErrorCode::PolicyViolation).contains("mirror topic"));
+        assert!(!explained(ErrorCode::OffsetOutOfRange).contains("mirror topic"));
     }
 }

@@ -195,7 +195,11 @@ fn create(
         return refuse(format!("Cluster link {name} already exists"));
     }
     if let Err(why) = TopicPattern::new(&link.topics) {
-        return refuse(format!("--topics {}: {why}", link.topics));
+        let advice = match link.topics.contains('*') {
+            true => ". To match any characters, use '.*' instead of '*'",
+            false => "",
+        };
+        return refuse(format!("--topics {}: {why}{advice}", link.topics));
     }
     let mut records = vec![Record::Link(LinkRecord::Link(link.clone()))];
     // Batches keep their producers, who are none of this cluster's.
@@ -209,7 +213,7 @@ fn delete(image: &MetadataImage, name: &str) -> Result<Vec<Record>, ApiError> {
     if let Some(topic) = left.find(|topic| topic.state != MirrorState::Own) {
         return refuse(format!(
             "Cluster link {name} is still mirroring topic {}: promote its topics first. \
-             To promote without waiting for the source cluster, use --as-it-is",
+             To promote without waiting for the source cluster, run dohle link promote {name} --as-it-is",
             topic.name
         ));
     }

@@ -14,7 +14,7 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{Link, MirrorState, Note};
 use dohle_replication::link_lifecycle::owner;
 use dohle_replication::mirrored_commits::{self, Commit, Return, to_return};
-use dohle_replication::reverse_link::{Translation, Written, translation};
+use dohle_replication::reverse_link::{Translation, Written, translation, would_rewind};
 use dohle_runtime::Node;
 
 pub(super) struct OffsetCopy<'a> {
@@ -66,8 +66,12 @@ impl<'a> OffsetCopy<'a> {
                 continue;
             }
             let offsets = self.translate(&here, (group, positions), &noted).await?;
-            match self.tell(&image, &listed, offsets, is_last).await {
-                Ok(()) => {}
+            match self.tell((&image, &noted), &listed, offsets, is_last).await {
+                Ok(None) => {}
+                Ok(Some(partition)) => notes.push(Note::Lacks(format!(
+                    "group {group} keeps its offset for {partition} on the source cluster, because that offset is beyond the records \
+                     that were copied back"
+                ))),
                 Err(error) if error.is_unsupported() => {
                     let why = format!("the source cluster does not support group {group}: {error}");
                     notes.push(Note::Lacks(why));
@@ -136,13 +140,14 @@ impl<'a> OffsetCopy<'a> {
         Ok(offsets)
     }
 
+    /// Commits a group's offsets on the source. Returns the first partition in which the group was not rewound.
     async fn tell(
         &mut self,
-        image: &MetadataImage,
+        (image, noted): (&MetadataImage, &Noted),
         listed: &ListedGroup,
         mut offsets: Commits,
         is_last: bool,
-    ) -> Result<(), ClientError> {
+    ) -> Result<Option<TopicPartition>, ClientError> {
         let group = listed.group.as_str();
         let key = |partition: &TopicPartition| (group.to_owned(), partition.clone());
         // An unchanged offset may have expired on the source, so each group is checked once more at the end.
@@ -151,7 +156,7 @@ impl<'a> OffsetCopy<'a> {
             verifies || mirrored_commits::Reverse::has_changed(here, self.told.get(&key(partition)))
         });
         if offsets.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let coordinator = self.there.coordinator(group).await?;
         let listed = ListedGroup {
@@ -160,9 +165,19 @@ impl<'a> OffsetCopy<'a> {
         };
         let positions = offset_lookup::position(self.there, &listed, false).await?;
         let (mut changed, mut renewed) = (Vec::new(), Vec::new());
+        let mut kept: Option<TopicPartition> = None;
         for (partition, here) in offsets {
             let linked = image.links().topic(&partition.topic);
             let there = positions.get(&partition).and_then(Option::as_ref);
+            let own_from = linked.and_then(|topic| topic.own_from(partition.partition));
+            let written = noted.get(&partition).copied();
+            let written = written.or(own_from.map(Written::at_promotion));
+            if let Some((written, there)) = written.zip(there)
+                && would_rewind(written, there.offset, here.offset)
+            {
+                kept = kept.or(Some(partition));
+                continue;
+            }
             let decision = to_return(&mirrored_commits::Reverse {
                 here: &here,
                 there: there.map(commits::from_client).as_ref(),
@@ -193,7 +208,7 @@ impl<'a> OffsetCopy<'a> {
         self.told
             .extend(sent.map(|(partition, commit)| (key(&partition), commit)));
         self.verified.extend(is_last.then(|| group.to_owned()));
-        Ok(())
+        Ok(kept)
     }
 }
 

@@ -216,6 +216,10 @@ impl<'a> Writing<'a> {
             if !current(self.node, self.link).is_some_and(|link| link.writes_back()) {
                 return Ok(());
             }
+            if self.has_unknown_records(&reads).await? {
+                self.is_overtaken = true;
+                continue;
+            }
             let moved = self.write(reads, &mut producers).await?;
             for (partition, written) in &moved {
                 reader.seen(partition, written.here);
@@ -339,6 +343,28 @@ impl<'a> Writing<'a> {
         if let Err(why) = submit(self.node, report).await {
             dohle_base::warn!(%partition, why, "failed to record the problem for dohle link status");
         }
+    }
+
+    /// Whether a partition of this round has grown on the source. Compacted partitions are exempt, because they continue after such records.
+    async fn has_unknown_records(&self, reads: &[Read]) -> Result<bool, ClientError> {
+        let mut positions = Noted::new();
+        for read in reads {
+            if let Read::Records(fetched) = read
+                && let Some(written) = self.written.get(&fetched.partition)
+                && !is_compacted(self.node, &fetched.partition)
+            {
+                positions.insert(fetched.partition.clone(), *written);
+            }
+        }
+        if positions.is_empty() {
+            return Ok(false);
+        }
+        let leaders = self.there.leaders_of(positions.keys()).await?;
+        let ends = self.there.offsets(&leaders, When::End, false).await?;
+        Ok(positions.iter().any(|(partition, written)| {
+            let end = ends.get(partition).and_then(|end| end.as_ref().ok());
+            end.is_some_and(|end| reverse_link::has_unknown_records(*written, end.offset))
+        }))
     }
 
     /// Writes one round. Returns the new positions.

@@ -16,6 +16,7 @@ use dohle_client::ClientError;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::source::{absent, name_is_taken};
 use dohle_controller::links::{Link, LinkedTopic, MirrorState, Note, Returns};
+use dohle_controller::topics::is_internal;
 use dohle_replication::cutover::SourceEnd;
 use dohle_replication::link_lifecycle::blocker::Blocker;
 use dohle_replication::link_lifecycle::sealing;
@@ -26,6 +27,7 @@ use dohle_runtime::Node;
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// Whoever asks more often sees the same: each look asks the source.
 const FRESH_FOR: Duration = Duration::from_millis(100);
+const MAX_NAMED_TOPICS: usize = 10;
 
 /// What was shown last: when, and as of which change of metadata.
 #[derive(Debug, Default)]
@@ -143,6 +145,9 @@ async fn of_link(node: &Node, link: &Link) -> LinkStatus {
         let taken = absent.taken.iter().map(|topic| name_is_taken(topic));
         shown.remarks.extend(taken);
         shown.coming = Some(absent.coming);
+        if link.writes_back() {
+            shown.remarks.extend(left_behind(&image, &asked.source));
+        }
     }
     for topic in image.links().topics_of(&link.name) {
         let mut status = of_topic(&image, topic, asked.as_ref());
@@ -186,6 +191,29 @@ async fn ask(node: &Node, link: &Link) -> Result<Asked, String> {
         here: offset_lookup::here(node, partitions).await.map_err(said)?,
         source,
         noted,
+    })
+}
+
+/// Names the topics that were created on this cluster and do not exist on the source.
+fn left_behind(image: &MetadataImage, source: &Source) -> Option<String> {
+    let names = image.topics().map(|topic| &*topic.name);
+    let local = names.filter(|name| {
+        !is_internal(name) && image.links().topic(name).is_none() && source.id(name).is_none()
+    });
+    describe_left_behind(&local.collect::<Vec<&str>>())
+}
+
+fn describe_left_behind(names: &[&str]) -> Option<String> {
+    let named = names.get(..MAX_NAMED_TOPICS).unwrap_or(names);
+    let more = match names.len() - named.len() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    (!names.is_empty()).then(|| {
+        format!(
+            "topics that were created on this cluster are not copied back: {}{more}",
+            named.join(", ")
+        )
     })
 }
 
@@ -257,4 +285,18 @@ fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&Asked>) -
         }
     }
     shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topics_that_are_not_copied_back_are_named_up_to_a_limit() {
+        assert_eq!(describe_left_behind(&[]), None);
+        let few = describe_left_behind(&["a", "b"]).unwrap();
+        assert!(few.ends_with("are not copied back: a, b"), "{few}");
+        let many = describe_left_behind(&["t"; 12]).unwrap();
+        assert!(many.ends_with("t, t and 2 more"), "{many}");
+    }
 }

@@ -115,6 +115,18 @@ pub fn sequence(own_from: i64, written: Written) -> i32 {
     i32::try_from(count).unwrap_or(0)
 }
 
+/// Whether the source has records after `written`, which must be compared with the local ones before more are sent. The source would
+/// accept a batch after another producer's records, because sequence numbers are counted for each producer.
+pub fn has_unknown_records(written: Written, source_end: i64) -> bool {
+    source_end > written.there
+}
+
+/// Whether committing `wanted` would rewind a group that has consumed records which only the source has. `current` is the group's offset
+/// there. Such a group has already resumed on the source, so its local offset is stale.
+pub fn would_rewind(written: Written, current: i64, wanted: i64) -> bool {
+    current > written.there && current > wanted
+}
+
 /// A record's offset, and a hash of its contents.
 pub type Digest = (i64, u64);
 
@@ -314,5 +326,22 @@ pub(crate) mod tests {
         }
         let same = translation(130, (100, at(150, 150)), None, false);
         assert_eq!(same, Known(130));
+    }
+
+    #[test]
+    fn records_after_the_position_are_unknown() {
+        assert!(has_unknown_records(at(9, 6), 7));
+        assert!(!has_unknown_records(at(9, 6), 6));
+        // A new leader's high watermark may lag.
+        assert!(!has_unknown_records(at(9, 6), 5));
+    }
+
+    #[test]
+    fn a_group_beyond_the_copied_records_is_not_rewound() {
+        assert!(would_rewind(at(9, 6), 20, 6));
+        assert!(would_rewind(at(9, 6), 7, 2));
+        // A local reset within the copied records still applies.
+        assert!(!would_rewind(at(9, 6), 6, 2));
+        assert!(!would_rewind(at(9, 6), 3, 6));
     }
 }

@@ -154,7 +154,8 @@ fn what_would_lose_records_is_refused_by_name() {
     ));
     let refused = ask(&mut image, LinkCommand::Delete("old".to_owned())).unwrap_err();
     assert!(
-        refused.contains("still mirroring topic orders"),
+        refused.contains("still mirroring topic orders")
+            && refused.contains("dohle link promote old --as-it-is"),
         "{refused}"
     );
     let refused = ask(&mut image, promote(&["order"], false)).unwrap_err();
@@ -176,6 +177,8 @@ fn a_link_is_made_once_and_of_what_can_be_read() {
         let refused = ask(&mut image, command).unwrap_err();
         assert!(refused.starts_with(why), "{refused}");
     }
+    let refused = ask(&mut image, link("old", "*")).unwrap_err();
+    assert!(refused.ends_with("use '.*' instead of '*'"), "{refused}");
     ask(&mut image, link("old", ".*")).unwrap();
     assert!(ask(&mut image, link("old", ".*")).is_err());
     // What is here is nobody's to take.

@@ -110,7 +110,7 @@ impl fmt::Display for Blocker {
             ),
             Self::Diverged(partition) => write!(
                 f,
-                "{partition} cannot be copied back, because it has changed on the source cluster since the promotion"
+                "{partition} cannot be copied back, because it does not exist on the source cluster, or has changed there since the promotion"
             ),
         }
     }
