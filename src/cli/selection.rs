@@ -6,6 +6,7 @@
 mod client_keys;
 #[cfg(test)]
 mod tests;
+mod wildcard;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -126,7 +127,9 @@ impl Target {
                 format!("at {} ({})", cluster.servers, cluster.origin)
             }
             Self::RunningNode(config) => {
-                format!("of the node at {} (http.listen)", config.http_listen)
+                let address = wildcard::local_address(&config.http_listen);
+                let address = address.unwrap_or_else(|| config.http_listen.clone());
+                format!("of the node at {address} (http.listen)")
             }
             Self::LocalNode { .. } | Self::LocalCluster { .. } | Self::Nothing => return None,
         };
@@ -201,6 +204,14 @@ fn running_node(
 ) -> Result<BrokerConfig, String> {
     let command = &invocation.command;
     let config = inputs.node_config(file.map(PathBuf::as_path), &invocation.set)?;
+    if let Some(local) = wildcard::local_address(&config.http_listen)
+        && let Some(host) = wildcard::remote_host(&config, inputs)
+    {
+        return Err(format!(
+            "`dohle {command}` would connect to {local}, because http.listen={} names no host, but the configuration describes a node on {host}: select the node with --set http.listen=HOST:PORT",
+            config.http_listen
+        ));
+    }
     if config.origin("http.listen").is_some() {
         return Ok(config);
     }
@@ -230,19 +241,28 @@ fn running_node(
 
 /// The host of a node that has no listener on this machine. `advertised.listeners` is no evidence, because it may name a load balancer.
 fn other_host<'a>(config: &'a BrokerConfig, inputs: &dyn Inputs) -> Option<&'a str> {
-    // Addresses such as 127.0.0.2 stand in for separate hosts, whose nodes cannot all have the default HTTP port.
-    let is_alias = |ip: Ipv4Addr| ip.is_loopback() && ip != Ipv4Addr::LOCALHOST;
-    let is_local = |listener: &Listener| {
-        let host = listener.host.as_str();
-        !listener.names_a_host()
-            || host == "localhost"
-            || !host.parse::<Ipv4Addr>().is_ok_and(is_alias) && inputs.is_this_machine(host)
-    };
     // `KAFKA_*` variables always describe a node on this machine.
     let is_here = config.origin("listeners") == Some(Origin::Environment)
-        || config.listeners.iter().any(is_local);
+        || config
+            .listeners
+            .iter()
+            .any(|listener| is_local(listener, inputs));
     let listener = config.listeners.first().filter(|_| !is_here)?;
     Some(listener.host.as_str())
+}
+
+fn is_local(listener: &Listener, inputs: &dyn Inputs) -> bool {
+    !listener.names_a_host() || is_local_host(&listener.host, inputs)
+}
+
+fn is_local_host(host: &str, inputs: &dyn Inputs) -> bool {
+    host == "localhost" || (!is_loopback_alias(host) && inputs.is_this_machine(host))
+}
+
+/// Addresses such as 127.0.0.2 stand in for separate hosts, whose nodes cannot all have the default HTTP port.
+fn is_loopback_alias(host: &str) -> bool {
+    let address = host.parse::<Ipv4Addr>();
+    address.is_ok_and(|ip| ip.is_loopback() && ip != Ipv4Addr::LOCALHOST)
 }
 
 fn cluster(invocation: &Invocation, inputs: &dyn Inputs) -> Result<Cluster, String> {

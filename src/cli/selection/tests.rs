@@ -56,7 +56,7 @@ impl Inputs for Fixture {
     }
 
     fn exists(&self, file: &Path) -> bool {
-        !file.ends_with("absent.properties")
+        !file.ends_with("absent.properties") && !file.starts_with("/absent")
     }
 
     fn is_this_machine(&self, host: &str) -> bool {
@@ -235,6 +235,35 @@ fn unambiguous_combinations_are_accepted() {
 }
 
 #[test]
+fn a_wildcard_address_selects_only_a_node_on_this_machine() {
+    const NAT: &str = "any.properties --set advertised.listeners=PLAINTEXT://public:1";
+    const ALIAS: &str = "--set listeners=PLAINTEXT://127.0.0.2:1";
+    let table = [
+        ("remote.properties", "--set log.dirs=/data", Some("staging")),
+        ("local.properties", "--set log.dirs=/absent", None),
+        ("any.properties", "--set log.dirs=/absent", None),
+        (NAT, "--set log.dirs=/absent", Some("public")),
+        (NAT, "--set log.dirs=/data", None),
+        (ALIAS, "", Some("127.0.0.2")),
+        (ALIAS, "--set log.dirs=/absent", Some("127.0.0.2")),
+        (ALIAS, "--set log.dirs=/data", None),
+    ];
+    for address in [":9404", "0.0.0.0:9404", "[::]:9404"] {
+        for (node, log_dirs, host) in table {
+            let line = format!("drain 1 {node} {log_dirs} --set http.listen={address}");
+            let found = outcome(&line, &NO_CONTEXT);
+            match host {
+                Some(host) => assert!(
+                    found.contains(&format!("a node on {host}:")),
+                    "{line}: {found}"
+                ),
+                None => assert_eq!(found, address, "{line}"),
+            }
+        }
+    }
+}
+
+#[test]
 fn destructive_commands_name_their_target() {
     let announcement = |line| {
         let invocation = invocation(line).unwrap();
@@ -248,6 +277,10 @@ fn destructive_commands_name_their_target() {
     assert_eq!(
         announcement("drain 1 node.toml").unwrap(),
         "using the cluster of the node at node:1 (http.listen)"
+    );
+    assert_eq!(
+        announcement("drain 1 --set http.listen=:9404").unwrap(),
+        "using the cluster of the node at localhost:9404 (http.listen)"
     );
     for (line, expected) in [
         ("topics list", false),
