@@ -4,11 +4,12 @@ mod transport;
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, TcpStream};
-use std::sync::OnceLock;
+use std::sync::{Once, OnceLock};
 use std::time::Duration;
 
 use dohle_base::config::{BrokerConfig, ClientAuth, PAGES};
 use dohle_net::http_access::path_of_owners_token;
+use dohle_net::http_caller::HIDDEN_NAME;
 use dohle_net::https;
 use dohle_security::http_login;
 use serde::de::DeserializeOwned;
@@ -59,10 +60,33 @@ pub(crate) fn log_in(config: &BrokerConfig, user: Option<&str>) -> Result<(), St
 pub(crate) fn page_with_names(config: &BrokerConfig, path: &str) -> Result<Answer, String> {
     let has_secret = LOGIN.get().is_some() || config.http_token.is_some();
     let asks_for = config.for_listener(PAGES, None).ssl_client_auth;
-    match !has_secret && config.http_tls && asks_for != ClientAuth::None {
+    let request = format!("GET {path}");
+    let mut answer = match !has_secret && config.http_tls && asks_for != ClientAuth::None {
         // This sends the owner's token, and also works with a key store that the node rejects.
-        true => page(config, path),
-        false => Session::open(config, None)?.send(&format!("GET {path}")),
+        true => page(config, path)?,
+        false => Session::open(config, None)?.send(&request)?,
+    };
+    if answer.status == 401 && !has_secret {
+        // The user did not choose the token in the log directory, which may be stale or belong to another node.
+        answer = ask_node(config, &request, None, https::dial_to_read)?;
+    }
+    match answer.status {
+        status @ (401 | 403) => Err(format!(
+            "{}: {} (HTTP status {status})",
+            config.http_listen,
+            answer.body.trim()
+        )),
+        _ => Ok(answer),
+    }
+}
+
+/// Explains the placeholders in `output`, if it has any. A command prints the hint at most once.
+pub(crate) fn hint_at_hidden_names(output: &str) {
+    static HINT: Once = Once::new();
+    if output.contains(HIDDEN_NAME) {
+        HINT.call_once(|| {
+            crate::terminal::eprint_text("Some names are hidden; log in with --user NAME.\n");
+        });
     }
 }
 

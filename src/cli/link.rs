@@ -163,14 +163,21 @@ pub(crate) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
                 !without_access
             );
             admin_http::changed(config, &path, user)?;
-            println_line(&made(&status_of(config, &name), &name));
+            let outcome = made(&status_of(config, &name), &name);
+            println_line(&outcome);
+            admin_http::hint_at_hidden_names(&outcome);
             Ok(())
         }
         Action::Status { output, .. } => {
             let shown = fetch(config)?;
             rows(&shown).print(output);
             if !output.json {
-                print_text(&remarks(&shown));
+                let text = remarks(&shown);
+                print_text(&text);
+                admin_http::hint_at_hidden_names(&text);
+            }
+            for topic in shown.iter().flat_map(|link| &link.topics) {
+                admin_http::hint_at_hidden_names(&topic.name);
             }
             Ok(())
         }
@@ -358,6 +365,7 @@ fn wait(
         };
         if told.is_empty() || told_at.elapsed() > pause {
             println_line(&format!("waiting: {what}"));
+            admin_http::hint_at_hidden_names(&what);
             (told, told_at) = (what, Instant::now());
         }
         std::thread::sleep(LOOK_EVERY);

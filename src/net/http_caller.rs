@@ -25,7 +25,8 @@ pub const HIDDEN_DETAILS: &str =
 /// The request header by which a client declares that it reads status routes with credentials. Release 0.1's commands do not.
 pub const AUTHENTICATED_READS_HEADER: &str = "dohle-authenticated-reads";
 
-/// As an extractor, this type rejects no request, so probes work with any `Authorization` header.
+/// As an extractor, this type rejects invalid credentials only in a request with `AUTHENTICATED_READS_HEADER`, so probes work with
+/// any `Authorization` header.
 #[derive(Clone)]
 pub struct Caller {
     /// `None` if credentials are required, but missing or invalid.
@@ -181,12 +182,22 @@ impl FromRequestParts<HttpState> for Caller {
 
     async fn from_request_parts(parts: &mut Parts, state: &HttpState) -> Result<Self, Denied> {
         let host = Credentials::of(parts)?.from.ip();
-        let caller = Self::of(parts, &state.access).await;
-        Ok(caller.unwrap_or_else(|_| Self {
-            visitor: None,
-            host,
-            access: Arc::clone(&state.access),
-        }))
+        let expects_login = parts.headers.contains_key(AUTHENTICATED_READS_HEADER)
+            && parts.headers.contains_key(header::AUTHORIZATION);
+        match Self::of(parts, &state.access).await {
+            Ok(caller) => Ok(caller),
+            // A node that is starting cannot tell whether credentials are valid.
+            Err(Denied::Unauthenticated(refused))
+                if expects_login && refused != Refused::TooSoon =>
+            {
+                Err(Denied::Unauthenticated(refused))
+            }
+            Err(_) => Ok(Self {
+                visitor: None,
+                host,
+                access: Arc::clone(&state.access),
+            }),
+        }
     }
 }
 

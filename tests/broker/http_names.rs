@@ -145,6 +145,43 @@ async fn start_with_secrets(source: &Embedded, second_dir: &Path) -> TestNode {
     broker
 }
 
+/// Runs the commands that read names, with valid, invalid and no credentials. Bob may describe everything.
+fn check_commands(broker: &Broker, dir: &Path) {
+    let address = format!("http.listen={}", broker.http.unwrap());
+    let run = |words: &[&str], credentials: &[&str], password: &str| {
+        let mut command = Process::new(env!("CARGO_BIN_EXE_dohle"));
+        command.args(words).args(["--set", &address]);
+        command.args(credentials).env("DOHLE_PASSWORD", password);
+        let output = command.output().unwrap();
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        (output.status.success(), stdout, stderr)
+    };
+    let owner = format!("log.dirs={}", dir.join("first").display());
+    std::fs::create_dir_all(dir.join("stale/zab")).unwrap();
+    std::fs::write(dir.join("stale/zab/http.token"), "stale").unwrap();
+    let stale = format!("log.dirs={}", dir.join("stale").display());
+    for (credentials, is_named) in [
+        (&[][..], false),
+        (&["--user", "bob"], true),
+        (&["--set", "http.token=hush"], true),
+        (&["--set", &owner], true),
+        (&["--set", &stale], false),
+    ] {
+        let (succeeded, text, errors) = run(&["link", "status"], credentials, "p");
+        assert!(succeeded, "{credentials:?}: {errors}");
+        assert_eq!(text.contains(SECRET), is_named, "{credentials:?}: {text}");
+        let hints = errors.matches("Some names are hidden").count();
+        assert_eq!(hints, usize::from(!is_named), "{credentials:?}: {errors}");
+    }
+    for words in [&["link", "status"][..], &["balance"]] {
+        for credentials in [["--user", "bob"], ["--set", "http.token=wrong"]] {
+            let (succeeded, _, errors) = run(words, &credentials, "wrong");
+            assert!(!succeeded && errors.contains("status 401"), "{errors}");
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_route_hides_the_names_that_the_acls_hide() {
     use Operation::{All, Alter, Describe, DescribeConfigs};
@@ -214,22 +251,7 @@ async fn every_route_hides_the_names_that_the_acls_hide() {
     for path in revealing {
         await_text(&broker, path, &bob(), SECRET).await;
     }
-    let address = format!("http.listen={}", broker.http.unwrap());
-    let owner = format!("log.dirs={}", dir.path().join("first").display());
-    for (credentials, is_named) in [
-        (&[][..], false),
-        (&["--user", "bob"], true),
-        (&["--set", "http.token=hush"], true),
-        (&["--set", &owner], true),
-    ] {
-        let mut command = Process::new(env!("CARGO_BIN_EXE_dohle"));
-        command.args(["link", "status", "--set", &address]);
-        let command = command.args(credentials).env("DOHLE_PASSWORD", "p");
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        let text = String::from_utf8(output.stdout).unwrap();
-        assert_eq!(text.contains(SECRET), is_named, "{credentials:?}: {text}");
-    }
+    check_commands(&broker, dir.path());
 
     // The error of an offline log directory can name a partition.
     let cause = std::io::Error::other("input/output error");
