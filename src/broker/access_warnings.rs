@@ -29,6 +29,7 @@ pub fn doubts(config: &BrokerConfig) -> Vec<String> {
     doubts.extend(without_authorizer(config));
     doubts.extend(super_users_of_no_certificate(config));
     doubts.extend(open_pages(config));
+    doubts.extend(unreadable_metrics(config));
     doubts.extend(nobody_yet(config));
     doubts.extend(without_certificates(config));
     doubts.extend(one_authority_for_all(config));
@@ -206,6 +207,23 @@ fn open_pages(config: &BrokerConfig) -> Option<String> {
     ))
 }
 
+/// Warns if `/metrics` requires a login, but the node accepts neither a password nor `http.token`.
+fn unreadable_metrics(config: &BrokerConfig) -> Option<String> {
+    if !config.services().http_metrics_login_required
+        || config.http_listen.is_empty()
+        || config.http_token.is_some()
+    {
+        return None;
+    }
+    let accepts_passwords = listeners(config)
+        .filter(|(_, protocol)| protocol.has_sasl())
+        .flat_map(|(name, _)| config.for_listener(name, None).sasl_enabled_mechanisms)
+        .any(|name| name == "PLAIN" || ScramMechanism::named(&name).is_some());
+    let warning = "http.metrics.login.required: no scraper can log in to read /metrics, because no listener uses SASL with PLAIN \
+        or SCRAM, and http.token is not set: set http.token, or add such a listener";
+    (!accepts_passwords).then(|| warning.to_owned())
+}
+
 /// Whether the users that a new cluster begins with cannot log in, or there is none to make others. Of a cluster that is there the
 /// options say nothing.
 fn nobody_yet(config: &BrokerConfig) -> Option<String> {
@@ -342,6 +360,24 @@ mod tests {
                 "{user}: {found:?}"
             );
             assert!(found.concat().contains(told.unwrap_or("")), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn metrics_that_no_scraper_can_read_are_reported() {
+        const PROTECTED: &str = "http.metrics.login.required=true";
+        let table: [(&[&str], bool); 6] = [
+            (&[], false),
+            (&[PROTECTED], true),
+            (&[PROTECTED, CERTIFICATE, REQUIRED], true),
+            (&[PROTECTED, "http.token=t"], false),
+            (&[PROTECTED, LOGIN, SCRAM], false),
+            (&[PROTECTED, LOGIN, PLAIN], false),
+        ];
+        for (options, expected) in table {
+            let set: Vec<String> = options.iter().map(|one| (*one).to_owned()).collect();
+            let warning = unreadable_metrics(&config::load(None, &set).unwrap());
+            assert_eq!(warning.is_some(), expected, "{options:?}");
         }
     }
 
