@@ -47,14 +47,16 @@ pub(crate) fn drain(
     admin_http::changed(config, &format!("PUT {path}"), user)?;
     let (mut told, mut stays) = (None, 0);
     loop {
-        let broker = find(fetch(config)?);
+        let shown = fetch(config)?;
+        let next_step = how_to_make_room(&shown);
+        let broker = find(shown);
         let left = broker.as_ref().map_or(0, |broker| broker.replicas);
         if left == 0 {
             println_line(&format!("node {node} is empty"));
             return Ok(());
         }
         if told.replace(left) != Some(left) {
-            println_line(&format!("node {node}: {left} replicas remaining"));
+            println_line(&format!("node {node}: {} remaining", replica_count(left)));
         }
         let staying = broker.as_ref().and_then(staying);
         stays = staying.as_ref().map_or(0, |_| stays + 1);
@@ -67,11 +69,31 @@ pub(crate) fn drain(
             }
             admin_http::changed(config, &format!("DELETE {path}"), user)?;
             return Err(format!(
-                "{why}\nThe drain of node {node} was canceled; replicas that have already moved stay where they are. Add another node first, or reduce the replication factor of these topics (kafka-reassign-partitions.sh)"
+                "{why}\nThe drain of node {node} was canceled; replicas that have already moved stay where they are. {next_step}, or reduce the replication factor of these topics (kafka-reassign-partitions.sh)"
             ));
         }
         std::thread::sleep(LOOK_EVERY);
     }
+}
+
+fn how_to_make_room(shown: &Spread) -> String {
+    let brokers = shown.brokers.iter();
+    let fenced = brokers.filter(|broker| broker.fenced && !broker.draining && !broker.observes);
+    let ids: Vec<String> = fenced.map(|broker| broker.id.to_string()).collect();
+    match ids.as_slice() {
+        [] => "Add another node first".to_owned(),
+        [id] => format!("Broker {id} is fenced: start it, add another node"),
+        ids => format!(
+            "Brokers {} are fenced: start them, add another node",
+            ids.join(", ")
+        ),
+    }
+}
+
+fn replica_count(count: impl ToString) -> String {
+    let count = count.to_string();
+    let noun = if count == "1" { "replica" } else { "replicas" };
+    format!("{count} {noun}")
 }
 
 /// Why a broker cannot become empty, when that is so.
@@ -88,14 +110,17 @@ fn staying(broker: &BrokerShare) -> Option<String> {
         ),
         (
             leaderless,
-            "cannot be copied, because their partitions have no leader",
+            match leaderless.count {
+                1 => "cannot be copied, because its partition has no leader",
+                _ => "cannot be copied, because their partitions have no leader",
+            },
         ),
     ];
     let reasons = reasons.iter().filter(|(named, _)| named.count > 0);
     let reasons = reasons.map(|(named, why)| {
         format!(
-            "{} replicas of node {} {why}: {}",
-            named.count,
+            "{} of node {} {why}: {}",
+            replica_count(named.count),
             broker.id,
             names(named)
         )
@@ -191,6 +216,9 @@ mod tests {
         assert_eq!(told(9, 3, 0).unwrap(), nowhere);
         let leaderless = "2 replicas of node 2 cannot be copied, because their partitions have no leader: lost-0, lost-1";
         assert_eq!(told(5, 3, 2).unwrap(), format!("{nowhere}\n{leaderless}"));
+        let one =
+            "1 replica of node 2 cannot be copied, because its partition has no leader: lost-0";
+        assert_eq!(told(1, 0, 1).unwrap(), one);
     }
 
     #[test]
@@ -206,6 +234,9 @@ mod tests {
         let expected = "  node  rack          replicas   leaders  state\n     1  a                   12         4  active\n     2  -                    3         0  draining\n     3  b                    0         0  observer\npartitions moving: 2, pending: 4, replicas to copy: 5; paused\n";
         let mut shown: Spread = serde_json::from_value(shown).unwrap();
         assert_eq!(text(&shown), expected);
+        assert_eq!(how_to_make_room(&shown), "Add another node first");
+        shown.brokers[0].fenced = true;
+        assert!(how_to_make_room(&shown).starts_with("Broker 1 is fenced: start it"));
         shown.leaderless = true;
         assert!(text(&shown).ends_with(
             "; paused\nthe ensemble leader is not responding; showing the last known state\n"

@@ -222,8 +222,13 @@ async fn alter_topic(client: &Client, topic: &str, places: &Places) -> Result<()
     let refused = alter(client, places, true).await?.into_iter();
     let refused = refused.map(|(partition, refusal)| refusal.about(partition).to_string());
     all_well(&refused.collect::<Vec<_>>())?;
+    let noun = if places.len() == 1 {
+        "partition"
+    } else {
+        "partitions"
+    };
     println_line(&format!(
-        "request accepted for {} partitions of {topic}; run `dohle reassign list` to see the reassignments in progress",
+        "request accepted for {} {noun} of {topic}; run `dohle reassign list` to see the reassignments in progress",
         places.len()
     ));
     Ok(())

@@ -334,16 +334,32 @@ async fn undrain(State(state): State<HttpState>, Path(node): Path<i32>) -> Respo
 
 async fn set_draining(state: &HttpState, node: NodeId, draining: bool) -> Response {
     match state.ensemble.get() {
-        Some(metadata) => changed(balance_status::drain(metadata, node, draining)).await,
+        Some(metadata) => {
+            let change = balance_status::drain(metadata, node, draining);
+            await_change(change, without_error_code).await
+        }
         None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }
 }
 
 /// Waits a limited time for a metadata change, and returns its outcome as a response.
 pub async fn changed(change: impl Future<Output = Result<(), ApiError>>) -> Response {
+    await_change(change, |error| error.to_string()).await
+}
+
+/// A drain is not a Kafka request, so Kafka's error codes would only confuse.
+fn without_error_code(error: ApiError) -> String {
+    let code = error.error;
+    error.message.unwrap_or_else(|| code.to_string())
+}
+
+async fn await_change(
+    change: impl Future<Output = Result<(), ApiError>>,
+    describe: fn(ApiError) -> String,
+) -> Response {
     match tokio::time::timeout(CHANGED_WITHIN, change).await {
         Ok(Ok(())) => "changed\n".into_response(),
-        Ok(Err(error)) => (StatusCode::CONFLICT, format!("{error}\n")).into_response(),
+        Ok(Err(error)) => (StatusCode::CONFLICT, format!("{}\n", describe(error))).into_response(),
         Err(_) => {
             let told = "the ensemble leader did not respond; the change may or may not be applied once a leader is available\n";
             (StatusCode::SERVICE_UNAVAILABLE, told).into_response()

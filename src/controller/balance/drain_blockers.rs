@@ -62,13 +62,46 @@ pub(crate) fn check(image: &MetadataImage, brokers: &[NodeId]) -> Result<(), Api
         } else {
             ""
         };
+        let replicas = match stuck.len() {
+            1 => "1 replica".to_owned(),
+            count => format!("{count} replicas"),
+        };
         let message = format!(
-            "{} replicas of node {broker} cannot be moved, because every other node already has a replica or accepts no new ones: {names}{more}. The drain was not started. Add another node first, or reduce the replication factor of these topics",
-            stuck.len()
+            "{replicas} of node {broker} cannot be moved, because every other node already has a replica or accepts no new ones: {names}{more}. The drain was not started. {}",
+            next_step(image, &stuck)
         );
         return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
     }
     Ok(())
+}
+
+/// Names a fenced broker only if it could take one of the `stuck` replicas.
+fn next_step(image: &MetadataImage, stuck: &[(TopicId, PartitionId)]) -> String {
+    const ADD_NODE: &str = "another node first, or reduce the replication factor of these topics";
+    let mut useful: BTreeSet<NodeId> = BTreeSet::new();
+    let mut needs_new_node = false;
+    for (topic, partition) in stuck {
+        let topic = image.topic_by_id(*topic);
+        let Some(state) = topic.and_then(|topic| topic.partition(*partition)) else {
+            continue;
+        };
+        let fenced = image.brokers().filter(|broker| {
+            broker.fenced && broker.takes_replicas() && !state.replicas.contains(&broker.id)
+        });
+        let fenced: Vec<NodeId> = fenced.map(|broker| broker.id).collect();
+        needs_new_node |= fenced.is_empty();
+        useful.extend(fenced);
+    }
+    let ids: Vec<String> = useful.iter().map(ToString::to_string).collect();
+    let start = match ids.as_slice() {
+        [] => return format!("Add {ADD_NODE}"),
+        [id] => format!("Broker {id} is fenced: start it first"),
+        ids => format!("Brokers {} are fenced: start them first", ids.join(", ")),
+    };
+    match needs_new_node {
+        true => format!("{start}. Some partitions need more brokers than that: add {ADD_NODE}"),
+        false => start,
+    }
 }
 
 #[cfg(test)]
@@ -76,7 +109,7 @@ mod tests {
     use super::*;
     use crate::command::MarkBrokers;
     use crate::records::{PartitionChangeRecord, Record};
-    use crate::testing::{cluster_of, commit, make, topic};
+    use crate::testing::{cluster_of, commit, fence, make, topic};
 
     #[test]
     fn a_drain_that_cannot_finish_is_rejected() {
@@ -94,11 +127,33 @@ mod tests {
         make(&mut full, vec![topic("all", 1, 3)]);
         let error = drain(&full, 3).unwrap_err().to_string();
         assert!(error.contains("no new ones: all-0. The drain"), "{error}");
+        assert!(error.contains(": 1 replica of node 3 "), "{error}");
 
         let records = drain(&image, 3).unwrap();
         commit(&mut image, &records);
         assert_eq!(drain(&image, 3), Ok(Vec::new()), "repeating is allowed");
         assert!(drain(&image, 2).is_err(), "one broker would remain");
+    }
+
+    #[test]
+    fn a_fenced_broker_is_named_only_if_starting_it_helps() {
+        let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
+        make(&mut image, vec![topic("all", 1, 3), topic("single", 3, 1)]);
+        let all = (image.topic("all").unwrap().id, PartitionId(0));
+        let single = image.topic("single").unwrap();
+        let (partition, _) = single
+            .partitions()
+            .find(|(_, state)| !state.replicas.contains(&NodeId(2)))
+            .unwrap();
+        let single = (single.id, partition);
+        assert!(next_step(&image, &[single]).starts_with("Add another node"));
+
+        fence(&mut image, 2);
+        let start = "Broker 2 is fenced: start it first";
+        assert_eq!(next_step(&image, &[single]), start);
+        assert!(next_step(&image, &[all]).starts_with("Add another node"));
+        let both = next_step(&image, &[all, single]);
+        assert!(both.starts_with(start) && both.contains("add another node"));
     }
 
     #[test]
