@@ -18,6 +18,7 @@ pub(crate) fn balance(
     pause: Option<bool>,
     user: Option<&str>,
 ) -> Result<(), String> {
+    admin_http::log_in(config, user)?;
     if let Some(paused) = pause {
         admin_http::changed(config, &format!("PUT /balance?paused={paused}"), user)?;
     }
