@@ -267,6 +267,6 @@ mod tests {
     async fn no_service_starts_after_one_has_failed() {
         let (services, take_events) = recorders(&["a", "broken", "c"]);
         assert!(services.start(&context().await).is_err());
-        assert_eq!(take_events(), "start a");
+        assert_eq!(take_events(), "start a, join a");
     }
 }

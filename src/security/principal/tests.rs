@@ -267,9 +267,11 @@ fn a_server_is_who_has_the_key_of_its_process() {
 }
 
 /// Where the product makes a principal, and how often. A new place belongs into a test first.
-const MADE_IN: [(&str, usize); 7] = [
+const MADE_IN: [(&str, usize); 8] = [
     // `whoever_logs_in_by_http_is_a_user`
     ("net/http_access.rs", 1),
+    // Anonymous until it authenticates, like a connection to a listener.
+    ("net/in_process.rs", 1),
     ("net/listener.rs", 1),
     // `a_certificate_makes_a_user`
     ("net/listener_security.rs", 2),

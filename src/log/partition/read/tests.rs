@@ -20,15 +20,20 @@ fn a_read_at_the_tail_asks_the_disk_nothing() {
     for _ in 0..200 {
         append(&mut log, &batch(0, 2, 10));
     }
-    let calls = disk.calls();
-    for offset in 400 - 2 * RECENT_BATCHES as i64..400 {
-        for max in [1, 100, usize::MAX] {
-            let found = log.read(Offset(offset), max, Offset(400), true).unwrap();
-            assert!(found.is_some());
-        }
+    for back in 1..=2 * RECENT_BATCHES as i64 {
+        // Reads skip verification only for milliseconds after an append, and a busy machine can miss that window.
+        let is_free = (0..20).any(|_| {
+            append(&mut log, &batch(0, 2, 10));
+            let (calls, end) = (disk.calls(), log.log_end_offset());
+            for max in [1, 100, usize::MAX] {
+                let found = log.read(Offset(end.0 - back), max, end, true).unwrap();
+                assert!(found.is_some());
+            }
+            disk.calls() == calls
+        });
+        assert!(is_free, "{back} records before the end");
     }
-    assert_eq!(disk.calls(), calls);
-    // Further back it takes a few.
+    let calls = disk.calls();
     log.read(Offset(3), 1, Offset(400), true).unwrap();
     assert!(disk.calls() > calls);
 }
