@@ -22,14 +22,13 @@ pub(super) fn from_client(committed: &Committed) -> Commit {
     }
 }
 
+type Commits = [(TopicPartition, Commit)];
+
 fn next_request<'a>(
     size: &CommitSize,
     group: &str,
-    remaining: &'a [(TopicPartition, Commit)],
-) -> (
-    &'a [(TopicPartition, Commit)],
-    &'a [(TopicPartition, Commit)],
-) {
+    remaining: &'a Commits,
+) -> (&'a Commits, &'a Commits) {
     let sizes = remaining.iter();
     let sizes = sizes.map(|(key, commit)| commit_bytes(group, &key.topic, &commit.metadata));
     remaining.split_at(size.count(sizes))

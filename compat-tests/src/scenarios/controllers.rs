@@ -106,7 +106,7 @@ fn at_its_port(_shared: &str) -> Result<()> {
     }
     let refused = ours("kafka-configs", one, "--entity-type topics --describe").err();
     ensure!(
-        format!("{refused:?}").contains("connect to a broker"),
+        format!("{refused:?}").contains("use the address of a broker"),
         "{refused:?}"
     );
     ensure!(
