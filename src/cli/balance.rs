@@ -28,7 +28,7 @@ pub(crate) fn balance(
 
 /// Returns when the broker is empty. The drain continues if the command is interrupted.
 ///
-/// The controller rejects a drain that cannot finish. The loop handles a drain that becomes blocked later, and a controller of an
+/// The node rejects a drain that cannot finish. The loop handles a drain that becomes blocked later, and a node of an
 /// earlier release, which accepts every drain.
 pub(crate) fn drain(
     config: &BrokerConfig,
@@ -45,7 +45,7 @@ pub(crate) fn drain(
     }
     let find = |shown: Spread| shown.brokers.into_iter().find(|broker| broker.id == node);
     let was_draining = find(fetch(config)?).is_some_and(|broker| broker.draining);
-    admin_http::changed(config, &format!("PUT {path}"), user)?;
+    admin_http::changed(config, &format!("PUT {path}?check=true"), user)?;
     let (mut told, mut stays) = (None, 0);
     loop {
         let shown = fetch(config)?;

@@ -218,7 +218,7 @@ fn on_change(mut after: MetadataImage, event: Event<'_>, settings: &Settings) ->
     records
 }
 
-/// Marks brokers as draining or unsettled. Rejects a drain that cannot finish, so that no replica moves in vain.
+/// Marks brokers as draining or unsettled.
 pub fn mark(image: &MetadataImage, command: &MarkBrokers) -> Result<Vec<Record>, ApiError> {
     let mut records = Vec::new();
     for id in &command.ids {
@@ -240,11 +240,6 @@ pub fn mark(image: &MetadataImage, command: &MarkBrokers) -> Result<Vec<Record>,
                 unsettled,
             }));
         }
-    }
-    if command.draining == Some(true) && !records.is_empty() {
-        let mut after = image.clone();
-        replay_on_scratch(&mut after, &records);
-        crate::balance::drain_blockers::check(&after, &command.ids)?;
     }
     Ok(records)
 }

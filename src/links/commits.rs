@@ -22,13 +22,13 @@ pub(super) fn from_client(committed: &Committed) -> Commit {
     }
 }
 
-type Commits = [(TopicPartition, Commit)];
+type CommitList = [(TopicPartition, Commit)];
 
 fn next_request<'a>(
     size: &CommitSize,
     group: &str,
-    remaining: &'a Commits,
-) -> (&'a Commits, &'a Commits) {
+    remaining: &'a CommitList,
+) -> (&'a CommitList, &'a CommitList) {
     let sizes = remaining.iter();
     let sizes = sizes.map(|(key, commit)| commit_bytes(group, &key.topic, &commit.metadata));
     remaining.split_at(size.count(sizes))

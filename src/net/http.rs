@@ -3,7 +3,7 @@
 //! * `GET /` lists the routes.
 //! * `GET /metrics`, `/health/live`, `/health/ready`, `/health/reads`, `/health/in-sync`, `/ensemble`, `/balance`, `/loggers`
 //! * `PUT /loggers/<logger>?level=debug`, `DELETE /loggers/<logger>`
-//! * `PUT /balance?paused=true`, `PUT` and `DELETE /balance/draining/<node>`
+//! * `PUT /balance?paused=true`, `PUT /balance/draining/<node>[?check=true]`, `DELETE /balance/draining/<node>`
 //!
 //! `http_access` authorizes changes, and `http_caller` decides which topics and groups a response may name. Damaged logs are in
 //! `http_logs`, and services add their own routes (`http_routes`).
@@ -37,9 +37,11 @@ use crate::http_limit::Limited;
 use crate::http_routes::{Authorization, Routes, Rules};
 use crate::https::HttpsListener;
 use crate::listener_security::ListenerSecurity;
+use dohle_base::error::ErrorCode;
 use dohle_base::logging::LogLevels;
 use dohle_base::metrics::Metrics;
 use dohle_base::types::NodeId;
+use dohle_controller::balance::drain_blockers;
 use dohle_controller::command::ApiError;
 use dohle_runtime::Node;
 use dohle_runtime::ensemble::zab_peer::{MetadataHandle, balance_status, view};
@@ -324,7 +326,24 @@ async fn pause_balance(
     }
 }
 
-async fn drain(State(state): State<HttpState>, Path(node): Path<i32>) -> Response {
+/// With `?check=true`, rejects a drain that cannot finish. Otherwise such a drain moves what it can, and waits for more brokers.
+async fn drain(
+    State(state): State<HttpState>,
+    Path(node): Path<i32>,
+    Query(query): Query<BTreeMap<String, String>>,
+) -> Response {
+    let is_checked = query.get("check").is_some_and(|check| check == "true");
+    if let Some(metadata) = state.ensemble.get().filter(|_| is_checked) {
+        let checked = async {
+            metadata.sync().await?;
+            let image = metadata.image();
+            let check = move || drain_blockers::check_new_drain(&image, NodeId(node));
+            let checked = tokio::task::spawn_blocking(check).await;
+            checked.map_err(|_| ApiError::from(ErrorCode::UnknownServerError))??;
+            balance_status::drain(metadata, NodeId(node), true).await
+        };
+        return await_change(checked, without_error_code).await;
+    }
     set_draining(&state, NodeId(node), true).await
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::coordinators::without_spare;
 use super::{Plan, Scope, plan, steps};
-use crate::command::ApiError;
+use crate::command::{ApiError, MarkBrokers};
 use crate::image::MetadataImage;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
@@ -41,8 +41,25 @@ pub fn staying(image: &MetadataImage, plan: &Plan, broker: NodeId) -> DrainBlock
     staying
 }
 
+/// Fails if a new drain of `broker` could not finish, so that no replica moves in vain.
+#[doc(hidden)]
+pub fn check_new_drain(image: &MetadataImage, broker: NodeId) -> Result<(), ApiError> {
+    let command = MarkBrokers {
+        ids: vec![broker],
+        draining: Some(true),
+        unsettled: None,
+    };
+    let records = crate::brokers::mark(image, &command)?;
+    if records.is_empty() {
+        return Ok(());
+    }
+    let mut after = image.clone();
+    crate::partitions::replay_on_scratch(&mut after, &records);
+    check(&after, &command.ids)
+}
+
 /// Fails if one of `brokers`, which are draining in `image`, has a replica that no other broker can take.
-pub(crate) fn check(image: &MetadataImage, brokers: &[NodeId]) -> Result<(), ApiError> {
+fn check(image: &MetadataImage, brokers: &[NodeId]) -> Result<(), ApiError> {
     let Some(task) = steps::task(image, &BTreeSet::new(), false) else {
         return Ok(());
     };
@@ -107,7 +124,6 @@ fn next_step(image: &MetadataImage, stuck: &[(TopicId, PartitionId)]) -> String 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::MarkBrokers;
     use crate::records::{PartitionChangeRecord, Record};
     use crate::testing::{cluster_of, commit, fence, make, topic};
 
@@ -119,6 +135,7 @@ mod tests {
                 draining: Some(true),
                 unsettled: None,
             };
+            check_new_drain(image, NodeId(id))?;
             crate::brokers::mark(image, &command)
         };
         let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
