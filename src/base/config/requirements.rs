@@ -10,7 +10,7 @@ use super::overrides::ConfigOverrides;
 pub(super) struct Violation {
     /// The option to change.
     pub(super) key: String,
-    /// What is wrong, worded to follow the option's name.
+    /// The error text that follows the option's name.
     pub(super) reason: String,
     /// Apache Kafka's message, which is returned to clients that alter configs.
     kafka_message: String,
