@@ -76,13 +76,18 @@ class Broker:
     def __init__(self, options):
         self.options = list(options)
         self.port = free_port()
-        self.bootstrap = f"127.0.0.1:{self.port}"
-        self.listeners = f"PLAINTEXT://{self.bootstrap}"
-        if any(option.startswith("ssl.") for option in self.options):
-            self.secured = f"127.0.0.1:{free_port()}"
-            self.listeners += f",SSL://{self.secured}"
         self.dir = RUN / f"{type(self).__name__.lower()}-{self.port}"
         self.log = self.dir / "log"
+        self.place("127.0.0.1", [])
+
+    def place(self, host, launcher):
+        """Sets the listeners' host, and the command prefix that runs the process on that host."""
+        self.host, self.launcher = host, launcher
+        self.bootstrap = f"{host}:{self.port}"
+        self.listeners = f"PLAINTEXT://{self.bootstrap}"
+        if any(option.startswith("ssl.") for option in self.options):
+            self.secured = f"{host}:{free_port()}"
+            self.listeners += f",SSL://{self.secured}"
 
     def __enter__(self):
         self.dir.mkdir(parents=True)
@@ -105,7 +110,7 @@ class Broker:
 
     def spawn(self):
         """Starts the process; when that was."""
-        command = self.command()
+        command = [*self.launcher, *self.command()]
         with open(self.log, "ab") as log:
             started = time.monotonic()
             self.process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT, cwd=self.dir)
@@ -209,7 +214,7 @@ class Kafka(Broker):
         properties.write_text("\n".join([
             "process.roles=broker,controller", f"node.id={self.number}",
             f"controller.quorum.voters={self.quorum()}",
-            f"listeners={self.listeners},CONTROLLER://127.0.0.1:{self.controller}",
+            f"listeners={self.listeners},CONTROLLER://{self.host}:{self.controller}",
             f"advertised.listeners={self.listeners}",
             "controller.listener.names=CONTROLLER",
             "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SSL:SSL,CONTROLLER:PLAINTEXT",

@@ -1,4 +1,4 @@
-"""What is done to a cluster of three brokers, and the rows of its table. Owner: benches.
+"""Failover and growth of a cluster of three brokers. Owner: benches.
 
 Topics have three replicas, and records are acknowledged by all of them.
 """
@@ -13,32 +13,11 @@ from brokers import Broker
 from ensembles import VOTERS
 from fetch import Failed
 from probe import ProduceProbe, Writers
-from work import PAGE_CACHE, franz, latency_figures, rdkafka
+from work import franz, rdkafka
 
 REPLICATED = ["-replicas", VOTERS]
 # How long an election may take.
 LED_WITHIN_S = 60
-
-
-def one_at_a_time(cluster, records):
-    cluster.start()
-    franz("create", cluster, "-topic", "sync", *REPLICATED)
-    return latency_figures(franz("sync", cluster, "-topic", "sync", "-records", records, "-warm-up", records // 3))
-
-
-def produce(cluster, records, size):
-    """librdkafka's defaults into one partition; what the replicas still fetch afterwards counts."""
-    cluster.start()
-    franz("create", cluster, "-topic", "bulk", *REPLICATED)
-    rdkafka("produce", cluster, "bulk", records // 2, size)
-
-    def work():
-        seen = rdkafka("produce", cluster, "bulk", records, size)
-        time.sleep(0.2)
-        return seen
-
-    seen, cpu_s = cluster.cpu_during(work)
-    return {"CPU s/GB": cpu_s / (records * size / 1e9), "MB/s": seen["mb_per_s"], "peak RSS MB": cluster.memory_mb("VmHWM")}
 
 
 def without_a_leader(cluster, times, end, resume):
@@ -125,12 +104,8 @@ def grown(cluster, partitions, records):
 
 def rows(few):
     """Each row: name, what is done, dohle's options and Kafka's (None: not for this one). `few` scales the work."""
-    bulk, single, times = int(1_000_000 * few), int(10_000 * few), max(2, int(5 * few))
+    bulk, times = int(1_000_000 * few), max(2, int(5 * few))
     return [
-        ("3 replicas, one at a time", lambda c: one_at_a_time(c, single), PAGE_CACHE, []),
-        ("3 replicas, one at a time, durable", lambda c: one_at_a_time(c, single), [], None),
-        ("3 replicas, produce 1 KiB", lambda c: produce(c, bulk, 1024), PAGE_CACHE, []),
-        ("3 replicas, produce 1 KiB, durable", lambda c: produce(c, bulk, 1024), [], None),
         ("kill -9 of a partition's leader", lambda c: killed(c, times), [], []),
         ("a partition's leader falls silent", lambda c: stopped(c, times), [], []),
         ("1,000 partitions failed over", lambda c: many_failed_over(c, int(1000 * few)), [], []),

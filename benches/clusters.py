@@ -43,7 +43,7 @@ class KafkaMember(Member, Kafka):
         self.number, self.controller = number, free_port()
 
     def quorum(self):
-        return ",".join(f"{member.number}@127.0.0.1:{member.controller}" for member in self.others)
+        return ",".join(f"{member.number}@{member.host}:{member.controller}" for member in self.others)
 
     def format(self, properties):
         """The directory of another node, with an id of its own."""

@@ -171,11 +171,11 @@ class DohleMember(Member, Dohle):
         self.number, self.peer_port, self.http_port = number, free_port(), free_port()
 
     def command(self):
-        voters = ",".join(f"{member.number}@127.0.0.1:{member.peer_port}" for member in self.others
+        voters = ",".join(f"{member.number}@{member.host}:{member.peer_port}" for member in self.others
                           if not member.is_observer)
-        options = [f"node.id={self.number}", f"listeners=PLAINTEXT://127.0.0.1:{self.port}",
+        options = [f"node.id={self.number}", f"listeners={self.listeners}",
                    f"http.listen=127.0.0.1:{self.http_port}", f"log.dirs={self.dir}/data", f"ensemble.voters={voters}",
-                   f"ensemble.listener=127.0.0.1:{self.peer_port}", *self.options]
+                   f"ensemble.listener={self.host}:{self.peer_port}", *self.options]
         return [str(self.binary)] + [word for option in options for word in ("--set", option)]
 
     def get(self, path):

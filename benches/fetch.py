@@ -4,10 +4,11 @@ import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-WORK = ROOT / "target" / "bench"
+WORK = (ROOT / "target" / "bench").resolve()
 CLIENTS = ROOT / "benches" / "clients"
-AUTHORITY = WORK / "tls.crt"
-KEY_STORE = WORK / "tls.pem"
+AUTHORITY, CERTIFICATE, KEY, KEY_STORE = (WORK / name for name in ("ca.crt", "broker.crt", "broker.key", "broker.pem"))
+# The brokers' addresses in network namespaces. The delay relay selects a broker by the last byte.
+NAMESPACE_HOSTS = ["10.43.0.1", "10.43.0.2", "10.43.0.3"]
 KAFKA, TOOLS = "4.4.0", "4.3.1"  # kafka-tools 4.4.0 is not on Maven Central
 ZOOKEEPER = "3.9.5"
 DOHLE = ROOT / "target" / "dist" / "dohle"
@@ -54,13 +55,15 @@ def build_dohle():
 
 
 def make_certificate():
-    """A key and a certificate for this machine, once: what brokers show, and what clients believe."""
+    """Creates a CA, and one certificate that is valid for all brokers."""
     if KEY_STORE.exists():
         return
-    key = WORK / "tls.key"
-    run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", 3650, "-subj", "/CN=localhost",
-        "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out", AUTHORITY)
-    KEY_STORE.write_bytes(key.read_bytes() + AUTHORITY.read_bytes())
+    new = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", 3650]
+    run(*new, "-subj", "/CN=benchmark CA", "-keyout", WORK / "ca.key", "-out", AUTHORITY)
+    hosts = ",".join(f"IP:{host}" for host in ["127.0.0.1", *NAMESPACE_HOSTS])
+    run(*new, "-subj", "/CN=localhost", "-CA", AUTHORITY, "-CAkey", WORK / "ca.key", "-addext", f"subjectAltName={hosts}",
+        "-addext", "basicConstraints=CA:FALSE", "-keyout", KEY, "-out", CERTIFICATE)
+    KEY_STORE.write_bytes(KEY.read_bytes() + CERTIFICATE.read_bytes())
 
 
 def prepare_brokers(with_kafka):
@@ -73,6 +76,7 @@ def prepare_brokers(with_kafka):
     run("cargo", "build", "--release", "--quiet", "--locked", "--target-dir", WORK / "librdkafka",
         cwd=CLIENTS / "librdkafka", limit_s=BUILD_LIMIT_S)
     compile_c("floor.c")
+    compile_c("delay_relay.c")
     make_certificate()
     return ([f"Apache Kafka {KAFKA}"] if with_kafka else []) + [f"Kafka tools {TOOLS}"]
 

@@ -1,7 +1,9 @@
-"""The rows of share groups and streams groups. Owner: benches."""
+"""The rows of share groups, streams groups and committed offsets. Owner: benches."""
 
 import json
+import time
 
+from beside import commit, make_topics
 from fetch import CLIENTS, TOOLS, WORK, maven, run
 from work import PAGE_CACHE, franz
 
@@ -48,6 +50,18 @@ def application(broker, instances, tasks):
     return once("lines", instances, tasks)
 
 
+def committed_offsets(broker, groups, partitions):
+    """Each group commits an offset for 1,000 partitions, in topics of `partitions` each. Measures the growth of resident memory."""
+    topics = make_topics(broker, "read", 1000 // partitions, partitions)
+    # These groups create the offsets topic and the files of most of its partitions.
+    commit(broker, [f"warm-{number}" for number in range(200)], topics[:1], 1)
+    time.sleep(2)
+    before = broker.memory_mb("VmRSS")
+    commit(broker, [f"group-{number}" for number in range(groups)], topics, partitions)
+    time.sleep(5)
+    return {"RSS bytes each": (broker.memory_mb("VmRSS") - before) * 1e6 / (groups * 1000)}
+
+
 def rows(few):
     records = int(2_000_000 * few)
     return [
@@ -57,4 +71,7 @@ def rows(few):
         ("share group over 1,000 partitions", lambda b: share(b, 10, 1000, records), PAGE_CACHE, ALONE),
         ("streams group with 100 tasks", lambda b: streams(b, 10, 100), PAGE_CACHE, []),
         ("Streams application with 100 tasks", lambda b: application(b, 10, 100), PAGE_CACHE, []),
+        # A JVM with a fixed heap does not show the cost in its resident memory.
+        ("memory per offset, topics of 1 partition", lambda b: committed_offsets(b, int(1000 * few), 1), [], None),
+        ("memory per offset, topics of 10 partitions", lambda b: committed_offsets(b, int(1000 * few), 10), [], None),
     ]

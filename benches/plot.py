@@ -12,7 +12,7 @@ AT = re.compile(r"(.+) at ([\d,]+)$")
 # Of these more is better.
 MORE = ("/s", "during / beside")
 # These say that both did the same work.
-SAME = ("MB before", "MB after")
+SAME = ("MB before", "MB after", "repeated steps", "warm-up s", "warm-up hit its limit")
 
 
 def median(values):

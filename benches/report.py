@@ -6,9 +6,11 @@ import platform
 import statistics
 
 import plot
+import replication_goals
 from fetch import ROOT, WORK, run
 
 FLOOR = "the floor"
+RIVALS = ("kafka", "zookeeper")
 # What dohle means to reach, by row and figure: at most or at least `factor` times what is named (1 when nothing is):
 # the rival's figure, its figure of another row, or the floor's. A row's goal is that of like for like.
 GOALS = {
@@ -21,7 +23,7 @@ GOALS = {
     ("produce 100 B", "CPU s/M records"): ("≤", 0.15, None),
     ("consume 1 KiB", "CPU s/GB"): ("≤", 1.2, (FLOOR, "floor", "send CPU s/GB")),
     ("consume 1 KiB", "peak RSS MB"): ("≤", 40, None),
-    ("consume 100 B", "MB/s"): ("≥", 1, ("consume 100 B", "kafka", "MB/s")),
+    ("consume 100 B", "MB/s"): ("≥", 1.5, ("consume 100 B", "kafka", "MB/s")),
     ("one at a time", "p50 ms"): ("≤", 1 / 3, ("one at a time", "kafka", "p50 ms")),
     ("one at a time", "p99 ms"): ("≤", 1 / 3, ("one at a time", "kafka", "p99 ms")),
     ("one at a time, durable", "p50 ms"): ("≤", 1 / 2, ("one at a time, durable", "kafka", "p50 ms")),
@@ -51,8 +53,15 @@ GOALS = {
     ("3 replicas, one at a time", "p50 ms"): ("≤", 1 / 4, ("3 replicas, one at a time", "kafka", "p50 ms")),
     ("3 replicas, one at a time", "p99 ms"): ("≤", 1 / 4, ("3 replicas, one at a time", "kafka", "p99 ms")),
     ("3 replicas, one at a time, durable", "p50 ms"): ("≤", 1, ("3 replicas, one at a time", "kafka", "p50 ms")),
-    ("3 replicas, produce 1 KiB", "MB/s"): ("≥", 2, ("3 replicas, produce 1 KiB", "kafka", "MB/s")),
-    ("3 replicas, produce 1 KiB", "CPU s/GB"): ("≤", 1 / 5, ("3 replicas, produce 1 KiB", "kafka", "CPU s/GB")),
+    **{("3 replicas, produce 1 KiB", f"{figure} at {partitions}"):
+       (sign, factor, ("3 replicas, produce 1 KiB", "kafka", f"{figure} at {partitions}"))
+       for partitions in (1, 12, 100) for figure, sign, factor in (("MB/s", "≥", 2), ("CPU s/GB", "≤", 1 / 5))},
+    **{(row, figure): ("≤", 1, (row, "kafka", figure))
+       for row, figure in (("beside groups that subscribe by pattern, by groups", "longest ms of other commits at 1,000"),
+                           ("beside a transaction, by partitions", "p99 ms of others at 3,000"),
+                           ("beside first writes, by partitions", "p99 ms of others at 3,000"))},
+    ("by members, KIP-848", "balanced s at 1,000"): ("≤", 1, None),
+    **{(f"memory per offset, topics of {size}", "RSS bytes each"): ("≤", 150, None) for size in ("1 partition", "10 partitions")},
     ("kill -9 of a partition's leader", "longest gap ms"): ("≤", 500, None),
     ("a partition's leader falls silent", "median gap ms"): ("≤", 2500, None),
     ("1,000 partitions failed over", "every leader answers s"): ("≤", 1, None),
@@ -92,19 +101,19 @@ def ratios(ours, theirs):
     return [mine / its for mine, its in zip(ours, theirs) if mine is not None and its]
 
 
-def goal(row, figure, ours, results):
+def goal(row, figure, this, results):
     """The goal in words, and whether the median meets it."""
     if (row, figure) not in GOALS:
         return ""
     sign, factor, of = GOALS[row, figure]
     bound, words = factor, f"{sign} {factor:.3g}"
     if of:
-        base = results.get(of[0], {}).get(of[1], {}).get(of[2])
+        base = results.get(of[0], {}).get(this if of[1] == "dohle" else of[1], {}).get(of[2])
         words += f" × {of[1]}" + ("" if of[0] in (row, FLOOR) else f" ({of[0]})")
         if not base:
             return words
         bound = factor * statistics.median(present(base))
-    middle = statistics.median(present(ours))
+    middle = statistics.median(present(results[row][this][figure]))
     met = middle <= bound if sign == "≤" else middle >= bound
     return f"{words}: {'met' if met else 'not met'}"
 
@@ -124,21 +133,24 @@ def table(results, rows, this, against):
         for figure in dict.fromkeys([*first, *second]):
             ours, theirs = first.get(figure, []), second.get(figure, [])
             lines.append(f"| {row} | {figure} | {spread(ours)} | {spread(theirs)} | {spread(ratios(ours, theirs))} | "
-                         f"{goal(row, figure, ours, results) if ours and this == 'dohle' else ''} |")
+                         f"{goal(row, figure, this, results) if ours and not this.startswith(RIVALS) else ''} |")
     return "\n".join(lines)
 
 
-def write(head, results, failures, columns):
+def write(head, results, failures, columns, name):
     """A table as Markdown for each of `columns` (its rows, and the names of both sides); the same, a plot and the raw
-    values go to `result` in target/bench."""
+    values go to files called `name` in target/bench."""
     about = head["machine"]
     tables = [floors(results), *[table(results, *of_suite) for of_suite in columns]]
+    sides = dict.fromkeys(side for _, *pair in columns for side in pair if not side.startswith((*RIVALS, "none")))
+    tables += replication_goals.tables(results, list(sides))
+    delay = f"{head['delay_ms']:g} ms of one-way delay between replicas; " if head["delay_ms"] else ""
     text = (f"{about['cpu']}, {about['cores']} cores, {about['memory_mib']} MiB, Linux {about['kernel']}, "
-            f"{about['filesystem']}; {'; '.join(head['versions'])}; {head['rounds']} rounds in alternation, work × "
+            f"{about['filesystem']}; {'; '.join(head['versions'])}; {delay}{head['rounds']} rounds in alternation, work × "
             f"{head['scale']:g}, load of the machine before {head['load_before']:.1f}. "
             f"Median (smallest–largest); a ratio is taken within each round.\n\n" + "\n\n".join(tables) + "\n")
     text += "".join(f"\n* **failed**: {failure}" for failure in failures)
-    (WORK / "result.md").write_text(text)
-    (WORK / "result.svg").write_text(plot.svg(head, results, columns))
-    (WORK / "result.json").write_text(json.dumps(head | {"results": results, "failures": failures}, indent=1))
+    (WORK / f"{name}.md").write_text(text)
+    (WORK / f"{name}.svg").write_text(plot.svg(head, results, columns))
+    (WORK / f"{name}.json").write_text(json.dumps(head | {"results": results, "failures": failures}, indent=1))
     return text

@@ -29,9 +29,11 @@ class Suite:
     rows: Callable
     floor: Callable
     prepare: Callable
+    # Rows with the same options run on one cluster, so that Kafka starts and warms up only once for them.
+    shares_servers: bool = False
 
 
-def arguments(about):
+def argument_parser(about):
     parser = argparse.ArgumentParser(description=about)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--quick", action="store_true", help="a fifth of the work")
@@ -41,7 +43,8 @@ def arguments(about):
                         help=f"{RIVAL} (default: what the row is measured against), dohle, a dohle binary or none")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="an option more for --this")
     parser.add_argument("--list", action="store_true", help="name the rows and stop")
-    return parser.parse_args()
+    parser.add_argument("--result", default="result", metavar="NAME", help="write target/bench/NAME.md, .json and .svg")
+    return parser
 
 
 def contenders(options, suite):
@@ -76,22 +79,33 @@ class Results:
             of_side.setdefault(figure, [None] * self.rounds)[self.number] = value
             print(f"{row} | {name} | {figure} = {value:.4g}", file=sys.stderr, flush=True)
 
-    def measure(self, row, work, name, kind, settings):
-        let_the_disk_rest()
-        try:
-            with kind(settings) as side:
-                self.note(row, name, work(side))
-        except (Failed, OSError) as failure:
-            self.failures.append(f"{row} | {name}: {failure}")
-            print(self.failures[-1], file=sys.stderr, flush=True)
+    def measure(self, rows, name, kind, settings):
+        """Measures `rows` (name and work) on one set of servers. After a failure, the remaining rows get new servers."""
+        remaining = list(rows)
+        while remaining:
+            let_the_disk_rest()
+            try:
+                with kind(settings) as side:
+                    while remaining:
+                        row, work = remaining[0]
+                        self.note(row, name, work(side))
+                        del remaining[0]
+            except (Failed, OSError) as failure:
+                row, _ = remaining.pop(0) if remaining else rows[-1]
+                self.failures.append(f"{row} | {name}: {failure}")
+                print(self.failures[-1], file=sys.stderr, flush=True)
 
     def measure_all(self, suite, chosen, sides):
+        batches = {}
         for row, work, ours, of_rival in chosen:
-            # Who goes first changes from round to round.
+            # The order of the sides alternates between rounds.
             for name, kind, extra in sides[::-1] if self.number % 2 else sides:
                 settings = of_rival if kind is suite.theirs else ours
                 if settings is not None:
-                    self.measure(row, work, name, kind, [*settings, *extra])
+                    key = (name, kind, (*settings, *extra), None if suite.shares_servers else row)
+                    batches.setdefault(key, []).append((row, work))
+        for (name, kind, settings, _), rows in batches.items():
+            self.measure(rows, name, kind, list(settings))
 
 
 def compare(options, suites):
@@ -109,17 +123,17 @@ def compare(options, suites):
     if "dohle" in wanted:
         build_dohle()
         versions.append(run(DOHLE, "--version").strip())
-    for suite, *_ in chosen:
-        versions += [version for version in suite.prepare(RIVAL in wanted) if version not in versions]
+    for prepare in dict.fromkeys(suite.prepare for suite, *_ in chosen):
+        versions += [version for version in prepare(RIVAL in wanted) if version not in versions]
     head = {"machine": report.machine(), "versions": versions, "rounds": options.rounds, "scale": few,
-            "load_before": load_before}
+            "load_before": load_before, "delay_ms": options.delay_ms}
     results = Results(options.rounds)
     columns = [([row[0] for row in rows], *[side[0] for side in sides], "none")[:3] for _, rows, sides in chosen]
     for results.number in range(options.rounds):
         for suite, rows, sides in chosen:
             results.note(report.FLOOR, "floor", suite.floor(few))
             results.measure_all(suite, rows, sides)
-        text = report.write(head, results.figures, results.failures, columns)
+        text = report.write(head, results.figures, results.failures, columns, options.result)
     sweep()
     print(text)
     sys.exit(bool(results.failures))

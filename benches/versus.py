@@ -8,6 +8,7 @@ result.svg. benches/README.md says how to read it.
 
 import signal
 import sys
+from functools import partial
 
 import beside
 import beside_upkeep
@@ -16,29 +17,37 @@ import ensemble_work
 import group_work
 import moving
 import operating
+import replication_work
 import scaling
 import work
 from brokers import Dohle, Kafka
 from clusters import DohleCluster, KafkaCluster
 from ensembles import DohleEnsemble, ZooKeeper
 from fetch import prepare_brokers, prepare_ensembles
-from rounds import Suite, arguments, compare
+from rounds import Suite, argument_parser, compare
+from warm_clusters import WarmDohle, WarmKafka
 
 
 def main():
     # What was started is stopped: by unwinding, which a signal alone does not do.
     for ending in (signal.SIGINT, signal.SIGTERM):
         signal.signal(ending, lambda number, _: sys.exit(128 + number))
+    parser = argument_parser(__doc__.splitlines()[0])
+    replication_work.add_arguments(parser)
+    options = parser.parse_args()
     brokers = Suite("kafka", Dohle, Kafka,
                     lambda few: [row for part in (work, group_work, scaling, beside, beside_upkeep, operating) for row in part.rows(few)],
                     work.floor, prepare_brokers)
+    replicas = Suite("kafka", partial(WarmDohle, plan=options), partial(WarmKafka, plan=options),
+                     partial(replication_work.rows, options), replication_work.disk_rate, prepare_brokers, shares_servers=True)
+    baseline = Suite("kafka", Dohle, Kafka, partial(replication_work.baseline_rows, options), lambda _: {}, prepare_brokers)
     # What one broker shows of the machine holds for three.
     clusters = Suite("kafka", DohleCluster, KafkaCluster, cluster_work.rows, lambda _: {}, prepare_brokers)
     # Kafka is the source of every row, whoever is measured.
     moves = Suite("kafka", Dohle, Kafka, moving.rows, lambda _: {}, lambda _: prepare_brokers(True))
     ensembles = Suite("zookeeper", DohleEnsemble, ZooKeeper, ensemble_work.rows, ensemble_work.floor,
                       prepare_ensembles)
-    compare(arguments(__doc__.splitlines()[0]), [brokers, clusters, moves, ensembles])
+    compare(options, [brokers, replicas, baseline, clusters, moves, ensembles])
 
 
 if __name__ == "__main__":

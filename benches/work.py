@@ -41,9 +41,9 @@ def franz(command, broker, *words):
     return json.loads(run(WORK / "franz-go", command, "-bootstrap", broker.bootstrap, *words))
 
 
-def rdkafka(command, broker, topic, records, size):
+def rdkafka(command, broker, topic, records, size, *more):
     binary = WORK / "librdkafka" / "release" / "librdkafka-load"
-    return json.loads(run(binary, command, broker.bootstrap, topic, records, size))
+    return json.loads(run(binary, command, broker.bootstrap, topic, records, size, *more))
 
 
 def bulk_figures(broker, seen, cpu_s, records, size):

@@ -24,6 +24,8 @@ var commands = map[string]func(context.Context, []string) (figures, error){
 	"create":     create,
 	"sync":       produceSync,
 	"paced":      paced,
+	"fixed-rate": fixedRate,
+	"delete":     deleteTopic,
 	"consume":    consume,
 	"leaders":    leaders,
 	"join":       join,
@@ -45,7 +47,7 @@ var commands = map[string]func(context.Context, []string) (figures, error){
 
 func main() {
 	if len(os.Args) < 2 || commands[os.Args[1]] == nil {
-		fmt.Fprintln(os.Stderr, "usage: franz-go create|sync|paced|consume|spread|leaders|join|groups|keyed|compact|transact|bulk|handshakes|place|answered|in-sync|even|backlog|share|streams -bootstrap HOST:PORT …")
+		fmt.Fprintln(os.Stderr, "usage: franz-go create|delete|sync|paced|fixed-rate|consume|spread|leaders|join|groups|keyed|compact|transact|bulk|handshakes|place|answered|in-sync|even|backlog|share|streams -bootstrap HOST:PORT …")
 		os.Exit(2)
 	}
 	// Above anything a sane broker needs, so that a stuck one fails the run instead of hanging it.

@@ -20,6 +20,21 @@ func create(ctx context.Context, args []string) (figures, error) {
 	return createAndWait(ctx, *bootstrap, []string{*topic}, int32(*partitions), int16(*replicas))
 }
 
+// deleteTopic deletes one topic. The brokers remove its files later.
+func deleteTopic(ctx context.Context, args []string) (figures, error) {
+	set, bootstrap, topic := flags("delete")
+	if err := set.Parse(args); err != nil {
+		return nil, err
+	}
+	client, err := connect(*bootstrap)
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	_, err = kadm.NewClient(client).DeleteTopic(ctx, *topic)
+	return figures{}, err
+}
+
 // leaders makes many topics in one request and returns once every partition's leader is known and answers for it.
 func leaders(ctx context.Context, args []string) (figures, error) {
 	set, bootstrap, prefix := flags("leaders")

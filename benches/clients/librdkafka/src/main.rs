@@ -1,8 +1,11 @@
-//! The librdkafka load generator for the benchmarks: bulk produce and bulk consume on partition 0 of one topic.
+//! The librdkafka load generator for the benchmarks: bulk produce and bulk consume on one topic.
 //!
 //! `librdkafka-load produce|consume BOOTSTRAP TOPIC RECORDS SIZE` prints its measurements as one line of JSON. The runner
 //! (`benches/versus.py`) measures the broker and builds the table. The client uses librdkafka's defaults (acks=all, no compression,
 //! linger 5 ms), except for the options set below.
+//!
+//! Both commands use partition 0, unless `produce` is followed by `PARTITIONS [KEY=VALUE]...`. The records then go to the
+//! partitions in rotation, and each `KEY=VALUE` sets a librdkafka option.
 
 use std::error::Error;
 use std::ffi::CString;
@@ -24,12 +27,12 @@ const STUCK: Duration = Duration::from_secs(60);
 
 fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().collect();
-    let [_, command, bootstrap, topic, records, size] = args.as_slice() else {
-        return Err("usage: librdkafka-load produce|consume BOOTSTRAP TOPIC RECORDS SIZE".into());
+    let [_, command, bootstrap, topic, records, size, rest @ ..] = args.as_slice() else {
+        return Err("usage: librdkafka-load produce|consume BOOTSTRAP TOPIC RECORDS SIZE [PARTITIONS [KEY=VALUE]...]".into());
     };
     let (records, size) = (records.parse()?, size.parse()?);
     let seconds = match command.as_str() {
-        "produce" => produce(bootstrap, topic, records, size)?,
+        "produce" => produce(bootstrap, topic, records, size, rest)?,
         "consume" => consume(bootstrap, topic, records, size)?,
         other => return Err(format!("{other}: neither produce nor consume").into()),
     }
@@ -59,39 +62,66 @@ impl ProducerContext for Acknowledged {
     }
 }
 
-/// From the first record handed over until every one is acknowledged.
-fn produce(bootstrap: &str, topic: &str, records: u64, size: usize) -> Result<Duration> {
-    let producer: BaseProducer<Acknowledged> = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        // Deep enough that the client never waits for the application between two batches.
-        .set("queue.buffering.max.messages", "500000")
-        .create_with_context(Acknowledged::default())?;
+/// Returns the time from the first send to the last acknowledgement.
+fn produce(bootstrap: &str, topic: &str, records: u64, size: usize, rest: &[String]) -> Result<Duration> {
+    let mut config = ClientConfig::new();
+    // Deep enough that the client never waits for the application between two batches.
+    config.set("bootstrap.servers", bootstrap).set("queue.buffering.max.messages", "500000");
+    for option in rest.iter().skip(1) {
+        let (key, value) = option.split_once('=').ok_or_else(|| format!("{option}: expected KEY=VALUE"))?;
+        config.set(key, value);
+    }
+    let producer: BaseProducer<Acknowledged> = config.create_with_context(Acknowledged::default())?;
     producer.client().fetch_metadata(Some(topic), STUCK)?;
     let payload: Vec<u8> = incompressible(size);
 
+    let partitions = rest.first().map(|count| count.parse()).transpose()?;
+    if let Some(partitions) = partitions {
+        // Connections, the producer id and the partitions' files must exist before the clock starts.
+        send(&producer, topic, &payload, partitions, partitions)?;
+    }
     let started = Instant::now();
+    send(&producer, topic, &payload, records, partitions.unwrap_or(1))?;
+    Ok(started.elapsed())
+}
+
+/// Sends records to the partitions in rotation, and waits until all are acknowledged.
+fn send(producer: &BaseProducer<Acknowledged>, topic: &str, payload: &[u8], records: u64, partitions: u64) -> Result<()> {
     for sent in 0..records {
-        let mut record = BaseRecord::<(), [u8]>::to(topic).partition(0).payload(&payload);
+        let mut record = BaseRecord::<(), [u8]>::to(topic).partition(i32::try_from(sent % partitions)?).payload(payload);
         while let Err((error, back)) = producer.send(record) {
             let KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull) = error else {
                 return Err(error.into());
             };
             record = back;
-            producer.poll(Duration::from_millis(10));
+            collect_acknowledgements(producer);
         }
         if sent % 1000 == 0 {
             producer.poll(Duration::ZERO);
         }
     }
-    producer.flush(STUCK)?;
-    let taken = started.elapsed();
+    // `flush` polls in steps of 100 ms, which would distort a run of a few seconds.
+    let deadline = Instant::now() + STUCK;
+    while producer.in_flight_count() > 0 && Instant::now() < deadline {
+        collect_acknowledgements(producer);
+    }
 
     let outcome = producer.context();
-    let (acknowledged, failed) = (outcome.records.load(Ordering::Relaxed), outcome.failed.load(Ordering::Relaxed));
+    let (acknowledged, failed) = (outcome.records.swap(0, Ordering::Relaxed), outcome.failed.swap(0, Ordering::Relaxed));
     if acknowledged != records {
         return Err(format!("{acknowledged} of {records} records acknowledged, {failed} failed").into());
     }
-    Ok(taken)
+    Ok(())
+}
+
+/// Sleeps briefly and then handles all delivery reports. `poll` with a timeout would spin during its last millisecond.
+fn collect_acknowledgements(producer: &BaseProducer<Acknowledged>) {
+    std::thread::sleep(Duration::from_millis(5));
+    let mut before = i32::MAX;
+    while producer.in_flight_count() < before {
+        before = producer.in_flight_count();
+        producer.poll(Duration::ZERO);
+    }
 }
 
 /// From the assignment at the log's start until `records` records of `size` bytes have been handed out.

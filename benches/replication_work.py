@@ -1,0 +1,186 @@
+"""Throughput and latency with three replicas and acks=all. Owner: benches."""
+
+import os
+import statistics
+import sys
+import time
+from argparse import ArgumentParser, ArgumentTypeError, Namespace
+from collections.abc import Callable
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+import secured
+from brokers import Dohle, let_the_disk_rest
+from fetch import AUTHORITY, WORK
+from replication_goals import BASELINE, DISK_THIRD, DURABLE, FIXED_RATES, FIXED_RATES_TLS, RELAXED, SINGLE, SINGLE_DURABLE, WITH_TLS
+from warm_clusters import TLS, WarmCluster
+from work import PAGE_CACHE, franz, rdkafka
+
+Figures = dict[str, float]
+Row = tuple[str, Callable[[Any], Figures], list[str], list[str] | None]
+
+SIZE = 1024
+RATES = [1_000, 5_000, 10_000, 20_000, 30_000, 45_000, 60_000, 80_000, 100_000, 130_000, 160_000, 200_000, 300_000, 450_000]
+RATE_PARTITIONS = 12
+# A step is saturated if it achieves less than this share of its rate.
+SUSTAINED = 0.95
+# The queue size is librdkafka's default, which the load client would otherwise raise.
+PRODUCER = ["enable.idempotence=true", "queue.buffering.max.messages=100000"]
+LATENCIES = {"p50 ms": "p50_ms", "p99 ms": "p99_ms", "p99.9 ms": "p999_ms", "longest ms": "max_ms"}
+# The warm-up ends when the medians of this many passes are less than WARM_UP_GAIN better than those of the passes before.
+WARM_UP_PASSES, WARM_UP_GAIN = 3, 0.05
+WARM_UP_RATE, WARM_UP_RECORDS = 5_000, 50_000
+
+
+def between(kind: Callable[[str], float], low: float, high: float) -> Callable[[str], float]:
+    def number(word: str) -> float:
+        if not low <= kind(word) <= high:
+            raise ArgumentTypeError(f"{word} is not between {low} and {high}")
+        return kind(word)
+    return number
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    add = parser.add_argument_group('rows whose name starts with "3 replicas"').add_argument
+    add("--rates", type=between(int, 10, 5_000_000), nargs="+", default=RATES, metavar="N", help="fixed rates, in records per second")
+    add("--step-seconds", type=between(float, 0.5, 120), default=5, metavar="S", help="measured time per fixed rate (default: 5)")
+    add("--partitions", type=between(int, 1, 5_000), nargs="+", default=[1, 12, 100], metavar="N",
+        help="partition counts for maximum throughput (default: 1 12 100)")
+    add("--records", type=between(int, 1_000, 50_000_000), default=500_000, metavar="N",
+        help="records per measurement of maximum throughput (default: 500000)")
+    add("--warm-up-limit", type=between(float, 0, 3600), default=240, metavar="S", help="longest warm-up of a Kafka cluster (default: 240)")
+    add("--delay-ms", type=between(float, 0, 100), default=0, metavar="MS",
+        help="one-way delay between brokers, in network namespaces; needs root (default: none, on loopback)")
+
+
+def franz_load(cluster: WarmCluster, command: str, *words: object) -> Figures:
+    seen: Figures = secured.franz(command, cluster.load_bootstrap, *words, *(["-authority", AUTHORITY] if cluster.tls else []))
+    return seen
+
+
+def rate_step(cluster: WarmCluster, topic: str, rate: int, seconds: float) -> Figures:
+    return franz_load(cluster, "fixed-rate", "-topic", topic, "-partitions", RATE_PARTITIONS, "-rate", rate, "-measure", f"{seconds}s")
+
+
+def bulk(cluster: WarmCluster, topic: str, partitions: int, records: int) -> float:
+    """Produces as fast as possible, and returns MB/s."""
+    security = ["security.protocol=ssl", f"ssl.ca.location={AUTHORITY}"] if cluster.tls else []
+    target = SimpleNamespace(bootstrap=cluster.load_bootstrap)
+    return float(rdkafka("produce", target, topic, records, SIZE, partitions, *PRODUCER, *security)["mb_per_s"])
+
+
+def warm_up_pass(cluster: WarmCluster) -> Figures:
+    """Exercises both small and large requests. Lower is better for every figure."""
+    with cluster.topic(RATE_PARTITIONS) as topic:
+        paced, cpu_s = cluster.cpu_during(lambda: rate_step(cluster, topic, WARM_UP_RATE, 3))
+        rate = bulk(cluster, topic, RATE_PARTITIONS, WARM_UP_RECORDS)
+    costs = {"p50 ms": paced.get("p50_ms", float("inf")), "CPU s": cpu_s, "s/GB": 1000 / rate}
+    print("warm-up:", ", ".join(f"{name} = {value:.3g}" for name, value in costs.items()), file=sys.stderr, flush=True)
+    return costs
+
+
+def is_improving(passes: list[Figures]) -> bool:
+    if len(passes) < 2 * WARM_UP_PASSES:
+        return True
+    earlier, later = passes[-2 * WARM_UP_PASSES:-WARM_UP_PASSES], passes[-WARM_UP_PASSES:]
+    return any(statistics.median(costs[name] for costs in later) < (1 - WARM_UP_GAIN) * statistics.median(costs[name] for costs in earlier)
+               for name in passes[0])
+
+
+def warm_up(cluster: WarmCluster) -> Figures:
+    began = time.monotonic()
+    passes: list[Figures] = []
+    if cluster.has_jit:
+        while is_improving(passes) and time.monotonic() - began < cluster.plan.warm_up_limit:
+            passes.append(warm_up_pass(cluster))
+    else:
+        with cluster.topic(RATE_PARTITIONS) as topic:
+            bulk(cluster, topic, RATE_PARTITIONS, WARM_UP_RECORDS)
+    cluster.is_warm = True
+    return {"warm-up s": time.monotonic() - began} | ({"warm-up hit its limit": is_improving(passes)} if cluster.has_jit else {})
+
+
+def warmed(work: Callable[[WarmCluster], Figures]) -> Callable[[WarmCluster], Figures]:
+    """The first row on a cluster also reports the warm-up and the measured network delay."""
+    return lambda cluster: ({} if cluster.is_warm else cluster.network_figures | warm_up(cluster)) | work(cluster)
+
+
+def fixed_rates(cluster: WarmCluster) -> Figures:
+    """Raises the rate until a step is saturated. Such a step has no latency figures: they would only reflect its length."""
+    figures: Figures = {"repeated steps": 0}
+    for rate in sorted(set(cluster.plan.rates)):
+        # A single stall near the end of a step also lowers the achieved rate, so a second attempt must confirm saturation.
+        for attempt in range(2):
+            with cluster.topic(RATE_PARTITIONS) as topic:
+                seen = rate_step(cluster, topic, rate, cluster.plan.step_seconds)
+            achieved = seen["per_s"] * SIZE / 1e6
+            if "p50_ms" in seen and seen["per_s"] >= SUSTAINED * rate:
+                figures["repeated steps"] += attempt
+                break
+        else:
+            return figures | {"saturated at offered MB/s": rate * SIZE / 1e6, "saturated: achieved MB/s": achieved}
+        step = {"MB/s": achieved, **{name: seen[key] for name, key in LATENCIES.items()}, "client CPU %": seen["client_cpu_share"] * 100}
+        figures |= {f"{name} at {rate:,}": value for name, value in step.items()}
+    return figures
+
+
+def produce(records: int, cluster: WarmCluster) -> Figures:
+    figures: Figures = {}
+    for partitions in cluster.plan.partitions:
+        with cluster.topic(partitions) as topic:
+            rate, cpu_s = cluster.cpu_during(partial(bulk, cluster, topic, partitions, records))
+        figures |= {f"MB/s at {partitions:,}": rate, f"CPU s/GB at {partitions:,}": cpu_s / (records * SIZE / 1e9)}
+    return figures | {"peak RSS MB": cluster.memory_mb("VmHWM")}
+
+
+def produce_unreplicated(plan: Namespace, records: int, broker: Dohle) -> Figures:
+    """The workload of `produce` on a single broker."""
+    figures: Figures = {}
+    franz("create", broker, "-topic", "warm")
+    rdkafka("produce", broker, "warm", WARM_UP_RECORDS, SIZE, 1, *PRODUCER)
+    for number, partitions in enumerate(plan.partitions):
+        topic = f"load-{number}"
+        franz("create", broker, "-topic", topic, "-partitions", partitions)
+        let_the_disk_rest()
+        seen, cpu_s = broker.cpu_during(partial(rdkafka, "produce", broker, topic, records, SIZE, partitions, *PRODUCER))
+        figures |= {f"MB/s at {partitions:,}": seen["mb_per_s"], f"CPU s/GB at {partitions:,}": cpu_s / (records * SIZE / 1e9)}
+    return figures
+
+
+def one_at_a_time(records: int, cluster: WarmCluster) -> Figures:
+    with cluster.topic(1) as topic:
+        seen = franz_load(cluster, "sync", "-topic", topic, "-records", records, "-warm-up", records // 3)
+    return {name: seen[key] for name, key in LATENCIES.items()}
+
+
+def disk_rate(few: float) -> Figures:
+    """Writes a file in 1 MiB blocks and flushes it once, like `dd conv=fdatasync`. Returns the median of three."""
+    path, block, blocks, rates = WORK / "floor.data", os.urandom(1 << 20), int(512 * few), []
+    for _ in range(3):
+        let_the_disk_rest()
+        with open(path, "wb", buffering=0) as file:
+            path.unlink()
+            began = time.monotonic()
+            written = sum(file.write(block) for _ in range(blocks))
+            os.fdatasync(file.fileno())
+            rates.append(written / 1e6 / (time.monotonic() - began))
+    return {"disk MB/s": statistics.median(rates), DISK_THIRD: statistics.median(rates) / 3}
+
+
+def rows(plan: Namespace, few: float) -> list[Row]:
+    """Each row has a name, its work, dohle's options and Kafka's options. None skips Kafka."""
+    at_maximum, single = warmed(partial(produce, int(plan.records * few))), warmed(partial(one_at_a_time, int(10_000 * few)))
+    return [
+        (FIXED_RATES, warmed(fixed_rates), [], []),
+        (SINGLE, single, PAGE_CACHE, []),
+        (SINGLE_DURABLE, single, [], None),
+        (RELAXED, at_maximum, PAGE_CACHE, []),
+        (DURABLE, at_maximum, [], None),
+        (FIXED_RATES_TLS, warmed(fixed_rates), TLS, TLS),
+        (WITH_TLS, at_maximum, TLS, TLS),
+    ]
+
+
+def baseline_rows(plan: Namespace, few: float) -> list[Row]:
+    return [(BASELINE, partial(produce_unreplicated, plan, int(plan.records * few)), [], None)]
