@@ -30,6 +30,7 @@ pub fn doubts(config: &BrokerConfig) -> Vec<String> {
     doubts.extend(super_users_of_no_certificate(config));
     doubts.extend(open_pages(config));
     doubts.extend(unreadable_metrics(config));
+    doubts.extend(exposed_metrics(config));
     doubts.extend(nobody_yet(config));
     doubts.extend(without_certificates(config));
     doubts.extend(one_authority_for_all(config));
@@ -224,6 +225,27 @@ fn unreadable_metrics(config: &BrokerConfig) -> Option<String> {
     (!accepts_passwords).then(|| warning.to_owned())
 }
 
+/// Warns if other machines can reach `/metrics`, and either their credentials are not encrypted or the metrics bypass the ACLs.
+fn exposed_metrics(config: &BrokerConfig) -> Option<String> {
+    let address = &config.http_listen;
+    if is_here(address.rsplit_once(':')?.0) {
+        return None;
+    }
+    if config.services().http_metrics_login_required {
+        let warning = "http.tls: not enabled, but /metrics requires a login. Passwords from other machines are rejected without TLS, \
+            and http.token is sent unencrypted: set http.tls=true";
+        return (!config.http_tls).then(|| warning.to_owned());
+    }
+    let client_auth = config.for_listener(PAGES, None).ssl_client_auth;
+    let needs_certificate = config.http_tls && client_auth == ClientAuth::Required;
+    (config.authorizer_class_name != AuthorizerClass::None && !needs_certificate).then(|| {
+        format!(
+            "http.metrics.login.required: not enabled, so anyone who can reach {address} can read the names of all topics and groups \
+             in /metrics, regardless of ACLs: set http.metrics.login.required=true and http.tls=true"
+        )
+    })
+}
+
 /// Whether the users that a new cluster begins with cannot log in, or there is none to make others. Of a cluster that is there the
 /// options say nothing.
 fn nobody_yet(config: &BrokerConfig) -> Option<String> {
@@ -382,6 +404,30 @@ mod tests {
     }
 
     #[test]
+    fn exposed_metrics_are_reported() {
+        const PROTECTED: &str = "http.metrics.login.required=true";
+        const TLS: &str = "http.tls=true";
+        let table: [(&[&str], Option<&str>); 7] = [
+            (&[ANYWHERE], None),
+            (&[STANDARD], None),
+            (&[PROTECTED], None),
+            (&[ANYWHERE, STANDARD], Some("http.metrics.login.required")),
+            (
+                &[ANYWHERE, STANDARD, TLS],
+                Some("http.metrics.login.required"),
+            ),
+            (&[ANYWHERE, STANDARD, PROTECTED], Some("http.tls")),
+            (&[ANYWHERE, STANDARD, PROTECTED, TLS], None),
+        ];
+        for (options, expected) in table {
+            let set: Vec<String> = options.iter().map(|one| (*one).to_owned()).collect();
+            let warning = exposed_metrics(&config::load(None, &set).unwrap());
+            let option = warning.as_deref().and_then(|text| text.split(':').next());
+            assert_eq!(option, expected, "{options:?}");
+        }
+    }
+
+    #[test]
     fn acls_that_nobody_asks_are_named() {
         use dohle_security::acl::{Acl, PatternType, Permission};
         let mut acls = AclSet::default();
@@ -462,7 +508,10 @@ mod tests {
             ),
             (&["http.listen=[::1]:1", BOTH, BROKERS], &[]),
             (&[ANYWHERE, BOTH, BROKERS, "http.token=t"], &[]),
-            (&[ANYWHERE, BOTH, BROKERS, STANDARD, ANN, SCRAM], &[]),
+            (
+                &[ANYWHERE, BOTH, BROKERS, STANDARD, ANN, SCRAM],
+                &["http.metrics.login.required: not enabled"],
+            ),
             (&[ANYWHERE, LOGIN, PLAIN], &[]),
             (&[ANYWHERE, CERTIFICATE, REQUIRED], &[]),
             (&[LOGIN, SCRAM], &["scram.first.users: a new cluster"]),
