@@ -221,13 +221,24 @@ fn add(cluster: &Cluster, rule: &Rule, permission: i8) -> Result<(), String> {
     cluster.run(async |client| {
         let results = acl_bindings::create(client, &rule.bindings(permission)).await?;
         let results = rule.operations.0.iter().zip(results);
-        let failed = results.filter_map(|(operation, result)| {
-            Some(result?.about(operation.name().to_lowercase()).to_string())
-        });
+        let failed =
+            results.filter_map(|(operation, result)| Some(failure("add", *operation, result?)));
         all_well(&failed.collect::<Vec<_>>())?;
-        println_line("added");
+        println_line(&format!("added {}", summary(rule.operations.0.len(), rule)));
         Ok(())
     })
+}
+
+fn failure(verb: &str, operation: Operation, refusal: dohle_client::Refusal) -> String {
+    let operation = operation.name().to_lowercase();
+    format!("cannot {verb} the ACL for operation \"{operation}\": {refusal}")
+}
+
+fn summary(count: usize, rule: &Rule) -> String {
+    let noun = if count == 1 { "ACL" } else { "ACLs" };
+    let resource = rule.resource.binding(LITERAL);
+    let resource = shown(resource.kind, &resource.name, resource.pattern);
+    format!("{count} {noun} for {} on {resource}", rule.principal.0)
 }
 
 async fn remove(client: &Client, rule: &Rule) -> Result<(), Failure> {
@@ -243,16 +254,14 @@ async fn remove(client: &Client, rule: &Rule) -> Result<(), Failure> {
     for (operation, result) in rule.operations.0.iter().zip(results) {
         match result {
             Ok(count) => removed += count,
-            Err(refusal) => {
-                failed.push(refusal.about(operation.name().to_lowercase()).to_string());
-            }
+            Err(refusal) => failed.push(failure("remove", *operation, refusal)),
         }
     }
     all_well(&failed)?;
     match removed {
         0 => Err("no matching ACL; run `dohle acls list` to see the existing ACLs".into()),
         removed => {
-            println_line(&format!("removed {removed}"));
+            println_line(&format!("removed {}", summary(removed, rule)));
             Ok(())
         }
     }

@@ -36,17 +36,20 @@ pub(crate) fn drain(
     user: Option<&str>,
 ) -> Result<(), String> {
     let path = format!("/balance/draining/{node}");
-    if cancel {
-        admin_http::changed(config, &format!("DELETE {path}"), user)?;
-        println_line(&format!(
-            "drain canceled; node {node} accepts replicas again"
-        ));
-        return Ok(());
-    }
+    admin_http::log_in(config, user)?;
     let find = |shown: Spread| shown.brokers.into_iter().find(|broker| broker.id == node);
     let was_draining = find(fetch(config)?).is_some_and(|broker| broker.draining);
+    if cancel {
+        // Sent in any case, because the node's view may be stale.
+        admin_http::changed(config, &format!("DELETE {path}"), user)?;
+        println_line(&match was_draining {
+            true => format!("drain canceled; node {node} accepts replicas again"),
+            false => format!("node {node} was not being drained; nothing to cancel"),
+        });
+        return Ok(());
+    }
     admin_http::changed(config, &format!("PUT {path}?check=true"), user)?;
-    let (mut told, mut stays) = (None, 0);
+    let (mut told, mut stays, mut has_started) = (None, 0, false);
     loop {
         let shown = fetch(config)?;
         let next_step = how_to_make_room(&shown);
@@ -56,6 +59,14 @@ pub(crate) fn drain(
             println_line(&format!("node {node} is empty"));
             return Ok(());
         }
+        let is_draining = broker.as_ref().is_some_and(|broker| broker.draining);
+        if has_started && !is_draining {
+            return Err(format!(
+                "the drain of node {node} was canceled by another command, with {} remaining",
+                replica_count(left)
+            ));
+        }
+        has_started = is_draining;
         if told.replace(left) != Some(left) {
             println_line(&format!("node {node}: {} remaining", replica_count(left)));
         }
@@ -184,7 +195,9 @@ fn text(shown: &Spread) -> String {
 }
 
 fn state(broker: &BrokerShare) -> &'static str {
-    if broker.draining {
+    if broker.draining && broker.replicas == 0 {
+        "drained"
+    } else if broker.draining {
         "draining"
     } else if broker.fenced {
         "fenced"
@@ -238,6 +251,8 @@ mod tests {
         assert_eq!(how_to_make_room(&shown), "Add another node first");
         shown.brokers[0].fenced = true;
         assert!(how_to_make_room(&shown).starts_with("Broker 1 is fenced: start it"));
+        shown.brokers[1].replicas = 0;
+        assert_eq!(state(&shown.brokers[1]), "drained");
         shown.leaderless = true;
         assert!(text(&shown).ends_with(
             "; paused\nthe ensemble leader is not responding; showing the last known state\n"

@@ -4,17 +4,21 @@ use std::ffi::OsString;
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand as _};
 use dohle_base::config::{self, BrokerConfig};
 
 use crate::client_command::ClientCommand;
 use crate::link::Action;
 use crate::selection::{Inputs, Invocation, Kind, Properties};
+use crate::terminal::secrets;
 use crate::{Cli, Command, NodeArgs, lines, variables};
 
 const BOOTSTRAP_SERVER: &str = "bootstrap-server";
 const COMMAND_CONFIG: &str = "command-config";
 const CONTEXT: &str = "context";
+const PASSWORD_TIP: &str =
+    "the password is read from DOHLE_PASSWORD or standard input, not from an argument";
 
 /// All commands and flags. The connection flags are added here, so that no command can read them itself.
 pub fn definition() -> clap::Command {
@@ -60,7 +64,9 @@ fn with_connection_flags(command: clap::Command) -> clap::Command {
 pub fn parse(
     words: impl IntoIterator<Item: Into<OsString> + Clone>,
 ) -> Result<(Cli, Invocation), clap::Error> {
-    let matches = definition().try_get_matches_from(words)?;
+    let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
+    let matches = definition().try_get_matches_from(&words);
+    let matches = matches.map_err(|error| explain_unexpected(error, &words))?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     let levels: Vec<(&str, &ArgMatches)> =
         std::iter::successors(matches.subcommand(), |(_, level)| level.subcommand()).collect();
@@ -95,8 +101,45 @@ pub fn parse(
             Some(Command::Link(link)) => matches!(link.action, Action::Access { apply: true, .. }),
             _ => false,
         },
+        is_offline: matches!(&cli.command, Some(Command::Client(ClientCommand::Log(log))) if log.is_offline()),
     };
     Ok((cli, invocation))
+}
+
+/// Replaces clap's tip for an unexpected argument, and hides an argument that may be a password.
+fn explain_unexpected(mut error: clap::Error, words: &[OsString]) -> clap::Error {
+    let argument = match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(argument))) => argument.clone(),
+        _ => return error,
+    };
+    let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
+    let position = words.iter().rposition(|word| *word == argument);
+    let previous = position.and_then(|position| words.get(position.checked_sub(1)?));
+    let sets_password = words.windows(2).any(|pair| pair == ["users", "set"]);
+    let follows_secret = previous.is_some_and(|word| secrets::may_continue(word));
+    let flag = argument.strip_prefix("--");
+    let tip = match flag {
+        Some(BOOTSTRAP_SERVER | COMMAND_CONFIG | CONTEXT) => format!(
+            "{argument} goes after the name of a client command, as in `dohle topics list {argument} …`. \
+             Commands such as status, drain and link select their node with --config FILE instead"
+        ),
+        Some("password") => PASSWORD_TIP.to_owned(),
+        None if sets_password => PASSWORD_TIP.to_owned(),
+        None if follows_secret => {
+            "put quotation marks around a value that contains spaces".to_owned()
+        }
+        _ => return error,
+    };
+    if flag.is_none() {
+        let hidden = ContextValue::String(secrets::HIDDEN.to_owned());
+        error.insert(ContextKind::InvalidArg, hidden);
+    }
+    error.remove(ContextKind::SuggestedArg);
+    error.insert(
+        ContextKind::Suggested,
+        ContextValue::StyledStrs(vec![tip.into()]),
+    );
+    error
 }
 
 /// `dohle explain` accepts a flag both before and after its subcommand.

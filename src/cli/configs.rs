@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::println_line;
 use crate::output::{OutputArgs, Rows};
 use crate::selection::Cluster;
+use crate::terminal::secrets;
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;
@@ -146,7 +147,7 @@ fn change(
 ) -> Result<(), String> {
     cluster.run(async |client| {
         alter(client, resource, changes).await?;
-        println_line(&format!("altered {resource}"));
+        println_line(&format!("updated the configuration of {resource}"));
         Ok(())
     })
 }
@@ -163,7 +164,12 @@ pub fn pair(config: &str) -> Result<(&str, &str), String> {
 
 pub fn changes(set: &[String], reset: &[String]) -> Result<Vec<AlterableConfig>, String> {
     let mut changes = Vec::new();
+    let mut follows_secret = false;
     for config in set {
+        if follows_secret && !config.contains('=') {
+            return Err("expected KEY=VALUE after a secret option: put quotation marks around a value that contains spaces".to_owned());
+        }
+        follows_secret = secrets::may_continue(config);
         let (key, value) = pair(config)?;
         let change = AlterableConfig::default().with_config_operation(SET);
         changes.push(change.with_name(text(key)).with_value(Some(text(value))));

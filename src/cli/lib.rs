@@ -47,7 +47,7 @@ use dohle_base::config::{self, BrokerConfig, LogFormat, Origin, kafka_only};
 use dohle_base::logging::STARTED;
 use dohle_broker::{self as broker, Broker, BrokerError};
 use dohle_runtime::monitoring::readiness::Phase;
-use selection::{Inputs as _, Invocation, Target};
+use selection::{Inputs as _, Invocation, Target, confirmation};
 use signals::StopSignals;
 use terminal::{complain, print_text, println_line};
 
@@ -187,6 +187,11 @@ fn dispatch(cli: Cli, invocation: &Invocation) -> Result<(), String> {
         ));
     }
     let target = selection::decide(invocation, &Process)?;
+    if let (Some(command), Target::RunningNode(config)) = (&cli.command, &target)
+        && confirmation::is_needed(invocation, config)
+    {
+        confirm_node(command, config)?;
+    }
     if let Some(announcement) = target.announcement(invocation) {
         complain(&announcement);
     }
@@ -207,6 +212,24 @@ fn dispatch(cli: Cli, invocation: &Invocation) -> Result<(), String> {
         (Some(Command::ManPages { dir }), _) => shell::man_pages(&dir),
         (Some(Command::AsOwnerOf { dir, args }), _) => as_owner::run(&dir, &args),
         _ => Err(wrong_target()),
+    }
+}
+
+/// Fails if the node that responds is not the one that the configuration file describes.
+fn confirm_node(command: &Command, config: &BrokerConfig) -> Result<(), String> {
+    if matches!(command, Command::Client(ClientCommand::Log(log)) if log.reads_files(config)) {
+        return Ok(());
+    }
+    let response = admin_http::page(config, dohle_net::node_identity::PATH)?;
+    // The command itself reports a response that is not JSON.
+    let node = serde_json::from_str(&response.body).unwrap_or_default();
+    match (confirmation::check(config, &node, &Process), command) {
+        // A probe must not fail because its file was edited before a restart.
+        (Err(mismatch), Command::Health(_)) => {
+            complain(&format!("warning: {mismatch}"));
+            Ok(())
+        }
+        (outcome, _) => outcome,
     }
 }
 

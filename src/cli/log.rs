@@ -63,6 +63,15 @@ enum Action {
 }
 
 impl Log {
+    pub fn is_offline(&self) -> bool {
+        matches!(&self.action, Action::Verify(verify) if verify.offline)
+    }
+
+    /// Whether the command reads the files of a stopped broker, and so connects to no node.
+    pub fn reads_files(&self, config: &BrokerConfig) -> bool {
+        matches!(&self.action, Action::Verify(verify) if verify.reads_files(config))
+    }
+
     /// The options of a command that works on one node.
     pub fn node(&mut self) -> Option<&mut NodeArgs> {
         match &mut self.action {

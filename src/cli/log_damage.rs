@@ -33,7 +33,7 @@ pub(crate) struct Verify {
     partition: Option<i32>,
     /// Read log.dirs directly. Fails if a broker is using it
     #[arg(long)]
-    offline: bool,
+    pub(crate) offline: bool,
     /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
@@ -62,6 +62,12 @@ pub(crate) struct Skip {
     user: Option<String>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+}
+
+impl Verify {
+    pub(crate) fn reads_files(&self, config: &BrokerConfig) -> bool {
+        self.offline || is_stopped_here(config)
+    }
 }
 
 /// Releases the lock at once, so that a verification never keeps a broker from starting.
@@ -155,12 +161,13 @@ fn remaining_damage(session: &Session<'_>, scope: &Scope) -> Result<Vec<DamagedR
 }
 
 pub(crate) fn verify(args: Verify, config: &BrokerConfig) -> Result<(), String> {
+    let reads_files = args.reads_files(config);
     let scope = Scope {
         topic: args.topic,
         partition: args.partition,
     };
     let mut progress = Progress::new();
-    let (report, remaining) = if args.offline || is_stopped_here(config) {
+    let (report, remaining) = if reads_files {
         (verify_files(config, &scope, &mut progress)?, None)
     } else {
         let session = Session::open(config, args.user.as_deref())?;

@@ -175,8 +175,14 @@ async fn alter(client: &Client, entity: &Entity, ops: Vec<OpData>) -> Result<(),
         let name = name.as_deref()?;
         Some((kind, Some(name).filter(|name| *name != "default")))
     });
-    alter_quotas(client, &parts.collect::<Vec<_>>(), ops).await?;
-    println_line("altered");
+    let parts: Vec<_> = parts.collect();
+    alter_quotas(client, &parts, ops).await?;
+    let names = parts.iter().map(|(kind, name)| match name {
+        Some(name) => format!("{kind} {name}"),
+        None => format!("the default {kind}"),
+    });
+    let names = names.collect::<Vec<_>>().join(" with ");
+    println_line(&format!("updated the quotas of {names}"));
     Ok(())
 }
 

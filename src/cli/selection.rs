@@ -4,6 +4,7 @@
 //! ignore, is an error: the command would otherwise act on a cluster that the user did not name.
 
 mod client_keys;
+pub mod confirmation;
 #[cfg(test)]
 mod tests;
 mod wildcard;
@@ -76,6 +77,8 @@ pub struct Invocation {
     pub layout_flag: Option<&'static str>,
     /// A flag such as `--apply` makes a read-only command change the cluster.
     pub has_change_flag: bool,
+    /// `log verify --offline`, which connects to no node.
+    pub is_offline: bool,
 }
 
 pub type Properties = Vec<(String, String)>;
@@ -204,11 +207,23 @@ fn running_node(
 ) -> Result<BrokerConfig, String> {
     let command = &invocation.command;
     let config = inputs.node_config(file.map(PathBuf::as_path), &invocation.set)?;
+    if invocation.is_offline {
+        return Ok(config);
+    }
+    let next_step = match command.as_str() {
+        "log verify" => {
+            "select the node with --set http.listen=HOST:PORT, or add --offline to read log.dirs on this machine"
+        }
+        "log skip" => {
+            "select the node with --set http.listen=HOST:PORT. Only a running broker can skip records"
+        }
+        _ => "select the node with --set http.listen=HOST:PORT",
+    };
     if let Some(local) = wildcard::local_address(&config.http_listen)
         && let Some(host) = wildcard::remote_host(&config, inputs)
     {
         return Err(format!(
-            "`dohle {command}` would connect to {local}, because http.listen={} names no host, but the configuration describes a node on {host}: select the node with --set http.listen=HOST:PORT",
+            "`dohle {command}` would connect to {local}, because http.listen={} names no host, but the configuration describes a node on {host}: {next_step}",
             config.http_listen
         ));
     }
@@ -226,7 +241,7 @@ fn running_node(
     }
     if let Some(host) = other_host(&config, inputs) {
         return Err(format!(
-            "`dohle {command}` would connect to {}, because http.listen is not set, but the node's listeners are on {host}: select the node with --set http.listen=HOST:PORT",
+            "`dohle {command}` would connect to {}, because http.listen is not set, but the node's listeners are on {host}: {next_step}",
             config.http_listen
         ));
     }

@@ -2,9 +2,11 @@
 //!
 //! Group ids, client ids and records are chosen by other users, so control characters other than newline and tab never reach a
 //! terminal. dohle's own text is escaped in pipes too, because a pipe often ends at a terminal. Records, JSON and the output of the
-//! `kafka-*` tools are read by programs, so they are written unchanged to pipes and files.
+//! `kafka-*` tools are read by programs, so they are written unchanged to pipes and files. Standard error never shows the secrets
+//! that are on the command line.
 
 pub mod password;
+pub mod secrets;
 
 use std::borrow::Cow;
 use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write};
@@ -137,6 +139,16 @@ pub fn print_json(text: &str) {
 
 /// Writes to standard error in one call, so that a log line cannot land in the middle of the text.
 pub fn eprint_text(text: &str) {
+    write_error(&without_secrets(text));
+}
+
+fn without_secrets(text: &str) -> String {
+    let arguments = std::env::args_os().skip(1);
+    let arguments = arguments.map(|argument| argument.to_string_lossy().into_owned());
+    secrets::hide(text, &arguments.collect::<Vec<_>>())
+}
+
+fn write_error(text: &str) {
     let mut out = io::stderr().lock();
     let text = text_for(out.is_terminal(), text);
     let _ = out.write_all(text.as_bytes());
@@ -144,8 +156,8 @@ pub fn eprint_text(text: &str) {
 
 /// Reports an error or a notice on standard error, with the program's name before each line.
 pub fn complain(error: &str) {
-    for line in error.lines() {
-        eprint_text(&format!("dohle: {line}\n"));
+    for line in without_secrets(error).lines() {
+        write_error(&format!("dohle: {line}\n"));
     }
 }
 

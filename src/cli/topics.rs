@@ -396,6 +396,6 @@ async fn alter(
         configs::alter(client, &Resource::topic(topic), changes).await?;
     }
     grow(false).await?;
-    println_line(&format!("altered {topic}"));
+    println_line(&format!("updated topic {topic}"));
     Ok(())
 }

@@ -48,7 +48,7 @@ enum Action {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Create a user or change a password. The password is read from DOHLE_PASSWORD or the first line of standard input
+    /// Create a user or change a password. The password is read from DOHLE_PASSWORD or the first line of standard input. A terminal asks for it twice
     Set {
         /// The user name
         user: String,
@@ -88,16 +88,14 @@ pub fn run(users: Users, cluster: &Cluster) -> Result<(), String> {
             mechanism,
             iterations,
         } => {
-            let password = password::read(&user)?;
-            if password.is_empty() {
-                return Err("the password is empty".to_owned());
-            }
+            let password = password::read_new(&user)?;
             let credential = credential(&user, mechanism.into(), iterations, &password);
             let request =
                 AlterUserScramCredentialsRequest::default().with_upsertions(vec![credential]);
             cluster.run(async |client| {
                 alter(client, &request).await?;
-                println_line(&format!("altered {user}"));
+                let mechanism = ScramMechanism::from(mechanism).name();
+                println_line(&format!("set the {mechanism} password of user {user}"));
                 Ok(())
             })
         }
@@ -108,7 +106,10 @@ pub fn run(users: Users, cluster: &Cluster) -> Result<(), String> {
             let deletions = deletions.filter(|known| wanted.is_none_or(|wanted| wanted == *known));
             let deletions: Vec<_> = deletions.collect();
             if deletions.is_empty() {
-                return Err(format!("{user} has no such SCRAM credential").into());
+                let mechanism = wanted.map_or("SCRAM", |wanted| wanted.name());
+                return Err(format!(
+"user {user} has no {mechanism} password; run `dohle users list` to see the existing users"
+).into());
             }
             for mechanism in deletions {
                 let deletion = ScramCredentialDeletion::default().with_name(text(&user));
@@ -116,8 +117,9 @@ pub fn run(users: Users, cluster: &Cluster) -> Result<(), String> {
                 let request =
                     AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]);
                 alter(client, &request).await?;
+                let mechanism = mechanism.name();
+                println_line(&format!("deleted the {mechanism} password of user {user}"));
             }
-            println_line(&format!("altered {user}"));
             Ok(())
         }),
     }

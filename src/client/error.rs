@@ -15,7 +15,7 @@ pub enum ClientError {
         address: String,
         error: ConnectionError,
     },
-    #[error("{address}: authentication failed for {who}: {why}")]
+    #[error("{address}: authentication failed for {who}: {}", login_cause(.why))]
     Login {
         address: String,
         who: String,
@@ -86,6 +86,19 @@ impl ClientError {
             Self::Login { .. } | Self::Unsupported { .. } | Self::Other(_) => false,
         }
     }
+}
+
+/// A broker's message without the words that the error already has.
+fn login_cause(message: &str) -> &str {
+    const PREFIXES: [&str; 3] = [
+        "Authentication failed during authentication due to ",
+        "Authentication failed during re-authentication due to ",
+        "Authentication failed: ",
+    ];
+    let mut causes = PREFIXES
+        .iter()
+        .filter_map(|prefix| message.strip_prefix(prefix));
+    causes.next().unwrap_or(message)
 }
 
 fn unreachable(error: &ConnectionError) -> String {
@@ -172,7 +185,9 @@ fn meaning(code: ErrorCode) -> &'static str {
         ErrorCode::KafkaStorageError => "the broker's disk is full or has failed",
         ErrorCode::RequestTimedOut => "the request timed out in the cluster",
         ErrorCode::InvalidTopicException => "invalid topic name",
-        ErrorCode::SecurityDisabled => "the cluster has no authorizer (authorizer.class.name)",
+        ErrorCode::SecurityDisabled => {
+            "ACLs are disabled on this cluster: set authorizer.class.name on every node"
+        }
         _ => "",
     }
 }
@@ -180,8 +195,8 @@ fn meaning(code: ErrorCode) -> &'static str {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let told = match self.code {
-            // Brokers say that they do not host it, which nobody asked.
-            ErrorCode::UnknownTopicOrPartition => None,
+            // The brokers' messages for these codes name neither the cause nor the option to set.
+            ErrorCode::UnknownTopicOrPartition | ErrorCode::SecurityDisabled => None,
             _ => self.told.as_deref(),
         };
         let told = told.unwrap_or(meaning(self.code));

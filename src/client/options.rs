@@ -148,7 +148,7 @@ pub fn servers(text: &str) -> Result<Vec<(String, u16)>, String> {
     const PORT: u16 = 9092;
     // The errors below, and those of the connection, would quote the password.
     if text.contains('@') {
-        return Err("a broker address cannot contain credentials: use sasl.jaas.config".to_owned());
+        return Err("a broker address cannot contain credentials: use sasl.jaas.config, or sasl.username and sasl.password".to_owned());
     }
     let mut servers = Vec::new();
     for server in text
@@ -204,8 +204,7 @@ impl LoginParts {
         let user = self.user.clone().or_else(|| of_module("username"));
         let password = self.password.clone().or_else(|| of_module("password"));
         let (Some(name), Some(password)) = (user, password) else {
-            let why = format!("{mechanism} requires username=\"…\" and password=\"…\"");
-            return Err(invalid(JAAS, why));
+            return Err(self.missing_credentials(mechanism));
         };
         if mechanism == "PLAIN" {
             return Ok(Login::Plain { name, password });
@@ -225,7 +224,21 @@ impl LoginParts {
         }))
     }
 
-    /// The token is in a file that somebody keeps fresh.
+    /// Names the missing option in the style that the file already uses: Java's or librdkafka's.
+    fn missing_credentials(&self, mechanism: &str) -> InvalidOption {
+        let (option, why) = match (&self.jaas, &self.user, &self.password) {
+            (None, Some(_), _) => ("sasl.password", "a password for sasl.username"),
+            (None, None, Some(_)) => ("sasl.username", "a user name for sasl.password"),
+            (None, None, None) => (
+                "sasl.jaas.config",
+                "credentials: set this option, or sasl.username and sasl.password",
+            ),
+            (Some(_), ..) => ("sasl.jaas.config", "username=\"…\" and password=\"…\""),
+        };
+        invalid(option, format!("{mechanism} requires {why}"))
+    }
+
+    /// Reads the token from a file, which another program refreshes.
     fn bearer(&self) -> Result<Login, InvalidOption> {
         const URL: &str = "sasl.oauthbearer.token.endpoint.url";
         let url = self.token_url.as_deref().unwrap_or_default();
@@ -309,6 +322,8 @@ mod tests {
             (format!("security.protocol=SASL_SSL|sasl.jaas.config={PLAIN} username=\"a\" password=\"hush\""), "sasl.jaas.config"),
             (format!("security.protocol=SASL_SSL|sasl.jaas.config={PLAIN} password=\"hush\";"), "sasl.jaas.config"),
             ("security.protocol=SASL_SSL".to_owned(), "sasl.jaas.config"),
+            ("security.protocol=SASL_SSL|sasl.username=a".to_owned(), "sasl.password"),
+            ("security.protocol=SASL_SSL|sasl.password=hush".to_owned(), "sasl.username"),
             ("security.protocol=SASL_SSL|sasl.mechanism=GSSAPI|sasl.username=a|sasl.password=hush".to_owned(), "sasl.mechanism"),
             ("security.protocol=SASL_SSL|sasl.mechanism=OAUTHBEARER".to_owned(), "sasl.oauthbearer.token.endpoint.url"),
             ("request.timeout.ms=soon".to_owned(), "request.timeout.ms"),

@@ -139,6 +139,14 @@ async fn show_all(
     Ok(template(viewer, &found, (&ensemble, &spread)))
 }
 
+/// The JSON field stays `draining` for an empty broker, because scripts compare it.
+fn label(broker: &Broker) -> &'static str {
+    match (broker.state, broker.replicas) {
+        ("draining", 0) => "drained",
+        (state, _) => state,
+    }
+}
+
 fn tone(state: &str) -> Tone {
     match state {
         "up" => Tone::Good,
@@ -162,7 +170,7 @@ fn template(viewer: &Viewer, found: &[Broker], (ensemble, spread): (&Value, &Spr
             } }
             tbody { @for broker in found { tr {
                 td.number { a href={ "/console/brokers/" (broker.id) } { (broker.id) } }
-                td { (badge(tone(broker.state), broker.state)) }
+                td { (badge(tone(broker.state), label(broker))) }
                 td.number { (grouped(broker.leads)) }
                 td.number { (grouped(broker.replicas)) }
                 td.number { (trouble(broker.behind)) }

@@ -226,6 +226,10 @@ async fn ready(State(state): State<HttpState>, mut parts: Parts) -> Response {
         shown.insert("cluster_id".to_owned(), view::cluster_id(metadata).into());
         shown.insert("waiting".to_owned(), waiting.into());
     }
+    if let (Some("identity"), Some(shown)) = (parts.uri.query(), shown.as_object_mut()) {
+        let identity = serde_json::json!(state.access.identity);
+        shown.insert("identity".to_owned(), identity);
+    }
     (status, head, format!("{shown}\n")).into_response()
 }
 
@@ -342,7 +346,7 @@ async fn drain(
             checked.map_err(|_| ApiError::from(ErrorCode::UnknownServerError))??;
             balance_status::drain(metadata, NodeId(node), true).await
         };
-        return await_change(checked, without_error_code).await;
+        return changed(checked).await;
     }
     set_draining(&state, NodeId(node), true).await
 }
@@ -353,32 +357,20 @@ async fn undrain(State(state): State<HttpState>, Path(node): Path<i32>) -> Respo
 
 async fn set_draining(state: &HttpState, node: NodeId, draining: bool) -> Response {
     match state.ensemble.get() {
-        Some(metadata) => {
-            let change = balance_status::drain(metadata, node, draining);
-            await_change(change, without_error_code).await
-        }
+        Some(metadata) => changed(balance_status::drain(metadata, node, draining)).await,
         None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }
 }
 
 /// Waits a limited time for a metadata change, and returns its outcome as a response.
 pub async fn changed(change: impl Future<Output = Result<(), ApiError>>) -> Response {
-    await_change(change, |error| error.to_string()).await
-}
-
-/// A drain is not a Kafka request, so Kafka's error codes would only confuse.
-fn without_error_code(error: ApiError) -> String {
-    let code = error.error;
-    error.message.unwrap_or_else(|| code.to_string())
-}
-
-async fn await_change(
-    change: impl Future<Output = Result<(), ApiError>>,
-    describe: fn(ApiError) -> String,
-) -> Response {
     match tokio::time::timeout(CHANGED_WITHIN, change).await {
         Ok(Ok(())) => "changed\n".into_response(),
-        Ok(Err(error)) => (StatusCode::CONFLICT, format!("{}\n", describe(error))).into_response(),
+        Ok(Err(ApiError { error, message })) => {
+            // This is not a Kafka request, so Kafka's error code is shown only if there is no message.
+            let message = message.unwrap_or_else(|| error.to_string());
+            (StatusCode::CONFLICT, format!("{message}\n")).into_response()
+        }
         Err(_) => {
             let told = "the ensemble leader did not respond; the change may or may not be applied once a leader is available\n";
             (StatusCode::SERVICE_UNAVAILABLE, told).into_response()

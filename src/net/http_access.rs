@@ -103,6 +103,8 @@ pub struct Access {
     pub refusals: Repeated,
     /// `http.metrics.login.required`
     pub(crate) metrics_require_login: bool,
+    /// The options by which a command recognizes this node.
+    pub(crate) identity: crate::node_identity::Identity,
     token: Option<Password>,
     /// How long who showed something wrong waits to hear it.
     failure_delay: Duration,
@@ -141,6 +143,7 @@ impl Access {
         Self {
             refusals: Repeated::default(),
             metrics_require_login: config.services().http_metrics_login_required,
+            identity: crate::node_identity::of(config),
             token: config.http_token.clone(),
             failure_delay: Duration::from_millis(
                 u64::try_from(config.connection_failed_authentication_delay_ms).unwrap_or(0),

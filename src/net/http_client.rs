@@ -45,19 +45,6 @@ pub(crate) fn is_http_url(url: &str) -> bool {
     has_scheme(url, "https") || has_scheme(url, "http")
 }
 
-/// The URL for logs and errors. It hides everything up to the last `@`, because a password may contain an unescaped `/` or `@`.
-pub(crate) fn without_user_info(url: &str) -> String {
-    let Some((head, rest)) = url.rsplit_once('@') else {
-        return url.to_owned();
-    };
-    match head.split_once("://") {
-        Some((scheme, _)) if scheme.chars().all(|c| c.is_ascii_alphabetic()) => {
-            format!("{scheme}://[hidden]@{rest}")
-        }
-        _ => format!("[hidden]@{rest}"),
-    }
-}
-
 impl HttpClient {
     /// `timeout` limits each request as a whole, including name resolution and redirects.
     pub fn new(url: &str, tls: &ClientTls, timeout: Duration) -> Result<Self, HttpError> {

@@ -22,6 +22,8 @@ pub(crate) mod keystore;
 pub mod listener;
 pub mod listener_security;
 mod login;
+#[doc(hidden)]
+pub mod node_identity;
 pub mod oauth_keys;
 #[doc(hidden)]
 pub mod oauth_tokens;
@@ -33,3 +35,4 @@ mod server_key;
 mod throttle;
 pub mod tls;
 mod transport;
+pub mod url_credentials;

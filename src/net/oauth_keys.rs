@@ -14,7 +14,8 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 
-use crate::http_client::{ClientTls, HttpClient, is_http_url, without_user_info};
+use crate::http_client::{ClientTls, HttpClient, is_http_url};
+use crate::url_credentials;
 use dohle_base::config::{BrokerOptions, TokenJudge};
 use dohle_runtime::{monotonic_clock, wall_clock};
 use dohle_security::jwt::{Bearer, KeySet, Refused, Rules, Token};
@@ -184,7 +185,7 @@ impl Authority {
                     text.map_err(|error| error.to_string()),
                 )
             }
-            Source::Url(url) => (without_user_info(url), self.fetch(url)),
+            Source::Url(url) => (url_credentials::hide(url), self.fetch(url)),
         };
         let keys = found.and_then(|json| KeySet::parse(&json).map_err(str::to_owned));
         let keys = keys.map_err(|why| format!("{from}: {why}"))?;
@@ -214,7 +215,7 @@ fn source(url: &str) -> Result<Source, (&'static str, String)> {
     if is_http_url(url) {
         return Ok(Source::Url(url.to_owned()));
     }
-    let url = without_user_info(url);
+    let url = url_credentials::hide(url);
     let why = format!("{url} must start with file:, https:// or http://");
     Err(("sasl.oauthbearer.jwks.endpoint.url", why))
 }

@@ -18,7 +18,8 @@ struct User {
 
 impl User {
     fn new() -> Self {
-        let broker = Embedded::builder().start().unwrap();
+        let broker = Embedded::builder().set("http.listen", "127.0.0.1:0");
+        let broker = broker.start().unwrap();
         let home = tempfile::tempdir().unwrap();
         fs::create_dir(home.path().join("dohle")).unwrap();
         let context = format!("bootstrap.servers={}", broker.bootstrap_servers());
@@ -133,12 +134,93 @@ fn a_typed_password_is_not_echoed_and_the_terminal_is_restored() {
         terminal.read(Some("password for alice: "));
         assert!(!terminal.echoes());
         match signal {
-            None => terminal.screen.write_all(b"xyzzy\n").unwrap(),
+            None => {
+                terminal.screen.write_all(b"xyzzy\n").unwrap();
+                let shown = terminal.read(Some("repeat the password: "));
+                assert!(!terminal.echoes() && !shown.contains("xyzzy"), "{shown}");
+                terminal.screen.write_all(b"xyzzy\n").unwrap();
+            }
             Some(signal) => kill_process(Pid::from_child(&terminal.child), signal).unwrap(),
         }
         let (status, shown) = terminal.finish();
         assert_eq!(status, Some(signal.map_or(0, |one| 128 + one.as_raw())));
         assert!(terminal.echoes() && !shown.contains("xyzzy"), "{shown}");
+    }
+}
+
+#[test]
+fn a_mistyped_password_is_not_stored() {
+    let user = User::new();
+    let mut terminal = Terminal::run(user.command("users set alice"));
+    terminal.read(Some("password for alice: "));
+    terminal.screen.write_all(b"xyzzy\n").unwrap();
+    terminal.read(Some("repeat the password: "));
+    terminal.screen.write_all(b"xyzyz\n").unwrap();
+    let (status, shown) = terminal.finish();
+    assert!(
+        status == Some(1) && shown.contains("do not match"),
+        "{shown}"
+    );
+    let users = String::from_utf8(user.stdout("users list", b"")).unwrap();
+    assert!(!users.contains("alice"), "{users}");
+}
+
+#[test]
+fn the_file_of_another_node_does_not_select_the_local_one() {
+    let user = User::new();
+    let http = user.broker.broker(1).unwrap().http.unwrap();
+    let log_dir = user.broker.log_dir(1).unwrap().display();
+    let write = |options: &str| {
+        let text = format!("http.listen={http}\nlog.dirs={log_dir}\n{options}");
+        fs::write(user.home.path().join("node.properties"), text).unwrap();
+    };
+    for options in ["node.id=7", "advertised.listeners=PLAINTEXT://192.0.2.1:1"] {
+        write(options);
+        let output = user.run("balance --pause node.properties", b"");
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(error.contains("does not match"), "{options}: {error}");
+        assert_eq!(output.status.code(), Some(1));
+        user.stdout("health node.properties", b"");
+    }
+    write("node.id=1");
+    let shown = String::from_utf8(user.stdout("balance node.properties", b"")).unwrap();
+    assert!(!shown.contains("paused"), "{shown}");
+    assert_eq!(
+        user.stdout("drain 1 --cancel node.properties", b""),
+        b"node 1 was not being drained; nothing to cancel\n"
+    );
+}
+
+#[test]
+fn errors_do_not_quote_the_secrets_of_the_command_line() {
+    let user = User::new();
+    let assert_hidden = |line: &str, output: Output| {
+        let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!output.status.success(), "{line}: {shown}");
+        assert!(
+            shown.contains("[hidden]") && !shown.contains("xyzzy"),
+            "{line}: {shown}"
+        );
+    };
+    for line in [
+        "configs set broker/1 ssl.key.password:xyzzy",
+        "config --set ssl.key.password xyzzy",
+        "ssl.key.password=xyzzy",
+        "topics create t --partitions password=xyzzy",
+    ] {
+        assert_hidden(line, user.run(line, b""));
+    }
+    let server = user.broker.bootstrap_servers();
+    for change in [
+        "--user a --add-config SCRAM-SHA-256=[pasword=xyzzy]",
+        "--user a --add-config SCRAM-SHA-256=[iterations=99999,password=xyzzy]",
+        "--broker 1 --add-config node.id=5,ssl.key.password=a xyzzy",
+        "--broker 1 --add-config ssl.key.password=a,xyzzy!=b",
+        "--broker 1 --add-config schema.registry.url=http://a:xyzzy@host",
+    ] {
+        let line = format!("--bootstrap-server {server} --alter {change}");
+        let output = user.command(&line).arg0("kafka-configs").output();
+        assert_hidden(&line, output.unwrap());
     }
 }
 

@@ -13,6 +13,7 @@ use super::flags::{Given, Takes};
 use super::{Ended, ask, client, joined, quotas};
 use crate::configs::{self, CLIENT_METRICS, GROUP, LOGGER, Resource, changes, describe};
 use crate::println_line;
+use crate::terminal::secrets;
 
 pub const FLAGS: &[(&str, Takes)] = &[
     ("bootstrap-server", Takes::Value),
@@ -313,6 +314,9 @@ impl Change {
         }
         let is_odd = |letter: char| !(letter.is_ascii_alphanumeric() || "$._-".contains(letter));
         if let Some(key) = added.keys().find(|key| key.contains(is_odd)) {
+            // A comma or a wrong separator turns part of a secret into a key.
+            let has_secret = given.text("add-config").and_then(secrets::split).is_some();
+            let key = if has_secret { secrets::HIDDEN } else { key };
             return Err(Ended::failed(format!(
                 "Invalid character found for config key: {key}"
             )));

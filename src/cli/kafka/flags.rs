@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use super::Ended;
+use crate::terminal::secrets;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Takes {
@@ -27,7 +28,7 @@ pub struct Given {
     pub words: Vec<String>,
     /// The names of the options, in the order in which they came.
     pub order: Vec<String>,
-    /// All of it as it was typed.
+    /// The command line without its secrets, for errors.
     pub line: String,
 }
 
@@ -41,7 +42,7 @@ fn option_of<'a>(known: &[(&str, Takes)], word: &'a str) -> Option<&'a str> {
 impl Given {
     pub fn parse(known: &[(&str, Takes)], words: &[String]) -> Result<Self, Ended> {
         let mut given = Self {
-            line: words.join(" "),
+            line: secrets::command_line(words),
             ..Self::default()
         };
         let mut words = words.iter().peekable();

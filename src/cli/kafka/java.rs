@@ -104,7 +104,7 @@ pub fn exception(refusal: &Refusal) -> String {
 pub fn error(error: &ClientError) -> String {
     match error {
         ClientError::Refused { refusal, .. } => exception(refusal),
-        error => error.to_string(),
+        error => error_message(error),
     }
 }
 
@@ -112,6 +112,10 @@ pub fn error(error: &ClientError) -> String {
 pub fn error_message(error: &ClientError) -> String {
     match error {
         ClientError::Refused { refusal, .. } => message(refusal),
+        // Scripts search for the broker's own words.
+        ClientError::Login { address, who, why } => {
+            format!("{address}: cannot log in as {who}: {why}")
+        }
         error => error.to_string(),
     }
 }

@@ -18,6 +18,7 @@ use super::java;
 use super::{Ended, joined};
 use crate::println_line;
 use crate::quotas::alter_quotas;
+use crate::terminal::secrets::HIDDEN;
 use crate::users::{self, credential, credentials};
 
 /// Kafka's words for a kind in requests, and in front of people.
@@ -221,7 +222,7 @@ pub async fn alter(client: &Client, entities: &Entities, change: &Change) -> Res
 
 /// `iterations=8192,password=…`.
 fn parse_credential(name: &str, value: &str) -> Result<(i32, String), Ended> {
-    let invalid = || Ended::failed(format!("Invalid credential property {name}={value}"));
+    let invalid = || Ended::failed(format!("Invalid credential property {name}={HIDDEN}"));
     let (iterations, rest) = match value.strip_prefix("iterations=") {
         Some(rest) => rest.split_once(',').ok_or_else(invalid)?,
         None => ("-1", value),

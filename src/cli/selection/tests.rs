@@ -67,6 +67,7 @@ impl Inputs for Fixture {
         let text = match file.file_stem().unwrap().to_str().unwrap() {
             "usual" => "bootstrap.servers=usual:1",
             "staging" => "bootstrap.servers=staging:1 schema.registry.url=x ssl.crl.location=y",
+            "meta" => "cluster.id=stored",
             "login" => "security.protocol=SSL",
             "nameless" => "client.id=a",
             "singular" => "bootstrap.server=staging:1 security.protocol=SSL",
@@ -90,6 +91,7 @@ impl Inputs for Fixture {
                 "node.toml" => "http.listen = \"node:1\"",
                 "remote.properties" => "listeners=PLAINTEXT://staging:1",
                 "local.properties" => "listeners=PLAINTEXT://here:1",
+                "loopback.properties" => "http.listen=localhost:1",
                 "any.properties" => "listeners=PLAINTEXT://:1",
                 _ => "bootstrap.servers=staging:1",
             };
@@ -197,6 +199,8 @@ fn contradictions_and_misspellings_are_errors() {
         ("topics delete t --command-config server", "a node's configuration (it sets listeners)"),
         ("topics delete t --command-config voter", "a node's configuration"),
         ("--config remote.properties drain 1", "listeners are on staging"),
+        ("log verify remote.properties", "add --offline"),
+        ("log skip --topic t --partition 0 remote.properties", "Only a running broker"),
         ("link delete l remote.properties", "listeners are on staging"),
         ("--set listeners=PLAINTEXT://127.0.0.2:1 balance --pause", "listeners are on 127.0.0.2"),
         ("--set bootstrap.servers=staging:1 balance --resume", "does not use --set bootstrap.servers"),
@@ -216,6 +220,7 @@ fn unambiguous_combinations_are_accepted() {
         ("topics list --command-config tuned", "localhost:9092"),
         ("topics list --command-config server --bootstrap-server b:1", "b:1"),
         ("drain 1 local.properties", "localhost:9404"),
+        ("log verify --offline remote.properties", "localhost:9404"),
         ("drain 1 any.properties", "localhost:9404"),
         ("drain 1 --set listeners=PLAINTEXT://127.0.0.1:1", "localhost:9404"),
         ("drain 1 remote.properties --set http.listen=b:2", "b:2"),
@@ -293,5 +298,75 @@ fn destructive_commands_name_their_target() {
         ("link access l --apply node.toml", true),
     ] {
         assert_eq!(announcement(line).is_some(), expected, "{line}");
+    }
+}
+
+#[test]
+fn a_local_address_from_a_file_needs_confirmation() {
+    for (line, expected) in [
+        ("drain 1 loopback.properties", true),
+        ("drain 1 any.properties", true),
+        ("drain 1 node.toml", false),
+        (
+            "drain 1 any.properties --set http.listen=localhost:2",
+            false,
+        ),
+        ("drain 1", false),
+    ] {
+        let invocation = invocation(line).unwrap();
+        let Ok(Target::RunningNode(config)) = decide(&invocation, &NO_CONTEXT) else {
+            panic!("{line}");
+        };
+        assert_eq!(
+            confirmation::is_needed(&invocation, &config),
+            expected,
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn a_node_of_another_cluster_is_rejected() {
+    const ID: &str = "yjmAv6SwTCi49u0L3sy9dw";
+    let configured = format!("cluster.id={ID}");
+    for (option, cluster_id, is_accepted) in [
+        (configured.as_str(), Some(ID), true),
+        (configured.as_str(), Some("other"), false),
+        (configured.as_str(), None, true),
+        ("log.dirs=data", Some("stored"), true),
+        ("log.dirs=data", Some("other"), false),
+        ("log.dirs=/data", Some("other"), true),
+    ] {
+        let config = dohle_base::config::load(None, &[option.to_owned()]).unwrap();
+        let node = confirmation::RespondingNode {
+            cluster_id: cluster_id.map(str::to_owned),
+            identity: Some(dohle_net::node_identity::of(&config)),
+        };
+        let outcome = confirmation::check(&config, &node, &NO_CONTEXT);
+        assert_eq!(outcome.is_ok(), is_accepted, "{option}: {outcome:?}");
+    }
+}
+
+#[test]
+fn usage_errors_give_the_next_step_and_no_password() {
+    for (line, expected) in [
+        ("dohle --context a topics list", "--context goes after"),
+        ("dohle status --bootstrap-server=a:1", "--config FILE"),
+        ("dohle users set bob hunter2", "DOHLE_PASSWORD"),
+        ("dohle users set bob -phunter2", "DOHLE_PASSWORD"),
+        ("dohle users set bob --password hunter2", "DOHLE_PASSWORD"),
+        (
+            "dohle topics create t --config a.password=a hunter2",
+            "quotation marks",
+        ),
+    ] {
+        let error = command_line::parse(line.split(' '))
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains(expected), "{error}");
+        assert!(
+            !error.contains("hunter2") && !error.contains("as a value"),
+            "{error}"
+        );
     }
 }

@@ -258,17 +258,3 @@ fn the_timeout_covers_the_handshake() {
     let error = client.get("", None).err().unwrap();
     assert_eq!(error.to_string(), "no response within 50ms");
 }
-
-#[test]
-fn user_information_is_hidden() {
-    for (url, expected) in [
-        ("https://host:1/keys", "https://host:1/keys"),
-        ("https://a:hunter2@host/keys", "https://[hidden]@host/keys"),
-        ("https://a:hun/t@er2@host", "https://[hidden]@host"),
-        ("htps://hunter2@host", "htps://[hidden]@host"),
-        ("a:hunter2@host", "[hidden]@host"),
-        ("a:hunter://2@host", "[hidden]@host"),
-    ] {
-        assert_eq!(without_user_info(url), expected, "{url}");
-    }
-}

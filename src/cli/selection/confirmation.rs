@@ -1,0 +1,75 @@
+//! Confirms that the node that responds on this machine is the one that the configuration file describes.
+
+use dohle_base::config::{BrokerConfig, Origin};
+use dohle_net::node_identity::{self, Identity};
+use serde::Deserialize;
+
+use super::{Inputs, Invocation, wildcard};
+
+/// The response to `node_identity::PATH`.
+#[derive(Debug, Default, Deserialize)]
+pub struct RespondingNode {
+    /// `None` until the node has joined a cluster.
+    pub cluster_id: Option<String>,
+    /// `None` for an earlier release.
+    pub identity: Option<Identity>,
+}
+
+/// Whether the command has a file, and an address that reaches a different node on every machine. An address from `--set` or from
+/// the environment is the user's own choice, for example of a tunnel.
+pub fn is_needed(invocation: &Invocation, config: &BrokerConfig) -> bool {
+    let address = config.http_listen.to_ascii_lowercase();
+    let is_relative = wildcard::local_address(&address).is_some()
+        || ["localhost:", "127.", "[::1]:"]
+            .iter()
+            .any(|start| address.starts_with(start));
+    let is_chosen = matches!(
+        config.origin("http.listen"),
+        Some(Origin::CommandLine | Origin::Environment)
+    );
+    !invocation.files.is_empty() && is_relative && !is_chosen
+}
+
+pub fn check(
+    config: &BrokerConfig,
+    node: &RespondingNode,
+    inputs: &dyn Inputs,
+) -> Result<(), String> {
+    let option = node.identity.as_ref().and_then(|identity| {
+        let (name, expected, found) = node_identity::mismatch(config, identity)?;
+        let found = if found.is_empty() { "not set" } else { found };
+        Some(format!(
+            "{name} is {found} on the node, but {expected} in the file"
+        ))
+    });
+    let Some(difference) = option.or_else(|| other_cluster(config, node, inputs)) else {
+        return Ok(());
+    };
+    let address = wildcard::local_address(&config.http_listen);
+    let address = address.unwrap_or_else(|| config.http_listen.clone());
+    Err(format!(
+        "the node at {address} does not match the configuration file: {difference}. Run the command on the machine that the file \
+         belongs to, or select the node with --set http.listen=HOST:PORT"
+    ))
+}
+
+fn other_cluster(
+    config: &BrokerConfig,
+    node: &RespondingNode,
+    inputs: &dyn Inputs,
+) -> Option<String> {
+    let found = node.cluster_id.as_ref()?;
+    let configured = config.get("cluster.id").filter(|id| !id.is_empty());
+    let expected = configured.or_else(|| {
+        // An absolute path has been compared as text. In a container, it may name another directory than it does here.
+        let dir = config.log_dirs.first().filter(|dir| dir.is_relative());
+        let dir = dir.filter(|_| config.origin("log.dirs").is_some())?;
+        node.identity.as_ref()?.get("log.dirs")?;
+        let meta = inputs
+            .client_properties(&dir.join("meta.properties"))
+            .ok()?;
+        let (_, id) = meta.into_iter().find(|(key, _)| key == "cluster.id")?;
+        Some(id)
+    })?;
+    (expected != *found).then(|| format!("the node belongs to cluster {found}, not to {expected}"))
+}
