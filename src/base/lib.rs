@@ -10,6 +10,7 @@ pub mod rate_windows;
 pub mod shortfall;
 pub mod state_machine;
 pub mod types;
+pub mod url_credentials;
 
 /// The Apache Kafka release whose behavior dohle follows.
 pub const KAFKA_VERSION: &str = "4.4.0";

@@ -35,4 +35,3 @@ mod server_key;
 mod throttle;
 pub mod tls;
 mod transport;
-pub mod url_credentials;

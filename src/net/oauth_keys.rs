@@ -15,8 +15,8 @@ use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 
 use crate::http_client::{ClientTls, HttpClient, is_http_url};
-use crate::url_credentials;
 use dohle_base::config::{BrokerOptions, TokenJudge};
+use dohle_base::url_credentials;
 use dohle_runtime::{monotonic_clock, wall_clock};
 use dohle_security::jwt::{Bearer, KeySet, Refused, Rules, Token};
 use dohle_security::key_schedule::KeySchedule;

@@ -126,3 +126,27 @@ fn a_malformed_file_does_not_reveal_a_secret() {
     let shown = said(&["config", "--set", &format!("http.token:{SECRET}")]);
     assert_eq!(shown, "dohle: --set http.token: expected key=value\n");
 }
+
+#[test]
+fn the_credentials_in_urls_are_hidden() {
+    let url = format!("http://alice:{SECRET}@127.0.0.1:1");
+    let options = [
+        format!("schema.registry.url={url},{url}"),
+        format!("sasl.oauthbearer.jwks.endpoint.url={url} # comment"),
+        format!("listener.name.plaintext.sasl.oauthbearer.jwks.endpoint.url={url}"),
+    ];
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("server.properties");
+    std::fs::write(&file, options.join("\n")).unwrap();
+    let config = dohle::config::load(None, &options).unwrap();
+    for shown in [
+        said(&["config", file.to_str().unwrap()]),
+        said(&["check", file.to_str().unwrap()]),
+        format!("{:?}", dohle::config::describe::broker(&config)),
+    ] {
+        assert!(
+            shown.contains("http://[hidden]@127.0.0.1:1") && !shown.contains(SECRET),
+            "{shown}"
+        );
+    }
+}

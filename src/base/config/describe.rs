@@ -6,6 +6,7 @@ use super::overrides::ConfigOverrides;
 use super::topic_options::TOPIC_OPTIONS;
 use super::value::ConfigType;
 use super::{BrokerConfig, topic};
+use crate::url_credentials::hide_in_option;
 
 /// With Kafka's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,15 +109,19 @@ fn entry(
     read_only: bool,
 ) -> ConfigEntry {
     let is_sensitive = spec.config_type == ConfigType::Password;
-    if is_sensitive {
-        synonyms.iter_mut().for_each(|synonym| synonym.value = None);
+    let shown = |value: Option<String>| {
+        let value = value.filter(|_| !is_sensitive);
+        value.map(|value| hide_in_option(spec.name, &value))
+    };
+    for synonym in &mut synonyms {
+        synonym.value = shown(synonym.value.take());
     }
     let set = synonyms.first().and_then(|first| first.value.as_deref());
     ConfigEntry {
         name: spec.name.to_owned(),
         value: set
             .and_then(|text| as_set(spec, text))
-            .or(value.filter(|_| !is_sensitive)),
+            .or_else(|| shown(value)),
         source: synonyms
             .first()
             .map_or(ConfigSource::Default, |synonym| synonym.source),

@@ -7,6 +7,7 @@ use super::group_options::GROUP_OPTIONS;
 use super::topic_options::TOPIC_OPTIONS;
 use super::value::ConfigType;
 use super::{BrokerConfig, Origin, kafka_only};
+use crate::url_credentials::hide_in_option;
 
 /// Every option with its default, as comments in a file that can be used as it is.
 pub fn reference() -> String {
@@ -81,13 +82,15 @@ pub fn listing(config: &BrokerConfig) -> String {
     for spec in BROKER_OPTIONS {
         let value = config.get(spec.name).unwrap_or_default();
         let origin = config.origin(spec.name).map_or("default", Origin::name);
-        let is_secret = spec.config_type == ConfigType::Password && !value.is_empty();
+        let shown = hide_in_option(spec.name, &value);
+        let is_password = spec.config_type == ConfigType::Password && !value.is_empty();
+        let is_secret = is_password || shown != value;
         let _ = writeln!(
             text,
             "{}{} = {}  # default {:?}{}{}, from {origin}",
             if is_secret { "#" } else { "" },
             key(spec.name),
-            quoted(&value),
+            quoted(&shown),
             spec.default,
             if spec.unit.name().is_empty() { "" } else { " " },
             spec.unit.name()
@@ -96,7 +99,12 @@ pub fn listing(config: &BrokerConfig) -> String {
     for (name, origin, value) in config.of_listeners() {
         let origin = origin.name();
         let _ = match value {
-            Some(value) => writeln!(text, "{name} = {}  # from {origin}", quoted(value)),
+            Some(value) => {
+                let shown = hide_in_option(name, value);
+                let comment = if shown == value { "" } else { "#" };
+                let shown = quoted(&shown);
+                writeln!(text, "{comment}{name} = {shown}  # from {origin}")
+            }
             None => writeln!(text, "#{name} = \"[hidden]\"  # from {origin}"),
         };
     }

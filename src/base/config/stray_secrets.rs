@@ -1,6 +1,6 @@
 //! Keeps secrets out of error messages when a malformed file has moved them into another option's value or into a key.
 //!
-//! Messages quote keys, and the values of options that are not secrets. A surplus backslash joins a secret's line to the value before
+//! Messages quote keys, and the values of options that are not secrets. An extra backslash joins a secret's line to the value before
 //! it, and a missing backslash turns the rest of a secret into keys.
 
 use super::broker::spec;
@@ -88,7 +88,7 @@ pub(super) fn take_joined(settings: &mut Settings) -> Vec<ConfigError> {
     });
     let keys: Vec<String> = joined.map(|setting| setting.name.clone()).collect();
     settings.retain(|setting| !keys.contains(&setting.name));
-    let reason = "the value is not shown because it appears to contain a secret. Put each option on its own line, and check for a surplus backslash at the end of this one";
+    let reason = "the value is not shown because it appears to contain a secret. Put each option on its own line, and make sure that this line does not end with a backslash, which joins it to the next line";
     let fault = |key| ConfigError::Option {
         key,
         reason: reason.to_owned(),

@@ -5,6 +5,7 @@ use super::broker_options::BROKER_OPTIONS;
 use super::security::own_option;
 use super::value::ConfigType;
 use super::{BrokerConfig, Origin};
+use crate::url_credentials::hide_in_option;
 
 /// Options whose value is a name in the file system, or several.
 const PATHS: [&str; 4] = [
@@ -33,7 +34,7 @@ pub fn doubts(config: &BrokerConfig) -> Vec<String> {
         let told = doubt(spec.name, value)?;
         Some(match spec.config_type {
             ConfigType::Password => format!("{name}: {told}"),
-            _ => format!("{name}: {told}: {value}"),
+            _ => format!("{name}: {told}: {}", hide_in_option(name, value)),
         })
     });
     doubts

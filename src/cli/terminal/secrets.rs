@@ -1,7 +1,7 @@
 //! Keeps the secrets on the command line out of errors. Errors quote arguments, and end up in the logs of scripts and in bug reports.
 
 use dohle_base::config::{BROKER_OPTIONS, ConfigType};
-use dohle_net::url_credentials;
+use dohle_base::url_credentials;
 
 pub const HIDDEN: &str = "[hidden]";
 
