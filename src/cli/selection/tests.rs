@@ -356,7 +356,7 @@ fn usage_errors_give_the_next_step_and_no_password() {
         ("dohle users set bob -phunter2", "DOHLE_PASSWORD"),
         ("dohle users set bob --password hunter2", "DOHLE_PASSWORD"),
         (
-            "dohle topics create t --config a.password=a hunter2",
+            "dohle topics alter t --config a.password=a hunter2",
             "quotation marks",
         ),
     ] {
