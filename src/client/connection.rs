@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::tls_io;
 use dohle_protocol::frame::{self, LENGTH_BYTES};
 use dohle_protocol::guard::{self, GuardError};
 use dohle_protocol::schema;
@@ -276,7 +277,10 @@ impl Connection {
         while self.read.len() < length {
             let read = match &mut self.stream {
                 Stream::Plain(stream) => stream.read_buf(&mut self.read).await?,
-                Stream::Tls(stream) => stream.read_buf(&mut self.read).await?,
+                Stream::Tls(stream) => {
+                    let (socket, session) = stream.get_mut();
+                    tls_io::read(socket, session, &mut self.read).await?
+                }
                 Stream::InProcess(stream) => stream.read_buf(&mut self.read).await?,
             };
             if read == 0 {

@@ -30,6 +30,8 @@ mod reader;
 pub mod record_json;
 mod records;
 mod share_groups;
+#[doc(hidden)]
+pub mod tls_io;
 mod topics;
 mod transactions;
 mod versions;

@@ -200,7 +200,7 @@ impl Connection {
         Self {
             activity,
             node,
-            outbox: Outbox::new(transport.sends_files()),
+            outbox: Outbox::default(),
             transport,
             listener,
             broker_hosts,
@@ -342,7 +342,8 @@ impl Connection {
     async fn send_some(&mut self) -> Result<(), Closed> {
         let prepared = self.outbox.prepare(&self.node.cold_reads).await;
         prepared.map_err(Closed::Disk)?;
-        let sent = self.transport.send(&mut self.outbox).await?;
+        let sending = self.transport.send(&mut self.outbox, &self.node.cold_reads);
+        let sent = sending.await?;
         self.node.metrics.network_bytes_out(sent);
         Ok(())
     }
@@ -538,7 +539,11 @@ impl Connection {
             Some(len) => (4 + len.max(0) as usize).saturating_sub(self.inbox.len()),
             None => 0,
         };
-        let room = missing.clamp(self.room, GROWTH_BYTES);
+        // Reserving more than the end of a large frame would copy the whole frame.
+        let room = match missing > 0 && self.inbox.len() > BUSY_BUFFER_BYTES {
+            true => missing.min(GROWTH_BYTES),
+            false => missing.clamp(self.room, GROWTH_BYTES),
+        };
         if self.inbox.capacity() - self.inbox.len() < room {
             self.inbox.reserve(room);
         }

@@ -22,9 +22,6 @@ const COPIED_RANGE_BYTES: usize = 16 * 1024;
 /// once, if it must be.
 const PIECE_BYTES: usize = 1024 * 1024;
 
-/// So much is copied at once where it has to be encrypted.
-const COPIED_PIECE_BYTES: usize = 256 * 1024;
-
 /// How far ahead of a reader of old records: enough that the disk is busy while the reader is.
 const AHEAD_PIECES: u64 = 4;
 
@@ -75,27 +72,46 @@ impl Sending {
         self.range.len <= COPIED_RANGE_BYTES || self.range.file.fd().is_none()
     }
 
-    /// Makes the next piece ready.
+    /// Makes the next piece ready, and waits for the disk if necessary.
     async fn prepare(&mut self, cold: &ColdReads) {
+        if self.prepare_if_cached(cold) {
+            return;
+        }
         let FileRange { file, position, .. } = &self.range;
-        let len = self.range.len.min(PIECE_BYTES) as u64;
-        let next = position + len;
-        let piece = |from, len| NotCached::range(Arc::clone(file), from, len);
-        let missing = !is_cached(&**file, *position, len);
-        let reading = missing.then(|| cold.read_in(piece(*position, len)));
-        // Whoever reads old records goes on to read the ones behind. Who has come here so finds the nearer pieces
-        // read ahead, and has the last one added.
-        let nearer = if missing { 0 } else { AHEAD_PIECES - 1 };
-        for ahead in nearer..AHEAD_PIECES {
-            let from = next + ahead * PIECE_BYTES as u64;
+        let reading = cold.read_in(NotCached::range(
+            Arc::clone(file),
+            *position,
+            self.piece_len(),
+        ));
+        self.read_ahead(cold, 0);
+        reading.await;
+        self.ready_to = self.range.position + self.piece_len();
+    }
+
+    /// Makes the next piece ready if it is in the page cache, and returns whether it was.
+    fn prepare_if_cached(&mut self, cold: &ColdReads) -> bool {
+        if !is_cached(&*self.range.file, self.range.position, self.piece_len()) {
+            return false;
+        }
+        // Earlier calls have requested all but the farthest piece.
+        self.read_ahead(cold, AHEAD_PIECES - 1);
+        self.ready_to = self.range.position + self.piece_len();
+        true
+    }
+
+    fn piece_len(&self) -> u64 {
+        self.range.len.min(PIECE_BYTES) as u64
+    }
+
+    /// Requests the pieces after the next one, except for the first `skip`. A consumer of old records usually continues with those.
+    fn read_ahead(&self, cold: &ColdReads, skip: u64) {
+        let FileRange { file, position, .. } = &self.range;
+        for ahead in skip..AHEAD_PIECES {
+            let from = position + self.piece_len() + ahead * PIECE_BYTES as u64;
             if !is_cached(&**file, from, 1) {
-                cold.read_ahead(piece(from, PIECE_BYTES as u64));
+                cold.read_ahead(NotCached::range(Arc::clone(file), from, PIECE_BYTES as u64));
             }
         }
-        if let Some(reading) = reading {
-            reading.await;
-        }
-        self.ready_to = next;
     }
 
     fn copy(&self) -> io::Result<Bytes> {
@@ -104,13 +120,16 @@ impl Sending {
         Ok(copy.freeze())
     }
 
-    /// What is ready, up to a limit, and takes it off the range.
-    fn copy_piece(&mut self) -> io::Result<Bytes> {
-        let len = self.ready_len().min(COPIED_PIECE_BYTES);
-        let mut copy = BytesMut::zeroed(len);
-        read_exact_at(&*self.range.file, &mut copy, self.range.position)?;
-        self.sent_up_to(self.range.position + len as u64);
-        Ok(copy.freeze())
+    /// Moves the start of the range into `buffer`. Returns 0 if the start is not in the page cache.
+    fn copy_into(&mut self, buffer: &mut [u8], cold: &ColdReads) -> io::Result<usize> {
+        if self.ready_len() == 0 && !self.prepare_if_cached(cold) {
+            return Ok(0);
+        }
+        let len = self.ready_len().min(buffer.len());
+        let position = self.range.position;
+        read_exact_at(&*self.range.file, buffer.split_at_mut(len).0, position)?;
+        self.sent_up_to(position + len as u64);
+        Ok(len)
     }
 
     /// The bytes, if it is a short range and they are in memory.
@@ -134,19 +153,9 @@ impl Sending {
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub(crate) parts: VecDeque<Part>,
-    /// Where files cannot go out as they are: they have to be encrypted.
-    copies_files: bool,
 }
 
 impl Outbox {
-    /// `sends_files`: the socket takes ranges of files.
-    pub(crate) fn new(sends_files: bool) -> Self {
-        Self {
-            parts: VecDeque::new(),
-            copies_files: !sends_files,
-        }
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.parts.is_empty()
     }
@@ -175,7 +184,7 @@ impl Outbox {
         match self.parts.front() {
             None => false,
             Some(Part::Bytes(_)) => true,
-            Some(Part::File(sending)) => !self.copies_files && sending.ready_len() > 0,
+            Some(Part::File(sending)) => sending.ready_len() > 0,
         }
     }
 
@@ -184,18 +193,11 @@ impl Outbox {
         let Some(Part::File(sending)) = self.parts.front_mut() else {
             return Ok(());
         };
-        if sending.ready_len() == 0 {
-            sending.prepare(cold).await;
-        } else if !self.copies_files {
+        if sending.ready_len() > 0 {
             return Ok(());
         }
-        if self.copies_files {
-            let piece = sending.copy_piece()?;
-            if sending.range.len == 0 {
-                self.parts.pop_front();
-            }
-            self.parts.push_front(Part::Bytes(piece));
-        } else if sending.is_to_be_copied() {
+        sending.prepare(cold).await;
+        if sending.is_to_be_copied() {
             let copy = sending.copy()?;
             if let Some(front) = self.parts.front_mut() {
                 *front = Part::Bytes(copy);
@@ -204,7 +206,37 @@ impl Outbox {
         Ok(())
     }
 
-    /// So many bytes of the parts in front have been sent.
+    /// Moves data into `buffer` until the buffer is full or the next piece is not in the page cache. Returns the length, or a disk error.
+    pub(crate) fn copy_into(&mut self, buffer: &mut [u8], cold: &ColdReads) -> io::Result<usize> {
+        let mut filled = 0;
+        while filled < buffer.len()
+            && let Some(part) = self.parts.front_mut()
+        {
+            let free = buffer.split_at_mut(filled).1;
+            let (copied, remaining) = match part {
+                Part::Bytes(bytes) => {
+                    let len = bytes.len().min(free.len());
+                    bytes.copy_to_slice(free.split_at_mut(len).0);
+                    (len, bytes.len())
+                }
+                Part::File(sending) => match sending.copy_into(free, cold) {
+                    Ok(copied) => (copied, sending.range.len),
+                    // Earlier responses are sent first. The next call retries the read.
+                    Err(_) if filled > 0 => break,
+                    Err(error) => return Err(error),
+                },
+            };
+            filled += copied;
+            if remaining == 0 {
+                self.parts.pop_front();
+            } else if copied == 0 {
+                break;
+            }
+        }
+        Ok(filled)
+    }
+
+    /// Removes `sent` bytes from the buffers at the front.
     pub(crate) fn advance(&mut self, mut sent: usize) {
         while sent > 0 {
             let Some(Part::Bytes(bytes)) = self.parts.front_mut() else {

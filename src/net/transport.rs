@@ -1,28 +1,31 @@
 //! A client's socket: reads into a buffer and sends the contents of the outbox.
 //!
-//! Ranges of log files are sent with `sendfile`. When rustls has to encrypt the data, and on in-process connections, the outbox
-//! holds no file ranges.
+//! Ranges of log files are sent with `sendfile`. When rustls has to encrypt the data, and on in-process connections, the outbox is
+//! copied in batches instead. A batch spans partitions and responses, so it fills its TLS records and takes one system call.
 
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Write};
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
 
 use bytes::BytesMut;
 use rustix::net::{SendFlags, Shutdown};
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, Interest};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, Interest};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
+use crate::connection::Closed;
 use crate::outbox::{Outbox, Part, Sending};
+use dohle_client::tls_io;
+use dohle_runtime::storage::cold_reads::ColdReads;
 
-/// How many pieces one `sendmsg` takes.
+/// The maximum number of buffers in one `sendmsg`.
 const SLICES: usize = 32;
 
 #[derive(Debug)]
 enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
-    /// rustls decrypts what is read, the kernel encrypts what is sent: so many bytes more.
+    /// rustls decrypts the input and the kernel encrypts the output. The number is how many more bytes the key may encrypt.
     KernelTls(Box<TlsStream<TcpStream>>, u64),
     InProcess(DuplexStream),
 }
@@ -44,13 +47,15 @@ impl Transport {
         Self { stream, peer }
     }
 
-    /// `by_kernel`: how many bytes it may encrypt, if it does.
+    /// `by_kernel` is the key's limit in bytes, if the kernel encrypts the output.
     pub(crate) fn encrypted(
         stream: TlsStream<TcpStream>,
         by_kernel: Option<u64>,
         peer: SocketAddr,
     ) -> Self {
-        let stream = Box::new(stream);
+        let mut stream = Box::new(stream);
+        // `send` limits the output that rustls holds to one batch.
+        stream.get_mut().1.set_buffer_limit(None);
         let stream = match by_kernel {
             Some(most) => Stream::KernelTls(stream, most),
             None => Stream::Tls(stream),
@@ -68,20 +73,19 @@ impl Transport {
         }
     }
 
-    pub(crate) fn sends_files(&self) -> bool {
-        !matches!(self.stream, Stream::Tls(_) | Stream::InProcess(_))
-    }
-
-    /// Whether its key has sent as much as it should.
+    /// Whether the kernel's key has reached its usage limit.
     pub(crate) fn is_spent(&self) -> bool {
         matches!(self.stream, Stream::KernelTls(_, 0))
     }
 
-    /// Reads what is there, up to the buffer's spare room; 0 when the client has closed.
+    /// Appends the available input to `buffer`. Returns 0 when the client has closed the connection.
     pub(crate) async fn read(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
         match &mut self.stream {
             Stream::Plain(stream) => stream.read_buf(buffer).await,
-            Stream::Tls(stream) | Stream::KernelTls(stream, _) => stream.read_buf(buffer).await,
+            Stream::Tls(stream) | Stream::KernelTls(stream, _) => {
+                let (socket, session) = stream.get_mut();
+                tls_io::read(socket, session, buffer).await
+            }
             Stream::InProcess(stream) => stream.read_buf(buffer).await,
         }
     }
@@ -99,34 +103,45 @@ impl Transport {
         Ok(())
     }
 
-    /// Sends what the outbox holds, up to a range of a file that must be prepared; how many bytes that was.
-    pub(crate) async fn send(&mut self, outbox: &mut Outbox) -> io::Result<usize> {
+    /// Sends data from the front of the outbox, and returns its length. Stops at a file range that is not in the page cache.
+    pub(crate) async fn send(
+        &mut self,
+        outbox: &mut Outbox,
+        cold: &ColdReads,
+    ) -> Result<usize, Closed> {
         match &mut self.stream {
-            Stream::Plain(socket) => send_all(socket, outbox).await,
+            Stream::Plain(socket) => Ok(send_all(socket, outbox).await?),
             Stream::KernelTls(stream, left) => {
                 let sent = send_all(stream.get_ref().0, outbox).await?;
                 *left = left.saturating_sub(sent as u64);
                 Ok(sent)
             }
-            Stream::Tls(stream) => write_all(stream, outbox).await,
-            Stream::InProcess(stream) => write_all(stream, outbox).await,
+            Stream::Tls(stream) => {
+                let sent = copy_batch(outbox, cold, &mut stream.get_mut().1.writer())?;
+                stream.flush().await?;
+                Ok(sent)
+            }
+            Stream::InProcess(stream) => {
+                let mut batch = Vec::new();
+                let sent = copy_batch(outbox, cold, &mut batch)?;
+                stream.write_all(&batch).await?;
+                Ok(sent)
+            }
         }
     }
 }
 
-/// For streams that cannot send file ranges.
-async fn write_all(
-    stream: &mut (impl AsyncWrite + Unpin),
+/// Moves one batch from the outbox to `output`, with a single write.
+fn copy_batch(
     outbox: &mut Outbox,
-) -> io::Result<usize> {
-    let mut sent = 0;
-    while outbox.can_send() {
-        let step = stream.write_vectored(&slices(outbox)).await?;
-        outbox.advance(step);
-        sent += step;
-    }
-    stream.flush().await?;
-    Ok(sent)
+    cold: &ColdReads,
+    output: &mut impl Write,
+) -> Result<usize, Closed> {
+    tls_io::with_batch_buffer(|batch| {
+        let len = outbox.copy_into(batch, cold).map_err(Closed::Disk)?;
+        output.write_all(batch.split_at(len).0)?;
+        Ok(len)
+    })
 }
 
 async fn send_all(socket: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {
@@ -148,7 +163,7 @@ fn slices(outbox: &Outbox) -> Vec<IoSlice<'_>> {
     bytes.collect()
 }
 
-/// One system call's worth: the bytes up to the next file range, or a piece of that range.
+/// Makes one system call: sends the bytes up to the next file range, or a piece of that range.
 fn send_some(stream: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {
     if let Some(Part::File(sending)) = outbox.parts.front_mut() {
         let sent = send_file(stream, sending)?;
@@ -191,7 +206,7 @@ fn send_file(stream: &TcpStream, sending: &mut Sending) -> io::Result<usize> {
             }
         })?;
     if sent == 0 {
-        // The log was cut below a reply already framed: only closing the connection is honest.
+        // The log was truncated after the response's length was sent, so the response cannot be completed.
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     sending.sent_up_to(position);

@@ -1,8 +1,10 @@
 //! Tests of a connection to an in-memory node.
 
+mod encrypted;
+
 use rcgen::{CertifiedKey, generate_simple_self_signed};
+use rustls::ServerConfig;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
@@ -12,19 +14,14 @@ use super::*;
 use crate::listener_security::ListenerSecurity;
 use dohle_api::testing::node;
 use dohle_base::config::BrokerConfig;
+use dohle_runtime::peers::broker_connection::client_tls;
 
 /// Both ends, after a handshake that leaves nothing to be read.
 async fn tls() -> (client::TlsStream<TcpStream>, TlsStream<TcpStream>) {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let mut roots = RootCertStore::empty();
-    roots.add(cert.der().clone()).unwrap();
-    let ours = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let ours = client_tls(Some(cert.der().clone())).unwrap();
     let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
     let mut theirs = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

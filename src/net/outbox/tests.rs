@@ -153,3 +153,24 @@ async fn a_real_file_that_was_forgotten_is_read_in() {
     assert!(outbox.can_send());
     assert!(is_cached(&*file, 70_000, PIECE_BYTES as u64 - 70_000));
 }
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_batch_ends_before_a_range_that_is_not_cached() {
+    let disk = ColdStorage::default();
+    disk.create_dir_all(Path::new("/")).unwrap();
+    let file = file_of(&disk, Path::new("/f"), 50_000);
+    disk.forget();
+    disk.take_asked();
+    let (cold, mut outbox, mut batch) = (cold_reads(), Outbox::default(), vec![0; 60_000]);
+    let header = ResponsePart::Bytes(Bytes::from_static(b"header"));
+    let parts = vec![header, range(&file, 0, 50_000, true)];
+    outbox.push(parts).unwrap();
+    assert_eq!(outbox.copy_into(&mut batch, &cold).unwrap(), 6);
+    assert_eq!(outbox.copy_into(&mut batch, &cold).unwrap(), 0);
+    assert!(disk.take_asked().is_empty());
+
+    outbox.prepare(&cold).await.unwrap();
+    assert_eq!(outbox.copy_into(&mut batch, &cold).unwrap(), 50_000);
+    assert_eq!(batch[..50_000], pattern(50_000));
+    assert!(outbox.is_empty());
+}

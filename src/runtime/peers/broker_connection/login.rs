@@ -16,7 +16,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::SingleCertAndKey;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme};
+use rustls::{CertificateError, CipherSuite, ClientConfig, DigitallySignedStruct, SignatureScheme};
 
 use super::{Asks, ConnectionError, message};
 use dohle_base::types::NodeId;
@@ -81,10 +81,15 @@ impl ServerCertVerifier for HoldsKey {
     }
 }
 
-/// TLS with whoever has the key of `known`; without it the other side has to prove who it is in another way.
+/// A TLS configuration that accepts only the holder of the key of `known`. Without `known`, the peer must be authenticated in another way.
+///
+/// Prefers AES-128-GCM, because every replicated byte is encrypted and decrypted once per follower, and AES-256 has 40% more rounds. A
+/// listener's `ssl.cipher.suites` can exclude it.
 pub fn client_tls(known: Option<CertificateDer<'static>>) -> Result<ClientConfig, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
+    let mut provider = rustls::crypto::ring::default_provider();
+    let suites = &mut provider.cipher_suites;
+    suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(HoldsKey { known }));
