@@ -30,6 +30,8 @@ fn long_from(api: &str) -> usize {
         | "ElectLeaders" => 0,
         // Each name is answered with kilobytes.
         "DescribeConfigs" | "CreateTopics" | "OffsetFetch" | "DescribeProducers" => 1024,
+        // A partition takes only four bytes.
+        "AddPartitionsToTxn" => 4 * 1024,
         // Records do not queue behind anybody's list, and changes of options overlap with their like.
         "Produce"
         | "Fetch"
@@ -84,8 +86,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn a_long_request_holds_up_its_own_connection_only() {
         let node = node(BrokerConfig::default()).await;
-        // ListGroups, DescribeLogDirs, DescribeConfigs, OffsetCommit.
-        for (key, bytes) in [(16, 0), (35, 4), (32, 2_000), (8, 20_000)] {
+        // ListGroups, DescribeLogDirs, DescribeConfigs, OffsetCommit, AddPartitionsToTxn.
+        for (key, bytes) in [(16, 0), (35, 4), (32, 2_000), (8, 20_000), (24, 12_000)] {
             let api = Api {
                 serve: keeps_its_thread,
                 ..*find(key).unwrap()

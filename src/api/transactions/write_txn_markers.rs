@@ -7,8 +7,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
-
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, ProducerEpoch, ProducerId, TopicPartition};
@@ -30,21 +28,27 @@ pub(crate) async fn handle(
 ) -> WriteTxnMarkersResponse {
     let is_allowed = ctx.may(Operation::Alter, ResourceType::Cluster, CLUSTER)
         || ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
-    let markers = request
+    let partitions: Vec<_> = request.markers.iter().map(partitions_of).collect();
+    let ends: Vec<_> = request
         .markers
         .iter()
-        .map(|marker| write(&ctx, marker, is_allowed));
+        .map(end_of)
+        .zip(&partitions)
+        .collect();
+    let written = match is_allowed {
+        true => txn_markers::write_batch(&ctx.node, &ends).await,
+        false => vec![Vec::new(); ends.len()],
+    };
+    let markers = request.markers.iter().zip(&written);
     WriteTxnMarkersResponse {
-        markers: join_all(markers).await,
+        markers: markers
+            .map(|(marker, written)| result_of(marker, written))
+            .collect(),
         ..WriteTxnMarkersResponse::default()
     }
 }
 
-async fn write(
-    ctx: &RequestContext,
-    marker: &WritableTxnMarker,
-    is_allowed: bool,
-) -> WritableTxnMarkerResult {
+fn partitions_of(marker: &WritableTxnMarker) -> BTreeSet<TopicPartition> {
     let mut partitions = BTreeSet::new();
     for topic in &marker.topics {
         let name: Arc<str> = topic.name.as_str().into();
@@ -53,7 +57,11 @@ async fn write(
             partition: PartitionId(*index),
         }));
     }
-    let end = TransactionEnd {
+    partitions
+}
+
+fn end_of(marker: &WritableTxnMarker) -> TransactionEnd {
+    TransactionEnd {
         producer_id: ProducerId(marker.producer_id.0),
         epoch: ProducerEpoch(marker.producer_epoch),
         marker: EndTxnMarker {
@@ -61,12 +69,15 @@ async fn write(
             coordinator_epoch: marker.coordinator_epoch,
         },
         transaction_version: i16::from(marker.transaction_version),
-    };
-    let written = match is_allowed {
-        true => txn_markers::write(&ctx.node, end, &partitions).await,
-        false => Vec::new(),
-    };
-    let written = by_partition(&written);
+    }
+}
+
+/// A partition that is missing from `written` was not authorized.
+fn result_of(
+    marker: &WritableTxnMarker,
+    written: &[(TopicPartition, ErrorCode)],
+) -> WritableTxnMarkerResult {
+    let written = by_partition(written);
     let topics = marker.topics.iter().map(|topic| {
         let partitions = topic.partition_indexes.iter().map(|index| {
             let error = written.get(&(topic.name.as_str(), *index)).copied();

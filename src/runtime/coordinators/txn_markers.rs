@@ -2,19 +2,24 @@
 //!
 //! One task per coordinator shard waits for markers and batches them by broker. Failed writes are reported to the shard, which issues the
 //! markers again. A partition that is no longer in the committed metadata needs no marker.
+//!
+//! A leader appends all markers of a batch in one step, which leaves the connection thread if there are many (`long_work.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout_at};
 
 use super::coordinator::shards::Shard;
+use crate::long_work;
 use crate::node::Node;
 use crate::peers::broker_connection::Asks;
+use crate::replicas::partition::CommitOutcome;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{AppendOrigin, NodeId, ProducerId, TopicPartition};
+use dohle_base::types::{AppendOrigin, NodeId, PartitionId, ProducerId, TopicPartition};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_group::coordinator::TransactionEnd;
@@ -26,7 +31,7 @@ use dohle_protocol::messages::{StrBytes, WriteTxnMarkersRequest};
 use dohle_txn::TxnCoordinator;
 use dohle_txn::command::{Answer, Marker, Request, WrittenMarker};
 
-/// Serves the shards that begin, until the node stops.
+/// Starts a task for each coordinator shard that is loaded, until the node stops.
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     let Some(mut begun) = node.transactions.begun() else {
         return;
@@ -43,7 +48,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
 }
 
 async fn serve(node: Arc<Node>, shard: Arc<Shard<TxnCoordinator>>) {
-    // An unloaded shard answers with an error.
+    // An unloaded shard responds with an error.
     while let Ok(Answer::Markers(markers)) = shard.request(Request::TakeMarkers).await {
         for (leader, markers) in by_leader(&node.metadata(), &markers) {
             let (node, shard) = (Arc::clone(&node), Arc::clone(&shard));
@@ -55,14 +60,14 @@ async fn serve(node: Arc<Node>, shard: Arc<Shard<TxnCoordinator>>) {
                         .map(|one| all(one, ErrorCode::None))
                         .collect(),
                 };
-                // When the shard is gone the next one writes them again.
+                // If the shard was unloaded, its successor writes the markers again.
                 let _ = shard.request(Request::MarkersWritten(written)).await;
             });
         }
     }
 }
 
-/// The markers that each broker is to write; without a leader, those that nobody needs any more.
+/// Groups markers by the broker that must write them. `None` holds the markers of deleted partitions.
 fn by_leader(image: &MetadataImage, markers: &[Marker]) -> BTreeMap<Option<NodeId>, Vec<Marker>> {
     let mut by_leader: BTreeMap<Option<NodeId>, Vec<Marker>> = BTreeMap::new();
     for marker in markers {
@@ -101,12 +106,18 @@ async fn send(node: &Node, leader: NodeId, markers: Vec<Marker>) -> Vec<WrittenM
     if leader != node.id {
         return send_to(node, leader, &markers).await;
     }
-    let written = markers.into_iter().map(async |marker| WrittenMarker {
+    let ends: Vec<_> = markers
+        .iter()
+        .map(|one| (end_of(one), &one.partitions))
+        .collect();
+    let results = write_batch(node, &ends).await;
+    let written = markers.into_iter().zip(results);
+    let written = written.map(|(marker, partitions)| WrittenMarker {
         coordinator_epoch: marker.coordinator_epoch,
-        partitions: write(node, end_of(&marker), &marker.partitions).await,
+        partitions,
         transaction: marker.transaction,
     });
-    join_all(written).await
+    written.collect()
 }
 
 impl Asks for WriteTxnMarkersRequest {
@@ -199,44 +210,189 @@ fn end_of(marker: &Marker) -> TransactionEnd {
     }
 }
 
-/// Ends a transaction in partitions that are led here; the answer comes when the markers are committed.
+/// Ends a transaction in partitions that this broker leads. Returns when the markers are committed.
 pub async fn write(
     node: &Node,
     end: TransactionEnd,
     partitions: &BTreeSet<TopicPartition>,
 ) -> Vec<(TopicPartition, ErrorCode)> {
-    let timeout_ms = u64::try_from(node.config().request_timeout_ms).unwrap_or(0);
-    let timeout = Duration::from_millis(timeout_ms);
-    let written = partitions.iter().map(async |partition| {
-        let written = tokio::time::timeout(timeout, write_one(node, end, partition)).await;
-        let error = written.unwrap_or(ErrorCode::RequestTimedOut);
-        (partition.clone(), error)
-    });
-    join_all(written).await
+    let mut results = write_batch(node, &[(end, partitions)]).await;
+    results.pop().unwrap_or_default()
 }
 
-async fn write_one(node: &Node, end: TransactionEnd, partition: &TopicPartition) -> ErrorCode {
+/// Like [`write`], for several transactions. The results are in the order of `ends`.
+#[doc(hidden)]
+pub async fn write_batch(
+    node: &Node,
+    ends: &[(TransactionEnd, &BTreeSet<TopicPartition>)],
+) -> Vec<Vec<(TopicPartition, ErrorCode)>> {
+    let timeout_ms = u64::try_from(node.config().request_timeout_ms).unwrap_or(0);
+    let deadline = Instant::now() + Duration::from_millis(timeout_ms);
+    let (mut appended, mut offsets) = (Vec::new(), Vec::new());
+    let count = ends.iter().map(|(_, partitions)| partitions.len()).sum();
+    // Each append may have to create or open the log's files.
+    long_work::for_partitions(count, || {
+        for (end, partitions) in ends {
+            for partition in *partitions {
+                let marker = append(node, *end, partition);
+                if matches!(marker, PendingMarker::GroupCoordinator) {
+                    offsets.push(end_offsets(node, *end, partition.partition, deadline));
+                }
+                appended.push(marker);
+            }
+        }
+    });
+    let mut offsets = join_all(offsets).await.into_iter();
+    let mut appended = appended.into_iter();
+    let mut results = Vec::with_capacity(ends.len());
+    for (_, partitions) in ends {
+        let mut errors = Vec::with_capacity(partitions.len());
+        for (partition, marker) in partitions.iter().zip(&mut appended) {
+            let error = match marker {
+                PendingMarker::Finished(error) => error,
+                PendingMarker::Committing(commit) => committed(commit, deadline).await,
+                PendingMarker::GroupCoordinator => {
+                    offsets.next().unwrap_or(ErrorCode::UnknownServerError)
+                }
+            };
+            errors.push((partition.clone(), error));
+        }
+        results.push(errors);
+    }
+    results
+}
+
+enum PendingMarker {
+    Finished(ErrorCode),
+    Committing(oneshot::Receiver<CommitOutcome>),
+    /// The group coordinator appends this marker, because it also holds the transaction's pending offsets.
+    GroupCoordinator,
+}
+
+fn append(node: &Node, end: TransactionEnd, partition: &TopicPartition) -> PendingMarker {
     let TopicPartition { topic, partition } = partition;
     let Ok(led) = node.partitions.by_name(topic, *partition) else {
-        return ErrorCode::UnknownTopicOrPartition;
+        return PendingMarker::Finished(ErrorCode::UnknownTopicOrPartition);
     };
     if &**topic == CONSUMER_OFFSETS {
-        // Offsets are pending in their groups' coordinator, too.
-        return node.groups.end_transaction(*partition, end).await;
+        return PendingMarker::GroupCoordinator;
     }
     let now = node.now();
     let batch = end.marker.to_batch(end.producer_id, end.epoch, now);
     let origin = AppendOrigin::Marker {
         transaction_version: end.transaction_version,
     };
-    match led.append(&batch, origin, true, now) {
-        Err(error) => error.code(),
-        Ok(appended) => match appended.commit {
-            None => ErrorCode::None,
-            Some(commit) => match commit.await {
-                Ok(outcome) => outcome.err().unwrap_or(ErrorCode::None),
-                Err(_) => ErrorCode::NotLeaderOrFollower,
+    match led.append(&batch, origin, true, now).map(|it| it.commit) {
+        Ok(Some(commit)) => PendingMarker::Committing(commit),
+        Ok(None) => PendingMarker::Finished(ErrorCode::None),
+        Err(error) => PendingMarker::Finished(error.code()),
+    }
+}
+
+async fn committed(commit: oneshot::Receiver<CommitOutcome>, deadline: Instant) -> ErrorCode {
+    match timeout_at(deadline, commit).await {
+        Ok(Ok(outcome)) => outcome.err().unwrap_or(ErrorCode::None),
+        // The partition was closed.
+        Ok(Err(_)) => ErrorCode::NotLeaderOrFollower,
+        Err(_) => ErrorCode::RequestTimedOut,
+    }
+}
+
+async fn end_offsets(
+    node: &Node,
+    end: TransactionEnd,
+    partition: PartitionId,
+    deadline: Instant,
+) -> ErrorCode {
+    let ended = timeout_at(deadline, node.groups.end_transaction(partition, end));
+    ended.await.unwrap_or(ErrorCode::RequestTimedOut)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::runtime::{Builder, Runtime};
+
+    use super::*;
+    use dohle_base::config::BrokerConfig;
+    use dohle_base::config::broker::Origin;
+    use dohle_base::types::ProducerEpoch;
+    use dohle_controller::Command;
+    use dohle_controller::command::{CreatableTopic, CreateTopics};
+
+    const PARTITIONS: i32 = 300;
+
+    async fn node_with_topic() -> Arc<Node> {
+        let mut config = BrokerConfig::default();
+        let relaxed = config.set_static("log.durable.acks", "false", Origin::File);
+        relaxed.unwrap();
+        let node = crate::testing::node(config).await;
+        let topic = CreatableTopic {
+            num_partitions: PARTITIONS,
+            ..CreatableTopic::with_defaults("t")
+        };
+        let create = Command::CreateTopics(CreateTopics {
+            topics: vec![topic],
+            validate_only: false,
+        });
+        node.submit(create).await.unwrap();
+        node
+    }
+
+    fn commit_of(producer_id: usize) -> TransactionEnd {
+        TransactionEnd {
+            producer_id: ProducerId(producer_id as i64),
+            epoch: ProducerEpoch(0),
+            marker: EndTxnMarker {
+                committed: true,
+                coordinator_epoch: 0,
             },
-        },
+            transaction_version: 1,
+        }
+    }
+
+    /// Commits one transaction per set on a runtime with one worker. Returns how many threads took over from that worker.
+    fn handoffs(node: &Arc<Node>, sets: Vec<BTreeSet<TopicPartition>>) -> usize {
+        let threads = Arc::new(AtomicUsize::new(0));
+        let (started, node) = (Arc::clone(&threads), Arc::clone(node));
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .on_thread_start(move || {
+                started.fetch_add(1, Ordering::SeqCst);
+            })
+            .build()
+            .unwrap();
+        let task = runtime.spawn(async move {
+            let ends: Vec<_> = (0..sets.len()).map(commit_of).zip(&sets).collect();
+            let result = |name: &TopicPartition| match name.partition.0 < PARTITIONS {
+                true => (name.clone(), ErrorCode::None),
+                false => (name.clone(), ErrorCode::UnknownTopicOrPartition),
+            };
+            let expected: Vec<Vec<_>> = sets
+                .iter()
+                .map(|set| set.iter().map(result).collect())
+                .collect();
+            assert_eq!(write_batch(&node, &ends).await, expected);
+        });
+        runtime.block_on(task).unwrap();
+        drop(runtime);
+        threads.load(Ordering::SeqCst) - 1
+    }
+
+    #[test]
+    fn many_markers_are_appended_off_the_connection_thread() {
+        let runtime = Runtime::new().unwrap();
+        let node = runtime.block_on(node_with_topic());
+        // The last partition does not exist.
+        let all = (0..=PARTITIONS).map(|index| TopicPartition {
+            topic: "t".into(),
+            partition: PartitionId(index),
+        });
+        assert_eq!(handoffs(&node, vec![all.clone().collect()]), 1);
+        let one_each = all.clone().map(|name| BTreeSet::from([name]));
+        assert_eq!(handoffs(&node, one_each.collect()), 1);
+        assert_eq!(handoffs(&node, vec![all.take(10).collect()]), 0);
     }
 }
