@@ -18,7 +18,7 @@ pub(crate) fn is_replaced(hard: &GroupCoordinatorState, id: &str) -> bool {
     let is_taken = hard.groups().contains_key(id) || hard.consumer_group(id).is_some();
     match hard.share_group(id) {
         // It commits no offsets of its own.
-        Some(_) => is_taken || hard.offsets().of_group(id).is_some(),
+        Some(_) => is_taken || hard.offset_store().has_group(id),
         None => is_taken && hard.streams_group(id).is_some(),
     }
 }

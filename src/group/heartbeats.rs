@@ -9,8 +9,8 @@ use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::TimestampMs;
 
-/// While a group settles its members are told to come back after so long at least.
-const MIN_INTERVAL_MS: i64 = 100;
+/// The shortest heartbeat interval during a rebalance.
+pub(crate) const MIN_INTERVAL_MS: i64 = 100;
 
 pub(crate) fn no_member(member_id: &str, group_id: &str) -> Refusal {
     let why = format!("Member {member_id} is not a member of group {group_id}.");
@@ -76,10 +76,14 @@ pub(crate) fn at_rest_ms(changed_at: Tick, now: Tick) -> i64 {
     i64::try_from(now.0.saturating_sub(changed_at.0)).unwrap_or(i64::MAX)
 }
 
-/// When a member is to come back: as soon as its group would like, but that many members do not crowd the coordinator.
+/// The interval at which this many members send 2,000 heartbeats per second in total.
+pub(crate) fn spacing_ms(members: usize) -> i64 {
+    i64::try_from(members).unwrap_or(i64::MAX) / 2
+}
+
+/// The interval closest to `wanted_ms` at which `members` members do not overload the coordinator.
 pub(crate) fn interval_ms(wanted_ms: i64, members: usize, configured_ms: i32) -> i32 {
-    let crowd_ms = i64::try_from(members).unwrap_or(i64::MAX) / 2;
-    let interval_ms = wanted_ms.max(MIN_INTERVAL_MS).max(crowd_ms);
+    let interval_ms = wanted_ms.max(MIN_INTERVAL_MS).max(spacing_ms(members));
     i32::try_from(interval_ms).map_or(configured_ms, |ms| ms.min(configured_ms))
 }
 

@@ -18,6 +18,7 @@ pub mod consumer;
 pub mod coordinator;
 mod deletion;
 mod heartbeats;
+mod offset_store;
 mod offsets;
 mod partition;
 pub mod records;

@@ -154,7 +154,7 @@ fn fetch_topic(
     let group = &request.group_id;
     let partitions = topic.partitions.iter().map(|partition| {
         let known = hard
-            .offsets()
+            .offset_store()
             .get(group, &topic.name, *partition)
             .filter(|known| may_be_same_topic(known.value.topic_id, topic.topic_id))
             .filter(|known| !cluster.has_lost(&topic.name, known.value.topic_id));
@@ -172,18 +172,17 @@ fn fetch_all(
     cluster: &Cluster,
     request: &OffsetFetch,
 ) -> Vec<OffsetFetchTopicReply> {
-    let Some(topics) = hard.offsets().of_group(&request.group_id) else {
-        return Vec::new();
-    };
-    let topics = topics.iter().map(|(topic, partitions)| {
-        let here = partitions
-            .iter()
+    let topics = hard.offset_store().of_group(&request.group_id);
+    let topics = topics.into_iter().map(|offsets| {
+        let topic = offsets.topic;
+        let here = offsets
+            .partitions()
             .filter(|(_, known)| !cluster.has_lost(topic, known.value.topic_id));
         OffsetFetchTopicReply {
             name: topic.clone(),
             topic_id: TopicId::ZERO,
             partitions: here
-                .map(|(partition, known)| fetched(hard, request, (topic, *partition), Some(known)))
+                .map(|(partition, known)| fetched(hard, request, (topic, partition), Some(known)))
                 .collect(),
         }
     });
@@ -196,7 +195,7 @@ fn fetched(
     hard: &GroupCoordinatorState,
     request: &OffsetFetch,
     (topic, partition): (&str, i32),
-    known: Option<&OffsetAndMetadata>,
+    known: Option<OffsetAndMetadata>,
 ) -> FetchedOffset {
     let unstable =
         request.require_stable && hard.has_open_transaction(&request.group_id, topic, partition);
@@ -205,7 +204,7 @@ fn fetched(
             partition,
             offset: known.value.offset,
             leader_epoch: known.value.leader_epoch,
-            metadata: known.value.metadata.clone(),
+            metadata: known.value.metadata,
             error: ErrorCode::None,
         },
         _ => FetchedOffset {
@@ -277,15 +276,15 @@ pub(crate) fn delete(
 }
 
 fn has_offset(hard: &GroupCoordinatorState, group: &str, topic: &str, partition: i32) -> bool {
-    hard.offsets().get(group, topic, partition).is_some()
+    hard.offset_store().get(group, topic, partition).is_some()
         || hard.has_open_transaction(group, topic, partition)
 }
 
 /// Tombstones for every offset of the group, those in open transactions too.
 pub(crate) fn delete_all(hard: &GroupCoordinatorState, group: &Arc<str>, turn: &mut Turn<'_>) {
-    for (topic, partitions) in hard.offsets().of_group(group).into_iter().flatten() {
-        for partition in partitions.keys() {
-            let tombstone = Record::tombstone_of_offset(group, topic, *partition);
+    for offsets in hard.offset_store().of_group(group) {
+        for (partition, _) in offsets.partitions() {
+            let tombstone = Record::tombstone_of_offset(group, offsets.topic, partition);
             turn.out.records.push(tombstone);
         }
     }
@@ -296,7 +295,7 @@ pub(crate) fn delete_all(hard: &GroupCoordinatorState, group: &Arc<str>, turn: &
         .flatten()
     {
         for partition in partitions.keys() {
-            if hard.offsets().get(group, topic, *partition).is_none() {
+            if hard.offset_store().get(group, topic, *partition).is_none() {
                 let tombstone = Record::tombstone_of_offset(group, topic, *partition);
                 turn.out.records.push(tombstone);
             }
@@ -339,21 +338,24 @@ fn expire_offsets(
     turn: &mut Turn<'_>,
 ) -> bool {
     let no_transactions = hard.open_transactions().of_group(group_id).is_none();
-    let Some(topics) = hard.offsets().of_group(group_id) else {
+    if !hard.offset_store().has_group(group_id) {
         return no_transactions;
-    };
+    }
     let Some(base) = base else {
         return false;
     };
     let mut all_expired = true;
-    for (topic, partitions) in topics {
-        let subscribed = is_subscribed(topic);
-        for (partition, offset) in partitions {
-            let expired = !subscribed
-                && is_expired(&offset.value, base, turn.now.wall, turn.config)
-                && !hard.has_open_transaction(group_id, topic, *partition);
+    for offsets in hard.offset_store().of_group(group_id) {
+        let topic = offsets.topic;
+        if is_subscribed(topic) {
+            all_expired = false;
+            continue;
+        }
+        for (partition, offset) in offsets.partitions() {
+            let expired = is_expired(&offset.value, base, turn.now.wall, turn.config)
+                && !hard.has_open_transaction(group_id, topic, partition);
             if expired {
-                let tombstone = Record::tombstone_of_offset(group_id, topic, *partition);
+                let tombstone = Record::tombstone_of_offset(group_id, topic, partition);
                 turn.out.records.push(tombstone);
             } else {
                 all_expired = false;
@@ -431,17 +433,22 @@ fn delete_gone(
     is_gone: impl Fn(&str, TopicId) -> bool,
     turn: &mut Turn<'_>,
 ) {
-    for (group, topic, partitions) in hard.offsets().in_topics(names) {
-        for (partition, offset) in partitions {
+    let committed = match names {
+        Some(names) => hard.offset_store().in_topics(names),
+        None => hard.offset_store().all_topics().collect(),
+    };
+    for offsets in committed {
+        let (group, topic) = (offsets.group, offsets.topic);
+        for (partition, offset) in offsets.partitions() {
             if is_gone(topic, offset.value.topic_id) {
-                let tombstone = Record::tombstone_of_offset(group, topic, *partition);
+                let tombstone = Record::tombstone_of_offset(group, topic, partition);
                 turn.out.records.push(tombstone);
             }
         }
     }
     for (group, topic, partitions) in hard.open_transactions().in_topics(names) {
         for partition in partitions.keys() {
-            let known = hard.offsets().get(group, topic, *partition);
+            let known = hard.offset_store().get(group, topic, *partition);
             let pending = hard.pending_topic_ids(group, topic, *partition);
             let already = known.is_some_and(|known| is_gone(topic, known.value.topic_id));
             if !already && pending.into_iter().any(|id| is_gone(topic, id)) {

@@ -2,7 +2,7 @@
 //!
 //! It finds the live group, delegates to `classic` or `offsets`, and writes the first record of a new group and the tombstone of a deleted one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::classic::{self};
@@ -15,7 +15,8 @@ use crate::command::{
     LeaveGroupReply, LeftMember, ListGroups, ListedGroup, OffsetCommit, Reply, Request, SyncGroup,
     SyncGroupReply, append_error_for_clients,
 };
-use crate::consumer::{Cluster, Seen};
+use crate::consumer::metadata_hash::TopicHashes;
+use crate::consumer::{Cluster, PatternCache, Seen};
 use crate::coordinator::{Coordinator, InTransaction, Outcome, Release, ReplyToken};
 use crate::records::Record;
 use crate::server_assigned::listed;
@@ -27,13 +28,16 @@ use dohle_base::types::{Offset, ProducerId};
 #[derive(Debug, Clone)]
 pub struct GroupCoordinatorShard {
     pub config: Arc<GroupConfig>,
-    groups: BTreeMap<Arc<str>, ClassicGroup>,
+    /// Boxed, because about half of the slots in a map node are unused.
+    groups: BTreeMap<Arc<str>, Box<ClassicGroup>>,
     pub timers: Timers<TimerKey>,
     pub cluster: Cluster,
     pub seen: BTreeMap<Arc<str>, Seen>,
     pub(crate) causes: BTreeMap<Arc<str>, consumer::cause::Cause>,
     pub(crate) share_seen: BTreeMap<Arc<str>, share::Seen>,
     pub(crate) streams_seen: BTreeMap<Arc<str>, streams::Seen>,
+    pub(crate) patterns: Arc<PatternCache>,
+    pub(crate) topic_hashes: Arc<TopicHashes>,
 }
 
 /// The coordinator of one partition, as a state machine.
@@ -115,6 +119,8 @@ impl GroupCoordinatorShard {
             causes: BTreeMap::new(),
             share_seen: BTreeMap::new(),
             streams_seen: BTreeMap::new(),
+            patterns: Arc::default(),
+            topic_hashes: Arc::default(),
         }
     }
 
@@ -126,11 +132,11 @@ impl GroupCoordinatorShard {
     }
 
     pub fn group(&self, group_id: &str) -> Option<&ClassicGroup> {
-        self.groups.get(group_id)
+        self.groups.get(group_id).map(Box::as_ref)
     }
 
     pub fn groups(&self) -> impl Iterator<Item = &ClassicGroup> {
-        self.groups.values()
+        self.groups.values().map(Box::as_ref)
     }
 
     #[cfg(any(test, feature = "test-hooks"))]
@@ -139,11 +145,11 @@ impl GroupCoordinatorShard {
     }
 
     pub fn insert(&mut self, group: ClassicGroup) {
-        self.groups.insert(group.group_id.clone(), group);
+        self.groups.insert(group.group_id.clone(), Box::new(group));
     }
 
     pub fn remove(&mut self, group_id: &str) -> Option<ClassicGroup> {
-        self.groups.remove(group_id)
+        self.groups.remove(group_id).map(|group| *group)
     }
 
     /// The live group of that id, if there is one, and what else its decision needs.
@@ -159,7 +165,7 @@ impl GroupCoordinatorShard {
             timers: &mut self.timers,
             out,
         };
-        (self.groups.get_mut(group_id), turn)
+        (self.groups.get_mut(group_id).map(Box::as_mut), turn)
     }
 
     fn request(
@@ -278,7 +284,7 @@ impl GroupCoordinatorShard {
             }
             let mut group = ClassicGroup::new(group_id.clone(), now.wall);
             group.generation = before.map_or(0, |group| group.epoch);
-            self.groups.insert(group_id.clone(), group);
+            self.insert(group);
         }
         let (Some(group), mut turn) = self.parts(&group_id, out, now) else {
             return;
@@ -386,8 +392,7 @@ impl GroupCoordinatorShard {
         if is_new_group && !turn.out.records.is_empty() {
             let group_id = request.group_id.clone();
             turn.out.pending = Some(Pending::NewGroup(group_id.clone()));
-            let group = ClassicGroup::new(group_id.clone(), now.wall);
-            self.groups.insert(group_id, group);
+            self.insert(ClassicGroup::new(group_id, now.wall));
         }
         Reply::OffsetCommit(replies)
     }
@@ -419,8 +424,7 @@ impl GroupCoordinatorShard {
         let asked = |filter: &[Arc<str>], name: &str| {
             filter.is_empty() || filter.iter().any(|one| one.eq_ignore_ascii_case(name))
         };
-        self.groups
-            .values()
+        self.groups()
             .map(classic::listed)
             .chain(hard.consumer_groups().iter().map(listed))
             .chain(hard.share_groups().iter().map(listed))
@@ -452,10 +456,9 @@ impl GroupCoordinatorShard {
     fn load(&mut self, hard: &GroupCoordinatorState, now: Now) -> GroupDecision {
         self.reset();
         for (id, stored) in hard.groups() {
-            let group = ClassicGroup::load(id.clone(), stored);
-            self.groups.insert(id.clone(), group);
+            self.insert(ClassicGroup::load(id.clone(), stored));
         }
-        let with_offsets = hard.offsets().groups();
+        let with_offsets = hard.offset_store().groups();
         let others = with_offsets.chain(hard.open_transactions().groups());
         let is_classic = |id: &&Arc<str>| match crate::deletion::is_replaced(hard, id) {
             true => hard.consumer_group(id).is_none(),
@@ -464,7 +467,7 @@ impl GroupCoordinatorShard {
         for id in others.filter(is_classic) {
             self.groups
                 .entry(id.clone())
-                .or_insert_with(|| ClassicGroup::new(id.clone(), now.wall));
+                .or_insert_with(|| Box::new(ClassicGroup::new(id.clone(), now.wall)));
         }
         self.load_consumer_groups(hard, now);
         self.load_share_groups(hard, now);
@@ -531,7 +534,9 @@ impl GroupCoordinatorShard {
                     // Who was about to join has to begin anew.
                     group.forget_pending();
                     let group_id = group.group_id.clone();
-                    self.groups.entry(group_id.clone()).or_insert(group);
+                    self.groups
+                        .entry(group_id.clone())
+                        .or_insert_with(|| Box::new(group));
                     if let (Some(group), mut turn) = self.parts(&group_id, &mut out, now)
                         && group.size() > 0
                     {
@@ -636,7 +641,7 @@ impl GroupCoordinatorShard {
         }
         let removed: Vec<ClassicGroup> = over
             .iter()
-            .filter_map(|group_id| self.groups.remove(group_id))
+            .filter_map(|group_id| self.remove(group_id))
             .collect();
         out.pending = (!removed.is_empty()).then_some(Pending::Removed(removed));
         // Groups that were deleted since the last time, or never stored.
@@ -646,6 +651,10 @@ impl GroupCoordinatorShard {
             .retain(|id, _| hard.share_group(id).is_some());
         self.streams_seen
             .retain(|id, _| hard.streams_group(id).is_some());
+        let groups = hard.consumer_groups().values();
+        let used: BTreeSet<_> = groups.flat_map(|one| one.subscribed_regexes()).collect();
+        self.patterns.retain(|pattern| used.contains(pattern));
+        self.topic_hashes = Arc::default();
         self.schedule_expiration(now);
     }
 }

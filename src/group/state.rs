@@ -4,16 +4,17 @@
 //! transaction are kept separately until its marker arrives (KIP-447).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::consumer::ConsumerGroup;
+use crate::offset_store::OffsetStore;
 use crate::records::{GroupMetadataValue, OffsetCommitValue, Record};
 use crate::server_assigned;
 use crate::share::ShareGroup;
 use crate::streams::StreamsGroup;
 use dohle_base::types::{Offset, ProducerId, TopicId};
 
-/// A committed offset, and where its record is: of two the later in the log counts.
+/// A committed offset and the position of its record. Of two commits, the later one in the log wins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OffsetAndMetadata {
     pub value: OffsetCommitValue,
@@ -23,14 +24,14 @@ pub struct OffsetAndMetadata {
 type ByPartition<T> = BTreeMap<i32, T>;
 type ByTopic<T> = BTreeMap<Arc<str>, ByPartition<T>>;
 
-/// A group, a topic, and what the one has in the other.
+/// A group, a topic, and the group's entries for that topic.
 pub type OfTopic<'a, T> = (&'a Arc<str>, &'a Arc<str>, &'a ByPartition<T>);
 
-/// Something for each partition of each topic of each group.
+/// A value for each group, topic and partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Offsets<T = OffsetAndMetadata> {
     by_group: BTreeMap<Arc<str>, ByTopic<T>>,
-    /// The groups that have something in each topic: one that is deleted is looked up.
+    /// The groups that have entries in each topic, for topic deletion.
     groups_of: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
 }
 
@@ -67,7 +68,7 @@ impl<T> Offsets<T> {
         })
     }
 
-    /// What each group has in these topics, or in all; in the order of groups and topics.
+    /// The entries in these topics, or in all topics, in group and topic order.
     pub fn in_topics(&self, names: Option<&BTreeSet<Arc<str>>>) -> Vec<OfTopic<'_, T>> {
         let mut found = Vec::new();
         let Some(names) = names else {
@@ -130,15 +131,28 @@ impl<T> Offsets<T> {
     }
 }
 
+/// A copy of the committed offsets that exists only after a call of [`GroupCoordinatorState::offsets`]. It does not affect equality.
+#[derive(Debug, Clone, Default)]
+struct OffsetsView(OnceLock<Offsets>);
+
+impl PartialEq for OffsetsView {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for OffsetsView {}
+
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GroupCoordinatorState {
     groups: BTreeMap<Arc<str>, GroupMetadataValue>,
     consumer_groups: BTreeMap<Arc<str>, ConsumerGroup>,
     share_groups: BTreeMap<Arc<str>, ShareGroup>,
     streams_groups: BTreeMap<Arc<str>, StreamsGroup>,
-    offsets: Offsets,
+    offsets: OffsetStore,
+    offsets_view: OffsetsView,
     pending_transactional_offsets: BTreeMap<ProducerId, Offsets>,
-    /// Which producers have an offset pending, by partition: the same facts the other way round.
+    /// The reverse index: the producers that have a pending offset for each partition.
     open_transactions: Offsets<BTreeSet<ProducerId>>,
 }
 
@@ -179,7 +193,27 @@ impl GroupCoordinatorState {
         &self.groups
     }
 
+    /// The committed offsets as nested maps. The first call builds the maps, and replay maintains them from then on. They take up to
+    /// 1 kB per offset, so the broker does not call this method.
     pub fn offsets(&self) -> &Offsets {
+        self.offsets_view.0.get_or_init(|| {
+            let mut view = Offsets::default();
+            for (group, topic, partition, offset) in self.offsets.iter() {
+                view.put(group, topic, partition, offset);
+            }
+            view
+        })
+    }
+
+    /// Every committed offset, in group, topic and partition order.
+    #[doc(hidden)]
+    pub fn committed_offsets(
+        &self,
+    ) -> impl Iterator<Item = (&Arc<str>, &Arc<str>, i32, OffsetAndMetadata)> {
+        self.offsets.iter()
+    }
+
+    pub(crate) fn offset_store(&self) -> &OffsetStore {
         &self.offsets
     }
 
@@ -212,7 +246,7 @@ impl GroupCoordinatorState {
             || self.consumer_groups.contains_key(group)
             || self.share_groups.contains_key(group)
             || self.streams_groups.contains_key(group)
-            || self.offsets.of_group(group).is_some()
+            || self.offsets.has_group(group)
             || self.open_transactions.of_group(group).is_some()
     }
 
@@ -237,7 +271,7 @@ impl GroupCoordinatorState {
                     record_offset,
                 };
                 if producer == ProducerId::NONE {
-                    self.offsets.put(group, topic, *partition, entry);
+                    self.put_offset(group, topic, *partition, entry);
                 } else {
                     self.replay_pending((group, topic, *partition), producer, entry);
                 }
@@ -260,6 +294,19 @@ impl GroupCoordinatorState {
         }
     }
 
+    fn put_offset(
+        &mut self,
+        group: &Arc<str>,
+        topic: &Arc<str>,
+        partition: i32,
+        entry: OffsetAndMetadata,
+    ) {
+        self.offsets.put(group, topic, partition, &entry);
+        if let Some(view) = self.offsets_view.0.get_mut() {
+            view.put(group, topic, partition, entry);
+        }
+    }
+
     fn replay_pending(
         &mut self,
         (group, topic, partition): (&Arc<str>, &Arc<str>, i32),
@@ -276,6 +323,9 @@ impl GroupCoordinatorState {
 
     fn replay_tombstone(&mut self, group: &str, topic: &str, partition: i32) {
         self.offsets.remove(group, topic, partition);
+        if let Some(view) = self.offsets_view.0.get_mut() {
+            view.remove(group, topic, partition);
+        }
         let producers = self
             .open_transactions
             .remove(group, topic, partition)
@@ -287,7 +337,7 @@ impl GroupCoordinatorState {
         }
     }
 
-    /// The producer's transaction has ended: its offsets count now, or never did.
+    /// Applies or discards the offsets of the producer's transaction.
     pub fn replay_transaction_end(&mut self, producer: ProducerId, committed: bool) {
         let Some(pending) = self.pending_transactional_offsets.remove(&producer) else {
             return;
@@ -302,7 +352,7 @@ impl GroupCoordinatorState {
                 .get(group, topic, partition)
                 .is_none_or(|known| entry.record_offset > known.record_offset);
             if newer {
-                self.offsets.put(group, topic, partition, entry.clone());
+                self.put_offset(group, topic, partition, entry.clone());
             }
         }
     }

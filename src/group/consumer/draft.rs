@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use super::MemberTimer;
 use super::group::{ConsumerGroup, Member};
-use super::records::{ConsumerRecord, GroupValue};
-use super::{MemberTimer, metadata_hash::metadata_hash};
+use super::records::{ConsumerRecord, GroupValue, MemberState};
 use crate::{heartbeats, server_assigned};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
@@ -69,6 +69,31 @@ impl Draft {
         )
     }
 
+    /// The delay until the member's next heartbeat.
+    ///
+    /// The interval of a large group has a minimum that grows with its size. That minimum would delay each step of a handover, so it
+    /// does not apply to a member that waits for a particular event.
+    pub fn next_heartbeat_ms(&mut self, member: &Member) -> i32 {
+        let configured_ms = self.settings.heartbeat_interval_ms;
+        let spacing_ms = heartbeats::spacing_ms(self.group.size());
+        let delay_ms = self.assignment_delay_ms();
+        if spacing_ms <= heartbeats::MIN_INTERVAL_MS {
+            self.heartbeat_interval_ms()
+        } else if delay_ms > 0 && i64::from(self.settings.assignment_interval_ms) >= spacing_ms {
+            // One heartbeat per assignment. Owners go first, so that the other members find their partitions released.
+            let handover_ms = match member.current.assigned.is_empty() {
+                true => heartbeats::MIN_INTERVAL_MS,
+                false => 0,
+            };
+            heartbeats::interval_ms(delay_ms + handover_ms, 0, configured_ms)
+        } else if member.current.state != MemberState::Stable {
+            let rest_ms = heartbeats::at_rest_ms(self.seen.changed_at, self.now.tick);
+            heartbeats::interval_ms(rest_ms, self.group.reconciling_count(), configured_ms)
+        } else {
+            self.heartbeat_interval_ms()
+        }
+    }
+
     /// Whether topics have changed since the group looked, or what it saw then was never stored.
     pub fn has_new_metadata(&self) -> bool {
         self.seen.version != self.cluster.version || self.group.epoch < self.seen.epoch
@@ -76,7 +101,10 @@ impl Draft {
 
     /// Begins a new epoch if it must, or if anything about the group's topics has changed.
     pub fn update_epoch(&mut self, must: bool) {
-        let hash = metadata_hash(&self.group.subscribed_topics(), &self.cluster.image);
+        let topics = self.group.subscribed_topics();
+        let hash = self
+            .topic_hashes
+            .metadata_hash(&topics, &self.cluster.image);
         if must || hash != self.group.metadata_hash {
             self.emit(ConsumerRecord::Group(Some(GroupValue {
                 epoch: self.group.epoch + 1,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use super::member_index::MemberIndex;
 use super::records::{
     AssignedPartitions, ConsumerRecord, CurrentAssignment, MemberMetadata, MemberState,
     ResolvedRegex, TargetMetadata, TopicPartitions,
@@ -53,6 +54,7 @@ pub struct ConsumerGroup {
     pub metadata_hash: i64,
     pub target_metadata: TargetMetadata,
     membership: Membership<Self>,
+    index: MemberIndex,
     static_members: OrdMap<Arc<str>, Arc<str>>,
     owners: OrdMap<(TopicId, i32), i32>,
     regexes: OrdMap<Arc<str>, Arc<ResolvedRegex>>,
@@ -67,6 +69,7 @@ impl Default for ConsumerGroup {
             metadata_hash: 0,
             target_metadata: INITIAL_TARGET,
             membership: Membership::default(),
+            index: MemberIndex::default(),
             static_members: OrdMap::new(),
             owners: OrdMap::new(),
             regexes: OrdMap::new(),
@@ -121,23 +124,23 @@ impl ConsumerGroup {
     }
 
     pub fn subscribed_regexes(&self) -> BTreeSet<Arc<str>> {
-        self.members()
-            .filter_map(|member| member.regex().cloned())
-            .collect()
+        self.index.regexes.keys().cloned().collect()
     }
 
-    /// Every topic that a member is subscribed to, by its name or by a regular expression, there or not.
+    /// An upper bound for the size of [`Self::subscribed_topics`].
+    pub(super) fn subscription_count(&self) -> usize {
+        let matched = self.regexes.values().map(|regex| regex.topics.len());
+        self.index.topics.len() + matched.sum::<usize>()
+    }
+
+    /// The number of members that are revoking partitions or waiting for them.
+    pub(super) fn reconciling_count(&self) -> usize {
+        self.index.reconciling
+    }
+
+    /// Every topic that a member subscribes to by name or by pattern, including topics that do not exist.
     pub fn subscribed_topics(&self) -> BTreeSet<Arc<str>> {
-        let mut topics = BTreeSet::new();
-        let mut last: Option<&BTreeSet<Arc<str>>> = None;
-        for member in self.members() {
-            // Nearly always everybody names the same ones.
-            let names = &member.metadata.subscribed_topic_names;
-            if last != Some(names) {
-                topics.extend(names.iter().cloned());
-                last = Some(names);
-            }
-        }
+        let mut topics: BTreeSet<Arc<str>> = self.index.topics.keys().cloned().collect();
         for regex in self.regexes.values() {
             topics.extend(regex.topics.iter().cloned());
         }
@@ -145,8 +148,7 @@ impl ConsumerGroup {
     }
 
     pub fn is_subscribed_to_topic(&self, topic: &str) -> bool {
-        let by_name = |member: &Arc<Member>| member.metadata.subscribed_topic_names.contains(topic);
-        self.members().any(by_name)
+        self.index.topics.contains_key(topic)
             || self
                 .regexes
                 .values()
@@ -168,6 +170,16 @@ impl ConsumerGroup {
     }
 
     pub fn replay(&mut self, record: &ConsumerRecord) {
+        let (ConsumerRecord::Member(id, _) | ConsumerRecord::Current(id, _)) = record else {
+            return self.apply(record);
+        };
+        let before = self.member(id).cloned();
+        self.apply(record);
+        let after = self.membership.member(id).map(Arc::as_ref);
+        self.index.update(before.as_deref(), after);
+    }
+
+    fn apply(&mut self, record: &ConsumerRecord) {
         match record {
             ConsumerRecord::Group(Some(value)) => {
                 self.epoch = value.epoch;
@@ -237,13 +249,16 @@ impl ConsumerGroup {
     #[allow(clippy::indexing_slicing, reason = "test code")]
     pub fn check(&self) {
         let mut owners = std::collections::BTreeMap::new();
+        let mut index = MemberIndex::default();
         for member in self.members() {
+            index.update(None, Some(member));
             for place in held(&member.current) {
                 let before = owners.insert(place, member.current.epoch);
                 assert_eq!(before, None, "{place:?} has two owners");
             }
             assert!(member.current.epoch <= self.epoch);
         }
+        assert_eq!(index, self.index);
         assert!(
             owners.iter().eq(self.owners.iter()),
             "the owner index does not match the members' assignments"

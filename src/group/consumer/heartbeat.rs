@@ -44,7 +44,7 @@ pub(super) fn heartbeat(
         message: None,
         member_id: Some(member_id),
         member_epoch: updated.current.epoch,
-        heartbeat_interval_ms: draft.heartbeat_interval_ms(),
+        heartbeat_interval_ms: draft.next_heartbeat_ms(&updated),
         assignment: told.then(|| without_epochs(&updated.current)),
     })
 }
@@ -136,11 +136,7 @@ fn update_subscription(
         }
     }
     let has_regexes = regex_changed || draft.group.regexes().next().is_some();
-    let matches_changed = has_regexes && {
-        let updated = draft.member(&member.member_id)?;
-        let new_regex = updated.regex().filter(|_| regex_changed);
-        regex::refresh(draft, new_regex, &request.sees)?
-    };
+    let matches_changed = has_regexes && regex::refresh(draft, &request.sees)?;
     let subscription_changed = names_changed || regex_changed;
     keep_assigned(draft, subscription_changed || matches_changed);
     Ok(subscription_changed)

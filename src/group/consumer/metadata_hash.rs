@@ -3,22 +3,83 @@
 //! XXH3 hashes each topic's id, name, partitions and racks, and then the topic hashes in name order. The result equals Kafka's, so
 //! migrating a group from Kafka does not cause a rebalance.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use imbl::OrdMap;
 use twox_hash::XxHash3_64;
 
-use dohle_controller::image::MetadataImage;
+use dohle_base::types::{NodeId, TopicId};
+use dohle_controller::image::{BrokerRegistration, MetadataImage};
 use dohle_controller::topic_image::TopicImage;
 
-/// Of those of the topics that exist; 0 for none.
+/// Hashing a topic with fewer partitions costs about as much as a cache lookup.
+const MIN_CACHED_PARTITIONS: usize = 8;
+
+/// Caches the hashes of large topics, which every join and leave needs. The shard discards the cache when it expires offsets.
+#[derive(Debug, Default)]
+pub(crate) struct TopicHashes(Mutex<CachedHashes>);
+
+#[derive(Debug, Default)]
+struct CachedHashes {
+    /// The hashes include the racks of these brokers.
+    brokers: OrdMap<NodeId, Arc<BrokerRegistration>>,
+    /// A changed topic has a new address, and the weak reference keeps the old address from being reused.
+    topics: BTreeMap<TopicId, (Weak<TopicImage>, u64)>,
+    #[cfg(test)]
+    computed: usize,
+}
+
+impl TopicHashes {
+    /// Equal to [`metadata_hash`].
+    pub fn metadata_hash(&self, topics: &BTreeSet<Arc<str>>, image: &MetadataImage) -> i64 {
+        let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !cached.brokers.ptr_eq(&image.brokers) {
+            cached.brokers = image.brokers.clone();
+            cached.topics.clear();
+        }
+        combine(topics, image, |topic| {
+            if topic.partition_count() < MIN_CACHED_PARTITIONS {
+                return topic_hash(topic, image);
+            }
+            if let Some((hashed, hash)) = cached.topics.get(&topic.id)
+                && std::ptr::eq(hashed.as_ptr(), Arc::as_ptr(topic))
+            {
+                return *hash;
+            }
+            #[cfg(test)]
+            {
+                cached.computed += 1;
+            }
+            let hash = topic_hash(topic, image);
+            cached
+                .topics
+                .insert(topic.id, (Arc::downgrade(topic), hash));
+            hash
+        })
+    }
+
+    /// The number of cache misses.
+    #[cfg(test)]
+    pub fn computed(&self) -> usize {
+        self.0.lock().unwrap().computed
+    }
+}
+
+/// The hash of those topics that exist, or 0 if none does.
 pub(crate) fn metadata_hash(topics: &BTreeSet<Arc<str>>, image: &MetadataImage) -> i64 {
+    combine(topics, image, |topic| topic_hash(topic, image))
+}
+
+fn combine(
+    names: &BTreeSet<Arc<str>>,
+    image: &MetadataImage,
+    mut hash: impl FnMut(&Arc<TopicImage>) -> u64,
+) -> i64 {
     let mut hashes = Vec::new();
-    let mut names: Vec<&Arc<str>> = topics.iter().collect();
-    // Java's order of strings.
-    names.sort_by(|a, b| a.encode_utf16().cmp(b.encode_utf16()));
-    for topic in names.into_iter().filter_map(|name| image.topic(name)) {
-        hashes.extend_from_slice(&topic_hash(topic, image).to_le_bytes());
+    // The names of existing topics are ASCII, so the order of the set is also Java's.
+    for topic in names.iter().filter_map(|name| image.topic(name)) {
+        hashes.extend_from_slice(&hash(topic).to_le_bytes());
     }
     match hashes.is_empty() {
         true => 0,

@@ -19,9 +19,12 @@ mod draft;
 mod group;
 mod heartbeat;
 mod leave;
+mod member_index;
 pub(crate) mod metadata_hash;
 mod migration;
 mod offsets;
+mod pattern_cache;
+mod preparation;
 mod re2;
 mod reconcile;
 pub mod records;
@@ -43,6 +46,7 @@ pub use records::{
 pub(crate) use classic_requests::lives;
 pub(crate) use describe::described_as_classic;
 pub(crate) use offsets::{check_commit, check_txn_commit, validate_fetch};
+pub(crate) use pattern_cache::PatternCache;
 pub(crate) use shard::delete;
 
 /// What is wrong with an expression that consumers would subscribe by, in the words of RE2/J.

@@ -1,43 +1,19 @@
 //! Resolves regular expression subscriptions to topics, on the coordinator.
 //!
-//! The syntax is RE2/J's (`re2.rs`), and an expression must match the whole name. Kafka resolves expressions on another thread, with
-//! throttling. dohle resolves them within the heartbeat, and picks up new topics in the next one.
+//! Kafka resolves patterns asynchronously, with throttling. dohle resolves them within the heartbeat, and picks up new topics in the next
+//! one. `pattern_cache.rs` finds the matching names; this module authorizes them and writes the records.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use regex::bytes::{Regex, RegexBuilder};
-
 use super::Visibility;
 use super::draft::{Draft, Refusal};
-use super::re2;
 use super::records::{ConsumerRecord, ResolvedRegex};
-use dohle_base::error::ErrorCode;
 
-/// Bytes that a compiled expression may take.
-const MAX_COMPILED_BYTES: usize = 4 << 20;
-
-/// With topics that come one after the other, a group looks them all up no more often than this.
+/// Limits how often a group resolves its patterns while topics are being created.
 const MIN_REFRESH_INTERVAL_MS: i64 = 1_000;
 
-fn compile(pattern: &str) -> Result<Regex, Refusal> {
-    let refused = |reason: &str| {
-        let why = format!(
-            "SubscribedTopicRegex `{pattern}` is not a valid regular expression: {reason}."
-        );
-        Refusal::new(ErrorCode::InvalidRegularExpression, why)
-    };
-    let translated = re2::translate(pattern).map_err(|error| refused(&error.to_string()))?;
-    let mut builder = RegexBuilder::new(&format!(r"\A(?:{translated})\z"));
-    let compiled = builder
-        .unicode(false)
-        .size_limit(MAX_COMPILED_BYTES)
-        .build();
-    // Its syntax is right.
-    compiled.map_err(|_| refused("the compiled expression is too large"))
-}
-
-/// Lets go of expressions that nobody is subscribed to any more.
+/// Deletes the patterns that no member subscribes with.
 pub(super) fn forget_unused(draft: &mut Draft) {
     let subscribed = draft.group.subscribed_regexes();
     let regexes = draft.group.regexes().map(|(regex, _)| regex.clone());
@@ -47,16 +23,9 @@ pub(super) fn forget_unused(draft: &mut Draft) {
     }
 }
 
-/// Looks up what has to be: a new expression, or all when topics have changed or the last time is long ago. Whether any stands
-/// for other topics now.
-pub(super) fn refresh(
-    draft: &mut Draft,
-    changed: Option<&Arc<str>>,
-    sees: &Visibility,
-) -> Result<bool, Refusal> {
-    if let Some(regex) = changed {
-        compile(regex)?;
-    }
+/// Resolves new patterns, or all patterns if the metadata has changed or the refresh interval has passed. Returns whether the topics of
+/// any pattern have changed.
+pub(super) fn refresh(draft: &mut Draft, sees: &Visibility) -> Result<bool, Refusal> {
     forget_unused(draft);
     let subscribed = draft.group.subscribed_regexes();
     let since = draft.seen.regexes_at;
@@ -75,7 +44,9 @@ pub(super) fn refresh(
     }
     let mut any = false;
     for regex in regexes {
-        let topics = matching(draft, &regex, sees)?;
+        let matching = draft.patterns.matching(&regex, &draft.cluster.image)?;
+        let visible = matching.iter().filter(|name| (sees.0)(name));
+        let topics: BTreeSet<Arc<str>> = visible.cloned().collect();
         let known = draft.group.regex(&regex);
         if known.is_some_and(|known| known.topics == topics) {
             continue;
@@ -89,15 +60,4 @@ pub(super) fn refresh(
         draft.emit(ConsumerRecord::Regex(regex, Some(Arc::new(resolved))));
     }
     Ok(any)
-}
-
-fn matching(
-    draft: &Draft,
-    pattern: &str,
-    sees: &Visibility,
-) -> Result<BTreeSet<Arc<str>>, Refusal> {
-    let regex = compile(pattern)?;
-    let topics = draft.cluster.image.topics().map(|topic| &topic.name);
-    let matching = topics.filter(|name| regex.is_match(name.as_bytes()) && (sees.0)(name));
-    Ok(matching.cloned().collect())
 }

@@ -5,7 +5,8 @@
 use std::sync::Arc;
 
 use super::{Group, MemberOf, log_records};
-use crate::consumer::{Cluster, Refusal, TargetMetadata};
+use crate::consumer::metadata_hash::TopicHashes;
+use crate::consumer::{Cluster, PatternCache, Refusal, TargetMetadata};
 use crate::shard::GroupCoordinatorShard;
 use crate::{GroupConfig, GroupCoordinatorState, GroupDecision, TimerKey, heartbeats};
 use dohle_base::error::ErrorCode;
@@ -29,6 +30,8 @@ pub struct Draft<G: Group> {
     timers: Vec<(TimerKey, TimerChange)>,
     pub now: Now,
     pub cluster: Cluster,
+    pub(crate) patterns: Arc<PatternCache>,
+    pub(crate) topic_hashes: Arc<TopicHashes>,
     pub config: Arc<GroupConfig>,
     pub settings: G::Settings,
 }
@@ -51,6 +54,8 @@ impl GroupCoordinatorShard {
             timers: Vec::new(),
             now,
             cluster: self.cluster.clone(),
+            patterns: self.patterns.clone(),
+            topic_hashes: self.topic_hashes.clone(),
             config: self.config.clone(),
             settings,
         }

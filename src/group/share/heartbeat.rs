@@ -12,7 +12,6 @@ use super::records::{
     CurrentAssignment, MemberMetadata, NamedPartitions, ShareRecord, StateTopics,
 };
 use crate::assignor::{MemberSpec, simple};
-use crate::consumer::metadata_hash::metadata_hash;
 use crate::consumer::records::GroupValue;
 use crate::consumer::{Refusal, TopicPartitions};
 use crate::server_assigned;
@@ -98,7 +97,10 @@ impl Draft {
     }
 
     fn begin_epoch(&mut self, must: bool) {
-        let hash = metadata_hash(&self.group.subscribed_topics(), &self.cluster.image);
+        let topics = self.group.subscribed_topics();
+        let hash = self
+            .topic_hashes
+            .metadata_hash(&topics, &self.cluster.image);
         if must || hash != self.group.metadata_hash {
             self.emit(ShareRecord::Group(Some(GroupValue {
                 epoch: self.group.epoch + 1,

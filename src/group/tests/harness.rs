@@ -328,7 +328,10 @@ impl Harness {
     /// As `check`, and slow: the log says the same as the hard state; what is stored of a Stable group is
     /// what its members were told.
     pub fn check_against_log(&self) {
-        assert_eq!(self.hard, self.rebuilt());
+        let rebuilt = self.rebuilt();
+        assert_eq!(self.hard, rebuilt);
+        // One view was updated by every record, and the other is built from the store.
+        assert_eq!(self.hard.offsets(), rebuilt.offsets());
         if self.uncommitted {
             return;
         }

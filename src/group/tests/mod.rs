@@ -5,6 +5,7 @@ mod consumer;
 mod consumers_at_random;
 mod harness;
 mod random;
+mod scale;
 mod share;
 mod streams;
 mod streams_at_random;

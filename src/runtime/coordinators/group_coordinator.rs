@@ -10,6 +10,7 @@ use arc_swap::ArcSwap;
 
 use super::coordinator::{Decoded, LedShards, RecordUnreadable, ShardMachine, ShardOptions};
 use super::internal_topics;
+use crate::long_work;
 use crate::replicas::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
@@ -229,6 +230,17 @@ impl GroupCoordinators {
     /// Asks the coordinator of `group_id`, which the request is about.
     pub async fn request(&self, group_id: &str, request: Request) -> Reply {
         let index = self.partition_of(group_id);
+        if let Request::ConsumerGroupHeartbeat(heartbeat) = &request
+            && let Ok(shard) = self.shards.shard(index)
+            && let Some(prepare) = shard.look(|hard, soft| soft.prepare_heartbeat(hard, heartbeat))
+        {
+            let shards = Arc::clone(&self.shards);
+            return long_work::run(async move {
+                prepare();
+                shards.request_of(index, request).await
+            })
+            .await;
+        }
         self.shards.request_of(index, request).await
     }
 
@@ -336,7 +348,7 @@ impl GroupCoordinators {
         for shard in self.shards.active() {
             // A copy: the groups do not wait for what is made of it.
             let offsets: Vec<_> = shard.look(|hard, _| {
-                let offsets = hard.offsets().iter();
+                let offsets = hard.committed_offsets();
                 offsets
                     .map(|(group, topic, index, known)| {
                         (
@@ -362,7 +374,7 @@ impl GroupCoordinators {
         let mut found = Vec::new();
         for shard in self.shards.active() {
             shard.look(|hard, _| {
-                for (group, topic, index, known) in hard.offsets().iter() {
+                for (group, topic, index, known) in hard.committed_offsets() {
                     if filter(group, topic, &known.value) {
                         let partition = TopicPartition::new(Arc::clone(topic), index);
                         found.push((Arc::clone(group), partition));

@@ -40,23 +40,54 @@ pub struct GroupLag {
 struct Past {
     /// In milliseconds since 1970, the last one at the end.
     looks: VecDeque<i64>,
-    /// The last one at the end; a group that is younger has fewer.
-    lags: BTreeMap<Arc<str>, VecDeque<u64>>,
+    lags: BTreeMap<Arc<str>, LagHistory>,
+}
+
+/// The lag samples of one group, oldest first. The first value is stored with a count, so a constant lag needs no allocation.
+#[derive(Debug, Default)]
+struct LagHistory {
+    first: u64,
+    first_count: usize,
+    later: VecDeque<u64>,
+}
+
+impl LagHistory {
+    fn push(&mut self, lag: u64) {
+        if self.later.is_empty() && (self.first_count == 0 || self.first == lag) {
+            self.first = lag;
+            self.first_count = LOOKS_KEPT.min(self.first_count + 1);
+            return;
+        }
+        push(&mut self.later, lag);
+        self.first_count = self.first_count.min(LOOKS_KEPT - self.later.len());
+        if self.first_count == 0 && self.later.iter().all(|earlier| *earlier == lag) {
+            (self.first, self.first_count) = (lag, std::mem::take(&mut self.later).len());
+        }
+    }
+
+    fn newest_first(&self) -> impl Iterator<Item = u64> {
+        let first = std::iter::repeat_n(self.first, self.first_count);
+        self.later.iter().rev().copied().chain(first)
+    }
 }
 
 impl Past {
     fn add(&mut self, at_ms: i64, found: BTreeMap<Arc<str>, u64>) {
         self.lags.retain(|group, _| found.contains_key(group));
         for (group, lag) in found {
-            push(self.lags.entry(group).or_default(), lag);
+            self.lags.entry(group).or_default().push(lag);
         }
         push(&mut self.looks, at_ms);
     }
 
     fn of(&self, group: &str) -> Vec<(i64, u64)> {
-        let lags = self.lags.get(group).into_iter().flatten();
-        let latest = self.looks.iter().rev().zip(lags.rev());
-        let mut points: Vec<(i64, u64)> = latest.map(|(at, lag)| (*at, *lag)).collect();
+        let lags = self.lags.get(group).into_iter();
+        let latest = self
+            .looks
+            .iter()
+            .rev()
+            .zip(lags.flat_map(LagHistory::newest_first));
+        let mut points: Vec<(i64, u64)> = latest.map(|(at, lag)| (*at, lag)).collect();
         points.reverse();
         points
     }
@@ -205,6 +236,19 @@ fn look(node: &Node) -> BTreeMap<Arc<str>, u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_constant_lag_needs_no_allocation() {
+        let (mut history, mut expected) = (LagHistory::default(), VecDeque::new());
+        for (lag, samples, is_constant) in [(5, 400, true), (6, 3, false), (0, LOOKS_KEPT, true)] {
+            for _ in 0..samples {
+                history.push(lag);
+                push(&mut expected, lag);
+                assert!(history.newest_first().eq(expected.iter().rev().copied()));
+            }
+            assert_eq!(history.later.capacity() == 0, is_constant);
+        }
+    }
 
     #[test]
     fn the_past_of_a_group_ends_now_and_is_no_longer_than_an_hour() {

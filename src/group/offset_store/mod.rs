@@ -1,0 +1,250 @@
+//! The committed offsets of one shard, in a compact form.
+//!
+//! All offsets are 48-byte entries of one sorted list, so a group or topic with a single offset needs no container of its own. Group IDs
+//! and topic names are stored once. Fields that most commits leave empty are allocated separately.
+//!
+//! Invariants: a name is in its table, and a pair is in `groups_by_topic`, exactly while an entry refers to it. Indexes depend on the
+//! order of earlier commits, so every result is sorted by name.
+
+mod name_table;
+mod sorted_list;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::records::OffsetCommitValue;
+use crate::state::OffsetAndMetadata;
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
+use name_table::NameTable;
+use sorted_list::SortedList;
+
+/// The two reference counts of an `Arc`.
+#[cfg(test)]
+const ARC_HEADER_BYTES: usize = 16;
+
+#[derive(Debug, Clone)]
+struct Entry {
+    group: u32,
+    topic: u32,
+    partition: i32,
+    leader_epoch: LeaderEpoch,
+    offset: Offset,
+    commit_timestamp: TimestampMs,
+    record_offset: Offset,
+    details: Option<Arc<Details>>,
+}
+
+impl Entry {
+    fn key(&self) -> (u32, u32, i32) {
+        (self.group, self.topic, self.partition)
+    }
+}
+
+/// The rarely used fields of an offset.
+#[derive(Debug, PartialEq, Eq)]
+struct Details {
+    metadata: Arc<str>,
+    expire_timestamp: Option<TimestampMs>,
+    /// Set if the ID differs from the one in the topic table.
+    topic_id: Option<TopicId>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct OffsetStore {
+    groups: NameTable<()>,
+    /// Each name has the topic ID of its first commit.
+    topics: NameTable<TopicId>,
+    /// Sorted by [`Entry::key`].
+    entries: SortedList<Entry>,
+    /// Pairs of topic index and group index, so that deleting a topic needs no scan.
+    groups_by_topic: SortedList<(u32, u32)>,
+    /// Some clients send the same metadata for every partition of a commit. Those entries share one allocation.
+    last_details: Option<Arc<Details>>,
+}
+
+/// The offsets of one group in one topic.
+#[derive(Clone, Copy)]
+pub(crate) struct TopicOffsets<'a> {
+    pub group: &'a Arc<str>,
+    pub topic: &'a Arc<str>,
+    topic_id: TopicId,
+    indexes: (u32, u32),
+    entries: &'a SortedList<Entry>,
+}
+
+impl<'a> TopicOffsets<'a> {
+    /// In partition order.
+    pub fn partitions(self) -> impl Iterator<Item = (i32, OffsetAndMetadata)> + use<'a> {
+        let (indexes, topic_id) = (self.indexes, self.topic_id);
+        self.entries
+            .range(move |entry| (entry.group, entry.topic).cmp(&indexes))
+            .map(move |entry| (entry.partition, expand(entry, topic_id)))
+    }
+}
+
+fn expand(entry: &Entry, topic_id: TopicId) -> OffsetAndMetadata {
+    let details = entry.details.as_deref();
+    OffsetAndMetadata {
+        value: OffsetCommitValue {
+            offset: entry.offset,
+            leader_epoch: entry.leader_epoch,
+            metadata: details.map_or_else(Arc::default, |details| details.metadata.clone()),
+            commit_timestamp: entry.commit_timestamp,
+            expire_timestamp: details.and_then(|details| details.expire_timestamp),
+            topic_id: details
+                .and_then(|details| details.topic_id)
+                .unwrap_or(topic_id),
+        },
+        record_offset: entry.record_offset,
+    }
+}
+
+impl OffsetStore {
+    pub fn get(&self, group: &str, topic: &str, partition: i32) -> Option<OffsetAndMetadata> {
+        let (group, topic) = (self.groups.index_of(group)?, self.topics.index_of(topic)?);
+        let key = (group, topic, partition);
+        let entry = self.entries.get(|entry| entry.key().cmp(&key))?;
+        Some(expand(entry, self.topics.get(topic)?.1))
+    }
+
+    pub fn has_group(&self, group: &str) -> bool {
+        self.groups.index_of(group).is_some()
+    }
+
+    /// The groups that have offsets, in ID order.
+    pub fn groups(&self) -> impl Iterator<Item = &Arc<str>> {
+        let indexes = self.groups.indexes();
+        indexes.filter_map(|index| Some(&self.groups.get(index)?.0))
+    }
+
+    /// In topic order.
+    pub fn of_group(&self, group: &str) -> Vec<TopicOffsets<'_>> {
+        let index = self.groups.index_of(group);
+        index.map_or_else(Vec::new, |index| self.topics_of(index))
+    }
+
+    /// In group and topic order.
+    pub fn all_topics(&self) -> impl Iterator<Item = TopicOffsets<'_>> {
+        let groups = self.groups.indexes();
+        groups.flat_map(|group| self.topics_of(group))
+    }
+
+    /// The offsets of all groups in these topics, in group and topic order.
+    pub fn in_topics(&self, names: &BTreeSet<Arc<str>>) -> Vec<TopicOffsets<'_>> {
+        let mut found = Vec::new();
+        for topic in names.iter().filter_map(|name| self.topics.index_of(name)) {
+            let pairs = self.groups_by_topic.range(|pair| pair.0.cmp(&topic));
+            found.extend(pairs.filter_map(|(_, group)| self.topic_offsets(*group, topic)));
+        }
+        found.sort_unstable_by_key(|offsets| (offsets.group, offsets.topic));
+        found
+    }
+
+    /// In group, topic and partition order.
+    pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<str>, i32, OffsetAndMetadata)> {
+        self.all_topics().flat_map(|offsets| {
+            let partitions = offsets.partitions();
+            partitions.map(move |(index, offset)| (offsets.group, offsets.topic, index, offset))
+        })
+    }
+
+    fn topics_of(&self, group: u32) -> Vec<TopicOffsets<'_>> {
+        let (mut topics, mut last) = (Vec::new(), None);
+        for entry in self.entries.range(|entry| entry.group.cmp(&group)) {
+            if last.replace(entry.topic) != Some(entry.topic) {
+                topics.extend(self.topic_offsets(group, entry.topic));
+            }
+        }
+        topics.sort_unstable_by_key(|offsets| offsets.topic);
+        topics
+    }
+
+    fn topic_offsets(&self, group: u32, topic: u32) -> Option<TopicOffsets<'_>> {
+        let (name, topic_id) = self.topics.get(topic)?;
+        Some(TopicOffsets {
+            group: &self.groups.get(group)?.0,
+            topic: name,
+            topic_id: *topic_id,
+            indexes: (group, topic),
+            entries: &self.entries,
+        })
+    }
+
+    pub fn put(
+        &mut self,
+        group: &Arc<str>,
+        topic: &Arc<str>,
+        partition: i32,
+        offset: &OffsetAndMetadata,
+    ) {
+        let value = &offset.value;
+        let group = self.groups.intern(group, ());
+        let topic = self.topics.intern(topic, value.topic_id);
+        let entry = Entry {
+            group,
+            topic,
+            partition,
+            leader_epoch: value.leader_epoch,
+            offset: value.offset,
+            commit_timestamp: value.commit_timestamp,
+            record_offset: offset.record_offset,
+            details: self.details(topic, value),
+        };
+        let key = entry.key();
+        if self.entries.put(|other| other.key().cmp(&key), entry) {
+            let pair = (topic, group);
+            self.groups_by_topic.put(|other| other.cmp(&pair), pair);
+        }
+    }
+
+    fn details(&mut self, topic: u32, value: &OffsetCommitValue) -> Option<Arc<Details>> {
+        let stored_id = self.topics.get(topic).map(|(_, id)| *id);
+        let topic_id = Some(value.topic_id).filter(|id| Some(*id) != stored_id);
+        if value.metadata.is_empty() && value.expire_timestamp.is_none() && topic_id.is_none() {
+            return None;
+        }
+        let details = Details {
+            metadata: value.metadata.clone(),
+            expire_timestamp: value.expire_timestamp,
+            topic_id,
+        };
+        if self.last_details.as_deref() != Some(&details) {
+            self.last_details = Some(Arc::new(details));
+        }
+        self.last_details.clone()
+    }
+
+    pub fn remove(&mut self, group_id: &str, topic_name: &str, partition: i32) {
+        let group = self.groups.index_of(group_id);
+        let Some((group, topic)) = group.zip(self.topics.index_of(topic_name)) else {
+            return;
+        };
+        let key = (group, topic, partition);
+        self.entries.remove(|entry| entry.key().cmp(&key));
+        let in_topic = |entry: &Entry| (entry.group, entry.topic).cmp(&(group, topic));
+        if self.entries.get(in_topic).is_some() {
+            return;
+        }
+        self.groups_by_topic
+            .remove(|pair| pair.cmp(&(topic, group)));
+        if self.entries.get(|entry| entry.group.cmp(&group)).is_none() {
+            self.groups.remove(group_id);
+        }
+        let remaining = self.groups_by_topic.get(|pair| pair.0.cmp(&topic));
+        if remaining.is_none() {
+            self.topics.remove(topic_name);
+        }
+    }
+}
+
+/// Compares the offsets, not their layout.
+impl PartialEq for OffsetStore {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for OffsetStore {}
+
+#[cfg(test)]
+mod tests;
