@@ -32,6 +32,8 @@ pub(super) struct History {
     pub(super) disturbed_at: u64,
     /// The last time at which no step was pending, or a blocker was reported.
     explained_at: u64,
+    /// A group that the reverse link has moved back over records that only the source has.
+    rewound: Option<GroupPartition>,
 }
 
 impl History {
@@ -92,7 +94,27 @@ impl World {
         linked.own_from(partition.partition)
     }
 
+    /// Called before the reverse link commits `wanted` on the source. `check_invariants` reports a violation.
+    pub(super) fn check_not_rewound(&mut self, key: &GroupPartition, wanted: i64) {
+        let Some((own_from, stored)) = self.own_from(&key.1).zip(self.source.offsets.get(key))
+        else {
+            return;
+        };
+        let repeated = wanted.max(own_from)..stored.commit.offset;
+        let mut records = (0..).zip(&self.source.logs[&key.1].records);
+        if self.is_intact(&key.1)
+            && records.any(|(offset, it)| repeated.contains(&offset) && !it.is_local)
+        {
+            self.history.rewound = Some(key.clone());
+        }
+    }
+
     pub(super) fn check_invariants(&mut self) -> Result<(), String> {
+        if let Some(key) = &self.history.rewound {
+            return Err(format!(
+                "{key:?} is rewound over records that only the source has"
+            ));
+        }
         let is_copied = self.image.topic(REMOTE_LOG_METADATA).is_some();
         ensure(!is_copied, || "an internal topic is mirrored".to_owned())?;
         for (partition, log) in &self.logs {
@@ -296,7 +318,9 @@ impl World {
                 .offsets
                 .get(key)
                 .map(|stored| stored.commit.offset);
-            ensure(found == Some(expected), || {
+            // A group that is beyond the copied records counts as resumed on the source.
+            let has_resumed = found > self.written(partition).map(|it| it.there);
+            ensure(found == Some(expected) || has_resumed, || {
                 format!("{key:?} resumes at {found:?} instead of {expected} after the failback")
             })?;
         }

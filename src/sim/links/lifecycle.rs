@@ -15,7 +15,7 @@ use dohle_replication::link_lifecycle::query::{
 };
 use dohle_replication::link_lifecycle::{LifeCycle, owner, sealing};
 use dohle_replication::mirrored_commits::{self, Commit, Return, Reverse};
-use dohle_replication::reverse_link::{Translation, Written, translation};
+use dohle_replication::reverse_link::{Translation, Written, translation, would_rewind};
 
 pub(super) struct Driver {
     pub(super) machine: LifeCycle,
@@ -241,11 +241,20 @@ impl World {
         if is_last && self.active.contains(group) {
             return Some(Note::Waits(format!("group {group} is still consuming")));
         }
+        let mut kept = None;
         for partition in partitions() {
             let key = (group, partition);
             let Some(here) = self.translate(&key) else {
                 continue;
             };
+            if let Some((written, there)) = self.written(&key.1).zip(self.source.offsets.get(&key))
+                && would_rewind(written, there.commit.offset, here.offset)
+                && self.mutation != Mutation::RewindResumedGroup
+            {
+                self.history.count("source offset kept");
+                kept = Some(Note::Lacks(format!("group {group} keeps its offset")));
+                continue;
+            }
             let decision = mirrored_commits::to_return(&Reverse {
                 here: &here,
                 there: self.source.offsets.get(&key).map(|stored| &stored.commit),
@@ -263,6 +272,7 @@ impl World {
                 }
                 Return::Commit => {
                     self.log_event(format_args!("returned {key:?}: {}", here.offset));
+                    self.check_not_rewound(&key, here.offset);
                     let (commit, time) = (here.clone(), self.now);
                     self.source
                         .offsets
@@ -272,7 +282,14 @@ impl World {
             }
             driver.sent.insert(key, here);
         }
-        None
+        kept
+    }
+
+    /// How far a promoted partition is copied back.
+    pub(super) fn written(&self, partition: &TopicPartition) -> Option<Written> {
+        let linked = self.image.links().topic(&partition.topic)?;
+        let start = Written::at_promotion(linked.own_from(partition.partition)?);
+        Some(self.checkpoint(partition).unwrap_or(start))
     }
 
     /// A local commit in terms of the source's offsets.
@@ -282,9 +299,7 @@ impl World {
         let how = match linked.state {
             MirrorState::Own => {
                 let own_from = linked.own_from(partition.partition)?;
-                let written = self
-                    .checkpoint(partition)
-                    .unwrap_or(Written::at_promotion(own_from));
+                let written = self.written(partition)?;
                 translation(commit.offset, (own_from, written), None, false)
             }
             _ => Translation::Known(commit.offset),

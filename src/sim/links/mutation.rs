@@ -38,11 +38,13 @@ pub(super) enum Mutation {
     MirrorRemoteLogMetadata,
     /// The life cycle's blockers are not published.
     HideBlockers,
+    /// The reverse link replaces the offset of a group that has already resumed on the source.
+    RewindResumedGroup,
 }
 
 impl Mutation {
     /// Each mutation, the seed that last found it, and part of the failing check's message.
-    pub(super) const FOUND: [(Mutation, u64, &str); 17] = [
+    pub(super) const FOUND: [(Mutation, u64, &str); 18] = [
         (
             Mutation::KeepOldProducerId,
             1,
@@ -64,5 +66,6 @@ impl Mutation {
         (Mutation::IgnoreFetchQuota, 1, "reported as an outage"),
         (Mutation::MirrorRemoteLogMetadata, 1, "internal topic"),
         (Mutation::HideBlockers, 7, "reports no blocker"),
+        (Mutation::RewindResumedGroup, 28, "is rewound"),
     ];
 }

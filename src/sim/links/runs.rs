@@ -28,6 +28,7 @@ fn every_step_completes_or_reports_its_blocker_and_nothing_is_lost() {
         ("leader killed while sealing", 1),
         ("failback finished", 15),
         ("failback refused", 2),
+        ("source offset kept", 5),
         ("link created", 50),
     ] {
         assert!(counts.get(name) >= Some(&least), "too rare: {name}");
