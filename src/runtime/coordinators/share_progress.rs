@@ -101,7 +101,7 @@ impl Node {
         if summary.start_offset == UNKNOWN || summary.complete != -1 {
             return Some((summary, false));
         }
-        // State that Kafka 4.1 wrote has no count either.
+        // State that Kafka 4.1 wrote has no count either, if it has batches.
         let state = self
             .share_state(key, Asked::Read { leader_epoch: -1 })
             .await;

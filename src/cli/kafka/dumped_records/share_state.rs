@@ -33,7 +33,10 @@ fn fields(change: &Change) -> Option<Fields> {
             ("stateEpoch", snapshot.state_epoch.to_string()),
             ("leaderEpoch", snapshot.leader_epoch.to_string()),
             ("startOffset", snapshot.start_offset.to_string()),
-            ("deliveryCompleteCount", snapshot.complete.to_string()),
+            (
+                "deliveryCompleteCount",
+                snapshot.complete.max(-1).to_string(),
+            ),
             ("createTimestamp", snapshot.created.0.to_string()),
             ("writeTimestamp", snapshot.written.0.to_string()),
             ("stateBatches", batches(&snapshot.batches)),
@@ -42,7 +45,7 @@ fn fields(change: &Change) -> Option<Fields> {
             ("snapshotEpoch", update.snapshot_epoch.to_string()),
             ("leaderEpoch", update.leader_epoch.to_string()),
             ("startOffset", update.start_offset.to_string()),
-            ("deliveryCompleteCount", update.complete.to_string()),
+            ("deliveryCompleteCount", update.complete.max(-1).to_string()),
             ("stateBatches", batches(&update.batches)),
         ],
     };

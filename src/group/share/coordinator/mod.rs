@@ -16,6 +16,7 @@ use std::sync::Arc;
 pub use records::{Change, Record, RecordError, Snapshot, Update};
 pub use state::{ShareCoordinatorState, ShareState, merged};
 
+use self::records::{COMPLETE_UNKNOWN, COMPLETE_UNUSED};
 use super::partition::{DeliveryState, StateBatch};
 use crate::coordinator::{Coordinator, Decision, Outcome, Release, ReplyToken};
 use dohle_base::error::ErrorCode;
@@ -391,7 +392,7 @@ impl ShareCoordinatorShard {
                 let (start_offset, complete) =
                     match (0..state.start_offset).contains(&write.start_offset) {
                         true => (state.start_offset, state.complete),
-                        false => (write.start_offset, write.complete),
+                        false => (write.start_offset, count_to_store(state, write)),
                     };
                 let update = Update {
                     snapshot_epoch: state.snapshot_epoch,
@@ -456,6 +457,25 @@ fn begun(known: Option<&ShareState>, state_epoch: i32, start_offset: i64, now: N
     }
 }
 
+/// A leader stores its initial start offset without a count and without batches, and may retry that write.
+fn count_to_store(state: &ShareState, write: &Write) -> i32 {
+    let is_unused = state.start_offset == -1 || state.complete == COMPLETE_UNUSED;
+    let is_initial = write.complete == COMPLETE_UNKNOWN && write.batches.is_empty();
+    match is_unused && is_initial && write.start_offset >= 0 {
+        true => COMPLETE_UNUSED,
+        false => write.complete,
+    }
+}
+
+/// Kafka 4.1 stored no count. Without batches the count is 0, so only an unused share partition is reported with neither.
+fn count_to_report(state: &ShareState) -> i32 {
+    match state.complete {
+        COMPLETE_UNUSED => COMPLETE_UNKNOWN,
+        COMPLETE_UNKNOWN if state.start_offset >= 0 && state.batches().is_empty() => 0,
+        count => count,
+    }
+}
+
 fn summary(known: Option<&ShareState>) -> Summary {
     known.map_or(
         Summary {
@@ -468,7 +488,7 @@ fn summary(known: Option<&ShareState>) -> Summary {
             state_epoch: state.state_epoch,
             leader_epoch: state.leader_epoch,
             start_offset: state.start_offset,
-            complete: state.complete,
+            complete: count_to_report(state),
         },
     )
 }

@@ -15,6 +15,9 @@ const UPDATE_KEY: i16 = 1;
 
 /// Nobody has said how many records are done with.
 pub const COMPLETE_UNKNOWN: i32 = -1;
+/// Marks an unused share partition, whose start offset only `share.auto.offset.reset` has set. It is stored as an explicit -1. Kafka omits
+/// the field if it has that value, and every reader treats both forms as an unknown count.
+pub(super) const COMPLETE_UNUSED: i32 = -2;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
@@ -156,6 +159,7 @@ fn encode_rest(out: &mut Writer, batches: &[StateBatch], complete: i32) {
     }
     match complete {
         COMPLETE_UNKNOWN => out.no_tagged_fields(),
+        COMPLETE_UNUSED => out.tagged_field(0, |field| field.int32(COMPLETE_UNKNOWN)),
         complete => out.tagged_field(0, |field| field.int32(complete)),
     }
 }
@@ -204,7 +208,10 @@ fn decode_rest(value: &mut Reader<'_>) -> Result<(Vec<StateBatch>, i32), RecordE
     let mut complete = COMPLETE_UNKNOWN;
     value.tagged_fields(|tag, bytes| {
         if let (0, Ok(bytes)) = (tag, bytes.try_into()) {
-            complete = i32::from_be_bytes(bytes);
+            complete = match i32::from_be_bytes(bytes) {
+                COMPLETE_UNKNOWN => COMPLETE_UNUSED,
+                count => count,
+            };
         }
     })?;
     Ok((batches, complete))

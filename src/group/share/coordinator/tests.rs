@@ -278,3 +278,47 @@ fn a_leader_tells_its_own_state_from_one_that_was_begun_anew() {
         assert_eq!(summary.is_of(3, stored, start), expected, "{summary:?}");
     }
 }
+
+#[test]
+fn state_from_kafka_4_1_is_not_mistaken_for_an_unused_share_partition() {
+    let count = |shard: &mut Shard| match shard.ask(Asked::Summary) {
+        Ok(Answer::Summary(summary)) => (summary.start_offset, summary.complete),
+        other => panic!("{other:?}"),
+    };
+    let mut imported = Shard::new();
+    let snapshot = Snapshot {
+        complete: COMPLETE_UNKNOWN,
+        ..begun(None, 3, 40, imported.now)
+    };
+    let record = Record {
+        key: imported.key.clone(),
+        change: Change::Snapshot(Some(snapshot)),
+    };
+    imported.take(ShareDecision {
+        records: vec![record],
+        ..ShareDecision::default()
+    });
+
+    let mut unused = Shard::new();
+    unused
+        .ask(Asked::Initialize {
+            state_epoch: 3,
+            start_offset: -1,
+        })
+        .unwrap();
+    let initial = Asked::Write(Write {
+        state_epoch: 3,
+        leader_epoch: -1,
+        start_offset: 40,
+        complete: COMPLETE_UNKNOWN,
+        batches: Vec::new(),
+    });
+    // The difference survives retries, new leaders and snapshots.
+    for leader_epoch in 1..5 {
+        unused.ask(initial.clone()).unwrap();
+        unused.read(leader_epoch);
+        imported.read(leader_epoch);
+        assert_eq!(count(&mut unused), (40, -1));
+        assert_eq!(count(&mut imported), (40, 0));
+    }
+}

@@ -377,6 +377,66 @@ fn an_in_flight_batch_keeps_its_size_while_its_records_finish() {
 }
 
 #[test]
+fn every_record_is_delivered_exactly_as_often_as_the_limit_allows() {
+    let table: [(i64, i16, &[i64]); 4] = [
+        (512, 2, &[512, 512]),
+        (100, 5, &[100, 100, 100, 50, 1]),
+        (500, 10, &[500, 500, 500, 500, 500, 250, 125, 62, 31, 1]),
+        (512, 10, &[512, 512, 512, 512, 512, 256, 128, 64, 32, 1]),
+    ];
+    for (records, limit, first_sizes) in table {
+        let (mut worker, member) = (
+            FailingWorker::new(records, records, limit),
+            wanted("a", 512),
+        );
+        let fetches = std::iter::repeat_with(|| worker.fail(&member));
+        let fetches: Vec<_> = fetches.take_while(|(_, count)| *count > 0).collect();
+        let sizes_with = |offset: i64| -> Vec<i64> {
+            let fetches = fetches
+                .iter()
+                .filter(|(first, count)| (*first..first + count).contains(&offset));
+            fetches.map(|(_, count)| *count).collect()
+        };
+        assert_eq!(sizes_with(0), first_sizes);
+        for offset in 0..records {
+            let sizes = sizes_with(offset);
+            assert_eq!(sizes.len(), first_sizes.len(), "{records}: {offset}");
+            // Uneven halves leave shorter deliveries.
+            assert!(
+                records == 500 || sizes == first_sizes,
+                "{offset}: {sizes:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_last_delivery_does_not_join_an_earlier_record() {
+    let mut worker = FailingWorker::new(2, 1, 5);
+    assert_eq!(worker.fetch(&wanted("slow", 1)), (0, 1));
+    for _ in 0..4 {
+        assert_eq!(worker.fail(&wanted("a", 2)), (1, 1));
+    }
+    worker.partition.release("slow", &worker.limits);
+    let fetches = [(); 3].map(|()| worker.fetch(&wanted("a", 2)));
+    assert_eq!(fetches, [(0, 1), (1, 1), (2, 0)]);
+}
+
+#[test]
+fn a_changed_delivery_limit_applies_to_records_in_flight() {
+    for (before, after) in [(5, 3), (3, 5)] {
+        let (mut worker, member) = (FailingWorker::new(1, 1, before), wanted("a", 1));
+        for delivery in 1..=after {
+            if delivery == 3 {
+                worker.limits.deliveries = after;
+            }
+            assert_eq!(worker.fail(&member), (0, 1));
+        }
+        assert_eq!(worker.fetch(&member), (1, 0));
+    }
+}
+
+#[test]
 fn a_throttled_batch_is_delivered_apart_from_other_batches() {
     let mut worker = FailingWorker::new(30, 1, 5);
     assert_eq!(worker.fetch(&wanted("slow", 10)), (0, 10));
