@@ -105,7 +105,13 @@ fn run_one(what: What, asked: &Asked<'_>) -> Result<(), String> {
             let (found, reads) = facts::any_group(client, &group, waits).await?;
             let findings = match reads {
                 dohle_client::Reads::Partitions => group::explain(&found),
-                dohle_client::Reads::Records => group::explain_shared(&found),
+                dohle_client::Reads::Records => {
+                    let queue = facts::dead_letters(client, &found).await;
+                    let queue = queue
+                        .iter()
+                        .filter_map(dohle_explain::dead_letters::explain);
+                    queue.chain(group::explain_shared(&found)).collect()
+                }
             };
             Ok(behind_quorum(client, findings, group::well(&found)).await)
         }),

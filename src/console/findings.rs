@@ -287,7 +287,16 @@ async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<A
     }
     let findings = match reads {
         dohle_client::Reads::Partitions => group::explain(&found),
-        dohle_client::Reads::Records => group::explain_shared(&found),
+        dohle_client::Reads::Records => {
+            let may_read_options =
+                viewer.may(Operation::DescribeConfigs, ResourceType::Group, name);
+            let queue = facts::dead_letters(&*state.client()?, &found).await;
+            let queue = queue.filter(|queue| may_read_options && viewer.may_describe(&queue.topic));
+            let queue = queue
+                .iter()
+                .filter_map(dohle_explain::dead_letters::explain);
+            queue.chain(group::explain_shared(&found)).collect()
+        }
     };
     let findings = behind_quorum(state, viewer, findings);
     Ok(Answer::of(findings, group::well(&found)))

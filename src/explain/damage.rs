@@ -134,10 +134,12 @@ impl DamagedReplica {
                 format!("wait for the repair, and check the disk of broker {broker}")
             }
             RepairState::Waiting(_) => format!(
-                "start the unreachable brokers; if they are lost for good, give up the records with {skip}"
+                "start the unreachable brokers; if they are permanently lost, discard the damaged records with {skip}"
             ),
             RepairState::NoCopy => {
-                format!("restore the file from a backup, or give up the records with {skip}")
+                format!(
+                    "restore the file from a backup, or discard the damaged records with {skip}"
+                )
             }
             RepairState::Failing(_) => format!(
                 "check the disk of broker {broker}; if it is full, free enough space for one segment"
@@ -283,7 +285,7 @@ mod tests {
         let expected = "\
 the replica of t-0 on broker 2 is damaged, and no replica has a good copy
   /d/t-0/0.log, offsets 30-39
-  next: restore the file from a backup, or give up the records with `dohle log skip --topic t --partition 0` on broker 2
+  next: restore the file from a backup, or discard the damaged records with `dohle log skip --topic t --partition 0` on broker 2
 ";
         assert_eq!(findings[0].to_string(), expected);
         assert_eq!(findings.len(), EXPLAINED_REPLICAS + 1);

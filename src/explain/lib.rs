@@ -8,6 +8,8 @@ pub mod client;
 pub mod cluster;
 #[doc(hidden)]
 pub mod damage;
+#[doc(hidden)]
+pub mod dead_letters;
 pub mod diagnostics;
 pub mod disk;
 pub mod group;

@@ -591,6 +591,65 @@ async fn an_offset_that_was_set_in_an_empty_partition_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_caught_up_share_partition_without_a_stored_count_reports_its_offset() {
+    let queue = Queue::start(&[]).await;
+    queue.write(&[1; 3]).await;
+    // Kafka 4.1 stored no delivery complete count.
+    for (start_offset, complete) in [(0, 0), (3, -1)] {
+        let write = Asked::Write(Write {
+            state_epoch: -1,
+            leader_epoch: -1,
+            start_offset,
+            complete,
+            batches: Vec::new(),
+        });
+        queue
+            .broker
+            .node
+            .share_state(&queue.key, write)
+            .await
+            .unwrap();
+    }
+    assert_eq!(queue.described().await, (3, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_described_lag_counts_released_records_and_follows_a_reset() {
+    let queue = Queue::start(&[]).await;
+    queue.write(&[1; 3]).await;
+    let mut member = queue.member();
+    assert_eq!(member.fetch(LONG).await, [(0, 2, 1)]);
+    assert_eq!(queue.described().await.1, 3);
+    member.say(0, 2, &[ACCEPT, RELEASE, REJECT]).await;
+    assert_eq!(queue.described().await.1, 1);
+    assert_eq!(member.fetch(LONG).await, [(1, 1, 2)]);
+    member.say(1, 1, &[ACCEPT]).await;
+    assert_eq!(queue.described().await.1, 0);
+    let start = [(TopicPartition::new("t", 0), 1)].into();
+    queue.client.set_share_offsets("g", &start).await.unwrap();
+    assert_eq!(queue.described().await, (1, 2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn explain_reports_an_unusable_dead_letter_topic() {
+    let queue = Queue::start(&[HAS_QUEUE]).await;
+    let explain = || {
+        let output = std::process::Command::new(env!("CARGO_BIN_EXE_dohle"))
+            .args(["explain", "group", "g", "--bootstrap-server"])
+            .arg(queue.broker.0.bootstrap_servers())
+            .output()
+            .unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let text = explain();
+    let missing = "g drops failed records: its dead-letter topic dlq.t does not exist";
+    assert!(text.starts_with(missing), "{text}");
+    make_topic(&queue.client, "dlq.t", &[]).await;
+    let text = explain();
+    assert!(text.contains("dlq.t is not enabled"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_state_partition_without_groups_is_pruned() {
     let interval = ("share.coordinator.state.topic.prune.interval.ms", "20");
     let queue = Queue::start_with(&[interval], &[]).await;

@@ -4,6 +4,7 @@
 
 mod broker;
 mod damage;
+mod dead_letters;
 mod disk;
 mod group;
 mod low_space;
@@ -21,6 +22,8 @@ use serde::de::DeserializeOwned;
 pub use broker::{ask_brokers, broker, brokers};
 #[doc(hidden)]
 pub use damage::{damage_in_partitions, damage_on_brokers};
+#[doc(hidden)]
+pub use dead_letters::dead_letters;
 pub use disk::{disks, troubled_disks};
 pub use group::{LOOK_FOR, any_group, group};
 #[doc(hidden)]
@@ -85,7 +88,15 @@ async fn topic_configs(
     client: &Client,
     topic: &str,
 ) -> Result<BTreeMap<String, String>, ClientError> {
-    let configs = client.configs(To::Any, (TOPIC, topic)).await?.into_iter();
+    options(client, To::Any, (TOPIC, topic)).await
+}
+
+async fn options(
+    client: &Client,
+    to: To,
+    resource: (i8, &str),
+) -> Result<BTreeMap<String, String>, ClientError> {
+    let configs = client.configs(to, resource).await?.into_iter();
     let configs =
         configs.filter_map(|config| Some((config.name.to_string(), config.value?.to_string())));
     Ok(configs.collect())

@@ -1,0 +1,76 @@
+//! Collects the options and the state of a share group's dead-letter topic.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::BoxFuture;
+
+use super::{options, partitions, soon, topic_configs};
+use crate::configs::BROKER;
+use crate::{Client, To};
+use dohle_base::error::ErrorCode;
+use dohle_explain::dead_letters::{
+    AUTO_CREATE, COPY_RECORD, DeadLetterFacts, GROUP_ENABLE, NAME_PREFIX, TOPIC_NAME, TopicState,
+};
+use dohle_explain::group::GroupFacts;
+
+/// The resource type in DescribeConfigs.
+const GROUP: i8 = 32;
+
+type Options = BTreeMap<String, String>;
+
+/// `None` if the group has no dead-letter topic, or if the user may not describe the group's options or that topic.
+pub fn dead_letters<'a>(
+    client: &'a Client,
+    group: &'a GroupFacts,
+) -> BoxFuture<'a, Option<DeadLetterFacts>> {
+    Box::pin(async move {
+        let of_group = soon(options(client, To::Any, (GROUP, &group.group)))
+            .await
+            .ok()?;
+        let topic = of_group.get(TOPIC_NAME).filter(|name| !name.is_empty())?;
+        let of_broker = broker_options(client).await.unwrap_or_default();
+        Some(DeadLetterFacts {
+            group: group.group.clone(),
+            topic: topic.clone(),
+            copies_records: flag(&of_group, COPY_RECORD) == Some(true),
+            prefix: of_broker.get(NAME_PREFIX).cloned(),
+            auto_creates: flag(&of_broker, AUTO_CREATE),
+            state: topic_state(client, topic, group).await?,
+        })
+    })
+}
+
+fn flag(options: &Options, name: &str) -> Option<bool> {
+    Some(options.get(name)?.trim().eq_ignore_ascii_case("true"))
+}
+
+async fn broker_options(client: &Client) -> Option<Options> {
+    let id = client.live_brokers().await.ok()?.first()?.node_id.0;
+    let name = id.to_string();
+    soon(options(client, To::Broker(id), (BROKER, &name)))
+        .await
+        .ok()
+}
+
+async fn topic_state(client: &Client, topic: &str, group: &GroupFacts) -> Option<TopicState> {
+    if let Err(error) = client.topic(topic, false).await {
+        return match error.code()? {
+            ErrorCode::UnknownTopicOrPartition => Some(TopicState::Missing),
+            ErrorCode::InvalidTopicException => Some(TopicState::InvalidName),
+            _ => None,
+        };
+    }
+    let of_topic = topic_configs(client, topic).await.unwrap_or_default();
+    let mut partitions = partitions(client, topic).await.ok()?;
+    // A dead letter goes to its source partition's index, modulo the partition count.
+    let count = i32::try_from(partitions.len()).ok()?.max(1);
+    let sources = group.partitions.iter();
+    let used: BTreeSet<i32> = sources.map(|it| it.partition.partition.0 % count).collect();
+    partitions.retain(|it| used.contains(&it.partition.partition.0));
+    let policy = of_topic.get("cleanup.policy");
+    Some(TopicState::Exists {
+        is_enabled: flag(&of_topic, GROUP_ENABLE),
+        is_compacted: policy.is_some_and(|policy| policy.contains("compact")),
+        partitions,
+    })
+}
