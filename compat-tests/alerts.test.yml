@@ -26,7 +26,7 @@ tests:
         alertname: PartitionsWithoutLeader
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "3 partitions have no leader and cannot be read or written"}
+            exp_annotations: {summary: "Partitions that have no leader and cannot be read or written: 3"}
   - name: TooFewReplicasInSync
     interval: 1m
     input_series:
@@ -39,7 +39,7 @@ tests:
         alertname: TooFewReplicasInSync
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "2 partitions have too few in-sync replicas and reject acks=all writes"}
+            exp_annotations: {summary: "Partitions that have too few in-sync replicas and reject acks=all writes: 2"}
   - name: NoClusterLeader
     interval: 1m
     input_series:
@@ -118,7 +118,7 @@ tests:
         alertname: UnderReplicated
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "4 partitions are under-replicated"}
+            exp_annotations: {summary: "Under-replicated partitions: 4"}
   - name: RecordsLost
     interval: 1m
     input_series:
@@ -162,7 +162,7 @@ tests:
         alertname: TransactionHangs
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "kafka-1:9404"}
-            exp_annotations: {summary: "Hanging transactions block read_committed consumers on 1 partitions"}
+            exp_annotations: {summary: "Partitions in which hanging transactions block read_committed consumers: 1"}
   - name: ConnectionsRefused
     interval: 1m
     input_series:
@@ -195,7 +195,7 @@ tests:
         alertname: LogDamageNotRepaired
         exp_alerts:
           - exp_labels: {severity: page, status: "no_copy", instance: "kafka-1:9404"}
-            exp_annotations: {summary: "2 damaged replicas on kafka-1:9404 have not been repaired (no_copy): run dohle explain"}
+            exp_annotations: {summary: "Unrepaired damaged replicas on kafka-1:9404 (no_copy): 2; run dohle explain"}
   - name: LogDamageFound
     interval: 1m
     input_series:

@@ -12,12 +12,12 @@ groups:
         expr: max(dohle_leaderless_partitions unless on (instance) dohle_ready == 0) > 0
         for: 1m
         labels: {severity: page}
-        annotations: {summary: "{{ $value }} partitions have no leader and cannot be read or written"}
+        annotations: {summary: "Partitions that have no leader and cannot be read or written: {{ $value }}"}
       - alert: TooFewReplicasInSync
         expr: sum(dohle_under_min_isr_partitions unless on (instance) dohle_ready == 0) > 0
         for: 1m
         labels: {severity: page}
-        annotations: {summary: "{{ $value }} partitions have too few in-sync replicas and reject acks=all writes"}
+        annotations: {summary: "Partitions that have too few in-sync replicas and reject acks=all writes: {{ $value }}"}
       - alert: NoClusterLeader
         expr: sum(dohle_zab_role{role="leader"}) != 1
         for: 1m
@@ -40,7 +40,7 @@ groups:
         expr: dohle_log_damaged_replicas > 0
         for: 10m
         labels: {severity: page}
-        annotations: {summary: "{{ $value }} damaged replicas on {{ $labels.instance }} have not been repaired ({{ $labels.status }}): run dohle explain"}
+        annotations: {summary: "Unrepaired damaged replicas on {{ $labels.instance }} ({{ $labels.status }}): {{ $value }}; run dohle explain"}
       - alert: DiskFullSoon
         expr: predict_linear(dohle_log_dir_free_bytes[6h], 2 * 86400) < dohle_log_dir_min_free_bytes
         for: 30m
@@ -68,7 +68,7 @@ groups:
         expr: sum(dohle_under_replicated_partitions unless on (instance) dohle_ready == 0) > 0
         for: 15m
         labels: {severity: ticket}
-        annotations: {summary: "{{ $value }} partitions are under-replicated"}
+        annotations: {summary: "Under-replicated partitions: {{ $value }}"}
       - alert: RecordsLost
         expr: increase(dohle_unclean_elections_total[10m]) > 0
         labels: {severity: ticket}
@@ -86,7 +86,7 @@ groups:
         expr: dohle_partitions_with_late_transactions > 0
         for: 5m
         labels: {severity: ticket}
-        annotations: {summary: "Hanging transactions block read_committed consumers on {{ $value }} partitions"}
+        annotations: {summary: "Partitions in which hanging transactions block read_committed consumers: {{ $value }}"}
       - alert: ConnectionsRefused
         expr: increase(dohle_connections_refused_total[5m]) > 0
         for: 10m
