@@ -170,7 +170,7 @@ pub(crate) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
         }
         Action::Status { output, .. } => {
             let shown = fetch(config)?;
-            rows(&shown).print(output);
+            rows(&shown, output).print(output);
             if !output.json {
                 let text = remarks(&shown);
                 print_text(&text);
@@ -278,11 +278,26 @@ fn made(link: &LinkStatus, name: &str) -> String {
     )
 }
 
-fn rows(shown: &[LinkStatus]) -> Rows {
-    let mut rows = Rows::new(&["link", "topic", "state", "partitions", "lag", "to_return"]);
+/// The manual's name for a state. JSON keeps the released value.
+fn state_name(state: &str) -> &str {
+    if state == "own" { "promoted" } else { state }
+}
+
+fn rows(shown: &[LinkStatus], output: OutputArgs) -> Rows {
+    let reverse_lag = if output.json {
+        "to_return"
+    } else {
+        "reverse_lag"
+    };
+    let mut rows = Rows::new(&["link", "topic", "state", "partitions", "lag", reverse_lag]);
     for link in shown {
         for topic in &link.topics {
             let state = topic.stopped.as_ref().map_or(&*topic.state, |_| "stopped");
+            let state = if output.json {
+                state
+            } else {
+                state_name(state)
+            };
             rows.push(vec![
                 json!(link.name),
                 json!(topic.name),
@@ -316,7 +331,11 @@ fn remarks(shown: &[LinkStatus]) -> String {
             _ => {}
         }
         for group in &link.groups {
-            say(&format!("group {}: {}", group.name, group.state));
+            say(&format!(
+                "group {}: {}",
+                group.name,
+                state_name(&group.state)
+            ));
         }
         for what in &link.waiting {
             say(&format!("waiting: {what}"));
@@ -378,9 +397,7 @@ fn promote(
     what: &Promotion,
     user: Option<&str>,
 ) -> Result<(), String> {
-    let before = if what.cancel {
-        LinkStatus::default()
-    } else if what.as_it_is {
+    let before = if what.cancel || what.as_it_is {
         status_of(config, name)
     } else {
         // A link that was just made has not brought its topics yet.
@@ -403,14 +420,39 @@ fn promote(
     }
     admin_http::changed(config, &path, user)?;
     if what.cancel {
-        println_line(
-            "promotion canceled; topics and groups that were not yet promoted are still mirrored",
-        );
+        println_line(canceled(&before, what));
         return Ok(());
     }
     let link = wait(config, name, |link| waiting(link, what))?;
     print_text(&promoted((&before, &link), what));
     Ok(())
+}
+
+/// The outcome of `promote --cancel`. `before` has no name if the status could not be read.
+fn canceled(before: &LinkStatus, what: &Promotion) -> &'static str {
+    let is_everything = what.topic.is_empty() && what.group.is_empty();
+    let mut topics = before.topics.iter().filter(|it| what.means(&it.name));
+    let mut groups = before
+        .groups
+        .iter()
+        .filter(|it| is_everything || what.group.contains(&it.name));
+    let was_pending =
+        topics.any(|it| it.state == "promoting") || groups.any(|it| it.state == "promoting");
+    match was_pending || before.name.is_empty() {
+        true => {
+            "promotion canceled; topics and groups that were not yet promoted are still mirrored"
+        }
+        false => "no promotion was pending; nothing was changed",
+    }
+}
+
+/// The outcome of `reverse --stop`. `before` has no name if the status could not be read.
+fn stopped(before: &LinkStatus) -> &'static str {
+    let was_running = matches!(before.returns, Some(Returns::Running | Returns::Finishing));
+    match was_running || before.name.is_empty() {
+        true => "reverse link stopped",
+        false => "no reverse link was running",
+    }
 }
 
 /// The link's blockers and errors in one line. An error may be the cause of a blocker, so neither hides the other.
@@ -509,7 +551,7 @@ fn reverse(
             "finish",
             "all records and group offsets have been copied to the source cluster; clients can fail back to it",
         ),
-        (false, true) => ("false", "reverse link stopped"),
+        (false, true) => ("false", stopped(&status_of(config, name))),
         (false, false) => (
             "true",
             "reverse link started: new records of promoted topics are copied back to the source cluster; run `dohle link status` to see the progress",
@@ -556,126 +598,4 @@ fn returning(link: &LinkStatus) -> Result<Option<String>, String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn topic(name: &str, state: &str, lag: Option<i64>) -> TopicStatus {
-        TopicStatus {
-            name: name.to_owned(),
-            state: state.to_owned(),
-            partitions: 2,
-            lag,
-            to_return: None,
-            closed_ms: (state == "own").then_some(1250),
-            troubles: Vec::new(),
-            stopped: None,
-        }
-    }
-
-    #[test]
-    fn a_promotion_says_what_it_waits_for() {
-        let everything = Promotion {
-            topic: Vec::new(),
-            group: Vec::new(),
-            as_it_is: false,
-            cancel: false,
-        };
-        let link = |topics: &[&TopicStatus], error: Option<&str>| LinkStatus {
-            topics: topics.iter().map(|topic| (*topic).clone()).collect(),
-            errors: error.map(str::to_owned).into_iter().collect(),
-            ..LinkStatus::default()
-        };
-        let behind = topic("a", "promoting", Some(7));
-        let whole = topic("b", "promoting", Some(0));
-        let unknown = topic("c", "promoting", None);
-        let own = topic("d", "own", None);
-        let new = topic("e", "mirrored", Some(0));
-        let stopped = TopicStatus {
-            stopped: Some("f-0 lacks records".to_owned()),
-            ..topic("f", "promoting", Some(0))
-        };
-        let table = [
-            (link(&[&behind, &whole], None), Ok("7 records remain")),
-            (link(&[&whole, &own], None), Ok("b is caught up; checking")),
-            (
-                link(&[&unknown], None),
-                Ok("the source cluster has not reported"),
-            ),
-            (
-                link(&[&whole], Some("nobody listens")),
-                Ok("nobody listens"),
-            ),
-            (link(&[&whole, &stopped], None), Err("f-0 lacks records")),
-            (link(&[&own, &new], None), Err("e is not promoted")),
-        ];
-        for (link, expected) in table {
-            match (waiting(&link, &everything), expected) {
-                (Ok(Some(said)), Ok(part)) | (Err(said), Err(part)) => {
-                    assert!(said.starts_with(part), "{said}");
-                }
-                other => panic!("{other:?}"),
-            }
-        }
-        let done = link(&[&own], Some("nobody listens"));
-        assert_eq!(waiting(&done, &everything), Ok(None));
-        let given_up = TopicStatus {
-            closed_ms: None,
-            ..topic("a", "own", None)
-        };
-        let table = [
-            (
-                &whole,
-                &own,
-                "d is promoted; writes were blocked for 1.2 s\n",
-            ),
-            (&own, &own, "d is promoted (no change)\n"),
-            (
-                &behind,
-                &given_up,
-                "a is promoted; up to 7 of its records were not copied\n",
-            ),
-        ];
-        for (before, now, expected) in table {
-            let (before, now) = (link(&[before], None), link(&[now], None));
-            assert_eq!(promoted((&before, &now), &everything), expected);
-        }
-    }
-
-    #[test]
-    fn a_finish_that_cannot_complete_fails_with_the_cause() {
-        let link = |returns| LinkStatus {
-            returns: Some(returns),
-            waiting: vec!["a blocker".to_owned()],
-            errors: vec!["its cause".to_owned()],
-            ..LinkStatus::default()
-        };
-        let waiting = returning(&link(Returns::Finishing));
-        assert_eq!(waiting, Ok(Some("a blocker; its cause".to_owned())));
-        let error = returning(&link(Returns::Running)).unwrap_err();
-        assert!(error.contains("its cause"), "{error}");
-        assert_eq!(returning(&link(Returns::Stopped)), Ok(None));
-    }
-
-    #[test]
-    fn what_is_typed_arrives_as_it_is() {
-        assert_eq!(quoted("a.b|c d&e=ü"), "a.b%7Cc%20d%26e%3D%C3%BC");
-    }
-
-    #[test]
-    fn promoting_a_link_without_topics_fails() {
-        let everything = Promotion {
-            topic: Vec::new(),
-            group: Vec::new(),
-            as_it_is: false,
-            cancel: false,
-        };
-        let error = waiting(&LinkStatus::default(), &everything).unwrap_err();
-        assert!(error.contains("has no mirror topics"), "{error}");
-    }
-
-    #[test]
-    fn one_remaining_record_is_singular() {
-        assert_eq!(records_remain(1), "1 record remains");
-        assert_eq!(records_remain(2), "2 records remain");
-    }
-}
+mod tests;

@@ -21,9 +21,10 @@ use axum::{Json, Router};
 use super::{access, promotion, status};
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{ApiError, Command, Reply};
-use dohle_controller::links::{Link, LinkCommand, Promote, Returns, Reverse};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::links::{Link, LinkCommand, MirrorState, Promote, Returns, Reverse};
 use dohle_net::http::{HttpState, changed};
-use dohle_net::http_caller::{AUTHENTICATED_READS_HEADER, Caller, DescribesAll};
+use dohle_net::http_caller::{AUTHENTICATED_READS_HEADER, Caller, Denied, DescribesAll};
 use dohle_net::http_routes::{Authorization, Routes};
 
 /// The timeout for requests to the source cluster.
@@ -135,7 +136,7 @@ async fn promote(
             }
         }
     }
-    if let Err(denied) = caller.require_describe(&promote.topics, &promote.groups) {
+    if let Err(denied) = authorize(&caller, &node.metadata(), &promote) {
         return denied.into_response();
     }
     if may_poll_anonymously(&promote, &headers) && caller.needs_credentials_for_names().await {
@@ -148,6 +149,21 @@ async fn promote(
         Ok(()) => submit(&state, LinkCommand::Promote(promote)).await,
         Err(why) => (StatusCode::CONFLICT, format!("{why}\n")).into_response(),
     }
+}
+
+/// Requires `Describe` on the topics and groups that a promotion or cancellation affects, whether or not the request names them.
+fn authorize(caller: &Caller, image: &MetadataImage, promote: &Promote) -> Result<(), Denied> {
+    if !promote.is_of_everything() {
+        return caller.require_describe(&promote.topics, &promote.groups);
+    }
+    let topics = image.links().topics_of(&promote.link);
+    let mut topics = topics.filter(|topic| topic.state != MirrorState::Own);
+    let groups = image.links().groups_of(&promote.link);
+    let mut groups = groups.filter(|group| group.state == MirrorState::Promoting);
+    let is_allowed = topics.all(|topic| caller.may_describe_topic(&topic.name))
+        && groups.all(|group| caller.may_describe_group(&group.name));
+    let denied = Denied::Unauthorized("describe all topics and groups that the promotion affects");
+    is_allowed.then_some(()).ok_or(denied)
 }
 
 /// Whether the client may then poll `GET /links` without credentials. No client polls after a cancellation.

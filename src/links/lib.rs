@@ -18,6 +18,7 @@ mod offset_lookup;
 pub mod promotion;
 mod reverse_groups;
 mod reverse_link;
+mod reverse_placement;
 mod reverse_rejections;
 mod sealing;
 mod source;

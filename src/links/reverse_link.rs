@@ -7,13 +7,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::offset_lookup::{self, NOTES};
+use super::reverse_placement::{end_of, foreign};
 use super::reverse_rejections::Rejections;
 use super::{LinkState, Part, commits, current, submit};
 use dohle_base::error::ErrorCode;
@@ -264,7 +265,7 @@ impl<'a> Writing<'a> {
                 (Some(Ok(end)), Some(leader)) => {
                     let at = (*leader, end.offset);
                     let resumed = self.resume(here, partition, known, at).await?;
-                    resumed.ok_or_else(|| foreign(known, end.offset))
+                    resumed.ok_or_else(|| foreign(known.there, end.offset))
                 }
                 (Some(Err(refusal)), _) => Err(refusal.to_string()),
                 _ => Err(
@@ -315,7 +316,7 @@ impl<'a> Writing<'a> {
                     let Some(behind) = behind_others(&theirs, &ours) else {
                         return Ok(None);
                     };
-                    self.pass(partition, written.there).await;
+                    self.pass(partition, written.there..written.there).await;
                     written.there = behind;
                 }
                 None => return Ok(None),
@@ -324,8 +325,8 @@ impl<'a> Writing<'a> {
         Ok(Some(written).filter(|written| written.there == end))
     }
 
-    /// Records in the metadata that the source may have other records from `from` onward.
-    async fn pass(&self, partition: &TopicPartition, from: i64) {
+    /// Records in the metadata that the source has another producer's records at `offsets`. An empty range gives only a possible start.
+    async fn pass(&self, partition: &TopicPartition, offsets: Range<i64>) {
         let image = self.node.metadata();
         let linked = image.links().topic(&partition.topic);
         if linked.is_none_or(|linked| linked.passed_at(partition.partition).is_some()) {
@@ -334,8 +335,8 @@ impl<'a> Writing<'a> {
         let trouble = PartitionTrouble {
             partition: partition.partition,
             trouble: Trouble::Passed,
-            from: Offset(from),
-            to: Offset(from),
+            from: Offset(offsets.start),
+            to: Offset(offsets.end),
         };
         dohle_base::warn!(%partition, "{}", trouble.what());
         let topic = partition.topic.to_string();
@@ -468,13 +469,19 @@ impl<'a> Writing<'a> {
         let first = placed.iter().find(|batch| batch.partition == index);
         let further = first.filter(|batch| batch.first_offset > before.there);
         if let Some(batch) = further.filter(|_| is_compacted(self.node, partition)) {
-            self.pass(partition, before.there).await;
+            self.pass(partition, before.there..before.there).await;
             before.there = batch.first_offset;
             self.compared.remove(partition);
         }
-        let Some(there) = end_of(placed, index, before.there) else {
-            self.stop(partition, foreign(before, i64::MAX));
-            return Ok(None);
+        let there = match end_of(placed, index, before.there) {
+            Ok(there) => there,
+            Err((expected, found)) => {
+                if found > expected {
+                    self.pass(partition, expected..found).await;
+                }
+                self.stop(partition, foreign(expected, found));
+                return Ok(None);
+            }
         };
         if there == before.there + count {
             if next > before.here {
@@ -566,29 +573,6 @@ impl<'a> Writing<'a> {
         let checkpoints: Vec<_> = checkpoints.collect();
         let group = format!("{NOTES}{}", self.link.name);
         commits::write_to_source(self.there, &group, &checkpoints).await
-    }
-}
-
-/// The end offset of a partition's batches. `None` unless they are contiguous from `there`.
-fn end_of(placed: &[Placed], partition: i32, there: i64) -> Option<i64> {
-    let mut batches = placed.iter().filter(|at| at.partition == partition);
-    batches.try_fold(there, |there, batch| {
-        // An old broker returns no offset for a duplicate.
-        let is_next = batch.first_offset == there || batch.first_offset < 0;
-        is_next.then_some(there + i64::from(batch.count))
-    })
-}
-
-/// Explains why the source's log ends at `end` instead of at `known`.
-fn foreign(known: Written, end: i64) -> String {
-    let at = known.there;
-    match end < at {
-        true => format!("the source cluster has lost the records from offset {end} onward"),
-        false => {
-            format!(
-                "the source cluster has records from offset {at} onward that did not come from this cluster"
-            )
-        }
     }
 }
 

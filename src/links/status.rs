@@ -14,8 +14,8 @@ use super::{LinkState, source_client};
 use dohle_base::types::{TopicPartition, Zxid};
 use dohle_client::ClientError;
 use dohle_controller::image::MetadataImage;
-use dohle_controller::links::source::{absent, name_is_taken};
-use dohle_controller::links::{Link, LinkedTopic, MirrorState, Note, Returns};
+use dohle_controller::links::source::{absent, why_taken};
+use dohle_controller::links::{Link, LinkedTopic, MirrorState, Note, Returns, Trouble};
 use dohle_controller::topics::is_internal;
 use dohle_replication::cutover::SourceEnd;
 use dohle_replication::link_lifecycle::blocker::Blocker;
@@ -142,7 +142,7 @@ async fn of_link(node: &Node, link: &Link) -> LinkStatus {
     let asked = asked.ok();
     if let Some(asked) = &asked {
         let absent = absent(&image, link, &asked.source.topics());
-        let taken = absent.taken.iter().map(|topic| name_is_taken(topic));
+        let taken = absent.taken.iter().map(|topic| why_taken(&image, topic));
         shown.remarks.extend(taken);
         shown.coming = Some(absent.coming);
         if link.writes_back() {
@@ -226,6 +226,15 @@ fn name_of(state: MirrorState) -> String {
     name.to_owned()
 }
 
+/// Whether a stored trouble already describes the source's records after `written`.
+fn has_raced(topic: &LinkedTopic, key: &TopicPartition, written: Written) -> bool {
+    topic.troubles.iter().any(|it| {
+        (it.partition, it.trouble) == (key.partition, Trouble::Passed)
+            && it.to > it.from
+            && it.to.0 > written.there
+    })
+}
+
 fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&Asked>) -> TopicStatus {
     let partitions = image.topic(&topic.name).map_or(0, |t| t.partition_count());
     let keys = (0..).take(partitions);
@@ -276,6 +285,8 @@ fn of_topic(image: &MetadataImage, topic: &LinkedTopic, asked: Option<&Asked>) -
         .filter(|key| !writes_back || left(key) == Some(0))
     {
         let ends = asked.there.get(key).zip(written(key));
+        // After a race with another producer, some of the records beyond the checkpoint came from this cluster.
+        let ends = ends.filter(|(_, from)| !has_raced(topic, key, *from));
         if let Some((there, from)) = ends.filter(|(there, from)| there.end > from.there) {
             shown.troubles.push(format!(
                 "{key}: the source cluster has records from offset {} onward that are missing on this cluster ({} in total)",

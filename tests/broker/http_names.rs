@@ -75,7 +75,7 @@ fn paths_of(route: &str) -> Vec<String> {
     paths
 }
 
-async fn create(broker: &Broker, names: &[&str]) {
+pub(crate) async fn create(broker: &Broker, names: &[&str]) {
     let topics = names
         .iter()
         .map(|name| CreatableTopic::with_defaults(*name));
@@ -99,7 +99,7 @@ async fn allow_bob(broker: &Broker, operation: Operation, resource: ResourceType
     broker.node.submit(Command::Security(acls)).await.unwrap();
 }
 
-async fn await_text(broker: &Broker, path: &str, credentials: &str, text: &str) {
+pub(crate) async fn await_text(broker: &Broker, path: &str, credentials: &str, text: &str) {
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {
         let (_, response) = ask(broker, &format!("GET {path}"), credentials, "").await;
@@ -241,10 +241,17 @@ async fn every_route_hides_the_names_that_the_acls_hide() {
         ("DELETE /links/l", 409),
         ("PUT /links/l/access", 403),
         ("PUT /links/l/promotion?topics=merger-mirror", 403),
+        ("PUT /links/l/promotion", 403),
+        ("PUT /links/l/promotion?as_it_is=true", 403),
+        ("PUT /links/l/promotion?cancel=true", 403),
     ] {
         let (found, response) = ask(&broker, request, &bob(), "").await;
         assert!(found == status && !response.contains(SECRET), "{response}");
     }
+
+    allow_bob(&broker, Describe, Topic, "merger-mirror").await;
+    let cancel = "PUT /links/l/promotion?cancel=true";
+    assert_eq!(ask(&broker, cancel, &bob(), "").await.0, 200);
 
     allow_bob(&broker, Describe, Topic, "*").await;
     allow_bob(&broker, Describe, Group, "*").await;

@@ -14,6 +14,7 @@ mod http_names;
 mod http_rights;
 mod https;
 mod in_process;
+mod link_oauth;
 mod listeners;
 mod login;
 mod quotas;

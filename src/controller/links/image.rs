@@ -210,7 +210,7 @@ pub enum Trouble {
     /// The source has batches that cannot be kept as they are.
     #[n(3)]
     Unreadable,
-    /// The way back has gone on behind records at the source that it does not know as its own.
+    /// The reverse link wrote after unknown records on the source. Their offsets are known only if the range is not empty.
     #[n(4)]
     Passed,
 }
@@ -234,6 +234,13 @@ impl PartitionTrouble {
             Trouble::Missed => format!(
                 "the source cluster deleted offsets {from} to {} before they were mirrored",
                 to.0 - 1
+            ),
+            Trouble::Passed if to > from => format!(
+                "another producer wrote {} on the source cluster during a write of the reverse link; records from this cluster follow at offset {to}",
+                match to.0 - 1 {
+                    last if last == from.0 => format!("offset {from}"),
+                    last => format!("offsets {from} to {last}"),
+                }
             ),
             Trouble::Passed => format!(
                 "the source cluster may have records from offset {from} onward that are missing on this cluster; the reverse link appended its records after those"
@@ -269,7 +276,7 @@ impl LinkedTopic {
     pub fn why_stopped(&self) -> Option<String> {
         let trouble = self.troubles.iter().find(|known| known.trouble.stops())?;
         Some(format!(
-            "Mirroring of {}-{} has stopped: {}. Use --as-it-is to promote the topic with the records mirrored so far",
+            "Mirroring of {}-{} has stopped: {}. Delete the mirror topic to copy it again, or use --as-it-is to promote it with the records mirrored so far",
             self.name,
             trouble.partition,
             trouble.what()

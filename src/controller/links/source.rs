@@ -107,7 +107,21 @@ pub fn absent(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Abs
     absent
 }
 
-/// What is said of a topic of `Absent::taken`.
+/// Explains why a topic of `Absent::taken` is not mirrored.
+#[doc(hidden)]
+pub fn why_taken(image: &MetadataImage, topic: &str) -> String {
+    let linked = image.links().topic(topic);
+    match linked.filter(|linked| linked.state != MirrorState::Own) {
+        Some(other) => format!(
+            "topic {topic} is not mirrored by this link: cluster link {} already mirrors a topic with that name. \
+             Use --topics to give each link its own topics",
+            other.link
+        ),
+        None => name_is_taken(topic),
+    }
+}
+
+/// The message for a source topic whose name a local topic already has.
 pub fn name_is_taken(topic: &str) -> String {
     format!(
         "topic {topic} is not mirrored: a topic with that name already exists on this cluster. \
@@ -195,5 +209,7 @@ mod tests {
         assert!(look(&[has("orders", 0, 3)]).is_empty());
         assert_eq!(look(&[has("orders", 70, 5)]), ["MadeAgain"]);
         assert!(look(&[has("orders", 70, 5)]).is_empty());
+        assert!(why_taken(&image, "orders").contains("cluster link old already mirrors"));
+        assert!(why_taken(&image, "own").contains("Delete the existing topic"));
     }
 }

@@ -468,3 +468,20 @@ fn what_the_source_has_granted_follows_it_and_nothing_else_does() {
     assert_eq!(follow(vec![quota(7.0)]), [own.clone(), quota(7.0)]);
     assert_eq!(follow(Vec::new()), [own]);
 }
+
+#[test]
+fn records_that_raced_with_the_reverse_link_are_reported_with_their_offsets() {
+    for (to, expected) in [
+        (6, "may have records from offset 6 onward"),
+        (7, "wrote offset 6 on the source cluster"),
+        (9, "wrote offsets 6 to 8 on the source cluster"),
+    ] {
+        let trouble = PartitionTrouble {
+            partition: PartitionId(0),
+            trouble: Trouble::Passed,
+            from: Offset(6),
+            to: Offset(to),
+        };
+        assert!(trouble.what().contains(expected), "{}", trouble.what());
+    }
+}

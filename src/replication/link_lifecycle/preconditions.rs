@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::blocker::Blocker;
 use dohle_base::types::TopicId;
 use dohle_controller::image::MetadataImage;
-use dohle_controller::links::source::{SourceTopic, absent, name_is_taken};
+use dohle_controller::links::source::{SourceTopic, absent, why_taken};
 use dohle_controller::links::{Link, LinkedTopic, MirrorState, Promote};
 
 /// Whether a request must pass `check_promotion`. Forced promotions and cancellations work without the source.
@@ -17,7 +17,12 @@ pub fn needs_source(promote: &Promote) -> bool {
 pub fn check_on_source(linked: &LinkedTopic, source_id: Option<TopicId>) -> Result<(), Blocker> {
     match source_id {
         Some(id) if !linked.was_made_again(id) => Ok(()),
-        _ => Err(Blocker::NotOnSource(linked.name.clone())),
+        Some(_) => Err(Blocker::Stopped(format!(
+            "{} was deleted on the source cluster and then recreated. Delete the mirror topic to copy the new topic, \
+             or use --as-it-is to promote it with the old topic's records",
+            linked.name
+        ))),
+        None => Err(Blocker::NotOnSource(linked.name.clone())),
     }
 }
 
@@ -31,7 +36,7 @@ pub fn check_promotion(
     let absent = absent(image, link, source);
     let is_requested = |name: &&String| promote.is_of_everything() || promote.topics.contains(name);
     if let Some(topic) = absent.taken.iter().find(is_requested) {
-        return Err(name_is_taken(topic));
+        return Err(why_taken(image, topic));
     }
     if let Some(topic) = absent.coming.iter().find(is_requested) {
         return Err(format!(
