@@ -2,8 +2,11 @@
 //!
 //! A caller that abandons a request must also drop the connection, or the late response would be taken for the next request's.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -12,8 +15,9 @@ use kafka_protocol::protocol::{Decodable, Request};
 use rustix::net::RecvFlags;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpStream;
+use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -54,6 +58,62 @@ enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
     InProcess(DuplexStream),
+}
+
+impl Stream {
+    fn writer(&mut self) -> &mut (dyn AsyncWrite + Unpin + Send) {
+        match self {
+            Stream::Plain(stream) => stream,
+            Stream::Tls(stream) => stream,
+            Stream::InProcess(stream) => stream,
+        }
+    }
+
+    /// Cancel safe.
+    async fn read(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
+        match self {
+            Stream::Plain(stream) => stream.read_buf(buffer).await,
+            Stream::Tls(stream) => {
+                let (socket, session) = stream.get_mut();
+                tls_io::read(socket, session, buffer).await
+            }
+            Stream::InProcess(stream) => stream.read_buf(buffer).await,
+        }
+    }
+}
+
+/// Frames without a response, which are sent while a request waits.
+#[derive(Debug, Default)]
+struct Notices {
+    queued: Option<UnboundedReceiver<Bytes>>,
+    unsent: BytesMut,
+    is_unflushed: bool,
+}
+
+impl Notices {
+    fn poll_send(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut writer: &mut (dyn AsyncWrite + Unpin + Send),
+    ) -> Poll<io::Result<()>> {
+        while let Some(queued) = &mut self.queued
+            && let Poll::Ready(Some(notice)) = queued.poll_recv(cx)
+        {
+            self.unsent.extend_from_slice(&notice);
+            self.is_unflushed = true;
+        }
+        while !self.unsent.is_empty() {
+            match ready!(Pin::new(&mut writer).poll_write(cx, &self.unsent))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.unsent.advance(written),
+            }
+        }
+        if self.is_unflushed {
+            ready!(Pin::new(&mut writer).poll_flush(cx))?;
+            self.is_unflushed = false;
+        }
+        Poll::Ready(Ok(()))
+    }
 }
 
 /// Where a broker is, and how it is reached.
@@ -166,6 +226,22 @@ impl Connection {
         decode::<R>(self.exchange(request).await?, version)
     }
 
+    /// Like `ask`, but also sends the frames from `notices` while it waits. The broker must not respond to them.
+    #[doc(hidden)]
+    pub async fn ask_with_notices<R: Request>(
+        &mut self,
+        request: &R,
+        version: i16,
+        notices: UnboundedReceiver<Bytes>,
+    ) -> Result<R::Response, ConnectionError> {
+        let request = self.encode(request, version)?;
+        let notices = Notices {
+            queued: Some(notices),
+            ..Notices::default()
+        };
+        decode::<R>(self.exchange_with(request, notices).await?, version)
+    }
+
     /// Sends a request that has no response: Produce with `acks=0`.
     pub async fn tell<R: Request>(
         &mut self,
@@ -222,6 +298,14 @@ impl Connection {
         &mut self,
         request: EncodedRequest,
     ) -> BoxFuture<'_, Result<Bytes, ConnectionError>> {
+        self.exchange_with(request, Notices::default())
+    }
+
+    fn exchange_with(
+        &mut self,
+        request: EncodedRequest,
+        mut notices: Notices,
+    ) -> BoxFuture<'_, Result<Bytes, ConnectionError>> {
         let EncodedRequest {
             api,
             version,
@@ -229,7 +313,10 @@ impl Connection {
         } = request;
         Box::pin(async move {
             self.send(frame).await?;
-            let mut response = self.read_frame().await?;
+            let mut response = self.read_frame(&mut notices).await?;
+            if notices.is_unflushed {
+                self.send(notices.unsent).await?;
+            }
             let is_to_this = response.starts_with(&self.correlation_id.to_be_bytes());
             if !is_to_this && is_refusal_of_ensemble(&response) {
                 return Err(ConnectionError::Speaks(ENSEMBLE));
@@ -250,40 +337,34 @@ impl Connection {
 
     fn send(&mut self, frame: BytesMut) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
-            match &mut self.stream {
-                Stream::Plain(stream) => stream.write_all(&frame).await,
-                Stream::InProcess(stream) => stream.write_all(&frame).await,
-                Stream::Tls(stream) => {
-                    stream.write_all(&frame).await?;
-                    stream.flush().await
-                }
-            }
+            let writer = self.stream.writer();
+            writer.write_all(&frame).await?;
+            writer.flush().await
         })
     }
 
-    async fn read_frame(&mut self) -> Result<Bytes, ConnectionError> {
-        self.read_at_least(LENGTH_BYTES).await?;
+    async fn read_frame(&mut self, notices: &mut Notices) -> Result<Bytes, ConnectionError> {
+        self.read_at_least(LENGTH_BYTES, notices).await?;
         let prefix = self.read.get_i32().to_be_bytes();
         if let Some(other) = stranger(prefix) {
             return Err(ConnectionError::Speaks(other));
         }
         let length = frame::frame_length(prefix, self.largest_answer)?;
-        self.read_at_least(length).await?;
+        self.read_at_least(length, notices).await?;
         Ok(self.read.split_to(length).freeze())
     }
 
-    async fn read_at_least(&mut self, length: usize) -> io::Result<()> {
+    async fn read_at_least(&mut self, length: usize, notices: &mut Notices) -> io::Result<()> {
         self.read.reserve(length.saturating_sub(self.read.len()));
         while self.read.len() < length {
-            let read = match &mut self.stream {
-                Stream::Plain(stream) => stream.read_buf(&mut self.read).await?,
-                Stream::Tls(stream) => {
-                    let (socket, session) = stream.get_mut();
-                    tls_io::read(socket, session, &mut self.read).await?
+            // Reading continues during a write, because a broker does not read while it sends.
+            let read = poll_fn(|cx| {
+                if let Poll::Ready(Err(error)) = notices.poll_send(cx, self.stream.writer()) {
+                    return Poll::Ready(Err(error));
                 }
-                Stream::InProcess(stream) => stream.read_buf(&mut self.read).await?,
-            };
-            if read == 0 {
+                pin!(self.stream.read(&mut self.read)).poll(cx)
+            });
+            if read.await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
@@ -337,6 +418,31 @@ fn stranger(first_bytes: [u8; LENGTH_BYTES]) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_notice_and_a_response_that_both_exceed_the_buffers_do_not_deadlock() {
+        let (mut broker, client) = tokio::io::duplex(64);
+        let mut connection = Connection::in_process(client, String::new(), 2000);
+        let (sender, notices) = tokio::sync::mpsc::unbounded_channel();
+        sender.send(Bytes::from(vec![1; 1000])).unwrap();
+        let request = dohle_protocol::messages::ApiVersionsRequest::default();
+        let response = connection.ask_with_notices(&request, 0, notices);
+        let served = async {
+            let mut received = [0; 14 + 1000];
+            broker.read_exact(&mut received[..15]).await.unwrap();
+            // The correlation id, no error, and 100 APIs.
+            let header = [0, 0, 2, 98, 0, 0, 0, 1, 0, 0, 0, 0, 0, 100];
+            broker.write_all(&header).await.unwrap();
+            broker.write_all(&[0; 600]).await.unwrap();
+            broker.read_exact(&mut received[15..]).await.unwrap();
+            received
+        };
+        let both = async { tokio::join!(response, served) };
+        let both = tokio::time::timeout(Duration::from_secs(60), both).await;
+        let (response, received) = both.unwrap();
+        assert_eq!(response.unwrap().api_keys.len(), 100);
+        assert_eq!(received[14..], [1; 1000]);
+    }
 
     #[test]
     fn who_is_no_broker_is_named() {

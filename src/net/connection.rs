@@ -22,6 +22,7 @@ use dohle_api::{
 };
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Stages;
+use dohle_protocol::durable_offsets::{FlushReport, REPORT_KEY};
 use dohle_protocol::header::{HeaderError, RequestHeader};
 use dohle_protocol::{frame, produce};
 use dohle_replication::pace::Pace;
@@ -373,10 +374,9 @@ impl Connection {
             return false;
         }
         let key = self.inbox.get(4..).and_then(|rest| rest.first_chunk());
-        !self.unsettled.is_any()
-            && self
-                .pipeline
-                .admits(key.map_or(-1, |key| i16::from_be_bytes(*key)))
+        let key = key.map_or(-1, |key| i16::from_be_bytes(*key));
+        // Producers wait for a flush report, so it overtakes the follower's waiting fetch.
+        key == REPORT_KEY || (!self.unsettled.is_any() && self.pipeline.admits(key))
     }
 
     async fn start_what_is_here(&mut self) {
@@ -410,6 +410,10 @@ impl Connection {
                 return answered.refused.map_or(Ok(true), Err);
             }
         };
+        if FlushReport::is_in(&frame) {
+            api::apply_flush_report(&self.context_of(0, 0), &frame)?;
+            return Ok(true);
+        }
         let (header, body) = RequestHeader::parse(frame)?;
         let version = header.api_version;
         let ctx = self.context(&header);
@@ -427,10 +431,14 @@ impl Connection {
             let client_id = self.last_client_id.as_ref();
             self.activity.is(client_id, &self.principal);
         }
+        self.context_of(header.api_version, header.correlation_id)
+    }
+
+    fn context_of(&self, version: i16, correlation_id: i32) -> RequestContext {
         RequestContext {
             node: Arc::clone(&self.node),
-            version: header.api_version,
-            correlation_id: header.correlation_id,
+            version,
+            correlation_id,
             client_id: self.last_client_id.clone(),
             client: self.transport.peer,
             principal: self.principal.clone(),

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
+use crate::durable_offsets;
 use crate::guard::{self, GuardError};
 use crate::messages::wire;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
@@ -75,12 +76,21 @@ pub struct ForgottenTopic {
 impl FetchRequest {
     /// Reads a body. Bytes after it are ignored, as Kafka ignores them.
     pub fn parse(body: Bytes, version: i16) -> Result<FetchRequest, GuardError> {
+        Self::parse_pipelined(body, version).map(|(request, _)| request)
+    }
+
+    /// Also returns the value of the tagged field `durable_offsets::TAG`.
+    #[doc(hidden)]
+    pub fn parse_pipelined(
+        body: Bytes,
+        version: i16,
+    ) -> Result<(FetchRequest, Option<Bytes>), GuardError> {
         let mut input = body.clone();
         read(&mut input, version).map_err(|_| guard::explain(KEY, version, &body))
     }
 }
 
-fn read(input: &mut Bytes, version: i16) -> Result<FetchRequest> {
+fn read(input: &mut Bytes, version: i16) -> Result<(FetchRequest, Option<Bytes>)> {
     wire::check_version("FetchRequest", version, 4, 18)?;
     let flexible = version >= 12;
     let mut request = FetchRequest {
@@ -117,6 +127,7 @@ fn read(input: &mut Bytes, version: i16) -> Result<FetchRequest> {
     if version >= 11 {
         request.rack_id = wire::some(wire::string(input, flexible)?)?;
     }
+    let mut unflushed = None;
     if flexible {
         for _ in 0..wire::varint(input)? {
             let (tag, mut value) = wire::tagged(input)?;
@@ -127,12 +138,13 @@ fn read(input: &mut Bytes, version: i16) -> Result<FetchRequest> {
                     request.replica_epoch = wire::int64(&mut value)?;
                     wire::skip_tagged(&mut value, true)?;
                 }
+                durable_offsets::TAG => unflushed = Some(std::mem::take(&mut value)),
                 _ => continue,
             }
             wire::finished(&value)?;
         }
     }
-    Ok(request)
+    Ok((request, unflushed))
 }
 
 fn named(input: &mut Bytes, version: i16) -> Result<(StrBytes, TopicId)> {

@@ -155,14 +155,29 @@ impl RecordsSink for Cuts {
 impl<T: HasLength> FetchResponse<T> {
     /// How long the frame will be, its length field included.
     pub fn frame_length(&self, version: i16) -> Result<usize> {
+        self.length_with(version, false)
+    }
+
+    fn length_with(&self, version: i16, is_pipelined: bool) -> Result<usize> {
         let mut count = Count::default();
-        self.write(&mut count, version)?;
+        self.write(&mut count, version, is_pipelined)?;
         Ok(LENGTH_BYTES + header_length(version) + count.0)
     }
 
     /// The whole frame: length, header and body, with the records in their places.
     pub fn into_parts(self, correlation_id: i32, version: i16) -> Result<Vec<Part<T>>> {
-        let total = self.frame_length(version)?;
+        self.into_parts_with(correlation_id, version, false)
+    }
+
+    /// With `is_pipelined`, the response confirms pipelined replication to a follower; see `durable_offsets`.
+    #[doc(hidden)]
+    pub fn into_parts_with(
+        self,
+        correlation_id: i32,
+        version: i16,
+        is_pipelined: bool,
+    ) -> Result<Vec<Part<T>>> {
+        let total = self.length_with(version, is_pipelined)?;
         let partitions = self.topics.iter().flat_map(|topic| &topic.partitions);
         let foreign: usize = partitions
             .filter_map(|p| p.records.as_ref())
@@ -178,7 +193,7 @@ impl<T: HasLength> FetchResponse<T> {
             correlation_id,
             header_length(version) as i16 - 4,
         );
-        self.write(&mut cuts, version)?;
+        self.write(&mut cuts, version, is_pipelined)?;
 
         let partitions = self.topics.into_iter().flat_map(|topic| topic.partitions);
         let records = partitions.filter_map(|p| p.records.filter(|r| r.length() > 0));
@@ -195,7 +210,7 @@ impl<T: HasLength> FetchResponse<T> {
         Ok(parts)
     }
 
-    fn write<S: RecordsSink>(&self, out: &mut S, version: i16) -> Result<()> {
+    fn write<S: RecordsSink>(&self, out: &mut S, version: i16, is_pipelined: bool) -> Result<()> {
         wire::check_version("FetchResponse", version, 4, 18)?;
         let flexible = version >= 12;
         out.put(&self.throttle_time_ms.to_be_bytes());
@@ -217,7 +232,11 @@ impl<T: HasLength> FetchResponse<T> {
             }
             Ok(())
         })?;
-        if flexible {
+        if flexible && is_pipelined {
+            // Followers are never sent endpoints, so this is the only tagged field.
+            out.varint(1);
+            out.tagged(crate::durable_offsets::TAG, &[])?;
+        } else if flexible {
             let told = if version >= 16 {
                 &self.node_endpoints[..]
             } else {

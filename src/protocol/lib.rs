@@ -9,6 +9,8 @@ pub mod compressor;
 pub mod consumer_protocol;
 pub mod current_leader;
 pub mod decompressor;
+#[doc(hidden)]
+pub mod durable_offsets;
 pub mod end_txn_marker;
 pub mod fetch;
 mod fetch_response;

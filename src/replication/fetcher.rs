@@ -167,18 +167,15 @@ impl Fetcher {
                 partitions.push((partition, position));
             }
         }
-        let forgotten = std::mem::take(&mut self.forgotten).into_iter().collect();
-        let next = NextFetch {
+        // Without a request, the session must still be told later what to forget.
+        let mut followed = self.followed.values();
+        let is_needed = followed.any(|followed| followed.told.is_some());
+        is_needed.then(|| NextFetch {
             session_id: self.session_id,
             session_epoch: self.session_epoch,
             partitions,
-            forgotten,
-        };
-        let anybody = self
-            .followed
-            .values()
-            .any(|followed| followed.told.is_some());
-        anybody.then_some(next)
+            forgotten: std::mem::take(&mut self.forgotten).into_iter().collect(),
+        })
     }
 
     /// A leader has answered, with the id of its session (0: it keeps none).
@@ -347,6 +344,22 @@ mod tests {
         assert_eq!(
             said(fetcher.next_fetch(Tick(700))),
             Some((2, vec![2], vec![]))
+        );
+    }
+
+    #[test]
+    fn a_partition_is_removed_from_the_session_after_a_pause_without_requests() {
+        let mut fetcher = Fetcher::default();
+        fetcher.follow(partition(1), at(0));
+        fetcher.follow(partition(2), at(0));
+        fetcher.next_fetch(Tick(0));
+        fetcher.answered(5);
+        fetcher.refused(partition(1), Tick(0));
+        fetcher.unfollow(partition(2));
+        assert_eq!(fetcher.next_fetch(Tick(0)), None);
+        assert_eq!(
+            said(fetcher.next_fetch(Tick(10))),
+            Some((1, vec![1], vec![2]))
         );
     }
 

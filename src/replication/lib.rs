@@ -6,6 +6,8 @@ pub mod cutover;
 pub mod diverging;
 pub mod fetch_session;
 pub mod fetcher;
+#[doc(hidden)]
+pub mod flush_pipeline;
 pub mod high_watermark;
 #[doc(hidden)]
 pub mod link_lifecycle;

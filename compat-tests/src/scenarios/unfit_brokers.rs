@@ -27,15 +27,19 @@ pub fn listed() -> Vec<Test> {
     let test = |name: &str, run: fn() -> Result<()>| {
         Test::new(format!("replication::{name}"), move |_| run()).ours_only()
     };
-    let mut hanging = test("a_hanging_disk_is_avoided", hanging_disk).needs(&["strace"]);
-    if hanging.missing.is_none() {
-        let forbidden = HangingFlushes::try_out().err();
-        hanging.forbidden = forbidden.map(|error| format!("strace cannot attach ({error:#})"));
-    }
+    let with_strace = |name: &str, run: fn() -> Result<()>| {
+        let mut test = test(name, run).needs(&["strace"]);
+        if test.missing.is_none() {
+            let forbidden = HangingFlushes::try_out().err();
+            test.forbidden = forbidden.map(|error| format!("strace cannot attach ({error:#})"));
+        }
+        test
+    };
     let mut cut_off = test("a_cut_off_leader_releases_its_producers", cut_off_leader);
     cut_off.forbidden = netns::forbidden();
     vec![
-        hanging,
+        with_strace("a_hanging_disk_is_avoided", hanging_disk),
+        with_strace("a_follower_fetches_while_it_flushes", pipelined_follower),
         cut_off,
         test("a_full_disk_does_not_lead", full_disk),
         test(
@@ -156,6 +160,46 @@ fn hanging_disk() -> Result<()> {
     cluster.http_get(1, "/health/ready")?;
     send_to_all(&producer)?;
     producer.context().check_all_read(&bootstrap)
+}
+
+fn pipelined_follower() -> Result<()> {
+    // Broker 1 stays in the ISR, and only a flush report can reach the leader before the fetch times out.
+    let options = [
+        NO_LAG_LIMIT,
+        "log.flush.timeout.ms=600000",
+        "broker.session.timeout.ms=600000",
+        "replica.fetch.wait.max.ms=25000",
+    ];
+    let cluster = Cluster::start_apart((3, 1), &options)?;
+    let bootstrap = prepare(&cluster)?;
+    send_to_all(&load::producer(&bootstrap)?)?;
+    let leaders = requests::leaders(&cluster.address(2), TOPIC, ANSWER_WITHIN)?;
+    let partition = leaders.iter().position(|(leader, _)| *leader == 2);
+    let partition = i32::try_from(partition.context("broker 2 leads nothing")?)?;
+    let producer: BaseProducer = ClientConfig::new()
+        .set("bootstrap.servers", &bootstrap)
+        .set("acks", "1")
+        .create()?;
+    let high_watermark = || -> Result<i64> {
+        let client = producer.client();
+        Ok(client.fetch_watermarks(TOPIC, partition, wait::SOON)?.1)
+    };
+
+    let hang = HangingFlushes::of(cluster.pid(1)?.as_raw_nonzero().get().try_into()?)?;
+    for _ in 0..3 {
+        let record = BaseRecord::<(), str>::to(TOPIC).partition(partition);
+        let sent = producer.send(record.payload("value"));
+        sent.map_err(|(error, _)| error)?;
+        producer.flush(wait::SOON)?;
+        wait::until("the follower has the record", wait::SOON, || {
+            Ok(replication::replicas_are_equal(&cluster, TOPIC, PARTITIONS).ok())
+        })?;
+    }
+    ensure!(high_watermark()? == 1, "unflushed records were committed");
+    drop(hang);
+    wait::until("the flush is reported", Duration::from_secs(15), || {
+        Ok((high_watermark()? == 4).then_some(()))
+    })
 }
 
 fn full_disk() -> Result<()> {

@@ -7,6 +7,7 @@
 //! Records are passed to the socket as file ranges. If `replica.selector.class` enables it, a consumer that reports its rack is
 //! redirected to a replica in that rack. From v11, a follower serves any consumer, up to the high watermark known to that follower.
 //! A broker that is repairing its log can read any replica up to the log end; see `runtime/storage/repairs/peers.rs`.
+//! A dohle follower reports its durable offsets in a tagged field; see `protocol/durable_offsets.rs`.
 //! Unlike Kafka, dohle paces its responses to a librdkafka consumer that pauses after a burst; see `replication/pace.rs`.
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use dohle_controller::image::BrokerRegistration;
 use dohle_log::FetchedSlice;
 use dohle_protocol::current_leader::NodeEndpoint;
+use dohle_protocol::durable_offsets::DurableOffsets;
 use dohle_protocol::fetch::{
     AbortedTransaction, DivergingEpoch, FetchPartitionResponse, FetchRequest, FetchResponse,
     FetchTopicResponse, HasLength, KEY, Part,
@@ -35,7 +37,7 @@ use dohle_replication::pace::Sent;
 use dohle_runtime::clients::client_activity::Activity;
 use dohle_runtime::monotonic_clock;
 use dohle_runtime::replicas::fetch::{
-    FetchParams, FetchResult, FetchTarget, FetchingReplica, fetch,
+    FetchParams, FetchResult, FetchTarget, FetchingReplica, fetch_pipelined,
 };
 use dohle_runtime::replicas::partition::{Isolation, Partition};
 use dohle_runtime::storage::repairs::REPAIR_REPLICA_ID;
@@ -68,23 +70,23 @@ pub(crate) async fn handle(
     ctx: RequestContext,
     body: Bytes,
 ) -> Result<Option<Response>, RequestError> {
-    let request = FetchRequest::parse(body, ctx.version)?;
-    let request_replica = request.replica_id;
-    let from_follower = request_replica.0 >= 0;
+    let (request, unflushed) = FetchRequest::parse_pipelined(body, ctx.version)?;
+    let from_follower = request.replica_id.0 >= 0;
+    let unflushed = durable_offsets(&ctx, unflushed.filter(|_| from_follower))?;
+    let (is_pipelined, unflushed) = (unflushed.is_some(), unflushed.as_ref());
     let mut params = params(&ctx, &request);
     let is_paced =
         !from_follower && ctx.node.config().fetch_pacing_enable && ctx.activity.is_librdkafka();
     if is_paced {
         keep_pace(&ctx, &mut params).await;
     }
-    let rack = rack_of(&request);
     let begun = ctx
         .node
         .fetch_sessions
         .lock()
         .begin(session_request(&ctx, &request), ctx.node.now());
     let (wanted, session) = match begun {
-        Begun::Refused(code) => return encode(&ctx, failed(code)),
+        Begun::Refused(code) => return encode(&ctx, failed(code), is_pipelined),
         Begun::Sessionless(wanted) => (wanted, Session::None),
         Begun::Full(wanted) => (wanted, Session::Open),
         Begun::Incremental(session) => (
@@ -95,28 +97,17 @@ pub(crate) async fn handle(
             Session::Continue(session),
         ),
     };
-    let targets: Vec<FetchTarget> = wanted
-        .into_iter()
-        .map(|(key, request)| {
-            let partition = locate(&ctx, &key, request_replica)
-                .and_then(|found| follower_of(&ctx, found, request_replica, &request));
-            FetchTarget {
-                preferred: nearest(&ctx, &rack, &partition, request.fetch_offset),
-                partition,
-                key,
-                request,
-            }
-        })
-        .collect();
+    let targets = targets(&ctx, &request, wanted);
     let session = InSession::new(&ctx, session);
     let cold_reads = &ctx.node.cold_reads;
     let results = tokio::select! {
         biased;
-        results = fetch(cold_reads, &targets, params) => results,
+        results = fetch_pipelined(cold_reads, &targets, params, unflushed) => results,
         // What is there now is the answer.
         () = ctx.node.waits_given_up() => {
             let max_wait = Duration::ZERO;
-            fetch(cold_reads, &targets, FetchParams { max_wait, ..params }).await
+            let params = FetchParams { max_wait, ..params };
+            fetch_pipelined(cold_reads, &targets, params, unflushed).await
         }
     };
     if is_paced {
@@ -128,11 +119,42 @@ pub(crate) async fn handle(
         from_follower,
     };
     let response = session.answer(&targets, results, kind);
-    let mut response = encode(&ctx, response)?;
+    let mut response = encode(&ctx, response, is_pipelined)?;
     if let Some(response) = &mut response {
         response.to_follower = from_follower;
     }
     Ok(response)
+}
+
+fn durable_offsets(
+    ctx: &RequestContext,
+    tagged: Option<Bytes>,
+) -> Result<Option<DurableOffsets>, RequestError> {
+    let listed = tagged.as_deref().map(DurableOffsets::decode).transpose();
+    listed.map_err(|error| RequestError::Decode {
+        api: NAME,
+        version: ctx.version,
+        reason: error.to_string(),
+    })
+}
+
+fn targets(
+    ctx: &RequestContext,
+    fetch: &FetchRequest,
+    wanted: Vec<(FetchKey, FetchPartition)>,
+) -> Vec<FetchTarget> {
+    let (rack, replica) = (rack_of(fetch), fetch.replica_id);
+    let target = |(key, request): (FetchKey, FetchPartition)| {
+        let partition =
+            locate(ctx, &key, replica).and_then(|found| follower_of(ctx, found, replica, &request));
+        FetchTarget {
+            preferred: nearest(ctx, &rack, &partition, request.fetch_offset),
+            partition,
+            key,
+            request,
+        }
+    };
+    wanted.into_iter().map(target).collect()
 }
 
 fn params<'a>(ctx: &'a RequestContext, request: &FetchRequest) -> FetchParams<'a> {
@@ -534,6 +556,7 @@ fn failed(code: ErrorCode) -> FetchResponse<FileRange> {
 fn encode(
     ctx: &RequestContext,
     mut response: FetchResponse<FileRange>,
+    is_pipelined: bool,
 ) -> Result<Option<Response>, RequestError> {
     ctx.node.metrics.replied_error(KEY, response.error);
     let mut records = 0;
@@ -544,7 +567,7 @@ fn encode(
     let rest_ms = ctx.used(QuotaKey::ConsumerByteRate, records as f64);
     response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
     let parts = response
-        .into_parts(ctx.correlation_id, ctx.version)
+        .into_parts_with(ctx.correlation_id, ctx.version, is_pipelined)
         .map_err(|error| RequestError::Encode {
             api: NAME,
             version: ctx.version,

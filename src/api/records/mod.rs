@@ -4,6 +4,7 @@ mod copied_producers;
 pub(crate) mod delete_records;
 pub(crate) mod describe_producers;
 pub(crate) mod fetch;
+pub(crate) mod flush_report;
 pub(crate) mod list_offsets;
 pub(crate) mod offset_for_leader_epoch;
 pub(crate) mod produce;

@@ -249,4 +249,13 @@ impl BrokerConnection {
     pub async fn ask<R: Asks>(&mut self, request: &R) -> Result<R::Response, ConnectionError> {
         self.0.ask(request, R::VERSION).await
     }
+
+    /// Sends the frames from `notices` while it waits for the response.
+    pub(crate) async fn ask_with_notices<R: Asks>(
+        &mut self,
+        request: &R,
+        notices: mpsc::UnboundedReceiver<bytes::Bytes>,
+    ) -> Result<R::Response, ConnectionError> {
+        self.0.ask_with_notices(request, R::VERSION, notices).await
+    }
 }

@@ -8,6 +8,7 @@
 //! A lookup that would block on the disk waits on a separate thread, without the partition's lock, and is then retried. While the
 //! replication quota is exceeded, an out-of-sync follower gets no records from a throttled partition and is not woken by appends to it.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,10 +22,12 @@ use dohle_base::disk::open_files::held_at_most;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_log::Reads;
+use dohle_protocol::durable_offsets::DurableOffsets;
 use dohle_replication::fetch_session::{FetchKey, FetchPartition};
+use dohle_replication::fetcher::FollowedPartition;
 use dohle_replication::quota::Side;
 use dohle_replication::repair::FollowerAlert;
-use dohle_replication::replicas::FollowerFetch;
+use dohle_replication::replicas::{Durable, FollowerFetch};
 
 /// One partition of a fetch: where it is, or why it may not be read.
 #[derive(Debug, Clone)]
@@ -72,6 +75,9 @@ pub struct FetchParams<'a> {
 /// What one partition answered, in the order of the targets.
 pub type FetchResult = Result<ReadOutcome, ErrorCode>;
 
+/// The durable offsets of the partitions that a follower has not flushed up to their fetch offsets.
+type Unflushed = HashMap<FollowedPartition, Durable>;
+
 /// A look-up misses a few pages: names, of an index, of the log. More often than this, they are forgotten
 /// as fast as they are read.
 const MISSES: usize = 64;
@@ -81,7 +87,23 @@ pub async fn fetch(
     targets: &[FetchTarget],
     params: FetchParams<'_>,
 ) -> Vec<FetchResult> {
-    let results = wait_and_read(cold, targets, params).await;
+    fetch_pipelined(cold, targets, params, None).await
+}
+
+/// The same for a follower that lists the partitions that it has not flushed up to their fetch offsets.
+#[doc(hidden)]
+pub async fn fetch_pipelined(
+    cold: &ColdReads,
+    targets: &[FetchTarget],
+    params: FetchParams<'_>,
+    unflushed: Option<&DurableOffsets>,
+) -> Vec<FetchResult> {
+    let unflushed = unflushed.into_iter().flat_map(|listed| {
+        let (fetch, offsets) = (listed.fetch, listed.offsets.iter().copied());
+        offsets.map(move |(partition, offset)| (partition, Durable { fetch, offset }))
+    });
+    let unflushed: Unflushed = unflushed.collect();
+    let results = wait_and_read(cold, targets, params, &unflushed).await;
     if let Some(replica) = params.follower {
         for outcome in results.iter().flatten() {
             let bytes = outcome.slice.as_ref().map_or(0, |slice| slice.len as usize);
@@ -96,8 +118,9 @@ async fn wait_and_read(
     cold: &ColdReads,
     targets: &[FetchTarget],
     params: FetchParams<'_>,
+    unflushed: &Unflushed,
 ) -> Vec<FetchResult> {
-    let mut results = read_all(cold, targets, params).await;
+    let mut results = read_all(cold, targets, params, unflushed).await;
     if targets.iter().all(FetchTarget::is_left_out) || params.max_wait.is_zero() {
         return sure(results);
     }
@@ -111,7 +134,7 @@ async fn wait_and_read(
         let woken = tokio::time::timeout_at(deadline, standing.waiter.wait()).await;
         drop(standing);
         drop(results);
-        results = read_all(cold, targets, params).await;
+        results = read_all(cold, targets, params, unflushed).await;
         // The bytes were counted for who reads everything; who reads what is committed counts them now.
         if woken.is_err() || params.isolation != Isolation::ReadCommitted {
             return sure(results);
@@ -132,6 +155,7 @@ async fn read_all(
     cold: &ColdReads,
     targets: &[FetchTarget],
     params: FetchParams<'_>,
+    unflushed: &Unflushed,
 ) -> Vec<FetchResult> {
     let exceeded = params
         .follower
@@ -165,25 +189,21 @@ async fn read_all(
             outcome.preferred = Some(preferred);
             outcome.slice = None;
         }
-        let diverging = result.as_ref().ok().and_then(|outcome| outcome.diverging);
-        if let (Some(replica), Some((_, cut))) = (params.follower, diverging) {
-            let theirs = (request.last_fetched_epoch, request.offset);
-            if FollowerAlert::of(target.request.log_start_offset)
-                == Some(FollowerAlert::KeepsCommitted)
-            {
-                partition.on_truncation_refused(replica.node);
-            }
-            result = partition.before_cut(replica.node, theirs, cut).and(result);
+        if let Some(replica) = params.follower {
+            result =
+                result.and_then(|outcome| check_truncation(partition, target, replica, outcome));
         }
         if let (Some(replica), Ok(outcome)) = (params.follower, &mut result)
             && outcome.diverging.is_none()
         {
-            let (throttled, in_sync) = partition.on_follower_fetch(FollowerFetch {
+            let fetch = FollowerFetch {
                 node: replica.node,
                 broker_epoch: replica.broker_epoch,
                 offset: request.offset,
                 log_start: target.request.log_start_offset,
-            });
+            };
+            let durable = unflushed.get(&(partition.topic_id, partition.index));
+            let (throttled, in_sync) = partition.on_pipelined_fetch(fetch, durable.copied());
             outcome.throttled = throttled;
             if !in_sync && exceeded.until(throttled).is_some() {
                 outcome.hold_back();
@@ -203,6 +223,24 @@ async fn read_all(
         results.push(result);
     }
     results
+}
+
+/// A leader that would make a follower truncate may have to step down instead.
+fn check_truncation(
+    partition: &Arc<Partition>,
+    target: &FetchTarget,
+    replica: FetchingReplica<'_>,
+    outcome: ReadOutcome,
+) -> FetchResult {
+    if let Some((_, cut)) = outcome.diverging {
+        let asked = &target.request;
+        if FollowerAlert::of(asked.log_start_offset) == Some(FollowerAlert::KeepsCommitted) {
+            partition.on_truncation_refused(replica.node);
+        }
+        let theirs = (asked.last_fetched_epoch, asked.fetch_offset);
+        partition.before_cut(replica.node, theirs, cut)?;
+    }
+    Ok(outcome)
 }
 
 async fn read_one(cold: &ColdReads, partition: &Partition, request: ReadRequest) -> FetchResult {

@@ -6,7 +6,7 @@
 use super::controller::{DURABLE_ACKS, options, topic_option};
 use super::ensemble::{Ensemble, Process};
 use super::mutation::Mutation;
-use super::node::{Fetch, SimNode};
+use super::node::SimNode;
 use super::versions::{TOPIC, Version, state_in};
 use crate::chance::Chance;
 use crate::disk::CrashOutcome;
@@ -36,6 +36,10 @@ pub(crate) struct Cluster {
     pub(crate) mutation: Mutation,
     pub(crate) durable: bool,
     pub(crate) leaders: u64,
+    pub(super) fetches: u64,
+    pub(super) flush_reports: u64,
+    /// Nodes may restart as a release without pipelined replication.
+    pub(super) mixes_releases: bool,
     /// Disks are replaced by empty ones. Where a record may be on one alone they are not.
     pub(super) loses_disks: bool,
     /// A node has damaged files, so no other disk may be lost.
@@ -103,6 +107,9 @@ impl Cluster {
             mutation,
             durable,
             leaders: 0,
+            fetches: 0,
+            flush_reports: 0,
+            mixes_releases: false,
             loses_disks,
             has_damage: false,
             disks: 0,
@@ -452,40 +459,6 @@ impl Cluster {
         self.events.push(event);
     }
 
-    /// One move of a follower's fetch; a message may be lost.
-    pub(crate) fn fetch(&mut self, at: usize) {
-        let lost = !self.is_calm && self.chance.permille(10);
-        let fetch = std::mem::replace(&mut self.nodes[at].fetch, Fetch::Idle);
-        let me = NodeId(self.nodes[at].id);
-        match fetch {
-            _ if lost => {}
-            Fetch::Idle => {
-                let leader = self.versions[self.nodes[at].applied].state.leader;
-                let epoch = self.image.broker(me);
-                let epoch = epoch.map_or(-1, |broker| broker.epoch.0 as i64);
-                self.nodes[at].ask(leader, epoch, self.mutation);
-            }
-            Fetch::Asked(leader, broker_epoch, asked) => {
-                let to = leader.0 as usize - 1;
-                let ensemble = self.ensemble.as_ref();
-                if ensemble.is_some_and(|one| one.is_cut(at, to) || one.is_cut(to, at)) {
-                    // It hears nothing, and asks again.
-                } else if self.is_paused(to) {
-                    self.nodes[at].fetch = Fetch::Asked(leader, broker_epoch, asked);
-                } else if let Some(answer) =
-                    self.nodes[to].answer(me, broker_epoch, asked, self.mutation)
-                {
-                    self.nodes[at].fetch = Fetch::Answered(answer);
-                }
-            }
-            Fetch::Answered(answer) => {
-                let now = self.time();
-                self.nodes[at].take(answer, now, self.mutation);
-            }
-            Fetch::Flushing(on_disk) => self.nodes[at].wait_for_disk(on_disk),
-        }
-    }
-
     /// The next changes of metadata get there.
     pub(crate) fn learn(&mut self, at: usize) {
         let last = self.nodes[at].applied + self.chance.between(1, 3) as usize;
@@ -578,6 +551,7 @@ impl Cluster {
         }
         let known = self.last_known(at);
         self.nodes[at].applied = known;
+        self.nodes[at].is_old_release = self.mixes_releases && self.chance.permille(500);
         self.nodes[at].start(&self.versions[known], self.mutation);
         let offsets = self.nodes[at].partition.as_ref();
         let offsets = offsets.map(|partition| partition.offsets());

@@ -15,8 +15,9 @@ use std::sync::Arc;
 
 use self::harm::{Harm, Snapshot};
 use super::cluster::Cluster;
+use super::fetches::Fetch;
 use super::mutation::Mutation;
-use super::node::{Fetch, bytes_of};
+use super::node::bytes_of;
 use super::world::World;
 use crate::chance::Chance;
 use crate::disk::CrashOutcome;

@@ -31,6 +31,7 @@ mod consumer;
 mod controller;
 mod damage;
 mod ensemble;
+mod fetches;
 mod health;
 mod history;
 mod leaders;

@@ -18,6 +18,12 @@ pub(crate) enum Mutation {
     FetchWithoutEpoch,
     /// It says that it has what its disk does not have yet.
     AnswerBeforeFlush,
+    /// A follower lists the right durable offset in its fetch, but reports the flush before it has ended.
+    ReportBeforeFlush,
+    /// A follower fetches while it flushes, although its leader may be a release that ignores durable offsets.
+    PipelineWithoutConfirmation,
+    /// A follower relies on the confirmation of an earlier connection, although the leader may have been rolled back since.
+    KeepConfirmationAfterReconnect,
     /// Nobody waits for a disk, and machines lose their power.
     CommitInMemory,
     /// Whoever is last in sync leads again, whatever its disk has lost (KIP-966).
@@ -70,11 +76,12 @@ pub(crate) enum Mutation {
 
 impl Mutation {
     /// Those that chance finds in this world, with the seed that found it last. What takes a rarer chain of events is among the scenarios.
-    pub(super) const FOUND_BY_CHANCE: [(Mutation, u64); 10] = [
+    pub(super) const FOUND_BY_CHANCE: [(Mutation, u64); 11] = [
         (Mutation::TruncateToHighWatermark, 26),
         (Mutation::TruncateNothing, 3),
         (Mutation::TruncateToEndOfEpoch, 24),
         (Mutation::AnswerBeforeFlush, 21),
+        (Mutation::ReportBeforeFlush, 1),
         (Mutation::CommitInMemory, 36),
         (Mutation::ReplaceDiskUnseen, 56),
         (Mutation::ForgetSequences, 1),

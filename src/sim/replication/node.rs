@@ -1,13 +1,12 @@
-//! One node of the simulation: its disk, its replica of the partition where it has one, and the fetch that it has under way
-//! as a follower.
+//! One node of the simulation: its disk, and its replica of the partition if it has one. `fetches` has its part in replication.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tokio::sync::oneshot::error::TryRecvError;
 use uuid::Uuid;
 
 use super::broker::{SimBroker, delete_strangers, forget_numbers, format, has_album};
+use super::fetches::Fetch;
 use super::mutation::Mutation;
 use super::versions::{TOPIC, Version};
 use crate::chance::{Chance, digest};
@@ -24,42 +23,14 @@ use dohle_controller::testing::CLUSTER_ID;
 use dohle_log::integrity::DamagedRange;
 use dohle_log::{FetchedSlice, LogManager, PartitionLog, ReadError};
 use dohle_protocol::record_batch::{Batches, Records};
-use dohle_replication::diverging::LeadersEpoch;
-use dohle_replication::fetcher::Position;
-use dohle_replication::repair::FollowerAlert;
-use dohle_replication::replicas::FollowerFetch;
+use dohle_replication::flush_pipeline::FlushPipeline;
 use dohle_runtime::replicas::lease::HeldLease;
-use dohle_runtime::replicas::partition::following::{FollowError, FromLeader, OnDisk};
-use dohle_runtime::replicas::partition::{
-    Appended, Isolation, Partition, ProduceError, ReadRequest,
-};
+use dohle_runtime::replicas::partition::{Appended, Partition, ProduceError, ReadRequest};
 use dohle_runtime::replicas::partitions::Partitions;
-use dohle_runtime::storage::flusher::manual::forget_cut;
 
 const MAX_BATCH: usize = 1 << 20;
 /// What may still reach the disk when a machine loses its power in the middle of something.
 const LAST_CHANGES: u64 = 12;
-
-/// What a leader answered to a fetch.
-#[derive(Debug)]
-pub(crate) struct Answer {
-    topic: TopicId,
-    leader_epoch: LeaderEpoch,
-    records: Vec<u8>,
-    high_watermark: Offset,
-    log_start: Offset,
-    cut: Option<Cut>,
-}
-
-/// How a follower's log is to be cut.
-#[derive(Debug)]
-enum Cut {
-    Diverging(LeadersEpoch),
-    /// Its leader has nothing of what it asks for, and begins there.
-    StartAgain(Offset),
-    /// By a rule of old.
-    To(Offset),
-}
 
 /// What a consumer's fetch found.
 #[derive(Debug)]
@@ -76,27 +47,6 @@ pub(super) struct SimRecord {
     pub(super) offset: i64,
     pub(super) value: u64,
     pub(super) epoch: LeaderEpoch,
-}
-
-/// What a follower asks for.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Asked {
-    topic: TopicId,
-    position: Position,
-    /// Its log was compared with the leader's under this epoch already.
-    is_compared: bool,
-}
-
-/// Where a follower's fetch is.
-#[derive(Debug)]
-pub(crate) enum Fetch {
-    Idle,
-    /// On its way to a leader, from this incarnation of the broker.
-    Asked(NodeId, i64, Asked),
-    /// On its way back.
-    Answered(Answer),
-    /// It is not to be told of before it is on disk.
-    Flushing(OnDisk),
 }
 
 /// What a node's files had of the topic after a crash.
@@ -124,7 +74,12 @@ pub(crate) struct SimNode {
     pub(crate) partition: Option<Arc<Partition>>,
     pub(super) fetch: Fetch,
     /// Under which its log was last compared with the leader's.
-    compared: LeaderEpoch,
+    pub(super) compared: LeaderEpoch,
+    pub(super) pipeline: FlushPipeline,
+    /// The leader that it is connected to, and how often that had died by then.
+    pub(super) connection: Option<(NodeId, u64)>,
+    /// It runs a release that does not know durable offsets.
+    pub(super) is_old_release: bool,
     /// How much of the metadata it has applied.
     pub(crate) applied: usize,
     /// How much that must be before the controller's answer to a change of the ISR is heard.
@@ -162,6 +117,9 @@ impl SimNode {
             partition: None,
             fetch: Fetch::Idle,
             compared: LeaderEpoch::UNKNOWN,
+            pipeline: FlushPipeline::default(),
+            connection: None,
+            is_old_release: false,
             applied: 0,
             hears_of_isr_at: None,
             registration: None,
@@ -267,6 +225,7 @@ impl SimNode {
             self.partition = partition;
             self.fetch = Fetch::Idle;
             self.compared = LeaderEpoch::UNKNOWN;
+            self.pipeline = FlushPipeline::default();
             self.hears_of_isr_at = None;
             self.shown = 0;
         }
@@ -409,159 +368,7 @@ impl SimNode {
         }
     }
 
-    /// Asks the leader that it knows of, where it follows one.
-    pub(super) fn ask(&mut self, leader: NodeId, broker_epoch: i64, mutation: Mutation) {
-        if let Some(partition) = &self.partition
-            && leader != NodeId::NONE
-            && leader != NodeId(self.id)
-            && let Some((position, on_disk)) = partition.begin_following()
-        {
-            self.fetch = match on_disk {
-                Some(on_disk) if mutation != Mutation::AnswerBeforeFlush => {
-                    Fetch::Flushing(on_disk)
-                }
-                _ => {
-                    let is_compared = self.compared == position.leader_epoch;
-                    let asked = Asked {
-                        topic: partition.topic_id,
-                        position,
-                        is_compared,
-                    };
-                    Fetch::Asked(leader, broker_epoch, asked)
-                }
-            };
-        }
-    }
-
-    pub(super) fn wait_for_disk(&mut self, mut on_disk: OnDisk) {
-        if on_disk.try_recv() == Err(TryRecvError::Empty) {
-            self.fetch = Fetch::Flushing(on_disk);
-        }
-    }
-
-    /// As a leader: what the fetch path does. `None` where it refuses.
-    pub(super) fn answer(
-        &self,
-        from: NodeId,
-        broker_epoch: i64,
-        asked: Asked,
-        mutation: Mutation,
-    ) -> Option<Answer> {
-        let partition = self.partition_of(asked.topic).ok()?;
-        let position = asked.position;
-        let names_epochs = mutation != Mutation::FetchWithoutEpoch || !asked.is_compared;
-        let is_compared = names_epochs && mutation.compares_epochs();
-        let unless = |named: bool, epoch| if named { epoch } else { LeaderEpoch::UNKNOWN };
-        let read = partition.read(ReadRequest {
-            offset: position.offset,
-            max_bytes: 400,
-            min_one_batch: true,
-            isolation: Isolation::LogEnd,
-            current_leader_epoch: unless(names_epochs, position.leader_epoch),
-            last_fetched_epoch: unless(is_compared, position.last_fetched_epoch),
-            any_replica: false,
-        });
-        let read = match read {
-            Ok(read) => read,
-            Err(ErrorCode::OffsetOutOfRange) => {
-                let start = partition.offsets().log_start;
-                return Some(Answer {
-                    topic: asked.topic,
-                    leader_epoch: position.leader_epoch,
-                    records: Vec::new(),
-                    high_watermark: Offset::ZERO,
-                    log_start: start,
-                    cut: Some(Cut::StartAgain(start)),
-                });
-            }
-            Err(_) => return None,
-        };
-        let diverging = read.diverging;
-        if let Some((_, cut)) = diverging.filter(|_| mutation.yields()) {
-            let theirs = (position.last_fetched_epoch, position.offset);
-            if FollowerAlert::of(position.log_start) == Some(FollowerAlert::KeepsCommitted) {
-                partition.on_truncation_refused(from);
-            }
-            partition.before_cut(from, theirs, cut).ok()?;
-        }
-        let diverging = diverging.map(|(epoch, end)| Cut::Diverging(LeadersEpoch { epoch, end }));
-        let cut = diverging.or_else(|| mutation.cut_of_old(partition, position).map(Cut::To));
-        if cut.is_none() {
-            partition.on_follower_fetch(FollowerFetch {
-                node: from,
-                broker_epoch,
-                offset: position.offset,
-                log_start: position.log_start,
-            });
-        }
-        Some(Answer {
-            topic: asked.topic,
-            leader_epoch: position.leader_epoch,
-            records: read.slice.as_ref().map(bytes_of).unwrap_or_default(),
-            high_watermark: partition.offsets().high_watermark,
-            log_start: read.log_start_offset,
-            cut,
-        })
-    }
-
-    /// As a follower: what the fetcher does with an answer.
-    pub(super) fn take(&mut self, answer: Answer, now: TimestampMs, mutation: Mutation) {
-        self.fetch = Fetch::Idle;
-        let Ok(partition) = self.partition_of(answer.topic) else {
-            return;
-        };
-        let settle_cut = || match &self.broker {
-            _ if mutation == Mutation::ForgetCuts => forget_cut(partition),
-            Some(broker) => broker.partitions().settle_cuts(&[Arc::clone(partition)]),
-            None => {}
-        };
-        match answer.cut {
-            // It may have changed its leader meanwhile.
-            Some(Cut::Diverging(leaders)) => {
-                if !mutation.yields() {
-                    partition.forget_eligibility();
-                }
-                let _ = partition.truncate_to_leader(answer.leader_epoch, leaders);
-                return settle_cut();
-            }
-            Some(Cut::StartAgain(start)) => {
-                let _ = partition.start_again_at(answer.leader_epoch, start);
-                return settle_cut();
-            }
-            Some(Cut::To(end)) => {
-                partition.with_log(|log| log.truncate_to(end)).unwrap();
-                return;
-            }
-            None => {}
-        }
-        let sent = FromLeader {
-            leader_epoch: answer.leader_epoch,
-            records: &answer.records,
-            high_watermark: answer.high_watermark,
-            log_start: answer.log_start,
-        };
-        let taken = match partition.append_from_leader(sent, now) {
-            Err(FollowError::BeginsWithin(offset)) => {
-                let begun = partition.start_again_at(answer.leader_epoch, offset);
-                settle_cut();
-                let taken = begun.and_then(|_| partition.append_from_leader(sent, now));
-                // As after a start, it learns again from its leader what is committed of this batch.
-                self.shown = self.shown.min(offset.0);
-                taken
-            }
-            taken => taken,
-        };
-        if let Ok((position, on_disk)) = taken {
-            self.compared = position.leader_epoch;
-            if let Some(on_disk) = on_disk
-                && mutation != Mutation::AnswerBeforeFlush
-            {
-                self.fetch = Fetch::Flushing(on_disk);
-            }
-        }
-    }
-
-    fn partition_of(&self, topic: TopicId) -> Result<&Arc<Partition>, ErrorCode> {
+    pub(super) fn partition_of(&self, topic: TopicId) -> Result<&Arc<Partition>, ErrorCode> {
         let partition = self.partition.as_ref();
         let partition = partition.filter(|partition| partition.topic_id == topic);
         partition.ok_or(ErrorCode::UnknownTopicId)

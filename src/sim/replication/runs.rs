@@ -27,7 +27,7 @@ fn run(seed: u64, mutation: Mutation) -> (World, Result<(), String>) {
 #[test]
 fn nothing_acknowledged_is_lost_and_replicas_agree() {
     let (mut acknowledged, mut leaders, mut disks, mut minimums, mut topics) = (0, 0, 0, 0, 0);
-    let mut redirected = 0;
+    let (mut redirected, mut flush_reports) = (0, 0);
     for seed in 1..=40 {
         let (world, result) = run(seed, Mutation::None);
         assert_eq!(result, Ok(()), "seed {seed}");
@@ -36,6 +36,7 @@ fn nothing_acknowledged_is_lost_and_replicas_agree() {
         disks += world.cluster.disks;
         minimums += world.cluster.minimums;
         topics += world.cluster.topics;
+        flush_reports += world.cluster.flush_reports;
         redirected += world.errands.redirected;
     }
     println!(
@@ -45,6 +46,7 @@ fn nothing_acknowledged_is_lost_and_replicas_agree() {
         acknowledged > 2_000 && leaders > 100 && disks > 5 && minimums > 10 && topics > 5,
         "too little happened"
     );
+    assert!(flush_reports > 100, "{flush_reports} flush reports");
     assert!(redirected > 20, "{redirected} requests lost their broker");
 }
 

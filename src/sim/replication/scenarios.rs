@@ -3,8 +3,8 @@
 //! A scenario says which node does what; afterwards everybody comes back, and the histories are judged as after any run.
 
 use super::cluster::Cluster;
+use super::fetches::Fetch;
 use super::mutation::Mutation;
-use super::node::Fetch;
 use super::world::World;
 use crate::chance::Chance;
 use crate::disk::CrashOutcome;
@@ -18,7 +18,7 @@ struct Scenario {
     play: fn(&mut World) -> Result<(), String>,
 }
 
-const SCENARIOS: [Scenario; 16] = [
+const SCENARIOS: [Scenario; 19] = [
     Scenario {
         name: "KAFKA-1211: a new leader's follower had more than it knew to be committed",
         old_rule: Mutation::TruncateToHighWatermark,
@@ -115,6 +115,24 @@ const SCENARIOS: [Scenario; 16] = [
         durable: true,
         play: log_is_gone,
     },
+    Scenario {
+        name: "a follower loses power while its fetch waits at the leader",
+        old_rule: Mutation::ReportBeforeFlush,
+        durable: true,
+        play: follower_loses_unflushed_records,
+    },
+    Scenario {
+        name: "a follower with unflushed records gets a leader of an older release",
+        old_rule: Mutation::PipelineWithoutConfirmation,
+        durable: true,
+        play: older_release_takes_over,
+    },
+    Scenario {
+        name: "the same, after its previous leader confirmed pipelining",
+        old_rule: Mutation::KeepConfirmationAfterReconnect,
+        durable: true,
+        play: older_release_takes_over,
+    },
 ];
 
 impl World {
@@ -122,6 +140,41 @@ impl World {
     pub(super) fn writes(&mut self, node: usize) {
         self.produce(node - 1);
     }
+}
+
+/// Node 3 fetches a record and continues to fetch, but does not flush it.
+fn leave_record_unflushed(world: &mut World) {
+    world.writes(1);
+    world.cluster.copies(2);
+    world.cluster.copies(3);
+    world.writes(1);
+    world.cluster.nodes[2].is_disk_busy = true;
+    world.cluster.copies(3);
+}
+
+fn lose_unflushed_record(world: &mut World) -> Result<(), String> {
+    world.hear()?;
+    world.cluster.nodes[2].is_disk_busy = false;
+    world.cluster.fails(3, CrashOutcome::Nothing);
+    Ok(())
+}
+
+fn follower_loses_unflushed_records(world: &mut World) -> Result<(), String> {
+    leave_record_unflushed(world);
+    world.cluster.copies(2);
+    (0..10).for_each(|_| world.cluster.fetch(2));
+    lose_unflushed_record(world)
+}
+
+fn older_release_takes_over(world: &mut World) -> Result<(), String> {
+    world.cluster.nodes[1].is_old_release = true;
+    leave_record_unflushed(world);
+    world.cluster.copies(2);
+    world.cluster.fails(1, CrashOutcome::Everything);
+    assert_eq!(world.cluster.leader(), 2);
+    (0..10).for_each(|_| world.cluster.fetch(2));
+    world.history.show(&mut world.cluster.nodes[1])?;
+    lose_unflushed_record(world)
 }
 
 fn leader_dies_before_followers_hear(world: &mut World) -> Result<(), String> {

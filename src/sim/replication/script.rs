@@ -1,7 +1,7 @@
 //! What scenarios have nodes do, by their ids and one after the other.
 
 use super::cluster::Cluster;
-use super::node::Fetch;
+use super::fetches::Fetch;
 use crate::disk::CrashOutcome;
 
 impl Cluster {

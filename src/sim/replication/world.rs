@@ -47,6 +47,7 @@ impl World {
             cluster.allow_unclean_elections();
         }
         cluster.mixes_up_disks = mutation == Mutation::None && seed % 4 == 1;
+        cluster.mixes_releases = seed % 3 == 2;
         if mutation == Mutation::None && seed.is_multiple_of(2) {
             return Self::with(cluster.with_ensemble());
         }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::{CommitOutcome, Partition, State};
 use dohle_base::error::ErrorCode;
@@ -14,6 +14,7 @@ use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_log::{AppendError, CutLog, LogDir};
 use dohle_replication::diverging::{self, LeadersEpoch};
 use dohle_replication::fetcher::Position;
+use dohle_replication::flush_pipeline::FlushProgress;
 use dohle_replication::quota::Throttled;
 use dohle_replication::repair::FollowerAlert;
 
@@ -81,6 +82,12 @@ impl State {
         let end = self.log.log_end_offset();
         let is_empty = self.log.log_start_offset() == end;
         batch < end && (is_empty || end <= leaders_start)
+    }
+
+    pub(super) fn notify_flush_listener(&mut self) {
+        if let Some(listener) = self.flush_listener.take() {
+            listener.notify_one();
+        }
     }
 
     /// The leader's marks, as far as this log goes.
@@ -172,6 +179,30 @@ impl Partition {
             state.commits.push_back((target, sender));
             receiver
         })
+    }
+
+    /// How much of the log may be acknowledged to the leader of `epoch`, or `None` if that leadership term has ended or the disk has
+    /// failed. If records remain unflushed, `listener` is notified once when the result may have changed.
+    #[doc(hidden)]
+    pub fn flush_progress(
+        self: &Arc<Self>,
+        epoch: LeaderEpoch,
+        listener: &Arc<Notify>,
+    ) -> Option<FlushProgress> {
+        let mut state = self.state.lock();
+        if state.follows(epoch).is_err() || state.leading.is_some() || state.usable().is_err() {
+            return None;
+        }
+        let log_end = state.log.log_end_offset();
+        let durable = match state.config.durable_acks {
+            true => state.log.durable_offset().min(log_end),
+            false => log_end,
+        };
+        if durable < log_end {
+            self.queue_flush(&mut state, true);
+            state.flush_listener = Some(Arc::clone(listener));
+        }
+        Some(FlushProgress { durable, log_end })
     }
 
     /// Takes up what the leader sent.
@@ -320,6 +351,7 @@ impl Partition {
         for (_, waiting) in state.commits.drain(..) {
             let _ = waiting.send(Err(ErrorCode::NotLeaderOrFollower));
         }
+        state.notify_flush_listener();
         let (start, end) = (state.log.log_start_offset(), state.log.log_end_offset());
         state.high_watermark = state.high_watermark.clamp(start, end);
         Ok(state.position())

@@ -79,6 +79,7 @@ impl Partition {
         self.queue_flush(state, durable);
         if state.leading.is_none() {
             state.answer_commits(mine.durable);
+            state.notify_flush_listener();
             return;
         }
         let min_insync = state.config.min_insync_replicas;

@@ -21,7 +21,7 @@ use dohle_controller::command::Lack;
 use dohle_replication::admission::Admission;
 use dohle_replication::high_watermark::{self, ReplicaProgress};
 use dohle_replication::quota::Throttled;
-use dohle_replication::replicas::{FollowerFetch, LeaderLog, Replicas};
+use dohle_replication::replicas::{Durable, FollowerFetch, LeaderLog, Replicas};
 
 /// Ends of appends that are remembered; beyond it several share one.
 const MARKS: usize = 1024;
@@ -247,8 +247,18 @@ impl Partition {
     /// A follower asked for what comes from an offset on: it has everything below. Why its copying is throttled, if it is, and whether it
     /// is in sync.
     pub fn on_follower_fetch(self: &Arc<Self>, fetch: FollowerFetch) -> (Throttled, bool) {
+        self.on_pipelined_fetch(fetch, None)
+    }
+
+    /// The same for a follower that may not have flushed everything below its fetch offset.
+    #[doc(hidden)]
+    pub fn on_pipelined_fetch(
+        self: &Arc<Self>,
+        fetch: FollowerFetch,
+        durable: Option<Durable>,
+    ) -> (Throttled, bool) {
         let mut state = self.state.lock();
-        self.take_progress(&mut state, fetch);
+        self.take_progress(&mut state, fetch, durable);
         let listed = &state.config.leader_replication_throttled_replicas;
         let by_topic = listed.has(self.index, state.me);
         let replicas = state.replicated.as_ref().map(|leading| &leading.replicas);
@@ -261,7 +271,12 @@ impl Partition {
         (throttled, in_sync)
     }
 
-    fn take_progress(self: &Arc<Self>, state: &mut State, fetch: FollowerFetch) {
+    fn take_progress(
+        self: &Arc<Self>,
+        state: &mut State,
+        fetch: FollowerFetch,
+        durable: Option<Durable>,
+    ) {
         let log = state.leader_log();
         state.be_observed();
         let Some(leading) = &mut state.replicated else {
@@ -272,15 +287,33 @@ impl Partition {
             leading.replicas.on_observer_fetch(fetch, log.log_end, now);
             return;
         }
-        if leading.replicas.on_fetch(fetch, log.log_end, now) {
+        let replicas = &mut leading.replicas;
+        if replicas.on_pipelined_fetch(fetch, durable, log.log_end, now) {
             leading.low_watermark.send_replace(());
         }
-        let replicas = &leading.replicas;
-        if replicas.can_join(fetch.node, log)
-            || replicas.must_leave(fetch.node)
-            || replicas.can_prove(log)
+        self.on_follower_progress(state, fetch.node);
+    }
+
+    /// Applies one entry of a follower's flush report.
+    #[doc(hidden)]
+    pub fn on_flush_report(self: &Arc<Self>, node: NodeId, durable: Durable) {
+        let mut state = self.state.lock();
+        if state.leading_epoch().is_ok()
+            && let Some(leading) = &mut state.replicated
         {
-            leading.changes.add(self);
+            leading.replicas.on_flush_report(node, durable);
+            self.on_follower_progress(&mut state, node);
+        }
+    }
+
+    fn on_follower_progress(self: &Arc<Self>, state: &mut State, node: NodeId) {
+        let log = state.leader_log();
+        if let Some(leading) = &state.replicated {
+            let replicas = &leading.replicas;
+            if replicas.can_join(node, log) || replicas.must_leave(node) || replicas.can_prove(log)
+            {
+                leading.changes.add(self);
+            }
         }
         self.advance_high_watermark(state);
     }

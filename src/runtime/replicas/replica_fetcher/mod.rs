@@ -35,8 +35,6 @@ enum Change {
     Follow(Arc<Partition>),
     /// Its leader goes on under a new epoch. It sends away whoever waits there, so that no fetch has to be given up for it.
     GoOn(Arc<Partition>),
-    /// What had to be on disk before a partition could be followed is there.
-    OnDisk(FollowedPartition),
     /// Its damage cannot be repaired in place: it is truncated there and fetched again.
     Recopy(Arc<Partition>),
     /// What it reports to its leader has changed, though its log has not.
@@ -160,8 +158,7 @@ impl ReplicaFetchers {
             table.followed.insert(key, told);
             let sender = table.tasks.entry(task).or_insert_with(|| {
                 let (sender, changes) = mpsc::unbounded_channel();
-                let to_self = sender.downgrade();
-                let task = Task::new(self.parts.clone(), task, changes, to_self);
+                let task = Task::new(self.parts.clone(), task, changes);
                 table.running.spawn_on(task.run(), &self.runtime);
                 sender
             });
@@ -170,7 +167,7 @@ impl ReplicaFetchers {
         }
     }
 
-    /// Each log directory has its own tasks, because a task waits for the flushes of all its partitions.
+    /// Each log directory has its own tasks, so that a slow disk does not pause the fetches for other disks.
     fn first_task(&self, partition: &Partition, state: &PartitionState, each: usize) -> usize {
         let places = self.parts.partitions.log_dirs().places();
         let assigned = Some(state.directory(self.parts.me));

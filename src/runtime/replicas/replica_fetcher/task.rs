@@ -1,34 +1,34 @@
 //! One fetcher task: a connection to a leader, its fetch session, and the partitions replicated over it.
 //!
-//! The fetch offset acts as an acknowledgment, so the task fetches again only when the previous records are as durable as their topics
-//! require (flushed, with `durable.acks`). `replication::fetcher` builds the requests, and the partitions append the records. Adding a
-//! partition interrupts a waiting fetch, because that partition's producers are waiting for this replica.
+//! The task continues to fetch while earlier records are being flushed, and reports each flush to the leader
+//! (`replication::flush_pipeline`). `replication::fetcher` builds the requests, and the partitions append the records. Adding a partition
+//! interrupts a waiting fetch, because that partition's producers are waiting for this replica.
 
-use std::collections::{BTreeSet, HashMap};
+mod truncation;
+
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::{Change, FetcherParts, TaskId};
 use crate::peers::broker_connection::{Asks, BrokerConnection, Caller, ConnectionError};
 use crate::replicas::partition::Partition;
-use crate::replicas::partition::following::{FollowError, FromLeader, OnDisk};
-use crate::storage::checkpoints::Beginning;
+use crate::replicas::partition::following::{FollowError, FromLeader};
 use crate::{long_work, monotonic_clock, wall_clock};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
+use dohle_protocol::durable_offsets::{self, DurableOffset, DurableOffsets, FetchId, FlushReport};
 use dohle_protocol::messages::fetch_request::{
     FetchPartition, FetchTopic, ForgottenTopic, ReplicaState,
 };
 use dohle_protocol::messages::fetch_response::PartitionData;
-use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use dohle_protocol::messages::{
-    BrokerId, FetchRequest, FetchResponse, ListOffsetsRequest, StrBytes, TopicName,
-};
+use dohle_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 use dohle_replication::diverging::LeadersEpoch;
 use dohle_replication::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
+use dohle_replication::flush_pipeline::FlushPipeline;
 use dohle_replication::quota::Side;
 
 /// Between two attempts to reach a leader.
@@ -37,23 +37,21 @@ const RECONNECT_AFTER: Duration = Duration::from_millis(50);
 const GATHER: Duration = Duration::from_millis(3);
 /// A leader answers a little later than it was asked to wait.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-const EARLIEST: i64 = -2;
+const PIPELINE_TAG: i32 = durable_offsets::TAG.cast_signed();
 
 impl Asks for FetchRequest {
     const VERSION: i16 = 17;
-}
-
-impl Asks for ListOffsetsRequest {
-    const VERSION: i16 = 10;
 }
 
 pub(super) struct Task {
     parts: FetcherParts,
     id: TaskId,
     changes: mpsc::UnboundedReceiver<Change>,
-    to_self: mpsc::WeakUnboundedSender<Change>,
     partitions: HashMap<FollowedPartition, Arc<Partition>>,
     fetcher: Fetcher,
+    pipeline: FlushPipeline,
+    /// Notified when a partition in the pipeline has been flushed.
+    flushed: Arc<Notify>,
     connection: Option<BrokerConnection>,
     /// The leader could not be reached, and that was said.
     unreachable: bool,
@@ -64,8 +62,6 @@ pub(super) struct Task {
 /// What one answer leaves to be done.
 #[derive(Default)]
 struct Work {
-    on_disk: Vec<OnDisk>,
-    moved: Vec<(FollowedPartition, Position)>,
     diverging: Vec<(Arc<Partition>, LeaderEpoch, LeadersEpoch)>,
     out_of_range: Vec<Arc<Partition>>,
     begins_within: Vec<BeginsWithin>,
@@ -84,15 +80,15 @@ impl Task {
         parts: FetcherParts,
         id: TaskId,
         changes: mpsc::UnboundedReceiver<Change>,
-        to_self: mpsc::WeakUnboundedSender<Change>,
     ) -> Self {
         Self {
             parts,
             id,
             changes,
-            to_self,
             partitions: HashMap::new(),
             fetcher: Fetcher::default(),
+            pipeline: FlushPipeline::default(),
+            flushed: Arc::default(),
             connection: None,
             unreachable: false,
             to_recopy: Vec::new(),
@@ -108,6 +104,16 @@ impl Task {
             if !self.to_recopy.is_empty() {
                 self.recopy().await;
             }
+            if self.connection.is_none() {
+                self.pipeline.on_disconnected();
+            }
+            self.refresh_pipeline();
+            let Some(unflushed) = self.pipeline.for_fetch() else {
+                if !self.wait_for_flush().await {
+                    return;
+                }
+                continue;
+            };
             self.hold_back();
             let Some(next) = self.fetcher.next_fetch(monotonic_clock()) else {
                 if !self.wait_for_change().await {
@@ -115,7 +121,7 @@ impl Task {
                 }
                 continue;
             };
-            match self.fetch(next).await {
+            match self.fetch(next, unflushed).await {
                 Ok(Some(answer)) => self.take_answer(answer).await,
                 // There is news of partitions.
                 Ok(None) => {}
@@ -132,27 +138,24 @@ impl Task {
             Change::Follow(partition) | Change::GoOn(partition) => {
                 let key = (partition.topic_id, partition.index);
                 match partition.begin_following() {
-                    Some((position, None)) => {
+                    Some((position, _)) => {
                         self.fetcher.follow(key, position);
+                        self.pipeline.track(key, position, 0);
                         self.partitions.insert(key, partition);
-                    }
-                    Some((_, Some(on_disk))) => {
-                        self.fetcher.unfollow(key);
-                        self.partitions.insert(key, partition);
-                        self.follow_after(key, on_disk);
                     }
                     // It leads by now, or is gone: that comes here, too.
                     None => self.fetcher.unfollow(key),
                 }
             }
             Change::Recopy(partition) => self.to_recopy.push(partition),
-            Change::OnDisk(key) | Change::ReportAgain(key) => {
+            Change::ReportAgain(key) => {
                 if let Some(partition) = self.partitions.get(&key).cloned() {
                     self.take(Change::Follow(partition));
                 }
             }
             Change::Unfollow(key) => {
                 self.partitions.remove(&key);
+                self.pipeline.forget(key);
                 self.fetcher.unfollow(key);
             }
         }
@@ -177,15 +180,32 @@ impl Task {
         }
     }
 
-    fn follow_after(&self, key: FollowedPartition, on_disk: OnDisk) {
-        let changes = self.to_self.clone();
-        tokio::spawn(async move {
-            // What else became of the partition is seen when it is looked at again.
-            let _ = on_disk.await;
-            if let Some(changes) = changes.upgrade() {
-                let _ = changes.send(Change::OnDisk(key));
-            }
+    /// Records a new position, which was reached by appending `bytes`.
+    fn advance(&mut self, key: FollowedPartition, position: Position, bytes: usize) {
+        self.fetcher.moved(key, position);
+        self.pipeline.track(key, position, bytes);
+    }
+
+    /// Returns the durable offsets that have changed.
+    fn refresh_pipeline(&mut self) -> Vec<DurableOffset> {
+        let refreshed = self.pipeline.refresh(|key, epoch| {
+            self.partitions
+                .get(&key)?
+                .flush_progress(epoch, &self.flushed)
         });
+        // If such a partition is to be followed again, a change is on its way.
+        for key in refreshed.lost {
+            self.fetcher.unfollow(key);
+        }
+        refreshed.advanced
+    }
+
+    /// Returns false when the node stops.
+    async fn wait_for_flush(&mut self) -> bool {
+        tokio::select! {
+            () = self.flushed.notified() => true,
+            change = self.changes.recv() => change.map(|change| self.take(change)).is_some(),
+        }
     }
 
     /// Throttled replicas that are not in sync are left out while their quota is exceeded.
@@ -246,16 +266,32 @@ impl Task {
     }
 
     /// `None` when news of partitions came first: the connection is given up then, for its leader goes on waiting.
-    async fn fetch(&mut self, next: NextFetch) -> Result<Option<FetchResponse>, ConnectionError> {
-        let request = self.request(next);
+    async fn fetch(
+        &mut self,
+        next: NextFetch,
+        offsets: Vec<DurableOffset>,
+    ) -> Result<Option<FetchResponse>, ConnectionError> {
+        let (fetch, has_unflushed) = (FetchId(rand::random()), !offsets.is_empty());
+        let mut request = self.request(next);
+        let tags = &mut request.unknown_tagged_fields;
+        tags.insert(PIPELINE_TAG, DurableOffsets { fetch, offsets }.encode());
         let mut connection = self.connect().await?;
+        // Unbounded, but each report needs a flush of records that were fetched before this request.
+        let (reports, queued) = mpsc::unbounded_channel();
         let answered = {
-            let answer = tokio::time::timeout(ANSWER_WITHIN, connection.ask(&request));
+            let answer = connection.ask_with_notices(&request, queued);
+            let answer = tokio::time::timeout(ANSWER_WITHIN, answer);
             tokio::pin!(answer);
             loop {
                 let change = tokio::select! {
                     biased;
                     answered = &mut answer => break answered,
+                    () = self.flushed.notified(), if has_unflushed => {
+                        let report = self.flush_report(fetch);
+                        // The receiver lives as long as the request.
+                        let _ = report.map(|report| reports.send(report.to_frame()));
+                        continue;
+                    }
                     Some(change) = self.changes.recv() => change,
                 };
                 let is_new = !matches!(change, Change::Unfollow(_) | Change::GoOn(_));
@@ -269,10 +305,20 @@ impl Task {
         };
         let answer = answered.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
         self.connection = Some(connection);
+        let is_confirmed = answer.unknown_tagged_fields.contains_key(&PIPELINE_TAG);
+        self.pipeline.on_response(is_confirmed);
         if std::mem::take(&mut self.unreachable) {
             dohle_base::info!(leader = self.id.0.0, "resumed fetching from the leader");
         }
         Ok(Some(answer))
+    }
+
+    fn flush_report(&mut self, fetch: FetchId) -> Option<FlushReport> {
+        let offsets = self.refresh_pipeline();
+        (!offsets.is_empty()).then_some(FlushReport {
+            follower: self.parts.me,
+            durable: DurableOffsets { fetch, offsets },
+        })
     }
 
     fn request(&self, next: NextFetch) -> FetchRequest {
@@ -349,23 +395,13 @@ impl Task {
             }
         });
         if !work.begins_within.is_empty() {
-            let begins = std::mem::take(&mut work.begins_within);
-            self.begin_within(begins, &mut work).await;
-        }
-        for on_disk in work.on_disk {
-            // Who closed the partition, or lost its disk, has said so; its metadata follows.
-            let _ = on_disk.await;
+            self.begin_within(work.begins_within).await;
         }
         if !work.diverging.is_empty() {
-            let moved = self.truncate(work.diverging).await;
-            work.moved.extend(moved);
+            self.truncate(work.diverging).await;
         }
         if !work.out_of_range.is_empty() {
-            let moved = self.start_again(work.out_of_range).await;
-            work.moved.extend(moved);
-        }
-        for (key, position) in work.moved {
-            self.fetcher.moved(key, position);
+            self.start_again(work.out_of_range).await;
         }
     }
 
@@ -406,10 +442,9 @@ impl Task {
             self.parts.quotas.record(Side::Follower, throttled, bytes);
         }
         match partition.append_from_leader(sent, wall_clock()) {
-            Ok((position, on_disk)) => {
+            Ok((position, _)) => {
                 self.fetcher.heard(key, sent.high_watermark);
-                work.on_disk.extend(on_disk);
-                work.moved.push((key, position));
+                self.advance(key, position, sent.records.len());
             }
             Err(FollowError::BeginsWithin(offset)) => work.begins_within.push(BeginsWithin {
                 partition,
@@ -424,158 +459,6 @@ impl Task {
                 self.fetcher.refused(key, monotonic_clock());
             }
         }
-    }
-
-    /// Blocks on the disk, on a thread for that.
-    async fn begin_within(&mut self, begins: Vec<BeginsWithin>, work: &mut Work) {
-        let partitions = Arc::clone(&self.parts.partitions);
-        let taken = tokio::task::spawn_blocking(move || {
-            let beginnings = begins.iter().map(|begins| Beginning {
-                partition: Arc::clone(&begins.partition),
-                leader_epoch: begins.leader_epoch,
-                offset: begins.offset,
-            });
-            partitions.start_again(beginnings.collect());
-            let take = |begins: BeginsWithin| {
-                let partition = begins.partition;
-                let sent = from_leader(&begins.data, begins.leader_epoch);
-                let taken = partition.append_from_leader(sent, wall_clock());
-                let taken = taken.inspect_err(|error| {
-                    dohle_base::warn!(%partition, %error, "failed to start the log at the leader's log start offset, which is in the middle of a batch");
-                });
-                ((partition.topic_id, partition.index), taken.ok())
-            };
-            begins.into_iter().map(take).collect::<Vec<_>>()
-        });
-        for (key, taken) in taken.await.unwrap_or_default() {
-            match taken {
-                Some((position, on_disk)) => {
-                    work.moved.push((key, position));
-                    work.on_disk.extend(on_disk);
-                }
-                None => self.fetcher.refused(key, monotonic_clock()),
-            }
-        }
-    }
-
-    /// Blocks on the disk, on a thread for that.
-    async fn truncate(
-        &mut self,
-        diverging: Vec<(Arc<Partition>, LeaderEpoch, LeadersEpoch)>,
-    ) -> Vec<(FollowedPartition, Position)> {
-        let partitions = Arc::clone(&self.parts.partitions);
-        let cut = tokio::task::spawn_blocking(move || {
-            let (mut cut, mut logs) = (Vec::new(), Vec::new());
-            for (partition, epoch, leaders) in diverging {
-                let before = partition.position();
-                let end = before.map(|position| position.offset);
-                let position = match partition.truncate_to_leader(epoch, leaders) {
-                    Ok(position) => {
-                        // One that led and wrote nothing is told so, too.
-                        if let Some(end) = end.filter(|end| *end > position.offset) {
-                            let (first, last) = (position.offset.0, end.0 - 1);
-                            dohle_base::warn!(%partition, first, last, "truncated offsets {first} to {last}, which the leader does not have");
-                        }
-                        Some(position)
-                    }
-                    // It has a new leader, or a refusal to report.
-                    Err(FollowError::Stale) => {
-                        partition.position().filter(|now| Some(*now) != before)
-                    }
-                    Err(error) => {
-                        dohle_base::warn!(%partition, %error, "failed to truncate log");
-                        None
-                    }
-                };
-                cut.push(((partition.topic_id, partition.index), position));
-                logs.push(partition);
-            }
-            partitions.settle_cuts(&logs);
-            cut
-        });
-        self.moved_or_refused(cut.await.unwrap_or_default())
-    }
-
-    /// Those that have moved; the others are asked for again after a while.
-    fn moved_or_refused(
-        &mut self,
-        cut: Vec<(FollowedPartition, Option<Position>)>,
-    ) -> Vec<(FollowedPartition, Position)> {
-        let mut moved = Vec::new();
-        for (key, position) in cut {
-            match position {
-                Some(position) => moved.push((key, position)),
-                None => self.fetcher.refused(key, monotonic_clock()),
-            }
-        }
-        moved
-    }
-
-    /// Nothing that these logs have is gone on with: they begin where their leader's do.
-    async fn start_again(
-        &mut self,
-        logs: Vec<Arc<Partition>>,
-    ) -> Vec<(FollowedPartition, Position)> {
-        let mut missing: BTreeSet<FollowedPartition> =
-            logs.iter().map(|log| (log.topic_id, log.index)).collect();
-        let beginnings = self.find_beginnings(logs).await.unwrap_or_default();
-        let partitions = Arc::clone(&self.parts.partitions);
-        let begun = tokio::task::spawn_blocking(move || partitions.start_again(beginnings));
-        let mut begun = begun.await.unwrap_or_default();
-        for (key, _) in &begun {
-            missing.remove(key);
-        }
-        begun.extend(missing.into_iter().map(|key| (key, None)));
-        self.moved_or_refused(begun)
-    }
-
-    /// Asks the leader where its logs begin. Without those of which it does not say so.
-    async fn find_beginnings(&mut self, logs: Vec<Arc<Partition>>) -> Option<Vec<Beginning>> {
-        let mut connection = self.connection.take()?;
-        let mut asked: HashMap<(Arc<str>, i32), (Arc<Partition>, LeaderEpoch)> = HashMap::new();
-        let mut topics: HashMap<Arc<str>, Vec<ListOffsetsPartition>> = HashMap::new();
-        for partition in logs {
-            let Some(Position { leader_epoch, .. }) = partition.position() else {
-                continue;
-            };
-            let (topic, index) = (Arc::clone(&partition.topic), partition.index.0);
-            let of_topic = topics.entry(Arc::clone(&topic)).or_default();
-            of_topic.push(ListOffsetsPartition {
-                partition_index: index,
-                current_leader_epoch: leader_epoch.0,
-                timestamp: EARLIEST,
-                ..Default::default()
-            });
-            asked.insert((topic, index), (partition, leader_epoch));
-        }
-        let topics = topics
-            .into_iter()
-            .map(|(name, partitions)| ListOffsetsTopic {
-                name: TopicName(StrBytes::from_string(name.to_string())),
-                partitions,
-                ..Default::default()
-            });
-        let request = ListOffsetsRequest {
-            replica_id: BrokerId(self.parts.me.0),
-            topics: topics.collect(),
-            ..Default::default()
-        };
-        let answer = connection.ask(&request).await.ok()?;
-        self.connection = Some(connection);
-        let mut beginnings = Vec::new();
-        for topic in answer.topics {
-            let name: Arc<str> = topic.name.as_str().into();
-            let found = topic.partitions.into_iter();
-            for found in found.filter(|found| found.error_code == 0 && found.offset >= 0) {
-                let known = asked.remove(&(Arc::clone(&name), found.partition_index));
-                beginnings.extend(known.map(|(partition, leader_epoch)| Beginning {
-                    partition,
-                    leader_epoch,
-                    offset: Offset(found.offset),
-                }));
-            }
-        }
-        Some(beginnings)
     }
 }
 

@@ -38,3 +38,41 @@ fn a_log_begins_within_a_batch_where_its_leaders_does() {
     let refused = follower.append_from_leader(sent, now);
     assert!(matches!(refused, Err(FollowError::BeginsWithin(Offset(0)))));
 }
+
+#[test]
+fn unflushed_records_are_never_acknowledged() {
+    use futures_util::FutureExt as _;
+
+    let (epoch, listener) = (LeaderEpoch(1), Arc::new(Notify::new()));
+    let new_leader = PartitionState::alone(NodeId(3), LeaderEpoch(2));
+    type Event<'a> = &'a dyn Fn(&Arc<Partition>);
+    let events: [(Event<'_>, Option<i64>); 3] = [
+        (&|follower| follower.flush(), Some(4)),
+        (
+            &|follower| follower.close(ErrorCode::KafkaStorageError),
+            None,
+        ),
+        (
+            &|follower| follower.on_metadata(&new_leader, NodeId(1), &Arc::default()),
+            None,
+        ),
+    ];
+    for (event, expected) in events {
+        let follower = partition(&[("durable.acks", "true")]);
+        let state = PartitionState::alone(NodeId(2), epoch);
+        follower.on_metadata(&state, NodeId(1), &Arc::default());
+        let sent = FromLeader {
+            leader_epoch: epoch,
+            records: &batch(0, 4, 1),
+            high_watermark: Offset::ZERO,
+            log_start: Offset::ZERO,
+        };
+        follower.append_from_leader(sent, TimestampMs(0)).unwrap();
+        let durable = || Some(follower.flush_progress(epoch, &listener)?.durable.0);
+        assert_eq!(durable(), Some(0));
+        assert_eq!(listener.notified().now_or_never(), None);
+        event(&follower);
+        assert_eq!(listener.notified().now_or_never(), Some(()));
+        assert_eq!(durable(), expected);
+    }
+}

@@ -1,0 +1,134 @@
+//! A leader's record of one follower: what it has acknowledged, and when it was last caught up.
+//!
+//! As in Kafka, a fetch shows that the follower is caught up if it reaches the leader's log end, either now or at the time of the previous
+//! fetch. That moment counts only once the follower has also flushed those records, so a follower with a hanging disk leaves the ISR.
+
+use super::{Durable, FollowerFetch, LeaderLog};
+use crate::repair::FollowerAlert;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, Offset};
+use dohle_protocol::durable_offsets::FetchId;
+
+/// A time, and the leader's log end at that time.
+type LogEndAt = (Tick, Offset);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Follower {
+    pub(super) node: NodeId,
+    /// The process that fetches, or -1. The controller lets no other process join the ISR.
+    pub(super) broker_epoch: i64,
+    /// Never above `fetch_offset`. `None` until the first fetch of this leadership term.
+    pub(super) acknowledged: Option<Offset>,
+    fetch_offset: Offset,
+    /// Of its last fetch, if that listed a durable offset.
+    fetch_id: Option<FetchId>,
+    /// A flush report that overtook its fetch.
+    early_report: Option<Durable>,
+    pub(super) log_start: Offset,
+    /// Whether it has fetched in this leader epoch, and since it last left the ISR.
+    pub(super) is_heard: bool,
+    /// `None` if it has not been caught up in this leadership term.
+    pub(super) caught_up: Option<Tick>,
+    /// The oldest and the newest log end that it has received but not acknowledged. Keeping only the newest would starve a follower whose
+    /// flushes always trail its fetches.
+    unacknowledged: Option<[LogEndAt; 2]>,
+    pub(super) last_fetch: Option<LogEndAt>,
+}
+
+impl Follower {
+    pub(super) fn new(node: NodeId, caught_up: Option<Tick>) -> Self {
+        Self {
+            node,
+            broker_epoch: -1,
+            acknowledged: None,
+            fetch_offset: Offset(-1),
+            fetch_id: None,
+            early_report: None,
+            log_start: Offset(-1),
+            is_heard: false,
+            caught_up,
+            unacknowledged: None,
+            last_fetch: None,
+        }
+    }
+
+    /// Returns whether its log start offset has changed.
+    pub(super) fn fetched(
+        &mut self,
+        fetch: FollowerFetch,
+        durable: Option<Durable>,
+        leader_end: Offset,
+        now: Tick,
+    ) -> bool {
+        let ends = [Some((now, leader_end)), self.last_fetch].into_iter();
+        if let Some(newest) = ends.flatten().find(|(_, end)| fetch.offset >= *end) {
+            let oldest = self.unacknowledged.map_or(newest, |[oldest, _]| oldest);
+            self.unacknowledged = Some([oldest, newest]);
+        }
+        self.is_heard = true;
+        self.broker_epoch = fetch.broker_epoch;
+        self.fetch_offset = fetch.offset;
+        self.last_fetch = Some((now, leader_end));
+        let offset = durable.map_or(fetch.offset, |durable| self.with_reports(durable));
+        self.fetch_id = durable.map(|durable| durable.fetch);
+        self.acknowledge(offset);
+        std::mem::replace(&mut self.log_start, fetch.log_start) != fetch.log_start
+    }
+
+    /// A waiting fetch is processed again when it wakes up. That must not undo the reports for it.
+    fn with_reports(&mut self, listed: Durable) -> Offset {
+        let early = self.early_report.take();
+        let early = early.filter(|report| report.fetch == listed.fetch);
+        let is_repeated = self.fetch_id == Some(listed.fetch);
+        let applied = self.acknowledged.filter(|_| is_repeated);
+        let reported = early.map(|report| report.offset).max(applied);
+        reported.map_or(listed.offset, |offset| offset.max(listed.offset))
+    }
+
+    /// A report counts only together with its fetch, because the fetch checks the leader epoch and that the two logs agree.
+    pub(super) fn flushed(&mut self, report: Durable) {
+        if self.fetch_id != Some(report.fetch) {
+            self.early_report = Some(report);
+        } else if Some(report.offset) > self.acknowledged {
+            self.acknowledge(report.offset);
+        }
+    }
+
+    fn acknowledge(&mut self, durable: Offset) {
+        let durable = durable.min(self.fetch_offset);
+        self.acknowledged = Some(durable);
+        let (at, remaining) = match self.unacknowledged {
+            Some([_, (at, end)]) if durable >= end => (at, None),
+            Some([(at, end), newest]) if durable >= end => (at, Some([newest; 2])),
+            _ => return,
+        };
+        self.caught_up = self.caught_up.max(Some(at));
+        self.unacknowledged = remaining;
+    }
+
+    pub(super) fn forget_catching_up(&mut self) {
+        (self.caught_up, self.unacknowledged) = (None, None);
+    }
+
+    pub(super) fn has_caught_up(&self, log: LeaderLog) -> bool {
+        let enough = log.high_watermark.max(log.reign_start);
+        self.is_heard && !self.is_damaged() && self.acknowledged >= Some(enough)
+    }
+
+    pub(super) fn is_damaged(&self) -> bool {
+        FollowerAlert::of(self.log_start) == Some(FollowerAlert::Damaged)
+    }
+
+    /// Below `min.insync.replicas` the high watermark does not advance, so reaching it does not show that the follower keeps up.
+    pub(super) fn may_rejoin(&self, log: LeaderLog, lag_ms: i64, now: Tick) -> bool {
+        let fetches = self
+            .last_fetch
+            .is_some_and(|(at, _)| now <= at.plus_ms(lag_ms));
+        fetches && self.has_caught_up(log) && !self.has_fallen_behind(log.log_end, lag_ms, now)
+    }
+
+    pub(super) fn has_fallen_behind(&self, leader_end: Offset, lag_ms: i64, now: Tick) -> bool {
+        let has_all = self.acknowledged == Some(leader_end);
+        !has_all && self.caught_up.is_none_or(|at| now > at.plus_ms(lag_ms))
+    }
+}

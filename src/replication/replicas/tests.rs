@@ -1,0 +1,319 @@
+//! Tests of the ISR and follower progress.
+
+use super::*;
+use dohle_base::types::{LeaderEpoch, PartitionId, TopicId};
+use dohle_controller::records::PartitionChangeRecord;
+
+const LAG: i64 = 1_000;
+const AWAY: NodeId = NodeId(9);
+
+fn state(replicas: &[i32], isr: &[i32], partition_epoch: i32) -> PartitionState {
+    let list = |nodes: &[i32]| nodes.iter().copied().map(NodeId).collect();
+    let epoch = LeaderEpoch(0);
+    let mut state = PartitionState::new(list(replicas), list(isr), NodeId(1), epoch);
+    state.partition_epoch = partition_epoch;
+    state
+}
+
+fn replicas(isr: &[i32]) -> Replicas {
+    Replicas::new(NodeId(1), &state(&[1, 2, 3], isr, 0), LAG, Tick(0))
+}
+
+fn fetch(node: i32, offset: i64) -> FollowerFetch {
+    FollowerFetch {
+        node: NodeId(node),
+        broker_epoch: 7,
+        offset: Offset(offset),
+        log_start: Offset(0),
+    }
+}
+
+fn log(end: i64, high_watermark: i64) -> LeaderLog {
+    LeaderLog {
+        log_end: Offset(end),
+        high_watermark: Offset(high_watermark),
+        reign_start: Offset(0),
+        is_on_disk: true,
+    }
+}
+
+fn reached(replicas: &Replicas, now: u64) -> Vec<i64> {
+    let progress = replicas.in_sync(Tick(now), |node| node == AWAY);
+    progress.map(|replica| replica.log_end.0).collect()
+}
+
+fn wanted(replicas: &Replicas, log: LeaderLog, now: u64) -> Option<Vec<i32>> {
+    let wanted = replicas.wanted_isr(log, Tick(now), |_| true)?;
+    Some(wanted.iter().map(|(node, _)| node.0).collect())
+}
+
+#[test]
+fn nobody_in_sync_is_passed_over_before_it_has_spoken() {
+    let mut replicas = replicas(&[1, 2, 3]);
+    assert_eq!(reached(&replicas, 1), [-1, -1]);
+    replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
+    assert_eq!(reached(&replicas, 1), [10, -1]);
+}
+
+#[test]
+fn who_has_left_with_its_broker_holds_nobody_up() {
+    let of = |isr: &[i32], epoch| state(&[1, 2, 9], isr, epoch);
+    let mut replicas = Replicas::new(NodeId(1), &of(&[1, 2, 9], 0), LAG, Tick(0));
+    replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
+    replicas.on_fetch(fetch(9, 10), Offset(10), Tick(1));
+    replicas.on_fetch(fetch(2, 20), Offset(20), Tick(2));
+    // In sync until the controller has said otherwise; then not even for having had everything a moment ago.
+    assert_eq!(reached(&replicas, 3), [20, 10]);
+    replicas.committed(&of(&[1, 2], 1), Tick(3));
+    assert_eq!(reached(&replicas, 3), [20]);
+}
+
+#[test]
+fn who_is_behind_for_too_long_falls_out_and_who_has_caught_up_joins() {
+    let mut replicas = replicas(&[1, 2, 3]);
+    replicas.on_fetch(fetch(2, 10), Offset(10), Tick(500));
+    replicas.on_fetch(fetch(3, 4), Offset(10), Tick(500));
+    assert_eq!(wanted(&replicas, log(10, 4), 900), None);
+    // 3 had everything last when the epoch began. 2 has everything, however long ago it asked.
+    assert_eq!(wanted(&replicas, log(10, 4), 1_001), Some(vec![1, 2]));
+    assert_eq!(wanted(&replicas, log(11, 10), 1_501), Some(vec![1]));
+    replicas.committed(&state(&[1, 2, 3], &[1, 2], 1), Tick(1_002));
+    assert_eq!(wanted(&replicas, log(10, 10), 1_100), None);
+    replicas.on_fetch(fetch(3, 9), Offset(10), Tick(1_200));
+    assert!(!replicas.can_join(NodeId(3), log(10, 10)));
+    replicas.on_fetch(fetch(3, 10), Offset(10), Tick(1_201));
+    assert!(replicas.can_join(NodeId(3), log(10, 10)));
+    assert_eq!(wanted(&replicas, log(10, 10), 1_202), Some(vec![1, 2, 3]));
+    let refused = replicas.wanted_isr(log(10, 10), Tick(1_202), |_| false);
+    assert_eq!(refused, None);
+}
+
+#[test]
+fn a_replica_rejoins_only_by_a_fetch_that_shows_progress() {
+    let mut replicas = replicas(&[1, 2, 3]);
+    replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
+    replicas.on_fetch(fetch(3, 10), Offset(10), Tick(1));
+    replicas.committed(&state(&[1, 2, 3], &[1], 1), Tick(2));
+    assert_eq!(wanted(&replicas, log(10, 10), 3), None);
+    assert!(reached(&replicas, 3).is_empty());
+    // 2 fetches but cannot append. 3 catches up.
+    for at in [2_000, 2_100] {
+        replicas.on_fetch(fetch(2, 10), Offset(11), Tick(at));
+        replicas.on_fetch(fetch(3, 11), Offset(11), Tick(at));
+    }
+    assert_eq!(wanted(&replicas, log(11, 10), 2_101), Some(vec![1, 3]));
+    assert_eq!(wanted(&replicas, log(11, 10), 3_101), None, "3 is silent");
+}
+
+#[test]
+fn a_follower_must_have_what_was_there_when_the_reign_began() {
+    let mut replicas = replicas(&[1]);
+    replicas.on_fetch(fetch(2, 6), Offset(8), Tick(1));
+    let mut leader = log(8, 5);
+    leader.reign_start = Offset(7);
+    assert!(!replicas.can_join(NodeId(2), leader));
+    leader.reign_start = Offset(6);
+    assert!(replicas.can_join(NodeId(2), leader));
+}
+
+#[test]
+fn a_new_epoch_of_the_same_reign_takes_nobodys_progress() {
+    let mut replicas = replicas(&[1, 2]);
+    replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
+    replicas.on_fetch(fetch(3, 10), Offset(10), Tick(1));
+    replicas.epoch_begins();
+    replicas.committed(&state(&[1, 2, 3], &[1, 2], 1), Tick(2));
+    assert_eq!(reached(&replicas, 3), [10, 10]);
+    // But it joins by what it says in this one.
+    assert_eq!(wanted(&replicas, log(10, 10), 3), None);
+    replicas.on_fetch(fetch(3, 10), Offset(10), Tick(3));
+    assert_eq!(wanted(&replicas, log(10, 10), 3), Some(vec![1, 2, 3]));
+}
+
+#[test]
+fn the_isr_is_proven_by_fetches_of_the_epoch_in_which_that_was_asked_for() {
+    let mut replicas = replicas(&[1, 2, 3]);
+    let volatile = |elr: bool, epoch| {
+        let mut volatile = state(&[1, 2, 3], &[1, 2], epoch);
+        let mut change = PartitionChangeRecord::new(TopicId::ZERO, PartitionId(0));
+        change.volatile = Some(true);
+        change.elr = elr.then(|| NodeList::from([3]));
+        volatile.apply(&change);
+        volatile
+    };
+    replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
+    assert!(!replicas.can_prove(log(10, 10)), "nobody asked for it");
+    replicas.epoch_begins();
+    replicas.committed(&volatile(false, 1), Tick(2));
+    assert!(!replicas.can_prove(log(10, 10)), "2 may not know yet");
+    replicas.on_fetch(fetch(2, 10), Offset(10), Tick(3));
+    let mut late = log(10, 10);
+    late.is_on_disk = false;
+    assert!(!replicas.can_prove(late));
+    assert!(replicas.can_prove(log(10, 10)));
+    assert_eq!(wanted(&replicas, log(10, 10), 3), Some(vec![1, 2]));
+    replicas.committed(&volatile(true, 2), Tick(4));
+    assert!(!replicas.can_prove(log(10, 10)), "of 3 nothing is known");
+}
+
+#[test]
+fn what_was_there_at_its_last_fetch_is_enough_for_a_busy_log() {
+    let mut replicas = replicas(&[1, 2]);
+    for (at, offset) in [(400, 100), (800, 200), (1_200, 300), (1_600, 400)] {
+        // The leader is always one fetch ahead.
+        replicas.on_fetch(fetch(2, offset), Offset(offset + 100), Tick(at));
+    }
+    assert_eq!(wanted(&replicas, log(600, 400), 2_100), None);
+    assert_eq!(wanted(&replicas, log(600, 400), 2_201), Some(vec![1]));
+}
+
+#[test]
+fn a_change_on_its_way_counts_for_both_sets() {
+    let mut replicas = replicas(&[1, 2]);
+    replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
+    replicas.on_fetch(fetch(3, 8), Offset(10), Tick(1));
+    replicas.asked(&[(NodeId(1), -1), (NodeId(3), 7)]);
+    assert_eq!(reached(&replicas, 1), [10, 8]);
+    assert_eq!(wanted(&replicas, log(20, 8), 9_000), None);
+    // Without an answer both go on counting, and the controller is asked again, though it were for the same.
+    replicas.unanswered();
+    assert_eq!(reached(&replicas, 1), [10, 8]);
+    assert_eq!(wanted(&replicas, log(10, 10), 1), Some(vec![1, 2]));
+    replicas.asked(&[(NodeId(1), -1), (NodeId(2), 7)]);
+    assert_eq!(reached(&replicas, 1), [10, 8]);
+    replicas.answered();
+    assert_eq!(reached(&replicas, 1), [10]);
+    // What is no newer changes nothing.
+    replicas.committed(&state(&[1], &[1], 0), Tick(2));
+    assert_eq!(replicas.isr(), &NodeList::from([1, 2]));
+}
+
+#[test]
+fn one_about_to_join_is_waited_for() {
+    let mut replicas = replicas(&[1]);
+    assert!(reached(&replicas, 1).is_empty());
+    replicas.on_fetch(fetch(2, 10), Offset(10), Tick(5));
+    assert_eq!(reached(&replicas, 6), [10]);
+    // It has gone: nobody waits.
+    assert!(reached(&replicas, 1_006).is_empty());
+}
+
+#[test]
+fn as_many_must_be_in_sync_as_there_can_be() {
+    assert!(replicas(&[1]).is_under_min_isr(2));
+    assert!(!replicas(&[1, 3]).is_under_min_isr(2));
+    let alone = Replicas::new(NodeId(1), &state(&[1], &[1], 0), LAG, Tick(0));
+    assert!(!alone.is_under_min_isr(2));
+}
+
+#[test]
+fn a_consumer_reads_in_its_own_rack_where_its_records_are() {
+    let mut replicas = replicas(&[1, 2, 3]);
+    replicas.on_fetch(fetch(2, 10), Offset(20), Tick(1));
+    replicas.on_fetch(fetch(3, 15), Offset(20), Tick(1));
+    let nearest = |offset, rack: &[i32]| {
+        let near = replicas.nearest(Offset(offset), |node| rack.contains(&node.0));
+        near.map(|node| node.0)
+    };
+    assert_eq!(nearest(5, &[2, 3]), Some(3));
+    assert_eq!(nearest(12, &[2]), None);
+    assert_eq!(nearest(10, &[2]), Some(2));
+    assert_eq!(nearest(5, &[1, 2]), None);
+    assert_eq!(nearest(5, &[]), None);
+}
+
+#[test]
+fn an_observer_is_read_from_and_counts_for_nothing() {
+    let mut replicas = replicas(&[1, 2, 3]);
+    replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
+    replicas.on_fetch(fetch(3, 10), Offset(10), Tick(1));
+    replicas.on_observer_fetch(fetch(4, 5), Offset(10), Tick(1));
+    assert_eq!(reached(&replicas, 1), [10, 10]);
+    assert_eq!(wanted(&replicas, log(10, 10), 2), None);
+    assert_eq!(replicas.low_watermark(Offset(7), |_| true), Offset(0));
+    let near = |node: NodeId| node.0 == 4;
+    assert_eq!(replicas.nearest(Offset(5), near), Some(NodeId(4)));
+    assert_eq!(replicas.nearest(Offset(6), near), None);
+    // It is made a replica.
+    replicas.committed(&state(&[1, 2, 4], &[1, 2], 1), Tick(2));
+    assert!(!replicas.is_observed() && replicas.knows(NodeId(4)));
+}
+
+#[test]
+fn the_low_watermark_is_that_of_who_is_there() {
+    let mut replicas = replicas(&[1, 2, 3]);
+    let mut behind = fetch(2, 10);
+    behind.log_start = Offset(3);
+    replicas.on_fetch(behind, Offset(10), Tick(1));
+    let alive = |node| node == NodeId(2);
+    assert_eq!(replicas.low_watermark(Offset(5), alive), Offset(3));
+    assert_eq!(replicas.low_watermark(Offset(5), |_| false), Offset(5));
+}
+
+fn durable(fetch: u64, offset: i64) -> Durable {
+    Durable {
+        fetch: FetchId(fetch),
+        offset: Offset(offset),
+    }
+}
+
+fn pipelined(replicas: &mut Replicas, offset: i64, durable: Durable, leader_end: i64, now: u64) {
+    replicas.on_pipelined_fetch(
+        fetch(2, offset),
+        Some(durable),
+        Offset(leader_end),
+        Tick(now),
+    );
+}
+
+#[test]
+fn a_pipelined_follower_acknowledges_only_what_it_has_flushed_and_fetched() {
+    let mut replicas = replicas(&[1, 2]);
+    replicas.on_flush_report(NodeId(2), durable(1, 5));
+    assert_eq!(
+        reached(&replicas, 1),
+        [-1],
+        "no fetch has compared the logs"
+    );
+    pipelined(&mut replicas, 10, durable(1, 4), 10, 1);
+    assert_eq!(reached(&replicas, 1), [5]);
+    replicas.on_flush_report(NodeId(2), durable(0, 10));
+    assert_eq!(
+        reached(&replicas, 1),
+        [5],
+        "the report is for another fetch"
+    );
+    replicas.on_flush_report(NodeId(2), durable(1, 99));
+    assert_eq!(reached(&replicas, 1), [10]);
+    // The waiting fetch wakes up.
+    pipelined(&mut replicas, 10, durable(1, 4), 12, 2);
+    assert_eq!(reached(&replicas, 2), [10]);
+    // The follower has truncated its log and fetched it again.
+    pipelined(&mut replicas, 10, durable(2, 2), 12, 3);
+    assert_eq!(reached(&replicas, 3), [2]);
+}
+
+#[test]
+fn a_follower_whose_flushes_trail_its_fetches_stays_in_sync_until_they_stop() {
+    let mut replicas = replicas(&[1, 2]);
+    for step in 3..100 {
+        let (end, now) = (10 * step, 50 * step as u64);
+        pipelined(&mut replicas, end - 10, durable(now, end - 30), end, now);
+        assert_eq!(wanted(&replicas, log(end, end - 30), now), None, "{step}");
+    }
+    // The disk hangs, but the follower continues to fetch.
+    pipelined(&mut replicas, 1_000, durable(0, 960), 1_000, 6_000);
+    assert_eq!(wanted(&replicas, log(1_000, 960), 6_000), Some(vec![1]));
+}
+
+#[test]
+fn a_follower_joins_and_proves_durability_only_after_its_flush() {
+    let mut replicas = replicas(&[1]);
+    let isr = [NodeId(1), NodeId(2)];
+    pipelined(&mut replicas, 10, durable(1, 9), 10, 1);
+    assert!(!replicas.can_join(NodeId(2), log(10, 10)));
+    assert!(!replicas.answers_from_disk(&isr, log(10, 10)));
+    replicas.on_flush_report(NodeId(2), durable(1, 10));
+    assert_eq!(wanted(&replicas, log(10, 10), 2), Some(vec![1, 2]));
+    assert!(replicas.answers_from_disk(&isr, log(10, 10)));
+}

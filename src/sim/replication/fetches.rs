@@ -1,0 +1,304 @@
+//! Replication between simulated nodes: fetches, flush reports and responses, each of which can be late or lost.
+//!
+//! This takes the place of the fetcher task and the Fetch handler, and drives the real partitions and flush pipeline. A node can restart
+//! as a release without pipelined replication, so every combination of leader and follower occurs.
+
+use std::sync::Arc;
+
+use super::cluster::Cluster;
+use super::mutation::Mutation;
+use super::node::{SimNode, bytes_of};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs, TopicId};
+use dohle_protocol::durable_offsets::FetchId;
+use dohle_replication::diverging::LeadersEpoch;
+use dohle_replication::fetcher::Position;
+use dohle_replication::flush_pipeline::Refreshed;
+use dohle_replication::repair::FollowerAlert;
+use dohle_replication::replicas::{Durable, FollowerFetch};
+use dohle_runtime::replicas::partition::following::{FollowError, FromLeader};
+use dohle_runtime::replicas::partition::{Isolation, ReadRequest};
+use dohle_runtime::storage::flusher::manual::forget_cut;
+
+/// A fetch response.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    topic: TopicId,
+    leader_epoch: LeaderEpoch,
+    records: Vec<u8>,
+    high_watermark: Offset,
+    log_start: Offset,
+    cut: Option<Cut>,
+    /// The leader reads durable offsets.
+    is_confirmed: bool,
+}
+
+/// How a follower must truncate its log.
+#[derive(Debug)]
+enum Cut {
+    Diverging(LeadersEpoch),
+    /// The fetch offset is out of range, and the leader's log starts here.
+    StartAgain(Offset),
+    /// By the rule before KIP-279.
+    To(Offset),
+}
+
+/// A fetch request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Asked {
+    topic: TopicId,
+    position: Position,
+    /// Present if the log is not flushed up to the position.
+    durable: Option<Durable>,
+    /// The log has already been compared with the leader's in this epoch.
+    is_compared: bool,
+}
+
+/// The state of a follower's fetch.
+#[derive(Debug)]
+pub(crate) enum Fetch {
+    Idle,
+    /// Sent to a leader with this broker epoch, or waiting there.
+    Asked(NodeId, i64, Asked),
+    Answered(Answer),
+}
+
+impl Cluster {
+    /// Advances a follower's fetch by one step.
+    pub(crate) fn fetch(&mut self, at: usize) {
+        let is_lost = !self.is_calm && self.chance.permille(10);
+        match std::mem::replace(&mut self.nodes[at].fetch, Fetch::Idle) {
+            _ if is_lost => self.nodes[at].disconnect(self.mutation),
+            Fetch::Idle => self.send_fetch(at),
+            Fetch::Asked(leader, broker_epoch, asked) => {
+                self.deliver_fetch(at, leader, broker_epoch, asked);
+            }
+            Fetch::Answered(answer) => {
+                let now = self.time();
+                self.nodes[at].take(answer, now, self.mutation);
+            }
+        }
+    }
+
+    fn send_fetch(&mut self, at: usize) {
+        let me = NodeId(self.nodes[at].id);
+        let leader = self.versions[self.nodes[at].applied].state.leader;
+        if leader == NodeId::NONE || leader == me {
+            return;
+        }
+        let connection = Some((leader, self.nodes[leader.0 as usize - 1].deaths));
+        let epoch = self.image.broker(me);
+        let epoch = epoch.map_or(-1, |broker| broker.epoch.0 as i64);
+        self.fetches += 1;
+        let node = &mut self.nodes[at];
+        if node.connection != connection {
+            node.disconnect(self.mutation);
+            node.connection = connection;
+        }
+        if let Some(asked) = node.next_fetch(FetchId(self.fetches), self.mutation) {
+            node.fetch = Fetch::Asked(leader, epoch, asked);
+        }
+    }
+
+    fn deliver_fetch(&mut self, at: usize, leader: NodeId, broker_epoch: i64, asked: Asked) {
+        let (me, to) = (NodeId(self.nodes[at].id), leader.0 as usize - 1);
+        let ensemble = self.ensemble.as_ref();
+        let is_cut = ensemble.is_some_and(|one| one.is_cut(at, to) || one.is_cut(to, at));
+        // Any other fetch may arrive arbitrarily late, but a pipelined one belongs to its connection.
+        let is_closed = asked.durable.is_some()
+            && self.nodes[at].connection != Some((leader, self.nodes[to].deaths));
+        if is_cut || is_closed {
+            return self.nodes[at].disconnect(self.mutation);
+        }
+        let waiting = Fetch::Asked(leader, broker_epoch, asked);
+        if self.is_paused(to) {
+            self.nodes[at].fetch = waiting;
+            return;
+        }
+        // The first report may overtake its fetch.
+        if let Some(report) = self.nodes[at].flush_report(asked, self.mutation)
+            && let Ok(partition) = self.nodes[to].partition_of(asked.topic)
+            && !self.nodes[to].is_old_release
+        {
+            partition.on_flush_report(me, report);
+            self.flush_reports += 1;
+        }
+        let Some(answer) = self.nodes[to].answer(me, broker_epoch, asked, self.mutation) else {
+            return;
+        };
+        let may_wait = asked.durable.is_some() && answer.records.is_empty() && answer.cut.is_none();
+        self.nodes[at].fetch = match may_wait && self.chance.permille(700) {
+            true => waiting,
+            false => Fetch::Answered(answer),
+        };
+    }
+}
+
+impl SimNode {
+    fn disconnect(&mut self, mutation: Mutation) {
+        self.connection = None;
+        if mutation != Mutation::KeepConfirmationAfterReconnect {
+            self.pipeline.on_disconnected();
+        }
+    }
+
+    fn refresh_pipeline(&mut self) -> Refreshed {
+        let partition = self.partition.as_ref();
+        self.pipeline
+            .refresh(|_, epoch| partition?.flush_progress(epoch, &Arc::default()))
+    }
+
+    /// `None` if the node does not follow, or must wait for a flush.
+    fn next_fetch(&mut self, fetch: FetchId, mutation: Mutation) -> Option<Asked> {
+        let partition = self.partition.clone()?;
+        let (position, _) = partition.begin_following()?;
+        if mutation != Mutation::AnswerBeforeFlush {
+            let key = (partition.topic_id, partition.index);
+            self.pipeline.track(key, position, 0);
+        }
+        if mutation == Mutation::PipelineWithoutConfirmation {
+            self.pipeline.on_response(true);
+        }
+        if !self.refresh_pipeline().lost.is_empty() {
+            return None;
+        }
+        let unflushed = self.pipeline.for_fetch()?.pop();
+        Some(Asked {
+            topic: partition.topic_id,
+            position,
+            durable: unflushed.map(|(_, offset)| Durable { fetch, offset }),
+            is_compared: self.compared == position.leader_epoch,
+        })
+    }
+
+    fn flush_report(&mut self, asked: Asked, mutation: Mutation) -> Option<Durable> {
+        let fetch = asked.durable?.fetch;
+        let offset = match mutation {
+            Mutation::ReportBeforeFlush => asked.position.offset,
+            _ => self.refresh_pipeline().advanced.pop()?.1,
+        };
+        Some(Durable { fetch, offset })
+    }
+
+    /// The leader's side of a fetch. `None` is an error response.
+    fn answer(
+        &self,
+        from: NodeId,
+        broker_epoch: i64,
+        asked: Asked,
+        mutation: Mutation,
+    ) -> Option<Answer> {
+        let partition = self.partition_of(asked.topic).ok()?;
+        let position = asked.position;
+        let names_epochs = mutation != Mutation::FetchWithoutEpoch || !asked.is_compared;
+        let is_compared = names_epochs && mutation.compares_epochs();
+        let unless = |named: bool, epoch| if named { epoch } else { LeaderEpoch::UNKNOWN };
+        let read = partition.read(ReadRequest {
+            offset: position.offset,
+            max_bytes: 400,
+            min_one_batch: true,
+            isolation: Isolation::LogEnd,
+            current_leader_epoch: unless(names_epochs, position.leader_epoch),
+            last_fetched_epoch: unless(is_compared, position.last_fetched_epoch),
+            any_replica: false,
+        });
+        let read = match read {
+            Ok(read) => read,
+            Err(ErrorCode::OffsetOutOfRange) => {
+                let start = partition.offsets().log_start;
+                return Some(Answer {
+                    topic: asked.topic,
+                    leader_epoch: position.leader_epoch,
+                    records: Vec::new(),
+                    high_watermark: Offset::ZERO,
+                    log_start: start,
+                    cut: Some(Cut::StartAgain(start)),
+                    is_confirmed: !self.is_old_release,
+                });
+            }
+            Err(_) => return None,
+        };
+        let diverging = read.diverging;
+        if let Some((_, cut)) = diverging.filter(|_| mutation.yields()) {
+            let theirs = (position.last_fetched_epoch, position.offset);
+            if FollowerAlert::of(position.log_start) == Some(FollowerAlert::KeepsCommitted) {
+                partition.on_truncation_refused(from);
+            }
+            partition.before_cut(from, theirs, cut).ok()?;
+        }
+        let diverging = diverging.map(|(epoch, end)| Cut::Diverging(LeadersEpoch { epoch, end }));
+        let cut = diverging.or_else(|| mutation.cut_of_old(partition, position).map(Cut::To));
+        if cut.is_none() {
+            let fetch = FollowerFetch {
+                node: from,
+                broker_epoch,
+                offset: position.offset,
+                log_start: position.log_start,
+            };
+            partition.on_pipelined_fetch(fetch, asked.durable.filter(|_| !self.is_old_release));
+        }
+        Some(Answer {
+            topic: asked.topic,
+            leader_epoch: position.leader_epoch,
+            records: read.slice.as_ref().map(bytes_of).unwrap_or_default(),
+            high_watermark: partition.offsets().high_watermark,
+            log_start: read.log_start_offset,
+            cut,
+            is_confirmed: !self.is_old_release,
+        })
+    }
+
+    /// The follower's side of a response.
+    fn take(&mut self, answer: Answer, now: TimestampMs, mutation: Mutation) {
+        self.fetch = Fetch::Idle;
+        self.pipeline
+            .on_response(answer.is_confirmed && !self.is_old_release);
+        let Ok(partition) = self.partition_of(answer.topic) else {
+            return;
+        };
+        let settle_cut = || match &self.broker {
+            _ if mutation == Mutation::ForgetCuts => forget_cut(partition),
+            Some(broker) => broker.partitions().settle_cuts(&[Arc::clone(partition)]),
+            None => {}
+        };
+        match answer.cut {
+            // It may have changed its leader meanwhile.
+            Some(Cut::Diverging(leaders)) => {
+                if !mutation.yields() {
+                    partition.forget_eligibility();
+                }
+                let _ = partition.truncate_to_leader(answer.leader_epoch, leaders);
+                return settle_cut();
+            }
+            Some(Cut::StartAgain(start)) => {
+                let _ = partition.start_again_at(answer.leader_epoch, start);
+                return settle_cut();
+            }
+            Some(Cut::To(end)) => {
+                partition.with_log(|log| log.truncate_to(end)).unwrap();
+                return;
+            }
+            None => {}
+        }
+        let sent = FromLeader {
+            leader_epoch: answer.leader_epoch,
+            records: &answer.records,
+            high_watermark: answer.high_watermark,
+            log_start: answer.log_start,
+        };
+        let taken = match partition.append_from_leader(sent, now) {
+            Err(FollowError::BeginsWithin(offset)) => {
+                let begun = partition.start_again_at(answer.leader_epoch, offset);
+                settle_cut();
+                let taken = begun.and_then(|_| partition.append_from_leader(sent, now));
+                // As after a start, it learns again from its leader what is committed of this batch.
+                self.shown = self.shown.min(offset.0);
+                taken
+            }
+            taken => taken,
+        };
+        if let Ok((position, _)) = taken {
+            self.compared = position.leader_epoch;
+        }
+    }
+}
