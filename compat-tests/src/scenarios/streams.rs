@@ -243,8 +243,12 @@ fn in_a_streams_group(version: &str) -> Result<()> {
     })?;
     let offsets = tool(&["--describe", "--offsets", "--group", "streams"])?;
     ensure!(offsets.contains("-repartition"), "{offsets}");
-    let ours = broker.client_command(&["groups", "describe", "streams"])?;
-    ensure!(ours.contains("stable") && ours.contains("lines"), "{ours}");
+    // The members may still be acknowledging the last assignment.
+    let ours = wait::until("a stable group in dohle's own output", LIVED, || {
+        let ours = broker.client_command(&["groups", "describe", "streams"])?;
+        Ok(ours.contains("stable").then_some(ours))
+    })?;
+    ensure!(ours.contains("lines"), "{ours}");
 
     broker.end(Signal::TERM)?;
     broker.launch()?;
