@@ -10,7 +10,7 @@ use parking_lot::{Condvar, Mutex};
 
 use dohle_base::disk::storage::File;
 
-const HURRIED_STEP_BYTES: usize = 1 << 20;
+const HURRIED_STEP_BYTES: usize = 256 << 10;
 const STEP_BYTES: usize = 128 << 10;
 /// The rest behind a step is so many times as long as the step.
 const REST_FACTOR: u32 = if cfg!(test) { 0 } else { 20 };
@@ -76,8 +76,11 @@ pub(crate) fn fill(file: &dyn File, length: u64, urgency: &Urgency) -> io::Resul
         let began = Instant::now();
         file.write_at(&mut [IoSlice::new(chunk)], position)?;
         position += chunk.len() as u64;
-        if level == Level::Leisure {
+        // One sync of the whole file would delay every other flush on the disk for as long as it takes.
+        if position < length {
             file.sync_data()?;
+        }
+        if level == Level::Leisure {
             rest = (began.elapsed() * REST_FACTOR).min(LONGEST_REST);
         }
     }

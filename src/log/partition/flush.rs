@@ -140,6 +140,8 @@ pub struct FlushesInFlight {
     /// The small files that they sync, and whether they sync names. A later flush may end first, so it does the same.
     small_files: Vec<Arc<dyn File>>,
     syncs_names: bool,
+    /// Bytes given to the journal since the last flush of the files began.
+    journaled_bytes: u64,
 }
 
 impl FlushesInFlight {
@@ -198,6 +200,12 @@ impl PartitionLog {
     pub fn needs_first_flush(&self) -> bool {
         let active = self.segments.last().map(|active| active.base_offset());
         self.durable_mark.map(|mark| mark.segment) != active
+    }
+
+    /// How many bytes are durable only in the journal, and must still be written to the segment.
+    #[doc(hidden)]
+    pub fn journaled_bytes(&self) -> u64 {
+        self.flushes.journaled_bytes
     }
 
     /// Whether a flush has begun and not ended.
@@ -264,6 +272,7 @@ impl PartitionLog {
             dirs.push(self.dir.to_path_buf());
         }
         self.flushes.syncs_names = !dirs.is_empty();
+        self.flushes.journaled_bytes = 0;
         self.flushes.begin();
         Ok(FlushWork {
             storage: Arc::clone(&self.storage),
@@ -309,6 +318,7 @@ impl PartitionLog {
         };
         let file = self.active()?.file(&*self.storage)?;
         self.flushes.begin();
+        self.flushes.journaled_bytes += u64::from(up_to.position - mark.position);
         self.is_journaled = true;
         Ok(Some(JournalPart {
             topic_id: self.topic_id(),

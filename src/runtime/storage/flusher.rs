@@ -29,8 +29,11 @@ use dohle_base::metrics::Metrics;
 use dohle_base::parallel;
 use dohle_log::{FlushWork, Journal, JournalError, JournalPart, Urgency};
 
-/// More than this of one partition goes to its own files: written twice it would cost more than a sync saves.
-const JOURNAL_PART_BYTES: u32 = 128 << 10;
+/// A larger write is flushed in its own segment: writing it twice would cost more than the sync that the journal saves.
+const JOURNAL_PART_BYTES: u32 = 64 << 10;
+/// A log with this many bytes in the journal flushes its segment instead, one log per round. Otherwise its whole share of the journal
+/// would be written at once when the journal file is reused, and every producer would wait behind that write.
+const WRITE_BACK_BYTES: u64 = 256 << 10;
 /// The same for the only partition of a round: its flush changes no metadata of the file system then.
 const JOURNAL_LONE_PART_BYTES: u32 = 16 << 10;
 /// One partition alone has had so many small flushes when a journal is made for it.
@@ -210,7 +213,11 @@ impl Round {
     /// `journal_bytes` of a partition at most go to the journal.
     fn begin(by: &Flusher, dirty: Vec<Arc<Partition>>, journal_bytes: u32) -> Self {
         let mut round = Self::default();
+        let mut may_write_back = journal_bytes > 0;
         for partition in dirty {
+            let writes_back = may_write_back && partition.journaled_bytes() >= WRITE_BACK_BYTES;
+            may_write_back &= !writes_back;
+            let journal_bytes = if writes_back { 0 } else { journal_bytes };
             match partition.begin_flush(Some(by), journal_bytes) {
                 Some(FlushStep::Journal(part)) => round.parts.push((partition, part)),
                 Some(FlushStep::Files(work)) => round.files.push((partition, work)),

@@ -160,6 +160,10 @@ impl Partition {
         }
     }
 
+    pub(crate) fn journaled_bytes(&self) -> u64 {
+        self.state.lock().log.journaled_bytes()
+    }
+
     pub(crate) fn needs_first_flush(&self) -> bool {
         self.state.lock().log.needs_first_flush()
     }

@@ -157,6 +157,21 @@ fn much_of_one_partition_goes_to_its_own_files() {
 }
 
 #[test]
+fn journaled_bytes_are_written_back_early_and_one_log_at_a_time() {
+    let world = World::new(3, &[]);
+    let mut journaling = world.journaling("/data", 8 << 20);
+    for _ in 0..100 {
+        world.append_to_all(16 << 10);
+        let round = Round::begin(&world.flusher, world.queued(), JOURNAL_PART_BYTES);
+        assert!(round.files.len() <= 1);
+        assert!(journaling.flush(round.parts).is_empty());
+        flush_files(round.files, None, &world.metrics);
+    }
+    assert_eq!(world.high_watermarks(), [101; 3]);
+    assert!(world.recovery_points().iter().all(|point| *point > 80));
+}
+
+#[test]
 fn a_journal_is_made_for_many_partitions_at_once_and_for_one_that_often_wants_it() {
     let world = World::new(1, &[]);
     let mut journaling = world.without_files("/data", 1 << 20);
