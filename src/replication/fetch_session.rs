@@ -117,6 +117,31 @@ impl FetchSession {
         partitions.map(|(key, cached)| (key, &cached.request))
     }
 
+    #[doc(hidden)]
+    pub fn contains(&self, key: &FetchKey) -> bool {
+        self.partitions.contains_key(key)
+    }
+
+    #[doc(hidden)]
+    pub fn partition_count(&self) -> usize {
+        self.partitions.len()
+    }
+
+    /// Some of the partitions, in the order in which they are to be read. The cost does not depend on the size of the session.
+    pub(crate) fn in_turn<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a FetchKey>,
+    ) -> Vec<(FetchKey, FetchPartition)> {
+        let mut found: Vec<_> = keys
+            .filter_map(|key| self.partitions.get_full(key))
+            .collect();
+        found.sort_unstable_by_key(|(at, _, cached)| (cached.turn, *at));
+        let found = found.into_iter();
+        found
+            .map(|(_, key, cached)| (key.clone(), cached.request.clone()))
+            .collect()
+    }
+
     /// Whether a reply has to name this partition.
     pub fn tell(&mut self, key: &FetchKey, state: FetchedState) -> bool {
         match self.partitions.get_mut(key) {
@@ -227,6 +252,16 @@ impl SessionCache {
     }
 
     pub fn begin(&mut self, request: SessionRequest, now: TimestampMs) -> Begun {
+        let mut begun = self.begin_unordered(request, now);
+        if let Begun::Incremental(session) = &mut begun {
+            session.take_turns();
+        }
+        begun
+    }
+
+    /// The same without sorting the session, for a fetch that reads only its `ActivePartitions`.
+    #[doc(hidden)]
+    pub fn begin_unordered(&mut self, request: SessionRequest, now: TimestampMs) -> Begun {
         match request.epoch {
             FINAL_EPOCH => {
                 self.remove(request.session_id);
@@ -265,7 +300,6 @@ impl SessionCache {
         };
         self.by_last_use.remove(&(session.last_used, id));
         self.by_last_use.insert((now, id));
-        session.take_turns();
         session.update(request.partitions, &request.forgotten);
         if session.partitions.is_empty() {
             self.remove(id);

@@ -7,11 +7,18 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::fetcher::{FollowedPartition, Position};
+use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset};
 use dohle_protocol::durable_offsets::DurableOffset;
 
 /// A fetcher pauses when this many of its bytes are unflushed. More would lengthen the flush rounds that other partitions wait for.
 pub const MAX_UNFLUSHED_BYTES: usize = 16 << 20;
+
+/// With fewer unflushed bytes, a fetcher waits for the flush. The transfer of small records is too short to be worth overlapping, and
+/// the next fetch then also serves as the flush report.
+pub const MIN_UNFLUSHED_BYTES: usize = 128 << 10;
+/// A fetcher waits at most this long for such a flush, so that one slow log does not delay the others.
+pub const MAX_FLUSH_WAIT_MS: i64 = 20;
 
 /// The state of a follower's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +42,8 @@ struct Unflushed {
     leader_epoch: LeaderEpoch,
     /// `None` before the first refresh.
     durable: Option<Offset>,
+    /// When `durable` last changed.
+    since: Tick,
     /// The end offset and the size of each unflushed append.
     appends: VecDeque<(Offset, usize)>,
 }
@@ -61,6 +70,7 @@ impl FlushPipeline {
         let entry = self.unflushed.entry(partition).or_insert(Unflushed {
             leader_epoch: position.leader_epoch,
             durable: None,
+            since: Tick(0),
             appends: VecDeque::new(),
         });
         entry.leader_epoch = position.leader_epoch;
@@ -79,33 +89,45 @@ impl FlushPipeline {
     /// partition no longer follows in that leadership term. Call this before every fetch, and after every flush.
     pub fn refresh(
         &mut self,
+        now: Tick,
         mut progress: impl FnMut(FollowedPartition, LeaderEpoch) -> Option<FlushProgress>,
     ) -> Refreshed {
         let mut refreshed = Refreshed::default();
         self.unflushed.retain(|partition, entry| {
-            let Some(now) = progress(*partition, entry.leader_epoch) else {
+            let Some(log) = progress(*partition, entry.leader_epoch) else {
                 refreshed.lost.push(*partition);
                 return false;
             };
-            entry.appends.retain(|(end, _)| *end > now.durable);
-            if entry.durable.replace(now.durable) != Some(now.durable) {
-                refreshed.advanced.push((*partition, now.durable));
+            entry.appends.retain(|(end, _)| *end > log.durable);
+            if entry.durable.replace(log.durable) != Some(log.durable) {
+                entry.since = now;
+                refreshed.advanced.push((*partition, log.durable));
             }
-            now.durable < now.log_end
+            log.durable < log.log_end
         });
         refreshed
     }
 
-    /// The list to send with the next fetch, or `None` if that fetch must wait for a flush.
-    pub fn for_fetch(&self) -> Option<Vec<DurableOffset>> {
+    /// When the next fetch may be sent if no flush ends before. `None` if it must wait for a flush.
+    pub fn fetch_due(&self) -> Option<Tick> {
+        let Some(since) = self.unflushed.values().map(|entry| entry.since).min() else {
+            return Some(Tick(0));
+        };
         let appends = self.unflushed.values().flat_map(|entry| &entry.appends);
-        let bytes: usize = appends.map(|(_, bytes)| bytes).sum();
-        let may_fetch =
-            self.unflushed.is_empty() || (self.is_confirmed && bytes < MAX_UNFLUSHED_BYTES);
+        match appends.map(|(_, bytes)| bytes).sum() {
+            _ if !self.is_confirmed => None,
+            0..MIN_UNFLUSHED_BYTES => Some(since.plus_ms(MAX_FLUSH_WAIT_MS)),
+            MIN_UNFLUSHED_BYTES..MAX_UNFLUSHED_BYTES => Some(Tick(0)),
+            _ => None,
+        }
+    }
+
+    /// The list to send with the next fetch, or `None` if that fetch is not due.
+    pub fn for_fetch(&self, now: Tick) -> Option<Vec<DurableOffset>> {
         let listed = self.unflushed.iter();
         let listed =
             listed.map(|(partition, entry)| (*partition, entry.durable.unwrap_or(Offset::ZERO)));
-        may_fetch.then(|| listed.collect())
+        (self.fetch_due()? <= now).then(|| listed.collect())
     }
 }
 
@@ -128,7 +150,7 @@ mod tests {
 
     /// Returns the offsets to report.
     fn refresh(pipeline: &mut FlushPipeline, durable: i64, log_end: i64) -> Vec<i64> {
-        let refreshed = pipeline.refresh(|_, _| {
+        let refreshed = pipeline.refresh(Tick(100), |_, _| {
             Some(FlushProgress {
                 durable: Offset(durable),
                 log_end: Offset(log_end),
@@ -142,14 +164,14 @@ mod tests {
     }
 
     fn listed(pipeline: &FlushPipeline) -> Option<Vec<i64>> {
-        let listed = pipeline.for_fetch()?;
+        let listed = pipeline.for_fetch(Tick(100))?;
         Some(listed.iter().map(|(_, offset)| offset.0).collect())
     }
 
     #[test]
     fn only_a_leader_that_confirmed_on_this_connection_is_sent_unflushed_positions() {
         let mut pipeline = FlushPipeline::default();
-        append(&mut pipeline, 10, 100);
+        append(&mut pipeline, 10, MIN_UNFLUSHED_BYTES);
         refresh(&mut pipeline, 4, 10);
         assert_eq!(listed(&pipeline), None);
         pipeline.on_response(true);
@@ -158,6 +180,20 @@ mod tests {
         assert_eq!(listed(&pipeline), None);
         refresh(&mut pipeline, 10, 10);
         assert_eq!(listed(&pipeline), Some(vec![]));
+    }
+
+    #[test]
+    fn a_small_append_waits_for_its_flush_unless_that_is_slow() {
+        let mut pipeline = FlushPipeline::default();
+        pipeline.on_response(true);
+        append(&mut pipeline, 10, MIN_UNFLUSHED_BYTES - 1);
+        refresh(&mut pipeline, 4, 10);
+        assert_eq!(listed(&pipeline), None);
+        let due = Tick(100).plus_ms(MAX_FLUSH_WAIT_MS);
+        assert_eq!(pipeline.fetch_due(), Some(due));
+        assert_eq!(pipeline.for_fetch(due), Some(vec![(PARTITION, Offset(4))]));
+        pipeline.on_disconnected();
+        assert_eq!(pipeline.for_fetch(due), None);
     }
 
     #[test]
@@ -192,7 +228,7 @@ mod tests {
     fn a_partition_whose_flush_failed_is_lost() {
         let mut pipeline = FlushPipeline::default();
         append(&mut pipeline, 10, 100);
-        let refreshed = pipeline.refresh(|_, _| None);
+        let refreshed = pipeline.refresh(Tick(100), |_, _| None);
         assert_eq!(refreshed.lost, [PARTITION]);
         assert!(refreshed.advanced.is_empty());
     }

@@ -1,5 +1,7 @@
 //! Pure replication logic: the ISR, the high watermark, both sides of a fetch session, and the pacing of consumers.
 
+#[doc(hidden)]
+pub mod active_partitions;
 pub mod admission;
 pub mod copied_producers;
 pub mod cutover;

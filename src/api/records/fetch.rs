@@ -10,17 +10,18 @@
 //! A dohle follower reports its durable offsets in a tagged field; see `protocol/durable_offsets.rs`.
 //! Unlike Kafka, dohle paces its responses to a librdkafka consumer that pauses after a burst; see `replication/pace.rs`.
 
+mod reader;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::reader::Reader;
 use crate::{FileRange, RequestContext, RequestError, Response, ResponsePart};
-use dohle_base::config::ReplicaSelector;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
-use dohle_controller::image::BrokerRegistration;
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 use dohle_log::FetchedSlice;
 use dohle_protocol::current_leader::NodeEndpoint;
 use dohle_protocol::durable_offsets::DurableOffsets;
@@ -30,16 +31,13 @@ use dohle_protocol::fetch::{
 };
 use dohle_protocol::messages::StrBytes;
 use dohle_replication::fetch_session::{
-    Begun, FetchKey, FetchPartition, FetchSession, FetchTopic, FetchedState, SessionKind,
-    SessionRequest,
+    Begun, FetchPartition, FetchSession, FetchTopic, FetchedState, SessionKind, SessionRequest,
 };
 use dohle_replication::pace::Sent;
 use dohle_runtime::clients::client_activity::Activity;
 use dohle_runtime::monotonic_clock;
-use dohle_runtime::replicas::fetch::{
-    FetchParams, FetchResult, FetchTarget, FetchingReplica, fetch_pipelined,
-};
-use dohle_runtime::replicas::partition::{Isolation, Partition};
+use dohle_runtime::replicas::fetch::{FetchParams, FetchResult, FetchTarget, FetchingReplica};
+use dohle_runtime::replicas::partition::Isolation;
 use dohle_runtime::storage::repairs::REPAIR_REPLICA_ID;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::quota::QuotaKey;
@@ -80,35 +78,41 @@ pub(crate) async fn handle(
     if is_paced {
         keep_pace(&ctx, &mut params).await;
     }
-    let begun = ctx
-        .node
-        .fetch_sessions
-        .lock()
-        .begin(session_request(&ctx, &request), ctx.node.now());
+    let asked = session_request(&ctx, &request);
+    // A watch does not count bytes.
+    let is_watched = from_follower && asked.epoch > 0 && params.min_bytes == 1;
+    let mut watch = is_watched.then(|| ctx.activity.take_follower_watch());
+    let begun = match &mut watch {
+        Some(watch) => {
+            watch.begin(&asked, unflushed);
+            ctx.node
+                .fetch_sessions
+                .lock()
+                .begin_unordered(asked, ctx.node.now())
+        }
+        None => ctx.node.fetch_sessions.lock().begin(asked, ctx.node.now()),
+    };
     let (wanted, session) = match begun {
         Begun::Refused(code) => return encode(&ctx, failed(code), is_pipelined),
         Begun::Sessionless(wanted) => (wanted, Session::None),
         Begun::Full(wanted) => (wanted, Session::Open),
-        Begun::Incremental(session) => (
-            session
-                .partitions()
-                .map(|(key, asked)| (key.clone(), asked.clone()))
-                .collect(),
-            Session::Continue(session),
-        ),
+        Begun::Incremental(session) => (Vec::new(), Session::Continue(session)),
     };
-    let targets = targets(&ctx, &request, wanted);
     let session = InSession::new(&ctx, session);
-    let cold_reads = &ctx.node.cold_reads;
-    let results = tokio::select! {
-        biased;
-        results = fetch_pipelined(cold_reads, &targets, params, unflushed) => results,
-        // What is there now is the answer.
-        () = ctx.node.waits_given_up() => {
-            let max_wait = Duration::ZERO;
-            let params = FetchParams { max_wait, ..params };
-            fetch_pipelined(cold_reads, &targets, params, unflushed).await
+    let reader = Reader {
+        ctx: &ctx,
+        request: &request,
+        params,
+        unflushed,
+    };
+    let (targets, results) = match (&session.session, watch) {
+        (Session::Continue(session), Some(watch)) => reader.read_changed(session, watch).await,
+        (Session::Continue(session), None) => {
+            let all = session.partitions();
+            let all = all.map(|(key, asked)| (key.clone(), asked.clone()));
+            reader.read(all.collect()).await
         }
+        _ => reader.read(wanted).await,
     };
     if is_paced {
         let sent = sent(&targets, &results);
@@ -136,25 +140,6 @@ fn durable_offsets(
         version: ctx.version,
         reason: error.to_string(),
     })
-}
-
-fn targets(
-    ctx: &RequestContext,
-    fetch: &FetchRequest,
-    wanted: Vec<(FetchKey, FetchPartition)>,
-) -> Vec<FetchTarget> {
-    let (rack, replica) = (rack_of(fetch), fetch.replica_id);
-    let target = |(key, request): (FetchKey, FetchPartition)| {
-        let partition =
-            locate(ctx, &key, replica).and_then(|found| follower_of(ctx, found, replica, &request));
-        FetchTarget {
-            preferred: nearest(ctx, &rack, &partition, request.fetch_offset),
-            partition,
-            key,
-            request,
-        }
-    };
-    wanted.into_iter().map(target).collect()
 }
 
 fn params<'a>(ctx: &'a RequestContext, request: &FetchRequest) -> FetchParams<'a> {
@@ -258,92 +243,6 @@ fn session_request(ctx: &RequestContext, request: &FetchRequest) -> SessionReque
         forgotten,
         by_id: ctx.version >= BY_ID_SINCE,
         from_follower: request.replica_id.0 >= 0,
-    }
-}
-
-/// Replicas are servers of the cluster, and read everything.
-fn may_read(ctx: &RequestContext, topic: &str, replica: NodeId) -> bool {
-    if replica.0 >= 0 {
-        return ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
-    }
-    ctx.authorize(Operation::Read, ResourceType::Topic, topic)
-}
-
-/// The rack that a consumer says it is in.
-fn rack_of(request: &FetchRequest) -> Option<String> {
-    let consumer = request.replica_id.0 < 0 && !request.rack_id.is_empty();
-    consumer.then(|| request.rack_id.to_string())
-}
-
-fn nearest(
-    ctx: &RequestContext,
-    rack: &Option<String>,
-    partition: &Result<Arc<Partition>, ErrorCode>,
-    offset: Offset,
-) -> Option<NodeId> {
-    let (rack, partition) = (rack.as_ref()?, partition.as_ref().ok()?);
-    let image = ctx.node.metadata();
-    let aware = ctx.node.config().replica_selector_class == ReplicaSelector::RackAware;
-    partition.nearest_replica(offset, |node| {
-        let serves = |broker: &BrokerRegistration| {
-            broker.is_active() && (aware || broker.observes || node == ctx.node.id)
-        };
-        let near = |broker: &BrokerRegistration| broker.rack.as_ref() == Some(rack);
-        let broker = image.broker(node);
-        broker.is_some_and(|broker| serves(broker) && near(broker))
-    })
-}
-
-/// The partition to read, when this client may.
-fn locate(
-    ctx: &RequestContext,
-    key: &FetchKey,
-    replica: NodeId,
-) -> Result<Arc<Partition>, ErrorCode> {
-    let (topic, index) = key;
-    let index = PartitionId(*index);
-    match topic {
-        FetchTopic::Name(name) => {
-            if !may_read(ctx, name, replica) {
-                return Err(ErrorCode::TopicAuthorizationFailed);
-            }
-            ctx.node.partition_by_name(name, index)
-        }
-        FetchTopic::Id(id) => {
-            let partition = ctx.node.partition_by_id(*id, index)?;
-            if !may_read(ctx, &partition.topic, replica) {
-                return Err(ErrorCode::TopicAuthorizationFailed);
-            }
-            Ok(partition)
-        }
-    }
-}
-
-/// Who says that it is a replica is one of the partition's, and not this one. That its epoch is another one is said first,
-/// by the partition.
-fn follower_of(
-    ctx: &RequestContext,
-    partition: Arc<Partition>,
-    replica: NodeId,
-    asked: &FetchPartition,
-) -> Result<Arc<Partition>, ErrorCode> {
-    if replica.0 < 0 {
-        return Ok(partition);
-    }
-    let image = ctx.node.metadata();
-    let state = image.partition(&partition.topic, partition.index);
-    let epoch = asked.current_leader_epoch;
-    let may = state.is_some_and(|state| {
-        let other_epoch = epoch != LeaderEpoch::UNKNOWN && epoch != state.leader_epoch;
-        let broker = image.broker(replica);
-        let observes = broker.is_some_and(|broker| broker.observes);
-        let copies = observes || state.replicas.contains(&replica);
-        other_epoch || (replica != ctx.node.id && copies)
-    });
-    if may {
-        Ok(partition)
-    } else {
-        Err(ErrorCode::NotLeaderOrFollower)
     }
 }
 

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
 
 use crate::monotonic_clock;
+use crate::replicas::follower_watch::FollowerWatch;
 use dohle_base::state_machine::Tick;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity, merged};
 use dohle_security::Principal;
@@ -83,6 +84,8 @@ pub struct Activity {
     socket: OnceLock<RawFd>,
     was_refused: AtomicBool,
     is_dismissed: AtomicBool,
+    /// Between the fetches of a follower.
+    follower_watch: Mutex<Option<Box<FollowerWatch>>>,
 }
 
 impl Activity {
@@ -93,7 +96,19 @@ impl Activity {
             socket: OnceLock::new(),
             was_refused: AtomicBool::new(false),
             is_dismissed: AtomicBool::new(false),
+            follower_watch: Mutex::default(),
         })
+    }
+
+    /// A fetch that is abandoned does not put it back, so the next one starts with a new watch.
+    #[doc(hidden)]
+    pub fn take_follower_watch(&self) -> Box<FollowerWatch> {
+        self.follower_watch.lock().take().unwrap_or_default()
+    }
+
+    #[doc(hidden)]
+    pub fn put_follower_watch(&self, watch: Box<FollowerWatch>) {
+        *self.follower_watch.lock() = Some(watch);
     }
 
     pub fn set_socket(&self, socket: RawFd) {

@@ -42,7 +42,7 @@ pub struct FetchTarget {
 impl FetchTarget {
     /// Refused before any partition was asked. Nothing will come of it, and a client that keeps asking must not turn the
     /// waits of the others into a spin.
-    fn is_left_out(&self) -> bool {
+    pub(super) fn is_left_out(&self) -> bool {
         matches!(
             self.partition,
             Err(ErrorCode::UnknownTopicOrPartition
@@ -258,7 +258,7 @@ async fn read_one(cold: &ColdReads, partition: &Partition, request: ReadRequest)
     partition.read(request)
 }
 
-fn found_bytes(results: &[FetchResult]) -> usize {
+pub(super) fn found_bytes(results: &[FetchResult]) -> usize {
     results
         .iter()
         .flatten()
@@ -269,7 +269,11 @@ fn found_bytes(results: &[FetchResult]) -> usize {
 
 /// Whether somebody has something to say at once. As in Kafka that is also so where more could be read than one
 /// read gives, and where a reader has come from behind what it may see.
-fn must_not_wait(targets: &[FetchTarget], results: &[FetchResult], isolation: Isolation) -> bool {
+pub(super) fn must_not_wait(
+    targets: &[FetchTarget],
+    results: &[FetchResult],
+    isolation: Isolation,
+) -> bool {
     targets
         .iter()
         .zip(results)

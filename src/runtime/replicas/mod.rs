@@ -2,6 +2,8 @@
 
 pub mod fetch;
 pub(crate) mod fetch_waiter;
+#[doc(hidden)]
+pub mod follower_watch;
 pub mod handover;
 pub mod isolation;
 pub mod isr_changes;

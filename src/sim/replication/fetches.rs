@@ -13,9 +13,10 @@ use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs, TopicId};
 use dohle_protocol::durable_offsets::FetchId;
 use dohle_replication::diverging::LeadersEpoch;
 use dohle_replication::fetcher::Position;
-use dohle_replication::flush_pipeline::Refreshed;
+use dohle_replication::flush_pipeline::{MIN_UNFLUSHED_BYTES, Refreshed};
 use dohle_replication::repair::FollowerAlert;
 use dohle_replication::replicas::{Durable, FollowerFetch};
+use dohle_runtime::monotonic_clock;
 use dohle_runtime::replicas::partition::following::{FollowError, FromLeader};
 use dohle_runtime::replicas::partition::{Isolation, ReadRequest};
 use dohle_runtime::storage::flusher::manual::forget_cut;
@@ -144,8 +145,9 @@ impl SimNode {
 
     fn refresh_pipeline(&mut self) -> Refreshed {
         let partition = self.partition.as_ref();
-        self.pipeline
-            .refresh(|_, epoch| partition?.flush_progress(epoch, &Arc::default()))
+        self.pipeline.refresh(monotonic_clock(), |_, epoch| {
+            partition?.flush_progress(epoch, &Arc::default())
+        })
     }
 
     /// `None` if the node does not follow, or must wait for a flush.
@@ -154,7 +156,14 @@ impl SimNode {
         let (position, _) = partition.begin_following()?;
         if mutation != Mutation::AnswerBeforeFlush {
             let key = (partition.topic_id, partition.index);
-            self.pipeline.track(key, position, 0);
+            // Simulated records are tiny. Pretend that most appends are large enough to be pipelined.
+            let is_large = position.offset.0 % 4 != 3 && self.tracked != position.offset;
+            self.tracked = position.offset;
+            self.pipeline.track(
+                key,
+                position,
+                if is_large { MIN_UNFLUSHED_BYTES } else { 0 },
+            );
         }
         if mutation == Mutation::PipelineWithoutConfirmation {
             self.pipeline.on_response(true);
@@ -162,7 +171,7 @@ impl SimNode {
         if !self.refresh_pipeline().lost.is_empty() {
             return None;
         }
-        let unflushed = self.pipeline.for_fetch()?.pop();
+        let unflushed = self.pipeline.for_fetch(monotonic_clock())?.pop();
         Some(Asked {
             topic: partition.topic_id,
             position,

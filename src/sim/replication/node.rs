@@ -76,6 +76,8 @@ pub(crate) struct SimNode {
     /// Under which its log was last compared with the leader's.
     pub(super) compared: LeaderEpoch,
     pub(super) pipeline: FlushPipeline,
+    /// The log end that the pipeline was last given.
+    pub(super) tracked: Offset,
     /// The leader that it is connected to, and how often that had died by then.
     pub(super) connection: Option<(NodeId, u64)>,
     /// It runs a release that does not know durable offsets.
@@ -118,6 +120,7 @@ impl SimNode {
             fetch: Fetch::Idle,
             compared: LeaderEpoch::UNKNOWN,
             pipeline: FlushPipeline::default(),
+            tracked: Offset::ZERO,
             connection: None,
             is_old_release: false,
             applied: 0,

@@ -130,6 +130,9 @@ impl Leading {
     }
 
     pub(super) fn wait(&mut self, waiter: &Arc<FetchWaiter>) {
+        // A session's waiter stays registered between fetches, and is left behind when its connection closes.
+        self.waiting
+            .retain(|other| Arc::strong_count(other) > 1 && !Arc::ptr_eq(other, waiter));
         self.waiting.push(Arc::clone(waiter));
     }
 

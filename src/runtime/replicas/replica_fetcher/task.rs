@@ -108,7 +108,7 @@ impl Task {
                 self.pipeline.on_disconnected();
             }
             self.refresh_pipeline();
-            let Some(unflushed) = self.pipeline.for_fetch() else {
+            let Some(unflushed) = self.pipeline.for_fetch(monotonic_clock()) else {
                 if !self.wait_for_flush().await {
                     return;
                 }
@@ -188,7 +188,7 @@ impl Task {
 
     /// Returns the durable offsets that have changed.
     fn refresh_pipeline(&mut self) -> Vec<DurableOffset> {
-        let refreshed = self.pipeline.refresh(|key, epoch| {
+        let refreshed = self.pipeline.refresh(monotonic_clock(), |key, epoch| {
             self.partitions
                 .get(&key)?
                 .flush_progress(epoch, &self.flushed)
@@ -202,8 +202,9 @@ impl Task {
 
     /// Returns false when the node stops.
     async fn wait_for_flush(&mut self) -> bool {
+        let wait = self.pipeline.fetch_due().map_or(ANSWER_WITHIN, until);
         tokio::select! {
-            () = self.flushed.notified() => true,
+            _ = tokio::time::timeout(wait, self.flushed.notified()) => true,
             change = self.changes.recv() => change.map(|change| self.take(change)).is_some(),
         }
     }

@@ -1,0 +1,172 @@
+//! Finds and authorizes the partitions of a fetch, and reads them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::RequestContext;
+use dohle_base::config::ReplicaSelector;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId};
+use dohle_controller::image::BrokerRegistration;
+use dohle_protocol::durable_offsets::DurableOffsets;
+use dohle_protocol::fetch::FetchRequest;
+use dohle_replication::fetch_session::{FetchKey, FetchPartition, FetchSession, FetchTopic};
+use dohle_runtime::replicas::fetch::{FetchParams, FetchResult, FetchTarget, fetch_pipelined};
+use dohle_runtime::replicas::follower_watch::FollowerWatch;
+use dohle_runtime::replicas::partition::Partition;
+use dohle_security::authorizer::CLUSTER;
+use dohle_security::{Operation, ResourceType};
+
+/// The partitions that were read, and one result for each.
+type Read = (Vec<FetchTarget>, Vec<FetchResult>);
+
+pub(super) struct Reader<'a> {
+    pub(super) ctx: &'a RequestContext,
+    pub(super) request: &'a FetchRequest,
+    pub(super) params: FetchParams<'a>,
+    pub(super) unflushed: Option<&'a DurableOffsets>,
+}
+
+impl Reader<'_> {
+    /// Reads these partitions, and waits if they have too little data.
+    pub(super) async fn read(&self, wanted: Vec<(FetchKey, FetchPartition)>) -> Read {
+        let (node, targets) = (&self.ctx.node, self.targets(wanted));
+        let results = tokio::select! {
+            biased;
+            results = fetch_pipelined(&node.cold_reads, &targets, self.params, self.unflushed) => results,
+            () = node.waits_given_up() => self.read_now(&targets).await,
+        };
+        (targets, results)
+    }
+
+    /// The same for the partitions of a follower's session that have changed.
+    pub(super) async fn read_changed(
+        &self,
+        session: &FetchSession,
+        mut watch: Box<FollowerWatch>,
+    ) -> Read {
+        let max_wait = self.params.max_wait;
+        let mut targets = self.targets(watch.to_read(session, max_wait));
+        let mut results = self.read_now(&targets).await;
+        if !max_wait.is_zero() && !FollowerWatch::is_ready(session, &targets, &results) {
+            watch.watch(&targets, &results);
+            tokio::select! {
+                biased;
+                _ = tokio::time::timeout(max_wait, watch.wait()) => {}
+                () = self.ctx.node.waits_given_up() => {}
+            }
+            targets = self.targets(watch.to_read(session, max_wait));
+            results = self.read_now(&targets).await;
+        }
+        watch.finish(&targets, &results);
+        self.ctx.activity.put_follower_watch(watch);
+        (targets, results)
+    }
+
+    async fn read_now(&self, targets: &[FetchTarget]) -> Vec<FetchResult> {
+        let params = FetchParams {
+            max_wait: Duration::ZERO,
+            ..self.params
+        };
+        fetch_pipelined(&self.ctx.node.cold_reads, targets, params, self.unflushed).await
+    }
+
+    fn targets(&self, wanted: Vec<(FetchKey, FetchPartition)>) -> Vec<FetchTarget> {
+        let (ctx, rack, replica) = (self.ctx, rack_of(self.request), self.request.replica_id);
+        let target = |(key, request): (FetchKey, FetchPartition)| {
+            let partition = locate(ctx, &key, replica)
+                .and_then(|found| follower_of(ctx, found, replica, &request));
+            FetchTarget {
+                preferred: nearest(ctx, &rack, &partition, request.fetch_offset),
+                partition,
+                key,
+                request,
+            }
+        };
+        wanted.into_iter().map(target).collect()
+    }
+}
+
+/// A replica needs ClusterAction, and may then read every topic.
+fn may_read(ctx: &RequestContext, topic: &str, replica: NodeId) -> bool {
+    if replica.0 >= 0 {
+        return ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
+    }
+    ctx.authorize(Operation::Read, ResourceType::Topic, topic)
+}
+
+/// The rack that a consumer reports.
+fn rack_of(request: &FetchRequest) -> Option<String> {
+    let consumer = request.replica_id.0 < 0 && !request.rack_id.is_empty();
+    consumer.then(|| request.rack_id.to_string())
+}
+
+fn nearest(
+    ctx: &RequestContext,
+    rack: &Option<String>,
+    partition: &Result<Arc<Partition>, ErrorCode>,
+    offset: Offset,
+) -> Option<NodeId> {
+    let (rack, partition) = (rack.as_ref()?, partition.as_ref().ok()?);
+    let image = ctx.node.metadata();
+    let aware = ctx.node.config().replica_selector_class == ReplicaSelector::RackAware;
+    partition.nearest_replica(offset, |node| {
+        let serves = |broker: &BrokerRegistration| {
+            broker.is_active() && (aware || broker.observes || node == ctx.node.id)
+        };
+        let near = |broker: &BrokerRegistration| broker.rack.as_ref() == Some(rack);
+        let broker = image.broker(node);
+        broker.is_some_and(|broker| serves(broker) && near(broker))
+    })
+}
+
+fn locate(
+    ctx: &RequestContext,
+    key: &FetchKey,
+    replica: NodeId,
+) -> Result<Arc<Partition>, ErrorCode> {
+    let (topic, index) = key;
+    let index = PartitionId(*index);
+    match topic {
+        FetchTopic::Name(name) => {
+            if !may_read(ctx, name, replica) {
+                return Err(ErrorCode::TopicAuthorizationFailed);
+            }
+            ctx.node.partition_by_name(name, index)
+        }
+        FetchTopic::Id(id) => {
+            let partition = ctx.node.partition_by_id(*id, index)?;
+            if !may_read(ctx, &partition.topic, replica) {
+                return Err(ErrorCode::TopicAuthorizationFailed);
+            }
+            Ok(partition)
+        }
+    }
+}
+
+/// Rejects a follower that is not another replica of the partition. A leader epoch mismatch takes precedence; the partition reports it.
+fn follower_of(
+    ctx: &RequestContext,
+    partition: Arc<Partition>,
+    replica: NodeId,
+    asked: &FetchPartition,
+) -> Result<Arc<Partition>, ErrorCode> {
+    if replica.0 < 0 {
+        return Ok(partition);
+    }
+    let image = ctx.node.metadata();
+    let state = image.partition(&partition.topic, partition.index);
+    let epoch = asked.current_leader_epoch;
+    let may = state.is_some_and(|state| {
+        let other_epoch = epoch != LeaderEpoch::UNKNOWN && epoch != state.leader_epoch;
+        let broker = image.broker(replica);
+        let observes = broker.is_some_and(|broker| broker.observes);
+        let copies = observes || state.replicas.contains(&replica);
+        other_epoch || (replica != ctx.node.id && copies)
+    });
+    if may {
+        Ok(partition)
+    } else {
+        Err(ErrorCode::NotLeaderOrFollower)
+    }
+}
