@@ -2,7 +2,7 @@
 //!
 //! It finds the live group, delegates to `classic` or `offsets`, and writes the first record of a new group and the tombstone of a deleted one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::classic::{self};
@@ -651,9 +651,7 @@ impl GroupCoordinatorShard {
             .retain(|id, _| hard.share_group(id).is_some());
         self.streams_seen
             .retain(|id, _| hard.streams_group(id).is_some());
-        let groups = hard.consumer_groups().values();
-        let used: BTreeSet<_> = groups.flat_map(|one| one.subscribed_regexes()).collect();
-        self.patterns.retain(|pattern| used.contains(pattern));
+        self.trim_patterns(hard, None);
         self.topic_hashes = Arc::default();
         self.schedule_expiration(now);
     }

@@ -127,6 +127,11 @@ impl ConsumerGroup {
         self.index.regexes.keys().cloned().collect()
     }
 
+    /// Whether as many patterns are resolved as the members subscribe with.
+    pub(super) fn regex_counts_agree(&self) -> bool {
+        self.regexes.len() == self.index.regexes.len()
+    }
+
     /// An upper bound for the size of [`Self::subscribed_topics`].
     pub(super) fn subscription_count(&self) -> usize {
         let matched = self.regexes.values().map(|regex| regex.topics.len());

@@ -136,7 +136,7 @@ fn update_subscription(
         }
     }
     let has_regexes = regex_changed || draft.group.regexes().next().is_some();
-    let matches_changed = has_regexes && regex::refresh(draft, &request.sees)?;
+    let matches_changed = has_regexes && regex::refresh(draft, &request.sees, regex_changed)?;
     let subscription_changed = names_changed || regex_changed;
     keep_assigned(draft, subscription_changed || matches_changed);
     Ok(subscription_changed)

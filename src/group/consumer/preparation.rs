@@ -5,12 +5,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::ConsumerGroup;
 use super::pattern_cache::{MAX_INLINE_TOPICS, PatternCache};
+use super::{ConsumerGroup, regex};
 use crate::GroupCoordinatorState;
 use crate::command::ConsumerGroupHeartbeat;
 use crate::shard::GroupCoordinatorShard;
+use dohle_base::state_machine::Tick;
 use dohle_controller::image::MetadataImage;
+
+/// A refresh that is due this soon is prepared too, because the heartbeat is processed slightly later.
+const LOOKAHEAD_MS: i64 = 5;
 
 /// The part of an expensive heartbeat that does not need the shard.
 #[derive(Debug)]
@@ -23,8 +27,7 @@ struct Preparation {
 impl Preparation {
     fn run(self) {
         for pattern in &self.patterns {
-            // An error is cached too, and the heartbeat returns it.
-            let _ = self.cache.matching(pattern, &self.image);
+            self.cache.prepare(pattern, &self.image);
         }
     }
 }
@@ -37,25 +40,33 @@ impl GroupCoordinatorShard {
         &self,
         hard: &GroupCoordinatorState,
         request: &ConsumerGroupHeartbeat,
+        now: Tick,
     ) -> Option<impl FnOnce() + Send + use<>> {
         let group = hard.consumer_group(&request.group_id);
+        let is_member = group.is_some_and(|group| group.member(&request.member_id).is_some());
+        if request.member_epoch > 0 && !is_member {
+            return None;
+        }
         let seen = self.seen.get(&request.group_id);
         let seen = seen.copied().unwrap_or_default();
         let (image, version) = (&self.cluster.image, self.cluster.version);
+        let is_leaving = request.member_epoch < 0;
+        let is_due = regex::is_due(&seen, version, &self.config, now.plus_ms(LOOKAHEAD_MS));
         let mut patterns = match group {
-            Some(group) if seen.regex_version != version => group.subscribed_regexes(),
+            Some(group) if is_due && !is_leaving => group.subscribed_regexes(),
             _ => BTreeSet::new(),
         };
         let is_new = |pattern: &Arc<str>| {
-            !pattern.is_empty() && group.is_none_or(|group| group.regex(pattern).is_none())
+            let is_resolved = group.is_some_and(|group| group.regex(pattern).is_some());
+            !(is_leaving || pattern.is_empty() || is_resolved)
         };
         patterns.extend(request.subscribed_topic_regex.clone().filter(is_new));
-        patterns.retain(|pattern| self.patterns.is_expensive(pattern, image));
-        let named = request.subscribed_topic_names.as_ref();
-        let topics = group.map_or(0, ConsumerGroup::subscription_count);
-        let topics = topics.max(named.map_or(0, |names| names.len()));
-        let hashes_topics = request.member_epoch <= 0 || seen.version != version;
-        if patterns.is_empty() && !(hashes_topics && topics > MAX_INLINE_TOPICS) {
+        let hashes_many_topics = (request.member_epoch <= 0 || seen.version != version) && {
+            let named = request.subscribed_topic_names.as_ref();
+            let topics = group.map_or(0, ConsumerGroup::subscription_count);
+            topics.max(named.map_or(0, |names| names.len())) > MAX_INLINE_TOPICS
+        };
+        if !hashes_many_topics && !self.patterns.is_expensive(&patterns, image) {
             return None;
         }
         let preparation = Preparation {
@@ -64,5 +75,13 @@ impl GroupCoordinatorShard {
             patterns,
         };
         Some(move || preparation.run())
+    }
+
+    /// Evicts cached patterns. `pending` is the pattern of a heartbeat whose records are not in `hard` yet.
+    pub(crate) fn trim_patterns(&self, hard: &GroupCoordinatorState, pending: Option<&Arc<str>>) {
+        let groups = hard.consumer_groups().values();
+        let mut used: BTreeSet<_> = groups.flat_map(|one| one.subscribed_regexes()).collect();
+        used.extend(pending.cloned());
+        self.patterns.trim(|pattern| used.contains(pattern));
     }
 }

@@ -6,9 +6,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::Visibility;
 use super::draft::{Draft, Refusal};
 use super::records::{ConsumerRecord, ResolvedRegex};
+use super::{Seen, Visibility};
+use crate::GroupConfig;
+use dohle_base::state_machine::Tick;
 
 /// Limits how often a group resolves its patterns while topics are being created.
 const MIN_REFRESH_INTERVAL_MS: i64 = 1_000;
@@ -23,24 +25,36 @@ pub(super) fn forget_unused(draft: &mut Draft) {
     }
 }
 
-/// Resolves new patterns, or all patterns if the metadata has changed or the refresh interval has passed. Returns whether the topics of
-/// any pattern have changed.
-pub(super) fn refresh(draft: &mut Draft, sees: &Visibility) -> Result<bool, Refusal> {
+/// Whether a group has to resolve all of its patterns, because the metadata has changed or the refresh interval has passed.
+pub(super) fn is_due(seen: &Seen, version: u64, config: &GroupConfig, now: Tick) -> bool {
+    let has_passed = |ms: i64| seen.regexes_at.is_none_or(|at| at.plus_ms(ms) <= now);
+    seen.regex_version != version && has_passed(MIN_REFRESH_INTERVAL_MS)
+        || has_passed(config.consumer.regex_refresh_interval_ms)
+}
+
+/// Resolves new patterns, or all patterns if that [`is_due`]. Returns whether the topics of any pattern have changed.
+///
+/// Unless a refresh is due or `pattern_changed` for the member, the cost does not depend on the number of patterns.
+pub(super) fn refresh(
+    draft: &mut Draft,
+    sees: &Visibility,
+    pattern_changed: bool,
+) -> Result<bool, Refusal> {
+    let version = draft.cluster.version;
+    let all = is_due(&draft.seen, version, &draft.config, draft.now.tick);
+    if !all && !pattern_changed && draft.group.regex_counts_agree() {
+        return Ok(false);
+    }
     forget_unused(draft);
     let subscribed = draft.group.subscribed_regexes();
-    let since = draft.seen.regexes_at;
-    let is_due = |after_ms: i64| since.is_none_or(|at| at.plus_ms(after_ms) <= draft.now.tick);
     let is_new = |regex: &Arc<str>| draft.group.regex(regex).is_none();
-    let has_new_topics = draft.seen.regex_version != draft.cluster.version;
-    let all = has_new_topics && is_due(MIN_REFRESH_INTERVAL_MS)
-        || is_due(draft.config.consumer.regex_refresh_interval_ms);
     let regexes: Vec<Arc<str>> = subscribed
         .into_iter()
         .filter(|regex| all || is_new(regex))
         .collect();
     if all {
         draft.seen.regexes_at = Some(draft.now.tick);
-        draft.seen.regex_version = draft.cluster.version;
+        draft.seen.regex_version = version;
     }
     let mut any = false;
     for regex in regexes {

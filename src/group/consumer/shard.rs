@@ -62,15 +62,22 @@ impl GroupCoordinatorShard {
         now: Now,
     ) -> GroupDecision {
         let mut out = GroupDecision::default();
+        let mut pattern = request.subscribed_topic_regex.as_ref();
         match self.try_consumer_heartbeat(hard, request, &mut out, now) {
             Ok(reply) => {
                 let reply = Reply::ConsumerGroupHeartbeat(reply);
                 out.reply(token, reply, Release::WhenCommitted);
             }
             Err(refusal) => {
+                if let Some(rejected) = pattern.take() {
+                    self.patterns.discard(rejected);
+                }
                 let reply = ConsumerGroupHeartbeatReply::refused(refusal);
                 out.reply(token, Reply::ConsumerGroupHeartbeat(reply), Release::AtOnce);
             }
+        }
+        if self.patterns.needs_trimming() {
+            self.trim_patterns(hard, pattern);
         }
         out
     }

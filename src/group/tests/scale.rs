@@ -71,6 +71,30 @@ impl Shard {
         }
     }
 
+    /// Prepares the heartbeat as the driver does. Returns whether it is expensive.
+    fn prepare(&self, request: &ConsumerGroupHeartbeat) -> bool {
+        let now = Tick(self.now_ms);
+        let Some(prepare) = self.soft.prepare_heartbeat(&self.hard, request, now) else {
+            return false;
+        };
+        prepare();
+        true
+    }
+
+    /// Adds members with distinct patterns to the group `g`, and returns the next heartbeat of the last one.
+    fn join_with_patterns(&mut self, members: usize) -> ConsumerGroupHeartbeat {
+        let mut next = None;
+        for member in numbered("m", members) {
+            let reply = self.send(ConsumerGroupHeartbeat {
+                subscribed_topic_regex: Some(member.as_str().into()),
+                ..heartbeat("g", &member, 0)
+            });
+            assert_eq!(reply.error, ErrorCode::None);
+            next = Some(heartbeat("g", &member, reply.member_epoch));
+        }
+        next.unwrap()
+    }
+
     /// The patterns compiled and the names tested since the last call.
     fn pattern_work(&self) -> (usize, usize) {
         std::mem::take(&mut self.soft.patterns.work.lock().unwrap())
@@ -173,20 +197,99 @@ fn a_prepared_heartbeat_neither_compiles_nor_scans() {
         shard.create(numbered(&format!("t{round}"), created), 1);
         for pattern in [".*-7", too_large_to_cache] {
             let request = subscribe(pattern, pattern);
-            shard.soft.prepare_heartbeat(&shard.hard, &request).unwrap()();
+            assert!(shard.prepare(&request));
             assert_eq!(shard.pattern_work().1, created);
             assert_eq!(shard.send(request).error, ErrorCode::None);
             assert_eq!(shard.pattern_work(), (0, 0));
         }
     }
     shard.create(numbered("new", 1), 1);
-    let is_expensive = |pattern| {
-        let request = subscribe(pattern, pattern);
-        let preparation = shard.soft.prepare_heartbeat(&shard.hard, &request);
-        preparation.is_some()
-    };
-    assert!(!is_expensive(".*-7"));
-    assert!(is_expensive(too_large_to_cache));
+    assert!(!shard.prepare(&subscribe(".*-7", ".*-7")));
+    assert!(shard.prepare(&subscribe(too_large_to_cache, too_large_to_cache)));
+}
+
+#[test]
+fn cheap_patterns_are_prepared_together_and_only_when_a_refresh_is_due() {
+    let mut shard = Shard::new();
+    shard.create(numbered("t", 5), 1);
+    let request = shard.join_with_patterns(100);
+    assert!(!shard.prepare(&request));
+    shard.pattern_work();
+    shard.create(numbered("new", 3), 1);
+    shard.now_ms -= 500;
+    assert!(!shard.prepare(&request));
+    shard.now_ms += 500;
+    assert!(shard.prepare(&request));
+    assert_eq!(shard.pattern_work().1, 100 * 3);
+    assert_eq!(shard.send(request).error, ErrorCode::None);
+    assert_eq!(shard.pattern_work(), (0, 0));
+}
+
+#[test]
+fn the_periodic_refresh_is_prepared_without_a_metadata_change() {
+    let mut shard = Shard::new();
+    shard.create(numbered("t", 300), 1);
+    let epoch = shard.send(subscribe("g", "t.*")).member_epoch;
+    let request = heartbeat("g", "m", epoch);
+    assert!(!shard.prepare(&request));
+    shard.now_ms += shard.soft.config.consumer.regex_refresh_interval_ms as u64;
+    assert!(shard.prepare(&request));
+}
+
+#[test]
+fn rejected_heartbeats_neither_add_nor_evict_patterns() {
+    let mut shard = Shard::new();
+    shard.create(numbered("t", 1), 1);
+    shard.send(subscribe("g", "live"));
+    for (group, member, epoch, pattern, is_prepared) in [
+        ("absent", "m", 7, "a", false),
+        ("absent", "m", -1, "b", false),
+        ("g", "unknown", 7, "c", false),
+        ("g", "m", 77, "d", true),
+        ("g", "m", 77, "live", false),
+        ("other", "m", 0, "(", true),
+    ] {
+        let request = ConsumerGroupHeartbeat {
+            subscribed_topic_regex: Some(pattern.into()),
+            ..heartbeat(group, member, epoch)
+        };
+        assert_eq!(shard.prepare(&request), is_prepared, "{pattern}");
+        assert_ne!(shard.send(request).error, ErrorCode::None, "{pattern}");
+        assert_eq!(shard.soft.patterns.patterns(), ["live"], "{pattern}");
+    }
+}
+
+#[test]
+fn abandoned_patterns_are_evicted() {
+    let mut shard = Shard::new();
+    shard.create(numbered("t", 1), 1);
+    shard.send(subscribe("live", "a"));
+    for pattern in numbered("p", 200) {
+        assert_eq!(shard.send(subscribe("g", &pattern)).error, ErrorCode::None);
+    }
+    let patterns = shard.soft.patterns.patterns();
+    assert!(patterns.len() < 70 && patterns[0] == "a", "{patterns:?}");
+}
+
+#[test]
+fn an_image_that_shares_nothing_with_the_cached_one_is_expensive() {
+    let mut shard = Shard::new();
+    shard.create(numbered("t", 300), 1);
+    let pattern: Arc<str> = "t-[12]".into();
+    let cache = shard.soft.patterns.clone();
+    cache.matching(&pattern, &shard.image).unwrap();
+    shard.delete("t-1");
+    assert!(!cache.is_expensive([&pattern], &shard.image));
+    let mut installed = shard.image.clone();
+    let topics = shard.image.topics.iter();
+    let copies = topics.map(|(id, topic)| (*id, Arc::new((**topic).clone())));
+    installed.topics = copies.collect();
+    assert!(cache.is_expensive([&pattern], &installed));
+    shard.pattern_work();
+    let names = cache.matching(&pattern, &installed).unwrap();
+    assert!(names.iter().map(|name| &**name).eq(["t-2"]));
+    assert_eq!(shard.pattern_work(), (0, 0));
+    assert!(!cache.is_expensive([&pattern], &installed));
 }
 
 #[test]

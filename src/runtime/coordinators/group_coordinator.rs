@@ -232,7 +232,8 @@ impl GroupCoordinators {
         let index = self.partition_of(group_id);
         if let Request::ConsumerGroupHeartbeat(heartbeat) = &request
             && let Ok(shard) = self.shards.shard(index)
-            && let Some(prepare) = shard.look(|hard, soft| soft.prepare_heartbeat(hard, heartbeat))
+            && let Some(prepare) =
+                shard.look(|hard, soft| soft.prepare_heartbeat(hard, heartbeat, shard.now().tick))
         {
             let shards = Arc::clone(&self.shards);
             return long_work::run(async move {

@@ -223,7 +223,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         self.log.sole_for().is_some()
     }
 
-    fn now(&self) -> Now {
+    pub(crate) fn now(&self) -> Now {
         clock::now_since(self.started)
     }
 
