@@ -2,6 +2,8 @@
 //! different node on every machine, so a command compares the options that distinguish nodes before it acts.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Component, Path, PathBuf};
 
 use dohle_base::config::{BrokerConfig, Origin};
 
@@ -16,6 +18,9 @@ const OPTIONS: [&str; 5] = [
     "log.dirs",
 ];
 
+/// Holds the node's `log.dirs` as absolute paths, one per line, because the node's working directory may contain a comma.
+const ABSOLUTE_LOG_DIRS: &str = "log.dirs.absolute";
+
 /// Kafka's default, which a properties file gets without setting `listeners`. It identifies no node.
 const IMPLIED_LISTENERS: &str = "PLAINTEXT://:9092";
 
@@ -29,9 +34,17 @@ pub fn of(config: &BrokerConfig) -> Identity {
         let origin = config.origin(name);
         has_file && origin.is_some_and(|origin| origin != Origin::File)
     };
-    let names = OPTIONS.into_iter().filter(|name| !is_override(name));
+    let names = OPTIONS.into_iter().chain(["cluster.id"]);
+    let names = names.filter(|name| !is_override(name));
     let value = |name: &str| config.get(name).unwrap_or_default();
-    names.map(|name| (name.to_owned(), value(name))).collect()
+    let mut identity: Identity = names.map(|name| (name.to_owned(), value(name))).collect();
+    if !is_override("log.dirs") {
+        let dirs = config.log_dirs.iter();
+        let dirs = dirs.filter_map(|dir| std::path::absolute(dir).ok());
+        let dirs: Vec<String> = dirs.map(|dir| dir.display().to_string()).collect();
+        identity.insert(ABSOLUTE_LOG_DIRS.to_owned(), dirs.join("\n"));
+    }
+    identity
 }
 
 /// An option that `config` sets and that contradicts the node: its name, its value in `config`, and its value on the node.
@@ -42,22 +55,74 @@ pub fn mismatch<'a>(
     OPTIONS.into_iter().find_map(|name| {
         config.origin(name)?;
         let (expected, found) = (config.get(name)?, node.get(name)?);
-        let is_match = expected == IMPLIED_LISTENERS || overlaps(&expected, found);
+        let is_match = match name {
+            "node.id" => expected == *found,
+            "log.dirs" => {
+                let absolute = node.get(ABSOLUTE_LOG_DIRS).map_or("", String::as_str);
+                let mut dirs = found.split(',').chain(absolute.lines()).map(Path::new);
+                dirs.any(|dir| config.log_dirs.iter().any(|own| is_same_dir(own, dir)))
+            }
+            _ => expected == IMPLIED_LISTENERS || overlaps(&expected, found),
+        };
         (!is_match).then_some((name, expected, found.as_str()))
     })
+}
+
+/// A relative path of the node is not resolved, because the node has its own working directory.
+fn is_same_dir(own: &Path, on_node: &Path) -> bool {
+    let without_dots = |path: &Path| -> PathBuf {
+        let parts = path.components();
+        parts.filter(|part| *part != Component::CurDir).collect()
+    };
+    let resolve = |path: &Path| {
+        let resolved = path.canonicalize().or_else(|_| std::path::absolute(path));
+        resolved.unwrap_or_else(|_| path.to_owned())
+    };
+    without_dots(own) == without_dots(on_node)
+        || on_node.is_absolute() && resolve(own) == resolve(on_node)
+}
+
+/// A listener or a voter, with one spelling for each host.
+#[derive(PartialEq)]
+struct Endpoint<'a> {
+    /// `NAME://` or `ID@`.
+    prefix: &'a str,
+    /// Empty for all addresses of the machine.
+    host: String,
+    port: &'a str,
+}
+
+impl<'a> Endpoint<'a> {
+    fn parse(item: &'a str) -> Self {
+        let (head, port) = item.rsplit_once(':').unwrap_or((item, ""));
+        let (prefix, host) = head.split_at(head.rfind(['/', '@']).map_or(0, |index| index + 1));
+        let host = host.trim_matches(['[', ']']).trim_end_matches('.');
+        let host = match host.parse::<IpAddr>() {
+            Ok(ip) if ip.is_unspecified() => String::new(),
+            // 127.0.0.2 and the like distinguish the nodes of one machine.
+            Ok(ip) if host == "127.0.0.1" || ip.is_ipv6() && ip.is_loopback() => {
+                "localhost".to_owned()
+            }
+            Ok(ip) => ip.to_string(),
+            Err(_) => host.to_ascii_lowercase(),
+        };
+        Self { prefix, host, port }
+    }
+
+    fn is_generic(&self) -> bool {
+        self.host.is_empty() || self.host == "localhost"
+    }
 }
 
 /// One common item is enough, because a file may have been edited since its node started. Items that are the same on every machine
 /// count only if there are no others.
 fn overlaps(expected: &str, found: &str) -> bool {
-    const ANY_MACHINE: [&str; 5] = ["//:", "//0.0.0.0:", "//[::]:", "localhost:", "127.0.0.1:"];
-    let is_generic = |item: &str| ANY_MACHINE.iter().any(|host| item.contains(host));
-    let are_all_generic = expected.split(',').all(is_generic);
-    let mut items = expected.split(',');
+    let own: Vec<_> = expected.split(',').map(Endpoint::parse).collect();
+    let on_node: Vec<_> = found.split(',').map(Endpoint::parse).collect();
+    let are_all_generic = own.iter().all(Endpoint::is_generic);
+    let mut items = own.iter();
     expected.is_empty()
-        || items.any(|item| {
-            (are_all_generic || !is_generic(item)) && found.split(',').any(|other| other == item)
-        })
+        || items.any(|item| (are_all_generic || !item.is_generic()) && on_node.contains(item))
 }
 
 #[cfg(test)]
@@ -89,6 +154,15 @@ mod tests {
             ("log.dirs=/a,/b", "log.dirs=/a", None),
             ("listeners=A://:1,B://:2", "listeners=A://:1", None),
             ("advertised.listeners=A://nat:1", "advertised.listeners=A://nat:1", None),
+            ("log.dirs=/x/data/", "log.dirs=/x//data", None),
+            ("log.dirs=./data", "log.dirs=data/", None),
+            ("listeners=b://:2,a://HOST.:1", "listeners=A://host:1,B://:2", None),
+            ("listeners=A://localhost:1", "listeners=A://127.0.0.1:1", None),
+            ("listeners=A://0.0.0.0:1", "listeners=A://:1", None),
+            ("listeners=A://[FD00:0::1]:1", "listeners=A://[fd00::1]:1", None),
+            ("ensemble.voters=2@B:1,1@A:1", "ensemble.voters=1@a:1,2@b:1", None),
+            ("listeners=A://127.0.0.2:1", "listeners=A://127.0.0.1:1", Some("listeners")),
+            ("log.dirs=/A", "log.dirs=/a", Some("log.dirs")),
             ("node.id=3 log.dirs=/a", "node.id=2 log.dirs=/a", Some("node.id")),
             ("node.id=3", "--node.id=2", Some("node.id")),
             ("node.id=3", "", Some("node.id")),
@@ -103,5 +177,26 @@ mod tests {
             let found = mismatch(&config(file), &identity).map(|(name, ..)| name);
             assert_eq!(found, expected, "{file} | {node}");
         }
+    }
+
+    #[test]
+    fn a_log_directory_matches_in_its_relative_absolute_and_linked_forms() {
+        let is_match = |own: &Path, on_node: &Path| {
+            let with_dir = |dir: &Path| {
+                let (mut config, dir) = (BrokerConfig::default(), dir.to_str().unwrap());
+                config.set_static("log.dirs", dir, Origin::File).unwrap();
+                config
+            };
+            mismatch(&with_dir(own), &of(&with_dir(on_node))).is_none()
+        };
+        let relative = Path::new("data");
+        let absolute = std::env::current_dir().unwrap().join(relative);
+        assert!(is_match(&absolute, relative) && is_match(relative, &absolute));
+        let dir = tempfile::tempdir().unwrap();
+        let (target, link) = (dir.path().join("data"), dir.path().join("link"));
+        std::fs::create_dir(&target).unwrap();
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+        assert!(is_match(&link, &target) && is_match(&target.join("../data"), &link));
+        assert!(!is_match(&target, relative));
     }
 }

@@ -38,8 +38,9 @@ pub fn check(
     let option = node.identity.as_ref().and_then(|identity| {
         let (name, expected, found) = node_identity::mismatch(config, identity)?;
         let found = if found.is_empty() { "not set" } else { found };
+        let origin = origin_of(config, name);
         Some(format!(
-            "{name} is {found} on the node, but {expected} in the file"
+            "{name} is {found} on the node, but {expected} {origin}"
         ))
     });
     let Some(difference) = option.or_else(|| other_cluster(config, node, inputs)) else {
@@ -48,9 +49,17 @@ pub fn check(
     let address = wildcard::local_address(&config.http_listen);
     let address = address.unwrap_or_else(|| config.http_listen.clone());
     Err(format!(
-        "the node at {address} does not match the configuration file: {difference}. Run the command on the machine that the file \
+        "the node at {address} does not match the configuration: {difference}. Run the command on the machine that the file \
          belongs to, or select the node with --set http.listen=HOST:PORT"
     ))
+}
+
+fn origin_of(config: &BrokerConfig, name: &str) -> &'static str {
+    match config.origin(name) {
+        Some(Origin::CommandLine) => "on the command line",
+        Some(Origin::Environment) => "in the environment",
+        Some(Origin::File) | None => "in the file",
+    }
 }
 
 fn other_cluster(
@@ -59,17 +68,22 @@ fn other_cluster(
     inputs: &dyn Inputs,
 ) -> Option<String> {
     let found = node.cluster_id.as_ref()?;
-    let configured = config.get("cluster.id").filter(|id| !id.is_empty());
-    let expected = configured.or_else(|| {
-        // An absolute path has been compared as text. In a container, it may name another directory than it does here.
+    let identity = node.identity.as_ref();
+    let is_overridden = identity.is_some_and(|identity| !identity.contains_key("cluster.id"));
+    let configured = config.get("cluster.id");
+    let configured = configured.filter(|id| !id.is_empty() && !is_overridden);
+    let configured = configured.map(|id| (id, origin_of(config, "cluster.id")));
+    let (expected, origin) = configured.or_else(|| {
+        // An absolute path has already been compared. In a container, it may name another directory than it does here.
         let dir = config.log_dirs.first().filter(|dir| dir.is_relative());
         let dir = dir.filter(|_| config.origin("log.dirs").is_some())?;
-        node.identity.as_ref()?.get("log.dirs")?;
+        identity?.get("log.dirs")?;
         let meta = inputs
             .client_properties(&dir.join("meta.properties"))
             .ok()?;
         let (_, id) = meta.into_iter().find(|(key, _)| key == "cluster.id")?;
-        Some(id)
+        Some((id, "in meta.properties"))
     })?;
-    (expected != *found).then(|| format!("the node belongs to cluster {found}, not to {expected}"))
+    (expected != *found)
+        .then(|| format!("cluster.id is {found} on the node, but {expected} {origin}"))
 }

@@ -348,6 +348,35 @@ fn a_node_of_another_cluster_is_rejected() {
 }
 
 #[test]
+fn an_overridden_cluster_id_is_not_compared_and_a_mismatch_names_its_origin() {
+    use dohle_base::config::{BrokerConfig, Origin};
+    const IN_FILE: &str = "AAAAAAAAAAAAAAAAAAAAAg";
+    const OVERRIDE: &str = "BBBBBBBBBBBBBBBBBBBBBg";
+    let with = |config: &BrokerConfig, name: &str, value: &str, origin: Origin| {
+        let mut config = config.clone();
+        config.set_static(name, value, origin).unwrap();
+        config
+    };
+    let file = with(&BrokerConfig::default(), "node.id", "1", Origin::File);
+    let file = with(&file, "cluster.id", IN_FILE, Origin::File);
+    let running = with(&file, "cluster.id", OVERRIDE, Origin::CommandLine);
+    let node = confirmation::RespondingNode {
+        cluster_id: Some(OVERRIDE.to_owned()),
+        identity: Some(dohle_net::node_identity::of(&running)),
+    };
+    assert_eq!(confirmation::check(&file, &node, &NO_CONTEXT), Ok(()));
+    for (origin, expected) in [
+        (Origin::File, "2 in the file"),
+        (Origin::Environment, "2 in the environment"),
+        (Origin::CommandLine, "2 on the command line"),
+    ] {
+        let config = with(&file, "node.id", "2", origin);
+        let error = confirmation::check(&config, &node, &NO_CONTEXT).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
 fn usage_errors_give_the_next_step_and_no_password() {
     for (line, expected) in [
         ("dohle --context a topics list", "--context goes after"),
