@@ -136,19 +136,35 @@ async fn promote(
             }
         }
     }
-    if let Err(denied) = authorize(&caller, &node.metadata(), &promote) {
-        return denied.into_response();
+    let preconditions = async {
+        if may_poll_anonymously(&promote, &headers) && caller.needs_credentials_for_names().await {
+            let message = NEEDS_AUTHENTICATED_READS.to_owned();
+            return Err((StatusCode::BAD_REQUEST, message));
+        }
+        let checked = tokio::time::timeout(ANSWER_WITHIN, promotion::check(node, &promote)).await;
+        let silent = "the source cluster is not responding. If it is permanently unavailable, use --as-it-is";
+        let checked = checked.unwrap_or_else(|_| Err(silent.to_owned()));
+        checked.map_err(|why| (StatusCode::CONFLICT, format!("{why}\n")))
+    };
+    let check_access = || authorize(&caller, &node.metadata(), &promote);
+    let outcome = while_authorized(check_access, preconditions).await;
+    match outcome {
+        Ok(Ok(())) => submit(&state, LinkCommand::Promote(promote)).await,
+        Ok(Err(unmet)) => unmet.into_response(),
+        Err(denied) => denied.into_response(),
     }
-    if may_poll_anonymously(&promote, &headers) && caller.needs_credentials_for_names().await {
-        return (StatusCode::BAD_REQUEST, NEEDS_AUTHENTICATED_READS).into_response();
-    }
-    let checked = tokio::time::timeout(ANSWER_WITHIN, promotion::check(node, &promote)).await;
-    let silent =
-        "the source cluster is not responding. If it is permanently unavailable, use --as-it-is";
-    match checked.unwrap_or_else(|_| Err(silent.to_owned())) {
-        Ok(()) => submit(&state, LinkCommand::Promote(promote)).await,
-        Err(why) => (StatusCode::CONFLICT, format!("{why}\n")).into_response(),
-    }
+}
+
+/// Authorizes before and after `wait`. The link may create mirror topics meanwhile, which the promotion would affect and which an error
+/// could name.
+async fn while_authorized<T>(
+    check_access: impl Fn() -> Result<(), Denied>,
+    wait: impl Future<Output = T>,
+) -> Result<T, Denied> {
+    check_access()?;
+    let outcome = wait.await;
+    check_access()?;
+    Ok(outcome)
 }
 
 /// Requires `Describe` on the topics and groups that a promotion or cancellation affects, whether or not the request names them.
@@ -232,5 +248,17 @@ mod tests {
             let found = may_poll_anonymously(&promote, &headers);
             assert_eq!(found, expected, "{cancels} {marker:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_topic_that_appears_during_the_wait_is_authorized_too() {
+        let has_hidden_topic = std::cell::Cell::new(false);
+        let check_access = || match has_hidden_topic.get() {
+            true => Err(Denied::Unauthorized("describe the topic")),
+            false => Ok(()),
+        };
+        assert!(while_authorized(check_access, async {}).await.is_ok());
+        let create_topic = async { has_hidden_topic.set(true) };
+        assert!(while_authorized(check_access, create_topic).await.is_err());
     }
 }
