@@ -1,16 +1,37 @@
 //! Hides the credentials in URLs, such as `https://user:secret@host`, wherever an option's value is shown or logged.
 
-/// Splits a comma-separated list of URLs. A comma starts a new URL only if a scheme follows, because a password may contain commas.
+/// Splits a comma-separated list of URLs. A password may contain commas, so most commas are not separators.
 fn urls(list: &str) -> impl Iterator<Item = &str> {
-    let commas = list.match_indices(',').map(|(comma, _)| comma);
-    let starts_url = |comma: &usize| list.get(comma + 1..).and_then(scheme).is_some();
-    let ends: Vec<usize> = commas.filter(starts_url).chain([list.len()]).collect();
-    let mut start = 0;
-    ends.into_iter().filter_map(move |end| {
-        let url = list.get(start..end);
-        start = end + 1;
-        url
-    })
+    let (mut urls, mut start) = (Vec::new(), 0);
+    for (comma, _) in list.match_indices(',') {
+        if let (Some(url), Some(rest)) = (list.get(start..comma), list.get(comma + 1..))
+            && is_boundary(url, rest)
+        {
+            urls.push(url);
+            start = comma + 1;
+        }
+    }
+    urls.into_iter().chain(list.get(start..))
+}
+
+/// Whether the comma between `url` and `rest` separates two URLs. The options accept only `http` and `https` URLs in a list.
+fn is_boundary(url: &str, rest: &str) -> bool {
+    let Some(next) = scheme(rest).map(str::trim_start) else {
+        return false;
+    };
+    // A file URL is not masked, so it must not absorb another URL.
+    let first_word = url.split(':').next().unwrap_or("");
+    let is_http = next.eq_ignore_ascii_case("http") || next.eq_ignore_ascii_case("https");
+    first_word.ends_with("file") || is_http && !ends_in_password(url)
+}
+
+/// Whether the text after the host's colon is not a port, as in `http://user:secret`.
+fn ends_in_password(url: &str) -> bool {
+    let address = url.split_once("://").map_or(url, |(_, address)| address);
+    let address = address.rsplit(['@', ']']).next().unwrap_or("");
+    let authority = address.split('/').next().unwrap_or("");
+    let port = authority.split_once(':').map(|(_, port)| port.trim_end());
+    port.is_some_and(|port| port.parse::<u16>().is_err())
 }
 
 fn scheme(url: &str) -> Option<&str> {
@@ -60,6 +81,14 @@ mod tests {
             ("https://a:hunter2@host/keys", "https://[hidden]@host/keys"),
             ("https://a:hun/t@e,r2@host", "https://[hidden]@host"),
             ("htps://hunter2@host", "htps://[hidden]@host"),
+            ("http://a:hunter2,x://y@host", "http://[hidden]@host"),
+            ("http://a:12,file://y@host", "http://[hidden]@host"),
+            ("http://a:hunter2,http://y@host", "http://[hidden]@host"),
+            (
+                "http://[::1]:1/a,HTTPS://a:b@c",
+                "http://[::1]:1/a,HTTPS://[hidden]@c",
+            ),
+            ("file:/keys,ftp://a:b@c", "file:/keys,ftp://[hidden]@c"),
             ("a:hunter2@host", "[hidden]@host"),
             ("a:hunter://2@host", "[hidden]@host"),
             ("file:/run/dohle@1/keys", "file:/run/dohle@1/keys"),

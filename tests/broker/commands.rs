@@ -216,6 +216,7 @@ fn errors_do_not_quote_the_secrets_of_the_command_line() {
         "--user a --add-config SCRAM-SHA-256=[iterations=99999,password=xyzzy]",
         "--broker 1 --add-config node.id=5,ssl.key.password=a xyzzy",
         "--broker 1 --add-config ssl.key.password=a,xyzzy!=b",
+        "--user a --add-config SCRAM-SHA-256=password=a,xyzzy=b",
         "--broker 1 --add-config schema.registry.url=http://a:xyzzy@host",
     ] {
         let line = format!("--bootstrap-server {server} --alter {change}");

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dohle_base::config;
+use dohle_base::{config, url_credentials};
 use dohle_client::configs::{BROKER, TOPIC};
 use dohle_client::{Client, Refusal, To};
 use dohle_controller::topics::validate_name;
 use dohle_protocol::messages::ListConfigResourcesRequest;
 use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+use dohle_security::quota::QuotaKey;
+use dohle_security::scram::ScramMechanism;
 
 use super::flags::{Given, Takes};
 use super::{Ended, ask, client, joined, quotas};
@@ -129,6 +131,7 @@ pub fn run(given: &Given) -> Result<(), Ended> {
             _ => alter(&client, &entities, &change).await,
         }
     });
+    let done = done.map_err(|ended| hide_fragments(given, ended));
     done.map_err(|ended| match ended.broker_message.is_some() {
         // As Java shows what a broker has refused.
         true => Ended::failed(format!(
@@ -292,6 +295,38 @@ fn split_configs(text: &str) -> Vec<String> {
     parts
 }
 
+/// The keys and values of `--add-config` that may be part of a secret that was split at a comma: those of the unknown options after it.
+fn secret_fragments(text: &str) -> Vec<String> {
+    let has_credentials = url_credentials::find(text).next().is_some();
+    let starts_secret =
+        |part: &str| secrets::split(part).is_some() || has_credentials && part.contains("://");
+    let is_known = |key: &str| {
+        let mut options = config::BROKER_OPTIONS.iter();
+        options.any(|spec| spec.name == key)
+            || QuotaKey::named(key).is_some()
+            || ScramMechanism::named(key).is_some()
+    };
+    let parts = split_configs(text);
+    let following = parts.iter().skip_while(|part| !starts_secret(part)).skip(1);
+    following
+        .filter_map(|part| part.split_once('='))
+        .filter(|(key, _)| !is_known(key.trim()))
+        .flat_map(|(key, value)| [key.to_owned(), value.replace(['[', ']'], "")])
+        .map(|fragment| fragment.trim().to_owned())
+        .collect()
+}
+
+fn hide_fragments(given: &Given, mut ended: Ended) -> Ended {
+    let fragments = secret_fragments(given.text("add-config").unwrap_or(""));
+    let hidden = secrets::hide_words(&ended.told, fragments);
+    if hidden != ended.told {
+        ended.told = format!(
+            "{hidden}\nThe hidden text may be part of a secret. Put square brackets around a value that contains commas."
+        );
+    }
+    ended
+}
+
 impl Change {
     fn of(given: &Given) -> Result<Self, Ended> {
         let mut added = BTreeMap::new();
@@ -315,7 +350,8 @@ impl Change {
         let is_odd = |letter: char| !(letter.is_ascii_alphanumeric() || "$._-".contains(letter));
         if let Some(key) = added.keys().find(|key| key.contains(is_odd)) {
             // A comma or a wrong separator turns part of a secret into a key.
-            let has_secret = given.text("add-config").and_then(secrets::split).is_some();
+            let text = given.text("add-config").unwrap_or("");
+            let has_secret = secrets::split(text).is_some() || secret_fragments(text).contains(key);
             let key = if has_secret { secrets::HIDDEN } else { key };
             return Err(Ended::failed(format!(
                 "Invalid character found for config key: {key}"
@@ -521,6 +557,23 @@ mod tests {
         ] {
             let ended = Change::of(&given(words)).unwrap_err();
             assert!(ended.told.contains(part), "{words}: {}", ended.told);
+        }
+    }
+
+    #[test]
+    fn errors_hide_the_parts_of_a_secret_that_was_split_at_a_comma() {
+        #[rustfmt::skip]
+        let table = [
+            ("SCRAM-SHA-256=password=a,x=y", "Unexpected config names: Set(x)", "Unexpected config names: Set([hidden])"),
+            ("ssl.key.password=a,x=y,z=1", "x=y, z.", "[hidden]=[hidden], [hidden]."),
+            ("schema.registry.url=http://u:a,x=y@host", "Unknown config: x", "Unknown config: [hidden]"),
+            ("ssl.key.password=a,node.id=5", "Cannot update node.id", "Cannot update node.id"),
+            ("x=1,ssl.key.password=a", "Unknown config: x", "Unknown config: x"),
+        ];
+        for (added, error, expected) in table {
+            let given = given(&format!("--add-config {added}"));
+            let ended = hide_fragments(&given, Ended::failed(error));
+            assert_eq!(ended.told.lines().next(), Some(expected), "{added}");
         }
     }
 }

@@ -91,6 +91,31 @@ pub fn hide(text: &str, arguments: &[String]) -> String {
     replacements.iter().fold(text.to_owned(), replace)
 }
 
+/// Hides each of `words` in `text`, except where it is only part of a longer word.
+pub fn hide_words(text: &str, mut words: Vec<String>) -> String {
+    words.retain(|word| !word.is_empty());
+    words.sort_by_key(|word| std::cmp::Reverse(word.len()));
+    let (mut shown, mut rest) = (String::new(), text);
+    while let Some(next) = rest.chars().next() {
+        let is_inside_word = shown.ends_with(char::is_alphanumeric);
+        let tail = words.iter().find_map(|word| {
+            let tail = rest.strip_prefix(word.as_str())?;
+            (!is_inside_word && !tail.starts_with(char::is_alphanumeric)).then_some(tail)
+        });
+        match tail {
+            Some(tail) => {
+                shown.push_str(HIDDEN);
+                rest = tail;
+            }
+            None => {
+                shown.push(next);
+                rest = rest.get(next.len_utf8()..).unwrap_or("");
+            }
+        }
+    }
+    shown
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
