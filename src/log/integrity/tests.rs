@@ -689,6 +689,9 @@ fn a_lost_first_segment_is_repaired_despite_misleading_files() {
     let bytes = renamed.remove(first).unwrap();
     renamed.insert(format!("{first}.deleted"), bytes);
     heals(&files, &renamed, Stop::Crash);
+    // An earlier repair of the segment has left its old files behind.
+    renamed.insert(format!("{}.index.deleted", stem_of(first)), Vec::new());
+    heals(&files, &renamed, Stop::Crash);
 
     let mut remaining = files.clone();
     remaining

@@ -112,14 +112,16 @@ impl FolderContents<'_> {
             None if open.recovery_point > end => self.log_start,
             None => return,
         };
-        // The cleaner leaves such files too.
-        let is_renamed = |suffix| {
+        // The cleaner and a repair leave renamed files too, but they also write a new index.
+        let exists = |suffix| {
             offsets_in_names(entries, suffix)
                 .first()
                 .is_some_and(|base| *base <= start)
         };
-        let was_deleted =
-            self.is_dense && is_renamed(".log.deleted") && is_renamed(".index.deleted");
+        let was_deleted = self.is_dense
+            && exists(".log.deleted")
+            && exists(".index.deleted")
+            && !exists(".index");
         if was_deleted || self.segments.iter().all(|segment| segment.size() == 0) {
             return;
         }
