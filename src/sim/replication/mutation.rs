@@ -77,17 +77,17 @@ pub(crate) enum Mutation {
 impl Mutation {
     /// Those that chance finds in this world, with the seed that found it last. What takes a rarer chain of events is among the scenarios.
     pub(super) const FOUND_BY_CHANCE: [(Mutation, u64); 11] = [
-        (Mutation::TruncateToHighWatermark, 26),
+        (Mutation::TruncateToHighWatermark, 28),
         (Mutation::TruncateNothing, 3),
         (Mutation::TruncateToEndOfEpoch, 24),
         (Mutation::AnswerBeforeFlush, 21),
-        (Mutation::ReportBeforeFlush, 1),
-        (Mutation::CommitInMemory, 36),
+        (Mutation::ReportBeforeFlush, 26),
+        (Mutation::CommitInMemory, 38),
         (Mutation::ReplaceDiskUnseen, 56),
         (Mutation::ForgetSequences, 1),
         (Mutation::ShowEverything, 1),
         (Mutation::EndWaitsWithEpoch, 6),
-        (Mutation::BelieveNames, 26),
+        (Mutation::BelieveNames, 119),
     ];
 
     /// Whether a leader gives way to a replica that has more. None did beside these mistakes, and it would hide some of them.

@@ -280,7 +280,7 @@ impl Partition {
         }
         dohle_base::warn!(
             partition = %self, offset = end.0, high_watermark = high_watermark.0,
-            "truncating committed records that the leader does not have; the leader was elected uncleanly or its disk lost them"
+            "truncating committed records that the leader does not have; they were compacted away, the leader was elected uncleanly, or its disk lost them"
         );
         let is_expected = state.mirrors
             || !state.config.durable_acks

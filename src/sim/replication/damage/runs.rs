@@ -32,10 +32,10 @@ fn one_damaged_node_costs_no_record_and_heals() {
 #[test]
 fn the_faults_of_earlier_releases_are_found() {
     for (mistake, first_seed) in [
-        (Mistake::LogStartFollowsFiles, 1),
-        (Mistake::UncheckedLogStart, 1),
-        (Mistake::UnverifiedReads, 1),
-        (Mistake::FollowersObey, 1),
+        (Mistake::LogStartFollowsFiles, 6),
+        (Mistake::UncheckedLogStart, 2),
+        (Mistake::UnverifiedReads, 12),
+        (Mistake::FollowersObey, 9),
         (Mistake::NoRepair, 1),
     ] {
         let is_found =
