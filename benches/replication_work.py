@@ -154,6 +154,16 @@ def one_at_a_time(records: int, cluster: WarmCluster) -> Figures:
     return {name: seen[key] for name, key in LATENCIES.items()}
 
 
+def beside_idle_partitions(records: int, cluster: WarmCluster) -> Figures:
+    figures: Figures = {}
+    for partitions in (30, 300, 3_000):
+        with cluster.topic(partitions) as topic:
+            franz("in-sync", cluster, "-topic", topic, "-count", partitions)
+            seen = one_at_a_time(records, cluster)
+        figures |= {f"{name} at {partitions:,}": seen[name] for name in ("p50 ms", "p99 ms")}
+    return figures
+
+
 def disk_rate(few: float) -> Figures:
     """Writes a file in 1 MiB blocks and flushes it once, like `dd conv=fdatasync`. Returns the median of three."""
     path, block, blocks, rates = WORK / "floor.data", os.urandom(1 << 20), int(512 * few), []
@@ -175,6 +185,7 @@ def rows(plan: Namespace, few: float) -> list[Row]:
         (FIXED_RATES, warmed(fixed_rates), [], []),
         (SINGLE, single, PAGE_CACHE, []),
         (SINGLE_DURABLE, single, [], None),
+        ("3 replicas, beside idle partitions", warmed(partial(beside_idle_partitions, int(2_000 * few))), [], []),
         (RELAXED, at_maximum, PAGE_CACHE, []),
         (DURABLE, at_maximum, [], None),
         (FIXED_RATES_TLS, warmed(fixed_rates), TLS, TLS),
