@@ -44,6 +44,12 @@ impl ActivePartitions {
         self.active.retain(|key| session.contains(key));
         session.in_turn(self.active.iter())
     }
+
+    /// How long a fetch may wait, so that idle partitions are still read once per `max_wait_ms`.
+    pub fn wait_ms(&self, now: Tick, max_wait_ms: u64) -> u64 {
+        let since = self.last_full_read.unwrap_or(now);
+        max_wait_ms.saturating_sub(now.0.saturating_sub(since.0))
+    }
 }
 
 #[cfg(test)]
@@ -107,6 +113,7 @@ mod tests {
         (1..1_000).for_each(|index| active.settle(&key(index)));
         active.activate([key(7), key(5_000)]);
         assert_eq!(read(&mut active, &session, 249), [0, 7]);
+        assert_eq!(active.wait_ms(Tick(249), 500), 251);
         assert_eq!(read(&mut active, &session, 250).len(), 1_000);
     }
 

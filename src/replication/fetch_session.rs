@@ -117,8 +117,13 @@ impl FetchSession {
         partitions.map(|(key, cached)| (key, &cached.request))
     }
 
+    /// The high watermark that the last response named for a partition.
     #[doc(hidden)]
-    pub fn contains(&self, key: &FetchKey) -> bool {
+    pub fn sent_high_watermark(&self, key: &FetchKey) -> Option<Offset> {
+        Some(self.partitions.get(key)?.high_watermark)
+    }
+
+    pub(crate) fn contains(&self, key: &FetchKey) -> bool {
         self.partitions.contains_key(key)
     }
 

@@ -75,7 +75,6 @@ impl Fetcher {
         followed.position = Some(position);
         self.resting.cancel(&partition);
         self.changed.insert(partition);
-        self.forgotten.remove(&partition);
     }
 
     /// It has come further, or was cut; nothing where it is not followed any more.
@@ -153,7 +152,6 @@ impl Fetcher {
     pub fn next_fetch(&mut self, now: Tick) -> Option<NextFetch> {
         while let Some(partition) = self.resting.pop_due(now) {
             self.changed.insert(partition);
-            self.forgotten.remove(&partition);
         }
         let mut partitions = Vec::new();
         for partition in std::mem::take(&mut self.changed) {
@@ -164,6 +162,7 @@ impl Fetcher {
                 && followed.told != Some(position)
             {
                 followed.told = Some(position);
+                self.forgotten.remove(&partition);
                 partitions.push((partition, position));
             }
         }
@@ -361,6 +360,36 @@ mod tests {
             said(fetcher.next_fetch(Tick(10))),
             Some((1, vec![1], vec![2]))
         );
+    }
+
+    #[test]
+    fn the_session_has_exactly_the_wanted_partitions_after_any_changes_between_two_fetches() {
+        let (one, far) = (partition(1), Tick(u64::MAX));
+        for changes in 0..3_u32.pow(5) {
+            let mut fetcher = Fetcher::default();
+            fetcher.follow(one, at(0));
+            fetcher.follow(partition(2), at(0));
+            fetcher.next_fetch(Tick(0));
+            fetcher.answered(5);
+            let mut is_wanted = true;
+            for change in (0..5).map(|step| changes / 3_u32.pow(step) % 3) {
+                match change {
+                    0 => fetcher.follow(one, at(1)),
+                    1 => fetcher.unfollow(one),
+                    _ => fetcher.hold_back(one, far),
+                }
+                is_wanted = change == 0;
+            }
+            let expected = match is_wanted {
+                true => (1, vec![1], vec![]),
+                false => (1, vec![], vec![1]),
+            };
+            assert_eq!(
+                said(fetcher.next_fetch(Tick(0))),
+                Some(expected),
+                "{changes}"
+            );
+        }
     }
 
     #[test]

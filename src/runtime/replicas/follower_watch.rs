@@ -64,7 +64,15 @@ impl FollowerWatch {
         results: &[FetchResult],
     ) -> bool {
         let left_out = targets.iter().filter(|target| target.is_left_out());
+        let has_news = |(target, result): (&FetchTarget, &FetchResult)| {
+            let (Ok(partition), Ok(outcome)) = (&target.partition, result) else {
+                return false;
+            };
+            session.sent_high_watermark(&target.key) != Some(outcome.high_watermark)
+                && partition.has_reading_followers()
+        };
         found_bytes(results) > 0
+            || targets.iter().zip(results).any(has_news)
             || must_not_wait(targets, results, Isolation::LogEnd)
             || left_out.count() == session.partition_count()
     }
@@ -85,9 +93,11 @@ impl FollowerWatch {
         }
     }
 
-    /// Resolves when a watched partition has changed.
-    pub async fn wait(&self) {
-        self.changed.wait().await;
+    /// Waits until a watched partition has changed, or all partitions must be read again.
+    pub async fn wait(&self, max_wait: Duration) {
+        let max_wait_ms = u64::try_from(max_wait.as_millis()).unwrap_or(u64::MAX);
+        let wait = Duration::from_millis(self.active.wait_ms(monotonic_clock(), max_wait_ms));
+        let _ = tokio::time::timeout(wait, self.changed.wait()).await;
     }
 
     /// Ends a fetch with the results that are sent to the follower.

@@ -52,7 +52,7 @@ impl Reader<'_> {
             watch.watch(&targets, &results);
             tokio::select! {
                 biased;
-                _ = tokio::time::timeout(max_wait, watch.wait()) => {}
+                () = watch.wait(max_wait) => {}
                 () = self.ctx.node.waits_given_up() => {}
             }
             targets = self.targets(watch.to_read(session, max_wait));

@@ -200,7 +200,11 @@ impl Partition {
         };
         if durable < log_end {
             self.queue_flush(&mut state, true);
-            state.flush_listener = Some(Arc::clone(listener));
+            // While a log moves between directories, two fetchers may briefly follow it.
+            let other = state.flush_listener.replace(Arc::clone(listener));
+            if let Some(other) = other.filter(|other| !Arc::ptr_eq(other, listener)) {
+                other.notify_one();
+            }
         }
         Some(FlushProgress { durable, log_end })
     }

@@ -118,8 +118,13 @@ impl Leading {
         below
     }
 
+    /// Whether consumers may read from followers, which therefore need every new high watermark immediately.
+    pub(super) fn has_reading_followers(&self) -> bool {
+        self.changes.followers_serve() || self.replicas.is_observed()
+    }
+
     pub(super) fn tell_high_watermark(&mut self) {
-        if self.changes.followers_serve() || self.replicas.is_observed() {
+        if self.has_reading_followers() {
             self.wake_followers();
         }
     }
@@ -374,6 +379,12 @@ impl Partition {
         if state.replicated.is_some() {
             self.advance_high_watermark(&mut state);
         }
+    }
+
+    pub(crate) fn has_reading_followers(&self) -> bool {
+        let state = self.state.lock();
+        let leading = state.replicated.as_ref();
+        leading.is_some_and(|leading| leading.has_reading_followers())
     }
 
     /// Whether this node leads it, and others are to have it, too.

@@ -87,7 +87,9 @@ impl Partition {
         let mut state = self.state.lock();
         if waiter.isolation() == Isolation::LogEnd {
             let news = seen.log_end_offset != state.log.log_end_offset();
+            let has_advanced = seen.high_watermark != state.high_watermark;
             match &mut state.replicated {
+                Some(leading) if has_advanced && leading.has_reading_followers() => waiter.wake(),
                 Some(leading) if !news => leading.wait(waiter),
                 _ => waiter.wake(),
             }

@@ -287,13 +287,13 @@ impl Task {
                 let change = tokio::select! {
                     biased;
                     answered = &mut answer => break answered,
+                    Some(change) = self.changes.recv() => change,
                     () = self.flushed.notified(), if has_unflushed => {
                         let report = self.flush_report(fetch);
                         // The receiver lives as long as the request.
                         let _ = report.map(|report| reports.send(report.to_frame()));
                         continue;
                     }
-                    Some(change) = self.changes.recv() => change,
                 };
                 let is_new = !matches!(change, Change::Unfollow(_) | Change::GoOn(_));
                 self.take(change);

@@ -6,9 +6,10 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::Instant;
 
 use super::*;
-use crate::replicas::fetch::FetchParams;
+use crate::replicas::fetch::{FetchParams, FetchingReplica};
 use crate::replicas::partition::Isolation;
 use crate::replicas::partition::following::FromLeader;
+use crate::replicas::replication_quotas::ReplicationQuotas;
 use crate::tests::read_committed::{ME, fetch, partition, target};
 use dohle_base::types::{Offset, PartitionId, TimestampMs, TopicId};
 use dohle_controller::records::PartitionChangeRecord;
@@ -202,5 +203,33 @@ fn a_reader_is_woken_by_each_of_two_flushes_that_overlap() {
         assert_eq!(waiter.wait().now_or_never(), None, "{offset}");
         partition.finish_flush(work.up_to, work.run());
         assert_eq!(waiter.wait().now_or_never(), Some(()), "{offset}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_serves_consumers_learns_the_high_watermark_that_its_own_fetch_advanced() {
+    for followers_serve in [false, true] {
+        let partition = partition(&[("durable.acks", "false")]);
+        let changes = Arc::new(IsrChanges::new(30_000, followers_serve));
+        partition.on_metadata(&led_by(ME), ME, &changes);
+        let appended = partition.append(&batch(0, 1, 1), AppendOrigin::Client, true, NOW);
+        appended.unwrap();
+        let quotas = ReplicationQuotas::new(Arc::default());
+        let params = FetchParams {
+            max_wait: Duration::from_secs(60),
+            min_bytes: 1,
+            max_bytes: 1 << 20,
+            isolation: Isolation::LogEnd,
+            follower: Some(FetchingReplica {
+                node: OTHER,
+                broker_epoch: 1,
+                quotas: &quotas,
+            }),
+            any_replica: false,
+        };
+        let began = Instant::now();
+        let results = fetch(&[target(&partition, 1)], params).await;
+        assert_eq!(results[0].as_ref().unwrap().high_watermark, Offset(1));
+        assert_eq!(began.elapsed() < params.max_wait, followers_serve);
     }
 }
