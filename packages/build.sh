@@ -25,7 +25,7 @@ strip --strip-debug "$root/usr/bin/dohle"
 install -D -m 644 packages/dohle.toml "$root/etc/dohle/dohle.toml"
 install -D -m 644 packages/dohle.service "$root/usr/lib/systemd/system/dohle.service"
 install -D -m 644 -t "$root/usr/share/doc/dohle" README.md LICENSE packages/debian/copyright config/dohle.reference.toml config/metrics.md
-install -D -m 644 -t "$root/usr/share/doc/dohle/docs" docs/*.md docs/*.png
+install -D -m 644 -t "$root/usr/share/doc/dohle/docs" docs/*.md docs/*.png docs/*.svg
 
 name=dohle-$version-linux-$(uname -m)
 tar --create --gzip --owner=0 --group=0 --transform "s,^\.,$name," --directory "$root" --file "$out/$name.tar.gz" .
