@@ -4,7 +4,7 @@
 //! acknowledged the whole log, and the high watermark has reached the log end. All partitions are also read periodically. That keeps
 //! the follower's fetch times current, and delivers changes that wake no fetch, such as a new log start offset.
 
-use std::collections::HashSet;
+use indexmap::IndexSet;
 
 use crate::fetch_session::{FetchKey, FetchPartition, FetchSession};
 use dohle_base::state_machine::Tick;
@@ -14,7 +14,7 @@ pub const FULL_READ_INTERVAL_MS: i64 = 250;
 
 #[derive(Debug, Default)]
 pub struct ActivePartitions {
-    active: HashSet<FetchKey>,
+    active: IndexSet<FetchKey>,
     last_full_read: Option<Tick>,
 }
 
@@ -25,7 +25,7 @@ impl ActivePartitions {
 
     /// Call this only when the partition's state is sent to the follower.
     pub fn settle(&mut self, key: &FetchKey) {
-        self.active.remove(key);
+        self.active.swap_remove(key);
     }
 
     /// The partitions to read now, in the session's order. `max_wait_ms` is the follower's own limit for the time between fetches.
