@@ -37,12 +37,12 @@ def argument_parser(about):
     parser = argparse.ArgumentParser(description=about)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--quick", action="store_true", help="a fifth of the work")
-    parser.add_argument("--only", nargs="*", default=[], metavar="WORD", help="rows whose name contains one of these")
+    parser.add_argument("--only", nargs="*", default=[], metavar="WORD", help="benchmarks whose name contains one of these")
     parser.add_argument("--this", default="dohle", metavar="SIDE", help=f"dohle (default), {RIVAL} or a dohle binary")
     parser.add_argument("--against", default=RIVAL, metavar="SIDE",
                         help=f"{RIVAL} (default: what the row is measured against), dohle, a dohle binary or none")
-    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="an option more for --this")
-    parser.add_argument("--list", action="store_true", help="name the rows and stop")
+    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="an additional broker option for --this")
+    parser.add_argument("--list", action="store_true", help="list the benchmarks and exit")
     parser.add_argument("--result", default="result", metavar="NAME", help="write target/bench/NAME.md, .json and .svg")
     return parser
 
