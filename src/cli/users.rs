@@ -48,7 +48,7 @@ enum Action {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Create a user or change a password. The password is read from DOHLE_PASSWORD or the first line of standard input. A terminal asks for it twice
+    /// Create a user or change a password. The password is read from DOHLE_PASSWORD or the first line of standard input
     Set {
         /// The user name
         user: String,
@@ -88,14 +88,17 @@ pub fn run(users: Users, cluster: &Cluster) -> Result<(), String> {
             mechanism,
             iterations,
         } => {
-            let password = password::read_new(&user)?;
+            let password = password::read(&user)?;
+            if password.is_empty() {
+                return Err("the password is empty".to_owned());
+            }
             let credential = credential(&user, mechanism.into(), iterations, &password);
             let request =
                 AlterUserScramCredentialsRequest::default().with_upsertions(vec![credential]);
             cluster.run(async |client| {
                 alter(client, &request).await?;
                 let mechanism = ScramMechanism::from(mechanism).name();
-                println_line(&format!("set the {mechanism} password of user {user}"));
+                println_line(&format!("set the {mechanism} credential of user {user}"));
                 Ok(())
             })
         }
@@ -118,7 +121,9 @@ pub fn run(users: Users, cluster: &Cluster) -> Result<(), String> {
                     AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]);
                 alter(client, &request).await?;
                 let mechanism = mechanism.name();
-                println_line(&format!("deleted the {mechanism} password of user {user}"));
+                println_line(&format!(
+                    "deleted the {mechanism} credential of user {user}"
+                ));
             }
             Ok(())
         }),

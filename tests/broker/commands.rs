@@ -134,35 +134,13 @@ fn a_typed_password_is_not_echoed_and_the_terminal_is_restored() {
         terminal.read(Some("password for alice: "));
         assert!(!terminal.echoes());
         match signal {
-            None => {
-                terminal.screen.write_all(b"xyzzy\n").unwrap();
-                let shown = terminal.read(Some("repeat the password: "));
-                assert!(!terminal.echoes() && !shown.contains("xyzzy"), "{shown}");
-                terminal.screen.write_all(b"xyzzy\n").unwrap();
-            }
+            None => terminal.screen.write_all(b"xyzzy\n").unwrap(),
             Some(signal) => kill_process(Pid::from_child(&terminal.child), signal).unwrap(),
         }
         let (status, shown) = terminal.finish();
         assert_eq!(status, Some(signal.map_or(0, |one| 128 + one.as_raw())));
         assert!(terminal.echoes() && !shown.contains("xyzzy"), "{shown}");
     }
-}
-
-#[test]
-fn a_mistyped_password_is_not_stored() {
-    let user = User::new();
-    let mut terminal = Terminal::run(user.command("users set alice"));
-    terminal.read(Some("password for alice: "));
-    terminal.screen.write_all(b"xyzzy\n").unwrap();
-    terminal.read(Some("repeat the password: "));
-    terminal.screen.write_all(b"xyzyz\n").unwrap();
-    let (status, shown) = terminal.finish();
-    assert!(
-        status == Some(1) && shown.contains("do not match"),
-        "{shown}"
-    );
-    let users = String::from_utf8(user.stdout("users list", b"")).unwrap();
-    assert!(!users.contains("alice"), "{users}");
 }
 
 #[test]

@@ -13,43 +13,26 @@ use super::{eprint_text, plain};
 static SAVED: Mutex<Option<Termios>> = Mutex::new(None);
 
 pub fn read(user: &str) -> Result<String, String> {
-    match std::env::var("DOHLE_PASSWORD") {
-        Ok(password) => Ok(password),
-        Err(_) => read_line(&format!("password for {}", plain(user))),
+    if let Ok(password) = std::env::var("DOHLE_PASSWORD") {
+        return Ok(password);
     }
-}
-
-/// Reads a password that is about to be stored. A terminal asks twice, because a typing error would lock the user out.
-pub fn read_new(user: &str) -> Result<String, String> {
-    let password = read(user)?;
-    if password.is_empty() {
-        return Err("the password is empty".to_owned());
-    }
-    let was_typed = std::env::var("DOHLE_PASSWORD").is_err() && io::stdin().is_terminal();
-    if was_typed && read_line("repeat the password")? != password {
-        return Err("the passwords do not match; nothing was changed".to_owned());
-    }
-    Ok(password)
-}
-
-fn read_line(question: &str) -> Result<String, String> {
     let mut line = String::new();
     let read = match io::stdin().is_terminal() {
-        true => prompt(question, &mut line),
+        true => prompt(user, &mut line),
         false => io::stdin().read_line(&mut line),
     };
     read.map_err(|error| format!("cannot read the password: {error}"))?;
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-fn prompt(question: &str, line: &mut String) -> io::Result<usize> {
+fn prompt(user: &str, line: &mut String) -> io::Result<usize> {
     static HANDLERS: OnceLock<Result<(), String>> = OnceLock::new();
     let handlers = HANDLERS.get_or_init(|| handle_signals().map_err(|error| error.to_string()));
     handlers.clone().map_err(io::Error::other)?;
     let saved = tcgetattr(io::stdin())?;
     *SAVED.lock().unwrap_or_else(PoisonError::into_inner) = Some(saved);
     let read = disable_echo().and_then(|()| {
-        eprint_text(&format!("dohle: {question}: "));
+        eprint_text(&format!("dohle: password for {}: ", plain(user)));
         io::stdin().read_line(line)
     });
     restore(OptionalActions::Now);
