@@ -221,29 +221,38 @@ fn a_member_is_killed(run: &mut Run<'_>) -> Result<()> {
     })?;
     history.deliver("killed", &held);
     let mut killed = Some(killed);
-    let mut workers = BTreeSet::new();
-    wait::until("all records are accepted", wait::SOON, || {
-        for member in &members {
-            let records = poll(run.driver, member, 100)?;
-            if records.is_empty() {
-                continue;
+    let (mut workers, mut each) = (BTreeSet::new(), EACH);
+    wait::until(
+        "both members work and all records are accepted",
+        wait::SOON,
+        || {
+            for member in &members {
+                let records = poll(run.driver, member, 100)?;
+                if records.is_empty() {
+                    continue;
+                }
+                workers.insert(member);
+                history.deliver(member, &records);
+                say(run.driver, member, "ACCEPT")?;
+                let accepted = history.let_go(member);
+                history.accepted.extend(accepted);
             }
-            workers.insert(member);
-            history.deliver(member, &records);
-            say(run.driver, member, "ACCEPT")?;
-            let accepted = history.let_go(member);
-            history.accepted.extend(accepted);
-        }
-        let is_half_done = history.accepted.len() >= (PARTITIONS as usize * EACH as usize) / 2;
-        if is_half_done && let Some(driver) = killed.take() {
-            history.let_go("killed");
-            driver.kill();
-        }
-        let is_done = history.accepted.len() == PARTITIONS as usize * EACH as usize;
-        Ok(is_done.then_some(()))
-    })?;
-    history.check(PARTITIONS, EACH)?;
-    ensure!(workers.len() == 2, "only {workers:?} had something to do");
+            let is_half_done = history.accepted.len() >= (PARTITIONS as usize * EACH as usize) / 2;
+            if is_half_done && let Some(driver) = killed.take() {
+                history.let_go("killed");
+                driver.kill();
+            }
+            let is_done = history.accepted.len() == PARTITIONS as usize * each as usize;
+            if is_done && workers.len() < members.len() {
+                // One member may finish all records before the other has its assignment.
+                fill(run, &topic, PARTITIONS, each, 30)?;
+                each += 30;
+                return Ok(None);
+            }
+            Ok(is_done.then_some(()))
+        },
+    )?;
+    history.check(PARTITIONS, each)?;
     for (partition, offset, _) in held {
         let place = (partition, offset);
         ensure!(history.again.contains(&place), "{place:?} came once");
