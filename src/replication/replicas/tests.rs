@@ -183,7 +183,7 @@ fn a_change_on_its_way_counts_for_both_sets() {
     assert_eq!(reached(&replicas, 1), [10, 8]);
     replicas.answered();
     assert_eq!(reached(&replicas, 1), [10]);
-    // What is no newer changes nothing.
+    // A stale partition epoch is ignored.
     replicas.committed(&state(&[1], &[1], 0), Tick(2));
     assert_eq!(replicas.isr(), &NodeList::from([1, 2]));
 }
@@ -234,7 +234,7 @@ fn an_observer_is_read_from_and_counts_for_nothing() {
     let near = |node: NodeId| node.0 == 4;
     assert_eq!(replicas.nearest(Offset(5), near), Some(NodeId(4)));
     assert_eq!(replicas.nearest(Offset(6), near), None);
-    // It is made a replica.
+    // The observer becomes a replica.
     replicas.committed(&state(&[1, 2, 4], &[1, 2], 1), Tick(2));
     assert!(!replicas.is_observed() && replicas.knows(NodeId(4)));
 }

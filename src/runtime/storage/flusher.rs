@@ -34,7 +34,7 @@ const JOURNAL_PART_BYTES: u32 = 64 << 10;
 /// A log with this many bytes in the journal flushes its segment instead, one log per round. Otherwise its whole share of the journal
 /// would be written at once when the journal file is reused, and every producer would wait behind that write.
 const WRITE_BACK_BYTES: u64 = 256 << 10;
-/// The same for the only partition of a round: its flush changes no metadata of the file system then.
+/// Replaces `JOURNAL_PART_BYTES` in a round with one partition, where the journal saves only a metadata update.
 const JOURNAL_LONE_PART_BYTES: u32 = 16 << 10;
 /// One partition alone has had so many small flushes when a journal is made for it.
 const LONE_FLUSHES: u32 = 64;

@@ -64,7 +64,7 @@ impl Partition {
             ReadError::NotCached(missing) => NotRead::NotCached(missing),
             ReadError::Io(error) => self.read_failed(&mut state, &error).into(),
         })?;
-        // What is committed stays so, whoever leads. Of followers nobody expects to know the end.
+        // Committed records stay valid under any leader. Only a leader's empty response to a consumer claims to know the log end.
         outcome.is_unsure = outcome.slice.is_none()
             && request.isolation != Isolation::LogEnd
             && state.leading.is_some()
