@@ -3,18 +3,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Extension;
-use axum::extract::{Query, State};
+use axum::Router;
+use axum::extract::State;
 use axum::response::Response;
+use axum::routing::get;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::{NoPage, answer, json};
 use crate::layout::{Section, Tone, badge, empty, finder, page};
+use crate::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::viewer::Viewer;
 use dohle_controller::security_image::SecurityImage;
 use dohle_security::acl::{PatternType, Permission};
 use dohle_security::quota::{EntityName, QuotaEntity};
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/access", get(show))
+        .route("/access", get(as_json))
+}
 
 /// ACLs that one page shows.
 const MOST: usize = 500;
@@ -112,9 +120,7 @@ fn rights(security: &SecurityImage, find: &str) -> Rights {
     }
 }
 
-type Asked = Query<BTreeMap<String, String>>;
-
-fn find(state: &ConsoleState, viewer: &Viewer, asked: &Asked) -> Result<Rights, NoPage> {
+fn find(state: &ConsoleState, viewer: &Viewer, asked: &Params) -> Result<Rights, PageError> {
     viewer.needs_cluster()?;
     let find = asked.get("find").map_or("", |find| find.trim());
     let mut found = rights(state.node()?.metadata().security(), find);
@@ -125,28 +131,29 @@ fn find(state: &ConsoleState, viewer: &Viewer, asked: &Asked) -> Result<Rights, 
     Ok(found)
 }
 
-pub(crate) async fn as_json(
+async fn as_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
-    asked: Asked,
+    asked: Params,
 ) -> Response {
-    json(find(&state, &viewer, &asked))
+    json_response(find(&state, &viewer, &asked))
 }
 
-pub(crate) async fn show(
+async fn show(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
-    asked: Asked,
+    asked: Params,
 ) -> Response {
     let words = asked.get("find").map_or("", |find| find.trim());
     let is_on = state.node().is_ok_and(|node| node.authorizer.is_on());
     let made = find(&state, &viewer, &asked);
     let made = made.map(|found| template(&viewer, &found, (words, is_on)));
-    answer(&viewer, Section::Access, made)
+    html_response(&viewer, Section::Access, made)
 }
 
 fn template(viewer: &Viewer, found: &Rights, (words, is_on): (&str, bool)) -> Markup {
     let body = html! {
+        (crate::actions::access_buttons(viewer))
         @if !is_on { p.problem { "Authorization is disabled: authorizer.class.name is not set, so ACLs have no effect and all operations are allowed." } }
         (finder("User, topic or group", words))
         h2 { "ACLs" }

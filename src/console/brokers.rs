@@ -1,15 +1,19 @@
 //! The Brokers page (replicas, disks, rebalancing and the ensemble), and the page with the options of one broker.
 
 use axum::Extension;
+use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::Response;
+use axum::routing::get;
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{NoPage, answer, configs, findings, json};
+use crate::configs;
+use crate::findings;
 use crate::layout::{Section, Tone, badge, bytes, empty, grouped, page, tile, trouble};
+use crate::response::{PageError, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::viewer::Viewer;
 use dohle_base::types::NodeId;
@@ -18,6 +22,14 @@ use dohle_client::{Client, To};
 use dohle_controller::image::MetadataImage;
 use dohle_runtime::ensemble::zab_peer::balance_status::{self, Spread};
 use dohle_runtime::ensemble::zab_peer::view;
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/brokers", get(all))
+        .route("/brokers", get(all_json))
+        .route("/console/brokers/{id}", get(options))
+        .route("/brokers/{id}/options", get(options_json))
+}
 
 #[derive(Debug, Serialize, PartialEq)]
 struct Disk {
@@ -88,11 +100,11 @@ async fn disks(client: &Client, broker: i32) -> Vec<Disk> {
     disks.collect()
 }
 
-async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Vec<Broker>, NoPage> {
+async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Vec<Broker>, PageError> {
     viewer.needs_cluster()?;
     let (image, client) = (state.node()?.metadata(), state.client()?);
     let found = tokio::task::spawn_blocking(move || brokers(&image)).await;
-    let mut found = found.map_err(|_| NoPage::Broken)?;
+    let mut found = found.map_err(|_| PageError::Internal)?;
     // Without a quorum nobody is fenced.
     let unreachable = state.node()?.unreachable();
     for broker in found
@@ -109,33 +121,30 @@ async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Vec<Broker>, NoPa
     Ok(found)
 }
 
-pub(crate) async fn all_json(
+async fn all_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
 ) -> Response {
-    json(find(&state, &viewer).await)
+    json_response(find(&state, &viewer).await)
 }
 
-pub(crate) async fn all(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
-) -> Response {
+async fn all(State(state): State<ConsoleState>, Extension(viewer): Extension<Viewer>) -> Response {
     let made = match find(&state, &viewer).await {
         Ok(found) => show_all(&state, &viewer, found).await,
         Err(why) => Err(why),
     };
-    answer(&viewer, Section::Brokers, made)
+    html_response(&viewer, Section::Brokers, made)
 }
 
 async fn show_all(
     state: &ConsoleState,
     viewer: &Viewer,
     found: Vec<Broker>,
-) -> Result<Markup, NoPage> {
+) -> Result<Markup, PageError> {
     let (metadata, by_file) = (state.ensemble()?.clone(), state.spreads);
     let ensemble = view::of(&metadata).await.unwrap_or_default();
     let spread = tokio::task::spawn_blocking(move || balance_status::of(&metadata, by_file)).await;
-    let spread = spread.map_err(|_| NoPage::Broken)?;
+    let spread = spread.map_err(|_| PageError::Internal)?;
     Ok(template(viewer, &found, (&ensemble, &spread)))
 }
 
@@ -233,7 +242,7 @@ fn quorum(ensemble: &Value) -> Markup {
     } } }
 }
 
-pub(crate) async fn options(
+async fn options(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(id): Path<i32>,
@@ -250,7 +259,7 @@ pub(crate) async fn options(
                 "Check this broker for problems",
                 &[],
             );
-            let body = html! { (found) (body) };
+            let body = html! { (crate::actions::broker_buttons(&viewer, id)) (found) (body) };
             Ok(page(
                 &viewer,
                 Section::Brokers,
@@ -260,27 +269,27 @@ pub(crate) async fn options(
         }
         Err(why) => Err(why),
     };
-    answer(&viewer, Section::Brokers, made)
+    html_response(&viewer, Section::Brokers, made)
 }
 
-pub(crate) async fn options_json(
+async fn options_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(id): Path<i32>,
 ) -> Response {
-    json(find_options(&state, &viewer, id).await)
+    json_response(find_options(&state, &viewer, id).await)
 }
 
 async fn find_options(
     state: &ConsoleState,
     viewer: &Viewer,
     id: i32,
-) -> Result<Vec<configs::Opt>, NoPage> {
+) -> Result<Vec<configs::Opt>, PageError> {
     if !viewer.may_describe_configs_of_cluster() {
-        return Err(NoPage::MayNot("DescribeConfigs on the cluster"));
+        return Err(PageError::Forbidden("DescribeConfigs on the cluster"));
     }
     if !state.node()?.metadata().is_active(NodeId(id)) {
-        return Err(NoPage::None(format!("active broker {id}")));
+        return Err(PageError::NotFound(format!("active broker {id}")));
     }
     let client = state.client()?;
     Ok(configs::of(&client, (configs::BROKER, &id.to_string()), To::Broker(id)).await?)

@@ -1,17 +1,26 @@
 //! The Clients page: connected clients with their user, address, library and throughput.
 
 use axum::Extension;
+use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
+use axum::routing::get;
 use maud::{Markup, html};
 
-use super::{Asked, NoPage, answer, findings, json};
+use crate::findings;
 use crate::layout::{Section, bytes, empty, grouped, page, segment};
+use crate::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::viewer::Viewer;
 use dohle_client::facts;
 use dohle_explain::client;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity};
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/clients", get(show))
+        .route("/clients", get(as_json))
+}
 
 /// Clients of one page, the busiest ones, and topics of each.
 const PAGE: usize = 200;
@@ -26,7 +35,7 @@ pub(crate) async fn find(
     state: &ConsoleState,
     viewer: &Viewer,
     topic: &str,
-) -> Result<Vec<ClientActivity>, NoPage> {
+) -> Result<Vec<ClientActivity>, PageError> {
     viewer.needs_cluster()?;
     let mut found = facts::clients(&*state.client()?).await?.unwrap_or_default();
     for one in &mut found {
@@ -41,22 +50,22 @@ pub(crate) async fn find(
     Ok(found)
 }
 
-fn topic(asked: &Asked) -> &str {
+fn topic(asked: &Params) -> &str {
     asked.get("topic").map_or("", |topic| topic.trim())
 }
 
-pub(crate) async fn as_json(
+async fn as_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
-    asked: Asked,
+    asked: Params,
 ) -> Response {
-    json(find(&state, &viewer, topic(&asked)).await)
+    json_response(find(&state, &viewer, topic(&asked)).await)
 }
 
-pub(crate) async fn show(
+async fn show(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
-    asked: Asked,
+    asked: Params,
 ) -> Response {
     let found = find(&state, &viewer, topic(&asked)).await;
     let made = found.map(|found| {
@@ -67,7 +76,7 @@ pub(crate) async fn show(
             template(&found, topic(&asked)),
         )
     });
-    answer(&viewer, Section::Clients, made)
+    html_response(&viewer, Section::Clients, made)
 }
 
 fn rate(count: u64) -> Markup {

@@ -7,13 +7,17 @@
 use std::collections::BTreeMap;
 
 use axum::Extension;
+use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::Response;
+use axum::routing::get;
 use maud::{Markup, html};
 
-use super::{NoPage, answer, clients, json, seen};
+use crate::clients;
 use crate::layout::{Section, page, segment};
+use crate::response::{PageError, html_response, json_response};
 use crate::state::ConsoleState;
+use crate::topic_routes::require_topic;
 use crate::viewer::Viewer;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_client::facts;
@@ -25,6 +29,16 @@ use dohle_explain::partition::{self, PartitionFacts};
 use dohle_explain::tiers::{self, Problem, Query, Subject};
 use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention};
 use dohle_security::{Operation, ResourceType};
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/explain", get(show))
+        .route("/console/explain/{what}", get(show))
+        .route("/console/explain/{what}/{name}", get(show))
+        .route("/explain", get(as_json))
+        .route("/explain/{what}", get(as_json))
+        .route("/explain/{what}/{name}", get(as_json))
+}
 
 /// Topics with trouble that are looked into.
 const TOPICS: usize = 100;
@@ -92,12 +106,12 @@ fn without_leader(
 async fn of_metadata(
     state: &ConsoleState,
     viewer: &Viewer,
-) -> Result<(Vec<BrokerFacts>, Vec<PartitionFacts>), NoPage> {
+) -> Result<(Vec<BrokerFacts>, Vec<PartitionFacts>), PageError> {
     viewer.needs_cluster()?;
     let (image, viewer) = (state.node()?.metadata(), viewer.clone());
     // A hundred thousand partitions take a while.
     let found = tokio::task::spawn_blocking(move || remembered(&image, &viewer));
-    found.await.map_err(|_| NoPage::Broken)
+    found.await.map_err(|_| PageError::Internal)
 }
 
 /// The part of the first page; nothing for who may not describe the cluster.
@@ -146,7 +160,7 @@ pub(crate) fn shown(findings: &[Finding]) -> Markup {
     } } }
 }
 
-async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answer, NoPage> {
+async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answer, PageError> {
     let client = state.client()?;
     let (brokers, mut partitions) = of_metadata(state, viewer).await?;
     // Whether one that lacks replicas refuses producers is said by the options of its topic.
@@ -173,7 +187,7 @@ async fn explain(
     state: &ConsoleState,
     viewer: &Viewer,
     words: &[String],
-) -> Result<Answer, NoPage> {
+) -> Result<Answer, PageError> {
     let client = state.client()?;
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words.as_slice() {
@@ -182,7 +196,7 @@ async fn explain(
             let (mut brokers, _) = of_metadata(state, viewer).await?;
             brokers.retain(|facts| facts.id.to_string() == *id);
             let found = facts::ask_brokers(&client, brokers).await.pop();
-            let found = found.ok_or_else(|| NoPage::None(format!("broker {id}")))?;
+            let found = found.ok_or_else(|| PageError::NotFound(format!("broker {id}")))?;
             let damaged = facts::damage_on_brokers(&client, std::slice::from_ref(&found)).await;
             let (findings, well) = (broker::explain(&found), broker::well(found.id));
             let findings = with_damage(viewer, damaged, findings);
@@ -202,9 +216,9 @@ async fn explain(
             Ok(Answer::of(findings, disk::well(&dirs)))
         }
         ["retention", topic] => {
-            seen(state, viewer, topic)?;
+            require_topic(state, viewer, topic)?;
             if !viewer.may_describe_configs(topic) {
-                return Err(NoPage::MayNot("DescribeConfigs"));
+                return Err(PageError::Forbidden("DescribeConfigs"));
             }
             let found = facts::retention(&client, topic).await?;
             Ok(Answer::of(
@@ -222,7 +236,10 @@ async fn explain(
         }
         ["partition" | "topic", asked] => of_partitions(state, viewer, asked).await,
         ["group", name] => of_group(state, viewer, name).await,
-        words => Err(NoPage::None(format!("explain page {}", words.join(" ")))),
+        words => Err(PageError::NotFound(format!(
+            "explain page {}",
+            words.join(" ")
+        ))),
     }
 }
 
@@ -273,12 +290,12 @@ async fn of_partitions(
     state: &ConsoleState,
     viewer: &Viewer,
     asked: &str,
-) -> Result<Answer, NoPage> {
+) -> Result<Answer, PageError> {
     let found = facts::partitions(&*state.client()?, asked).await;
     let mut found = found.unwrap_or_default();
     found.retain(|facts| viewer.may_describe(&facts.partition.topic));
     if found.is_empty() {
-        return Err(NoPage::None(format!("topic or partition {asked}")));
+        return Err(PageError::NotFound(format!("topic or partition {asked}")));
     }
     let findings = found.iter().flat_map(partition::explain).collect();
     let damaged = facts::damage_in_partitions(&*state.client()?, &found).await;
@@ -291,9 +308,9 @@ async fn of_partitions(
     ))
 }
 
-async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<Answer, NoPage> {
+async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<Answer, PageError> {
     if !viewer.may_describe_group(name) {
-        return Err(NoPage::None(format!("group {name}")));
+        return Err(PageError::NotFound(format!("group {name}")));
     }
     let found = facts::any_group(&*state.client()?, name, || ()).await;
     let (mut found, reads) = found.map_err(|error| viewer.filter_error(error))?;
@@ -328,15 +345,15 @@ async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<A
     Ok(Answer::of(findings, group::well(&found)))
 }
 
-pub(crate) async fn as_json(
+async fn as_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(words): Words,
 ) -> Response {
-    json(explain(&state, &viewer, &words).await)
+    json_response(explain(&state, &viewer, &words).await)
 }
 
-pub(crate) async fn show(
+async fn show(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(words): Words,
@@ -349,7 +366,7 @@ pub(crate) async fn show(
         let title = format!("Explain {}", words.join(" "));
         page(&viewer, Section::Overview, title.trim_end(), body)
     });
-    answer(&viewer, Section::Overview, made)
+    html_response(&viewer, Section::Overview, made)
 }
 
 #[cfg(test)]

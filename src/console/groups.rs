@@ -4,17 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::extract::{Path, Query, State};
+use axum::Router;
+use axum::extract::{Path, State};
 use axum::response::Response;
+use axum::routing::get;
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::{NoPage, answer, json};
 use crate::layout::{
     Section, Tone, badge, empty, finder, grouped, more, or_dash, page, segment, tile,
 };
 use crate::plots::{Unit, plot};
+use crate::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::viewer::Viewer;
 use dohle_base::types::{NodeId, PartitionId, TopicPartition};
@@ -23,6 +25,14 @@ use dohle_client::{Client, ListedGroup, When};
 use dohle_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use dohle_protocol::messages::{GroupId, OffsetFetchRequest, StrBytes};
 use dohle_runtime::Node;
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/groups", get(all))
+        .route("/groups", get(all_json))
+        .route("/console/groups/{group}", get(one))
+        .route("/groups/{group}", get(one_json))
+}
 
 /// Rows of one page.
 const PAGE: usize = 100;
@@ -44,9 +54,11 @@ struct GroupList {
     next: Option<String>,
 }
 
-type Asked = Query<BTreeMap<String, String>>;
-
-async fn list(state: &ConsoleState, viewer: &Viewer, asked: &Asked) -> Result<GroupList, NoPage> {
+async fn list(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    asked: &Params,
+) -> Result<GroupList, PageError> {
     let word = |name: &str| asked.get(name).map_or("", |word| word.trim());
     let (find, from) = (word("find"), word("from"));
     let (node, client) = (state.node()?, state.client()?);
@@ -169,23 +181,23 @@ async fn ends(
     ends
 }
 
-pub(crate) async fn all_json(
+async fn all_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
-    asked: Asked,
+    asked: Params,
 ) -> Response {
-    json(list(&state, &viewer, &asked).await)
+    json_response(list(&state, &viewer, &asked).await)
 }
 
-pub(crate) async fn all(
+async fn all(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
-    asked: Asked,
+    asked: Params,
 ) -> Response {
     let find = asked.get("find").map_or("", |find| find.trim());
     let listed = list(&state, &viewer, &asked).await;
     let made = listed.map(|listed| all_template(&viewer, &listed, find));
-    answer(&viewer, Section::Groups, made)
+    html_response(&viewer, Section::Groups, made)
 }
 
 fn tone(state: &str) -> Tone {
@@ -254,9 +266,9 @@ struct Group {
     lag_past: Vec<u64>,
 }
 
-async fn describe(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<Group, NoPage> {
+async fn describe(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<Group, PageError> {
     if !viewer.may_describe_group(name) {
-        return Err(NoPage::None(format!("group {name}")));
+        return Err(PageError::NotFound(format!("group {name}")));
     }
     let (node, client) = (state.node()?, state.client()?);
     let found = soon(client.any_group(name)).await;
@@ -329,15 +341,15 @@ async fn describe(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<G
     })
 }
 
-pub(crate) async fn one_json(
+async fn one_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(group): Path<String>,
 ) -> Response {
-    json(describe(&state, &viewer, &group).await)
+    json_response(describe(&state, &viewer, &group).await)
 }
 
-pub(crate) async fn one(
+async fn one(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(group): Path<String>,
@@ -351,13 +363,14 @@ pub(crate) async fn one(
         }
         Err(why) => Err(why),
     };
-    answer(&viewer, Section::Groups, made)
+    html_response(&viewer, Section::Groups, made)
 }
 
 fn template(viewer: &Viewer, found: &Group, here: i32, findings: Markup) -> Markup {
     let past: Vec<f64> = found.lag_past.iter().map(|lag| *lag as f64).collect();
     let live = format!("/groups/{}", segment(&found.group));
     let body = html! {
+        (crate::actions::group_buttons(viewer, &found.group))
         div data-live=(live) {
             dl.tiles {
                 (tile("state", &found.state, tone(&found.state), "state"))

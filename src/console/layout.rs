@@ -37,8 +37,7 @@ pub(crate) fn page(viewer: &Viewer, here: Section, title: &str, body: Markup) ->
                 meta name="color-scheme" content="light dark";
                 title { (title) " · dohle" }
                 link rel="icon" href="/console/icon.svg" type="image/svg+xml";
-                link rel="stylesheet" href="/console/style.css";
-                script type="module" src="/console/live.js" {}
+                (crate::assets::head_elements())
             }
             body {
                 a.skip href="#main" { "Skip to content" }

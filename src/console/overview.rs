@@ -1,19 +1,28 @@
 //! The Overview page: the state of the cluster, limited to what the viewer may see, and this broker's traffic.
 
 use axum::Extension;
+use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
+use axum::routing::get;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::{NoPage, answer, json};
 use crate::layout::{Section, Tone, grouped, page, tile, trouble_tile};
 use crate::plots::{Unit, plot};
+use crate::response::{PageError, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::viewer::Viewer;
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
 use dohle_runtime::monitoring::rates::Past;
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console", get(show))
+        .route("/overview", get(as_json))
+        .route("/rates", get(rates_json))
+}
 
 #[derive(Debug, Serialize, PartialEq, Eq)]
 struct Overview {
@@ -65,39 +74,36 @@ fn overview(
     shown
 }
 
-async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Overview, NoPage> {
+async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Overview, PageError> {
     let (image, leader) = (state.node()?.metadata(), state.ensemble()?.leader());
     let (viewer, unreachable) = (viewer.clone(), state.node()?.unreachable());
     // A hundred thousand partitions take a while.
     let found =
         tokio::task::spawn_blocking(move || overview(&image, (leader, &unreachable), &viewer));
-    found.await.map_err(|_| NoPage::Broken)
+    found.await.map_err(|_| PageError::Internal)
 }
 
-pub(crate) async fn as_json(
+async fn as_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
 ) -> Response {
-    json(find(&state, &viewer).await)
+    json_response(find(&state, &viewer).await)
 }
 
 /// What has gone through this broker in the last hour.
-pub(crate) async fn rates_json(
+async fn rates_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
 ) -> Response {
-    json(rates(&state, &viewer))
+    json_response(rates(&state, &viewer))
 }
 
-fn rates(state: &ConsoleState, viewer: &Viewer) -> Result<Past, NoPage> {
+fn rates(state: &ConsoleState, viewer: &Viewer) -> Result<Past, PageError> {
     viewer.needs_cluster()?;
     Ok(state.node()?.rates.past())
 }
 
-pub(crate) async fn show(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
-) -> Response {
+async fn show(State(state): State<ConsoleState>, Extension(viewer): Extension<Viewer>) -> Response {
     let made = match find(&state, &viewer).await {
         Ok(found) => {
             let here = state.node().map_or(0, |node| node.id.0);
@@ -111,7 +117,7 @@ pub(crate) async fn show(
         }
         Err(why) => Err(why),
     };
-    answer(&viewer, Section::Overview, made)
+    html_response(&viewer, Section::Overview, made)
 }
 
 fn template(

@@ -5,39 +5,6 @@ use std::collections::BTreeMap;
 use dohle_client::record_json::OwnedRecord;
 use dohle_client::{Client, ClientError, NewRecord, Placed, Producer, ProducerOptions};
 
-/// A form as browsers send it: `name=value&…`, with `+` for a blank and `%` before the codes of other bytes.
-pub(crate) fn fields(body: &[u8]) -> BTreeMap<String, String> {
-    let decode = |text: &[u8]| {
-        let (mut bytes, mut rest) = (Vec::new(), text);
-        while let Some((first, behind)) = rest.split_first() {
-            rest = behind;
-            let code = behind
-                .first_chunk::<2>()
-                .and_then(|code| std::str::from_utf8(code).ok());
-            match (
-                first,
-                code.and_then(|code| u8::from_str_radix(code, 16).ok()),
-            ) {
-                (b'%', Some(byte)) => {
-                    bytes.push(byte);
-                    rest = behind.get(2..).unwrap_or_default();
-                }
-                (b'+', _) => bytes.push(b' '),
-                (byte, _) => bytes.push(*byte),
-            }
-        }
-        String::from_utf8_lossy(&bytes).into_owned()
-    };
-    let pairs = body.split(|byte| *byte == b'&').map(|pair| {
-        let at = pair.iter().position(|byte| *byte == b'=');
-        let (name, value) = pair
-            .split_at_checked(at.unwrap_or(pair.len()))
-            .unwrap_or((pair, &[]));
-        (decode(name), decode(value.get(1..).unwrap_or_default()))
-    });
-    pairs.collect()
-}
-
 /// What a form has, or what is wrong with it. An empty key is none; a value is there, though it may be empty.
 pub(crate) fn of_form(form: &BTreeMap<String, String>) -> Result<OwnedRecord, String> {
     let word = |name: &str| form.get(name).map_or("", String::as_str);
@@ -110,7 +77,7 @@ mod tests {
         assert_eq!((record.key, record.partition), (None, Some(3)));
         assert_eq!(record.value.unwrap(), b"a\nb");
         assert_eq!(record.headers, [(b"x".to_vec(), Some(b" 1=2".to_vec()))]);
-        let sent = fields(b"key=a+b%26&value=%C3%B6%0d%0a%&x&=");
+        let sent = crate::form::fields(b"key=a+b%26&value=%C3%B6%0d%0a%&x&=");
         assert_eq!(
             (sent["key"].as_str(), sent["value"].as_str()),
             ("a b&", "\u{f6}\r\n%")

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Extension;
+use axum::Router;
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
+use axum::routing::get;
 use bytes::Bytes;
 use dohle_client::ClientError;
 use dohle_registry::{VersionSummary, View};
@@ -15,10 +17,17 @@ use dohle_registry_client::{
 use dohle_schema::{Format, Strictness};
 use maud::{Markup, html};
 
+use crate::ConsoleState;
 use crate::formats::visible;
 use crate::layout::{Section, Tone, badge, empty, finder, grouped, more, page, segment};
+use crate::response::{PageError, html_response};
 use crate::viewer::Viewer;
-use crate::{ConsoleState, NoPage, answer, produce};
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/schemas", get(all))
+        .route("/console/schemas/{subject}", get(one).post(check))
+}
 
 const PAGE_SIZE: usize = 200;
 
@@ -36,25 +45,25 @@ fn path(subject: &str) -> String {
 async fn respond(
     state: &ConsoleState,
     viewer: Viewer,
-    render: impl FnOnce(&Viewer, &View) -> Result<Markup, NoPage> + Send + 'static,
+    render: impl FnOnce(&Viewer, &View) -> Result<Markup, PageError> + Send + 'static,
 ) -> Response {
     let node = match state.node() {
         Ok(node) => node,
-        Err(error) => return answer(&viewer, Section::Schemas, Err(error)),
+        Err(error) => return html_response(&viewer, Section::Schemas, Err(error)),
     };
     let view = dohle_registry::view(node, viewer.caller()).await;
-    let view = view.map_err(|error| NoPage::Cluster(ClientError::Other(error.message)));
+    let view = view.map_err(|error| PageError::Cluster(ClientError::Other(error.message)));
     let permit = Arc::clone(&state.readers).acquire_owned().await;
     let own = viewer.clone();
     let rendered = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         render(&own, &view?)
     });
-    let rendered = rendered.await.unwrap_or(Err(NoPage::Broken));
-    answer(&viewer, Section::Schemas, rendered)
+    let rendered = rendered.await.unwrap_or(Err(PageError::Internal));
+    html_response(&viewer, Section::Schemas, rendered)
 }
 
-pub(crate) async fn all(
+async fn all(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Query(query): Query<Parameters>,
@@ -63,7 +72,7 @@ pub(crate) async fn all(
     respond(&state, viewer, render).await
 }
 
-pub(crate) async fn one(
+async fn one(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(subject): Path<String>,
@@ -73,13 +82,13 @@ pub(crate) async fn one(
     respond(&state, viewer, render).await
 }
 
-pub(crate) async fn check(
+async fn check(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(subject): Path<String>,
     body: Bytes,
 ) -> Response {
-    let form = produce::fields(&body);
+    let form = crate::form::fields(&body);
     let render = move |viewer: &Viewer, view: &View| check_page(viewer, view, &subject, &form);
     respond(&state, viewer, render).await
 }
@@ -155,18 +164,18 @@ fn subject_page(
     view: &View,
     subject: &str,
     query: &Parameters,
-) -> Result<Markup, NoPage> {
+) -> Result<Markup, PageError> {
     let versions = view.versions(subject);
     let latest = versions
         .iter()
         .rfind(|one| !one.deleted)
         .or(versions.last());
-    let latest = latest.ok_or_else(|| NoPage::None(format!("subject {subject}")))?;
+    let latest = latest.ok_or_else(|| PageError::NotFound(format!("subject {subject}")))?;
     let select = |name: &str| match parameter(query, name) {
         "" => Ok(None),
         text => {
             let found = versions.iter().find(|one| text.parse() == Ok(one.version));
-            let missing = || NoPage::None(format!("version {text} of subject {subject}"));
+            let missing = || PageError::NotFound(format!("version {text} of subject {subject}"));
             found.map(Some).ok_or_else(missing)
         }
     };
@@ -274,10 +283,10 @@ fn check_page(
     view: &View,
     subject: &str,
     form: &Parameters,
-) -> Result<Markup, NoPage> {
+) -> Result<Markup, PageError> {
     let versions = view.versions(subject);
     if versions.is_empty() {
-        return Err(NoPage::None(format!("subject {subject}")));
+        return Err(PageError::NotFound(format!("subject {subject}")));
     }
     let live = versions.iter().filter(|one| !one.deleted);
     let live: Vec<i32> = live.map(|one| one.version).collect();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::NoPage;
+use crate::response::PageError;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_client::{Client, ClientError};
 use dohle_controller::image::MetadataImage;
@@ -63,15 +63,15 @@ impl ConsoleState {
         }
     }
 
-    pub(crate) fn node(&self) -> Result<&Arc<Node>, NoPage> {
-        self.node.get().ok_or(NoPage::TooSoon)
+    pub(crate) fn node(&self) -> Result<&Arc<Node>, PageError> {
+        self.node.get().ok_or(PageError::NotReady)
     }
 
-    pub(crate) fn ensemble(&self) -> Result<&MetadataHandle, NoPage> {
-        self.ensemble.get().ok_or(NoPage::TooSoon)
+    pub(crate) fn ensemble(&self) -> Result<&MetadataHandle, PageError> {
+        self.ensemble.get().ok_or(PageError::NotReady)
     }
 
-    pub(crate) fn client(&self) -> Result<Arc<Client>, NoPage> {
+    pub(crate) fn client(&self) -> Result<Arc<Client>, PageError> {
         let node = self.node()?;
         let of = processes(&node.metadata());
         let mut kept = self.client.lock();

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use maud::{Markup, html};
 
-use super::NoPage;
 use crate::layout::bytes;
+use crate::response::PageError;
 use crate::state::ConsoleState;
 use crate::topics::{Topic, TopicList};
 use crate::viewer::Viewer;
@@ -18,7 +18,7 @@ async fn usages(
     state: &ConsoleState,
     viewer: &Viewer,
     mut topics: BTreeSet<String>,
-) -> Result<Usages, NoPage> {
+) -> Result<Usages, PageError> {
     let image = state.node()?.metadata();
     topics.retain(|topic| is_tiered(&image, topic));
     if topics.is_empty() || !viewer.may_describe_cluster() {
@@ -33,7 +33,7 @@ pub(crate) async fn add_to_list(
     state: &ConsoleState,
     viewer: &Viewer,
     list: &mut TopicList,
-) -> Result<(), NoPage> {
+) -> Result<(), PageError> {
     let names: BTreeSet<String> = list.topics.iter().map(|row| row.topic.clone()).collect();
     let found = usages(state, viewer, names).await?;
     for row in &mut list.topics {
@@ -46,7 +46,7 @@ pub(crate) async fn add_to_topic(
     state: &ConsoleState,
     viewer: &Viewer,
     topic: &mut Topic,
-) -> Result<(), NoPage> {
+) -> Result<(), PageError> {
     let mut found = usages(state, viewer, BTreeSet::from([topic.topic.clone()])).await?;
     let partitions = found.remove(&topic.topic).unwrap_or_default();
     for row in &mut topic.partitions {

@@ -7,7 +7,8 @@ use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
-use super::{ConsoleState, NoPage};
+use crate::response::PageError;
+use crate::state::ConsoleState;
 use dohle_client::ClientError;
 use dohle_net::http::Peer;
 use dohle_net::http_access::Visitor;
@@ -47,13 +48,13 @@ impl Viewer {
     }
 
     /// For errors of requests that may involve topics that are hidden from the viewer.
-    pub(crate) fn filter_error(&self, error: ClientError) -> NoPage {
-        match NoPage::from(error) {
-            NoPage::Cluster(ClientError::Refused { .. } | ClientError::Other(_))
+    pub(crate) fn filter_error(&self, error: ClientError) -> PageError {
+        match PageError::from(error) {
+            PageError::Cluster(ClientError::Refused { .. } | ClientError::Other(_))
                 if !self.0.may_describe_all() =>
             {
                 let message = format!("a request to the cluster failed; {HIDDEN_DETAILS}");
-                NoPage::Cluster(ClientError::Other(message))
+                PageError::Cluster(ClientError::Other(message))
             }
             other => other,
         }
@@ -83,9 +84,9 @@ impl Viewer {
         self.may(Operation::Describe, ResourceType::Cluster, CLUSTER)
     }
 
-    pub(crate) fn needs_cluster(&self) -> Result<(), NoPage> {
+    pub(crate) fn needs_cluster(&self) -> Result<(), PageError> {
         let may = self.may_describe_cluster().then_some(());
-        may.ok_or(NoPage::MayNot("Describe on the cluster"))
+        may.ok_or(PageError::Forbidden("Describe on the cluster"))
     }
 
     pub(crate) fn may_describe_configs_of_cluster(&self) -> bool {

@@ -1,0 +1,1 @@
+// Conveniences for the action forms, which also work without scripts.

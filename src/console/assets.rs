@@ -1,0 +1,48 @@
+//! The console's static files. Every page loads all style sheets and scripts in this table.
+
+use axum::Router;
+use axum::http::header;
+use axum::routing::get;
+use maud::{Markup, html};
+
+use crate::state::ConsoleState;
+
+const CSS: &str = "text/css; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+const SVG: &str = "image/svg+xml; charset=utf-8";
+
+/// Path, content type and content.
+const ASSETS: &[(&str, &str, &str)] = &[
+    ("/console/icon.svg", SVG, include_str!("icon.svg")),
+    ("/console/style.css", CSS, include_str!("style.css")),
+    ("/console/live.js", SCRIPT, include_str!("live.js")),
+    ("/console/records.css", CSS, include_str!("records.css")),
+    ("/console/records.js", SCRIPT, include_str!("records.js")),
+    ("/console/plots.css", CSS, include_str!("plots.css")),
+    ("/console/plots.js", SCRIPT, include_str!("plots.js")),
+    ("/console/actions.css", CSS, include_str!("actions.css")),
+    ("/console/actions.js", SCRIPT, include_str!("actions.js")),
+];
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    ASSETS
+        .iter()
+        .fold(Router::new(), |router, &(path, kind, content)| {
+            // The files change with each release, so browsers must revalidate them.
+            let headers = [
+                (header::CONTENT_TYPE, kind),
+                (header::CACHE_CONTROL, "no-cache"),
+            ];
+            router.route(path, get(move || async move { (headers, content) }))
+        })
+}
+
+/// The elements that load the style sheets and scripts.
+pub(crate) fn head_elements() -> Markup {
+    html! {
+        @for &(path, kind, _) in ASSETS {
+            @if kind == CSS { link rel="stylesheet" href=(path); }
+            @if kind == SCRIPT { script type="module" src=(path) {} }
+        }
+    }
+}
