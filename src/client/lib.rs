@@ -7,6 +7,8 @@
 //! The body of an `async fn` is compiled again in every crate that awaits it. Large entry points therefore return a `BoxFuture`, which is
 //! compiled once, here.
 
+#[doc(hidden)]
+pub mod config_units;
 pub mod configs;
 pub mod connection;
 mod coordinator_retry;

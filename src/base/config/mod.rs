@@ -58,4 +58,6 @@ pub use value::{
     CleanupPolicy, CompressionType, ConfigType, LogFormat, MigrationPolicy, ReplicaSelector,
     ThrottledReplicas, TimestampType, TopicPattern, Unit,
 };
+#[doc(hidden)]
+pub use value::without_unit;
 pub use value_warnings::doubts;

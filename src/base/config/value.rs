@@ -89,7 +89,8 @@ impl Unit {
 /// Rewrites `7d` or `1GiB` as the plain number of the option's own unit. Only what people write takes units: a
 /// file, a command line; over the wire a number is plain, as in Kafka. Text without a known unit behind a number
 /// is left as it is, for the type to judge.
-pub(super) fn without_unit(text: &str, unit: Unit) -> Result<String, String> {
+#[doc(hidden)]
+pub fn without_unit(text: &str, unit: Unit) -> Result<String, String> {
     let trimmed = text.trim();
     let split = trimmed.find(|c: char| !c.is_ascii_digit() && c != '-' && c != '.');
     let Some((number, suffix)) = split.map(|at| trimmed.split_at(at)) else {
