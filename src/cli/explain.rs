@@ -234,8 +234,11 @@ fn shown(finding: &Finding) -> String {
 }
 
 async fn clients(client: &Client) -> Result<Vec<ClientActivity>, Failure> {
-    let found = facts::clients(client).await?;
-    found.ok_or_else(|| {
+    let reports = facts::client_reports(client).await?;
+    if let Some(finding) = client::incomplete(&reports.silent_brokers) {
+        complain(&finding.cause);
+    }
+    reports.clients.ok_or_else(|| {
         "no broker reported its clients: this requires dohle brokers (not Apache Kafka) and the Describe permission on the cluster".into()
     })
 }

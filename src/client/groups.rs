@@ -185,7 +185,7 @@ impl Client {
     }
 
     /// Of the protocol of KIP-848; `None`: it is another group, or the broker does not know the protocol.
-    async fn consumer_group(
+    pub(crate) async fn consumer_group(
         &self,
         name: &str,
         coordinator: i32,
@@ -218,7 +218,7 @@ impl Client {
     }
 
     /// Its members own the partitions that their active tasks read. `None`: no such group is to be seen.
-    async fn streams_group(&self, name: &str, coordinator: i32) -> Option<Group> {
+    pub(crate) async fn streams_group(&self, name: &str, coordinator: i32) -> Option<Group> {
         let request = StreamsGroupDescribeRequest {
             group_ids: vec![group_id(name)],
             ..StreamsGroupDescribeRequest::default()
@@ -271,7 +271,11 @@ impl Client {
         })
     }
 
-    async fn classic_group(&self, name: &str, coordinator: i32) -> Result<Group, ClientError> {
+    pub(crate) async fn classic_group(
+        &self,
+        name: &str,
+        coordinator: i32,
+    ) -> Result<Group, ClientError> {
         let request = DescribeGroupsRequest::default().with_groups(vec![group_id(name)]);
         let answer = self.ask(To::Broker(coordinator), &request).await?;
         let group = answer.groups.into_iter().next();

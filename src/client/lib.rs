@@ -18,6 +18,8 @@ mod groups;
 #[doc(hidden)]
 pub mod in_process;
 pub mod json_text;
+#[doc(hidden)]
+pub mod lag;
 mod log_dirs;
 pub mod log_position;
 mod login;

@@ -8,6 +8,24 @@ pub fn well(client: &str) -> String {
     format!("{client} is not throttled by any quota")
 }
 
+/// Reports the brokers whose clients are missing from a list of clients.
+#[doc(hidden)]
+pub fn incomplete(silent_brokers: &[i32]) -> Option<Finding> {
+    let first = silent_brokers.first()?;
+    let names: Vec<String> = silent_brokers
+        .iter()
+        .map(|id| format!("broker {id}"))
+        .collect();
+    Some(Finding {
+        cause: format!(
+            "clients and their rates are incomplete: {} did not respond",
+            super::listed(&names)
+        ),
+        evidence: Vec::new(),
+        next: format!("run `dohle explain broker {first}` to find the cause"),
+    })
+}
+
 /// Connections of one client id.
 pub fn explain(client: &str, found: &[ClientActivity]) -> Vec<Finding> {
     if found.is_empty() {

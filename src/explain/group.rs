@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, listed, span};
 use crate::diagnostics::Rebalance;
+use crate::lag::{Lag, partition_lag};
 use dohle_base::types::TopicPartition;
 
 /// A partition that the group reads, looked at twice.
@@ -56,12 +57,26 @@ pub const RECENT_MS: i64 = 10_000;
 const ALWAYS: i64 = 10;
 /// A share of the whole lag, in percent, that one partition has alone.
 const SKEWED: i64 = 80;
+/// Further partitions without a committed offset are only counted.
+const NAMED_PARTITIONS: usize = 5;
 
 impl PartitionFacts {
+    fn known_lag(&self) -> Option<u64> {
+        partition_lag(self.committed[1], None, self.end[1])
+    }
+
+    /// The partition has records that a consumer had time to commit, but the group has no offset for it.
+    fn lacks_commit(&self) -> bool {
+        let ([_, None], [_, Some(end)]) = (self.committed, self.end) else {
+            return false;
+        };
+        self.recent.unwrap_or(end) > 0
+    }
+
+    /// A lower bound: 0 if the lag is unknown.
     fn lag(&self) -> i64 {
         let [_, end] = self.end;
         let [_, committed] = self.committed;
-        // As with Kafka's tool, where nothing is committed no lag is known.
         end.zip(committed)
             .map_or(0, |(end, committed)| (end - committed).max(0))
     }
@@ -102,6 +117,8 @@ impl PartitionFacts {
 struct Progress {
     lag: i64,
     is_behind: bool,
+    /// The first offset was committed between the two samples, so `read` is too low.
+    has_just_started: bool,
     read: i64,
     written: i64,
 }
@@ -115,6 +132,11 @@ impl GroupFacts {
         self.partitions.iter().map(PartitionFacts::lag).sum()
     }
 
+    fn total_lag(&self) -> Lag {
+        let partitions = self.partitions.iter();
+        partitions.map(PartitionFacts::known_lag).collect()
+    }
+
     fn rests(&self, at: usize) -> u32 {
         let member = self.members.get(at);
         member.map_or(0, |member| member.throttled_percent)
@@ -122,7 +144,9 @@ impl GroupFacts {
 
     /// Whether somebody is behind for a reason that shows only in how they get on.
     pub fn needs_second_look(&self) -> bool {
-        self.state == "Stable" && self.unexplained().next().is_some()
+        let mut assigned = self.partitions.iter().filter(|one| one.member.is_some());
+        let awaits_commit = assigned.any(PartitionFacts::lacks_commit);
+        self.state == "Stable" && (awaits_commit || self.unexplained().next().is_some())
     }
 
     /// Members that are behind, and that no transaction and no quota holds back.
@@ -133,6 +157,7 @@ impl GroupFacts {
                 let sum = by_member.entry(member).or_default();
                 sum.lag += state.lag();
                 sum.is_behind |= state.overdue() > ALWAYS;
+                sum.has_just_started |= matches!(state.committed, [None, Some(_)]);
                 sum.read += state.read();
                 sum.written += state.written();
             }
@@ -144,7 +169,9 @@ impl GroupFacts {
     /// Those of them whose partitions grow at least as fast as they read, the slowest first.
     fn slow(&self) -> Vec<(usize, Progress)> {
         // Who commits every few seconds is always behind by what was read in them.
-        let is_slow = |sum: &Progress| sum.read <= sum.written && sum.lag > 2 * sum.read;
+        let is_slow = |sum: &Progress| {
+            !sum.has_just_started && sum.read <= sum.written && sum.lag > 2 * sum.read
+        };
         let slow = self.unexplained().filter(|(_, sum)| is_slow(sum));
         let mut slow: Vec<_> = slow.collect();
         slow.sort_by_key(|(_, sum)| -sum.lag);
@@ -171,6 +198,7 @@ pub fn explain(facts: &GroupFacts) -> Vec<Finding> {
         && let Some(finding) = not_reading(facts)
     {
         findings.push(finding);
+        findings.extend(without_commit(facts));
         return findings;
     }
     findings.extend(held_back(facts));
@@ -184,6 +212,7 @@ pub fn explain(facts: &GroupFacts) -> Vec<Finding> {
     if !slow.is_empty() {
         findings.extend(idle_members(facts));
     }
+    findings.extend(without_commit(facts));
     findings
 }
 
@@ -252,6 +281,14 @@ pub fn well(facts: &GroupFacts) -> String {
     if all.all(|state| state.committed[1].is_none()) {
         return format!("{group} has committed no offsets, so its lag is unknown");
     }
+    let unknown = partition_names(facts, |state| state.known_lag().is_none());
+    if !unknown.is_empty() {
+        return format!(
+            "the lag of {group} is {}: the group has no offset for {} yet",
+            facts.total_lag(),
+            listed(&unknown)
+        );
+    }
     match facts.unexplained().next() {
         Some(_) => format!(
             "{group} has a lag of {} but is consuming as fast as records are produced",
@@ -259,6 +296,37 @@ pub fn well(facts: &GroupFacts) -> String {
         ),
         None => format!("{group} is keeping up"),
     }
+}
+
+fn partition_names(facts: &GroupFacts, select: fn(&PartitionFacts) -> bool) -> Vec<String> {
+    let mut selected = facts.partitions.iter().filter(|state| select(state));
+    let named = selected.by_ref().take(NAMED_PARTITIONS);
+    let mut names: Vec<String> = named.map(|state| state.partition.to_string()).collect();
+    let more = selected.count();
+    names.extend((more > 0).then(|| format!("{more} more")));
+    names
+}
+
+fn without_commit(facts: &GroupFacts) -> Option<Finding> {
+    let names = partition_names(facts, PartitionFacts::lacks_commit);
+    let partitions = facts.partitions.iter().filter(|state| state.lacks_commit());
+    let evidence = partitions.take(NAMED_PARTITIONS).map(|state| {
+        let owner = state
+            .member
+            .map_or_else(|| "no member".to_owned(), |at| facts.member(at));
+        let end = state.end[1].unwrap_or_default();
+        format!("{}: end offset {end}, assigned to {owner}", state.partition)
+    });
+    (!names.is_empty()).then(|| Finding {
+        cause: format!(
+            "{} has no committed offset for {}, so its lag there is unknown",
+            facts.group,
+            listed(&names)
+        ),
+        evidence: evidence.collect(),
+        next: "check the consumer's log for a failure on the first record. This is harmless if the consumer started at the end \
+         (auto.offset.reset=latest) and no record has arrived since".to_owned(),
+    })
 }
 
 fn without_leader(facts: &GroupFacts) -> Option<Finding> {
@@ -280,7 +348,7 @@ fn without_leader(facts: &GroupFacts) -> Option<Finding> {
 }
 
 fn not_reading(facts: &GroupFacts) -> Option<Finding> {
-    let lag = facts.lag();
+    let lag = facts.total_lag();
     let group = &facts.group;
     if facts.members.is_empty() {
         return Some(Finding {
@@ -294,7 +362,7 @@ fn not_reading(facts: &GroupFacts) -> Option<Finding> {
 
 /// Since when, by whom, and who is waited for, as far as the coordinator tells.
 fn rebalancing(facts: &GroupFacts) -> Finding {
-    let (group, lag, members) = (&facts.group, facts.lag(), facts.members.len());
+    let (group, lag, members) = (&facts.group, facts.total_lag(), facts.members.len());
     let known = facts.rebalance.clone().unwrap_or_default();
     let mut cause = format!("{group} has a lag of {lag} because it is rebalancing");
     if !known.cause.is_empty() {
@@ -439,180 +507,4 @@ fn idle_members(facts: &GroupFacts) -> Option<Finding> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Committed and end, before and now.
-    fn partition(index: i32, read: [i64; 2], end: [i64; 2], member: usize) -> PartitionFacts {
-        PartitionFacts {
-            partition: TopicPartition::new("t", index),
-            committed: read.map(Some),
-            end: end.map(Some),
-            recent: None,
-            last_stable: Some(end[1]),
-            held_by: None,
-            member: Some(member),
-        }
-    }
-
-    fn group(members: usize, partitions: Vec<PartitionFacts>) -> GroupFacts {
-        let member = |at: usize| MemberFacts {
-            id: format!("m{at}"),
-            client_id: "c".to_owned(),
-            host: "/10.0.0.1".to_owned(),
-            reads_bytes: None,
-            throttled_percent: 0,
-        };
-        GroupFacts {
-            group: "g".to_owned(),
-            state: "Stable".to_owned(),
-            members: (0..members).map(member).collect(),
-            partitions,
-            rebalance: None,
-            elapsed_ms: 1000,
-        }
-    }
-
-    fn causes(facts: &GroupFacts) -> Vec<String> {
-        explain(facts)
-            .into_iter()
-            .map(|finding| finding.cause)
-            .collect()
-    }
-
-    #[test]
-    fn who_keeps_up_needs_no_explanation() {
-        let busy = group(1, vec![partition(0, [100, 200], [105, 205], 0)]);
-        assert_eq!(causes(&busy), [""; 0]);
-        // It lags and catches up.
-        let catching = group(1, vec![partition(0, [100, 900], [5000, 5100], 0)]);
-        assert_eq!(causes(&catching), [""; 0]);
-        assert!(well(&catching).starts_with("g has a lag of 4200 but is consuming"));
-    }
-
-    #[test]
-    fn a_share_group_lags_as_a_whole() {
-        let shared = |read| {
-            let facts = group(3, vec![partition(0, read, [5000, 5100], 0)]);
-            let findings = explain_shared(&facts).into_iter();
-            findings.map(|finding| finding.cause).collect::<Vec<_>>()
-        };
-        assert_eq!(shared([100, 900]), [""; 0]);
-        let slow = "g processes records more slowly than they are produced";
-        assert_eq!(shared([100, 150]), [slow]);
-        assert!(shared([100, 100])[0].starts_with("g is making no progress"));
-    }
-
-    #[test]
-    fn a_streams_group_without_its_topics_says_which() {
-        let mut facts = group(1, Vec::new());
-        facts.state = NOT_READY.to_owned();
-        assert!(causes(&facts)[0].starts_with("g has no tasks: a topic in its topology"));
-        facts.rebalance = Some(Rebalance {
-            waits_for: vec!["in".to_owned()],
-            ..Rebalance::default()
-        });
-        let lacks = "g has no tasks: source topics are missing: in";
-        assert_eq!(causes(&facts), [lacks]);
-    }
-
-    #[test]
-    fn who_commits_every_five_seconds_is_well() {
-        let mut between = partition(0, [1000, 1000], [1400, 1400], 0);
-        between.recent = Some(500);
-        // A transaction that has just begun holds nobody back, and spare members are no fault.
-        let mut open = between.clone();
-        open.last_stable = Some(1000);
-        let mut new = partition(0, [0, 0], [900, 900], 0);
-        new.committed = [None; 2];
-        for state in [between, open, new] {
-            let facts = group(2, vec![state]);
-            assert_eq!(causes(&facts), [""; 0]);
-            assert!(!facts.needs_second_look());
-        }
-        // Its records carry times of long ago: it takes a second look.
-        let dated = group(1, vec![partition(0, [1000, 1500], [1400, 2000], 0)]);
-        assert!(dated.needs_second_look());
-        assert_eq!(causes(&dated), [""; 0]);
-    }
-
-    #[test]
-    fn each_cause_comes_first_where_it_is_the_one() {
-        let slow = || partition(0, [100, 150], [5000, 5100], 0);
-        let well = |index, member| partition(index, [100, 200], [100, 200], member);
-        let mut gone = group(0, vec![slow()]);
-        gone.state = "Empty".to_owned();
-        let mut rebalancing = group(2, vec![slow()]);
-        rebalancing.state = "PreparingRebalance".to_owned();
-        let mut told = rebalancing.clone();
-        told.rebalance = Some(Rebalance {
-            since_ms: 200_000,
-            cause: "c joined".to_owned(),
-            waits_for: vec!["d".to_owned()],
-        });
-        let mut held = partition(0, [100, 100], [5000, 5100], 0);
-        // Behind the marker of an earlier one.
-        held.last_stable = Some(101);
-        let mut whose = held.clone();
-        whose.held_by = Some("pay-1".to_owned());
-        let stuck = || partition(0, [100, 100], [5000, 5100], 0);
-        let mut paused = group(1, vec![stuck()]);
-        paused.members[0].reads_bytes = Some(0);
-        let mut throttled = group(1, vec![stuck()]);
-        throttled.members[0].throttled_percent = 40;
-        let mut lost = well(1, 0);
-        lost.end = [Some(100), None];
-        let mut little = group(0, vec![partition(0, [1, 1], [2, 2], 0)]);
-        little.state = "Empty".to_owned();
-        let table = [
-            (gone, "g has a lag of 4950 because it has no members"),
-            (little, "g has a lag of 1 because it has no members"),
-            (rebalancing, "g has a lag of 4950 because it is rebalancing"),
-            (
-                told,
-                "g has a lag of 4950 because it is rebalancing: c joined, 3 min ago",
-            ),
-            (
-                group(1, vec![held]),
-                "g is blocked by an open transaction: later records",
-            ),
-            (
-                group(1, vec![whose]),
-                "g is blocked by the open transaction of pay-1: later records",
-            ),
-            (paused, "c on 10.0.0.1 (m0) is not fetching: it is paused"),
-            (throttled, "c on 10.0.0.1 (m0) is throttled by a quota 40%"),
-            (
-                group(2, vec![slow(), well(1, 1)]),
-                "c on 10.0.0.1 (m0) consumes records more slowly",
-            ),
-            (
-                group(
-                    2,
-                    vec![
-                        partition(0, [5, 5], [90, 100], 0),
-                        partition(1, [5, 15], [90, 100], 1),
-                    ],
-                ),
-                "c on 10.0.0.1 (m0) is making no progress",
-            ),
-            (group(1, vec![lost]), "g cannot read t-1"),
-        ];
-        for (facts, expected) in table {
-            let causes = causes(&facts);
-            assert!(causes[0].starts_with(expected), "{expected}: {causes:?}");
-        }
-    }
-
-    #[test]
-    fn uneven_keys_are_no_fault_of_the_member() {
-        let hot = partition(0, [0, 900], [5000, 6000], 0);
-        let cold = partition(1, [10, 20], [10, 20], 1);
-        let causes = causes(&group(3, vec![hot, cold]));
-        assert!(
-            causes[0].starts_with("most records go to t-0"),
-            "{causes:?}"
-        );
-        assert!(causes[1].starts_with("one member is idle"), "{causes:?}");
-    }
-}
+mod tests;

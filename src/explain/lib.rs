@@ -13,6 +13,8 @@ pub mod dead_letters;
 pub mod diagnostics;
 pub mod disk;
 pub mod group;
+#[doc(hidden)]
+pub mod lag;
 pub mod low_space;
 pub mod partition;
 pub mod retention;

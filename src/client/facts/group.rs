@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
-use super::{ask_inside, clients};
+use super::{ask_inside, client_reports};
 use crate::log_position::before_now;
 use crate::{Client, ClientError, Group, GroupMember, Reads, To, When};
 use dohle_base::types::TopicPartition;
@@ -82,13 +82,15 @@ fn look<'a>(
 ) -> BoxFuture<'a, Result<(GroupFacts, Reads), ClientError>> {
     Box::pin(async move {
         let (now, reads) = client.any_group(name).await?;
-        let owned = now.members.iter().flat_map(|member| &member.owns);
-        let read: Vec<TopicPartition> = now.committed.keys().chain(owned).cloned().collect();
-        let leaders = client.leaders_of(read.iter()).await?;
+        let leaders = leaders_of_group(client, &now).await?;
         let ends_now = offsets(client, &leaders, When::End, false).await?;
         let stable = offsets(client, &leaders, When::End, true).await?;
         let recent = offsets(client, &leaders, When::Time(before_now(RECENT_MS)), false).await?;
-        let known = clients(client).await?;
+        let committed = with_empty_partitions(client, &now, &leaders, &ends_now).await?;
+        // Without one broker's report, a member that fetches from it would appear idle.
+        let reports = client_reports(client).await?;
+        let is_complete = reports.silent_brokers.is_empty();
+        let known = reports.clients.filter(|_| is_complete);
         let mut owners = BTreeMap::new();
         for (at, member) in now.members.iter().enumerate() {
             owners.extend(member.owns.iter().map(|partition| (partition, at)));
@@ -101,7 +103,7 @@ fn look<'a>(
         let holders = holders(client, held.map(|partition| (*partition).clone()).collect()).await;
         let partitions = all.iter().map(|partition| PartitionFacts {
             partition: (*partition).clone(),
-            committed: [now.committed.get(*partition).copied(); 2],
+            committed: [committed.get(*partition).copied(); 2],
             end: [ends_now.get(*partition).copied(); 2],
             recent: recent.get(*partition).copied(),
             last_stable: stable.get(*partition).copied(),
@@ -129,6 +131,43 @@ fn look<'a>(
         };
         Ok((facts, reads))
     })
+}
+
+/// All partitions of the topics in which the group has an offset or an assignment.
+async fn leaders_of_group(
+    client: &Client,
+    group: &Group,
+) -> Result<BTreeMap<TopicPartition, i32>, ClientError> {
+    let mut topics = BTreeSet::new();
+    for partition in group.committed.keys() {
+        topics.insert(partition.topic.clone());
+    }
+    for member in &group.members {
+        topics.extend(member.owns.iter().map(|partition| partition.topic.clone()));
+    }
+    let found = crate::lag::leaders(client, &topics).await?;
+    let mut leaders = BTreeMap::new();
+    for (topic, partitions) in found.by_topic {
+        for (index, leader) in partitions {
+            leaders.insert(TopicPartition::new(topic.clone(), index), leader);
+        }
+    }
+    Ok(leaders)
+}
+
+/// The committed offsets. In an empty partition without a commit, the group's position can only be the end offset.
+async fn with_empty_partitions(
+    client: &Client,
+    group: &Group,
+    leaders: &BTreeMap<TopicPartition, i32>,
+    ends: &Ends,
+) -> Result<Ends, ClientError> {
+    let mut uncommitted = leaders.clone();
+    uncommitted.retain(|partition, _| !group.committed.contains_key(partition));
+    let mut positions = offsets(client, &uncommitted, When::Start, false).await?;
+    positions.retain(|partition, start| ends.get(partition) == Some(&*start));
+    positions.extend(group.committed.clone());
+    Ok(positions)
 }
 
 /// With what its connections have read of the topics that it owns.

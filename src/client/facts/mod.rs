@@ -74,17 +74,41 @@ pub fn health(client: &Client) -> BoxFuture<'_, Option<Health>> {
     Box::pin(async move { ask_inside(client, To::Any, &Question::Health).await.ok()? })
 }
 
-/// Who is connected to the brokers, and what they write and read; `None`: no broker tells.
+/// The connected clients and their traffic; `None` if no broker reports them.
 pub fn clients(client: &Client) -> BoxFuture<'_, Result<Option<Vec<ClientActivity>>, ClientError>> {
+    Box::pin(async move { Ok(client_reports(client).await?.clients) })
+}
+
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct ClientReports {
+    /// `None` if no broker reports its clients.
+    pub clients: Option<Vec<ClientActivity>>,
+    /// The clients of these brokers are missing.
+    pub silent_brokers: Vec<i32>,
+}
+
+#[doc(hidden)]
+pub fn client_reports(client: &Client) -> BoxFuture<'_, Result<ClientReports, ClientError>> {
     Box::pin(async move {
         let brokers = client.live_brokers().await?;
         let ids: Vec<i32> = brokers.iter().map(|broker| broker.node_id.0).collect();
-        let asked = ids.into_iter().map(|id| async move {
-            let told = ask_inside(client, To::Broker(id), &Question::Clients).await;
-            told.ok()?
+        let requests = ids.into_iter().map(|id| async move {
+            let response: Result<Option<Vec<ClientActivity>>, ClientError> =
+                ask_inside(client, To::Broker(id), &Question::Clients).await;
+            (id, response)
         });
-        let told: Vec<Vec<ClientActivity>> = join_all(asked).await.into_iter().flatten().collect();
-        Ok((!told.is_empty()).then(|| merged(told.into_iter().flatten())))
+        let (mut reports, mut silent_brokers) = (Vec::new(), Vec::new());
+        for (id, response) in join_all(requests).await {
+            match response {
+                Ok(report) => reports.extend(report),
+                Err(_) => silent_brokers.push(id),
+            }
+        }
+        Ok(ClientReports {
+            clients: (!reports.is_empty()).then(|| merged(reports.into_iter().flatten())),
+            silent_brokers,
+        })
     })
 }
 

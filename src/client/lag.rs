@@ -1,0 +1,295 @@
+//! Calculates the lag of consumer, share and streams groups, for the command line and the console.
+//!
+//! A group's partitions are all partitions of the topics in which it has an offset or an assignment. A lag that cannot be determined is
+//! `None`, never 0. A broker that does not respond affects only its own groups and partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, join_all};
+
+pub use dohle_explain::lag::{Lag, partition_lag};
+
+use crate::facts::soon;
+use crate::{Client, ClientError, Group, ListedGroup, Reads, Refusal, To, When};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use dohle_protocol::messages::{DescribeShareGroupOffsetsRequest, GroupId, StrBytes};
+
+/// The number of groups that are read from one coordinator at a time.
+const CONCURRENT_GROUPS: usize = 8;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PartitionLag {
+    /// The committed offset, or the start offset of a share group.
+    pub offset: Option<i64>,
+    /// `None` if the partition has no leader, or its leader did not respond.
+    pub end: Option<i64>,
+    pub lag: Option<u64>,
+}
+
+pub type PartitionLags = BTreeMap<TopicPartition, PartitionLag>;
+
+/// The lag of a whole group.
+pub fn total(partitions: &PartitionLags) -> Lag {
+    partitions.values().map(|one| one.lag).collect()
+}
+
+/// The lag of a group that `Client::any_group` has described.
+pub fn of_group<'a>(
+    client: &'a Client,
+    group: &'a Group,
+    reads: Reads,
+) -> BoxFuture<'a, PartitionLags> {
+    Box::pin(async move {
+        let mut partitions = PartitionLags::new();
+        match reads {
+            Reads::Partitions => {
+                for (partition, offset) in &group.committed {
+                    partitions.entry(partition.clone()).or_default().offset = Some(*offset);
+                }
+            }
+            Reads::Records => {
+                let found = soon(share_offsets(client, &group.group, group.coordinator)).await;
+                partitions = found.unwrap_or_default();
+                for partition in group.committed.keys() {
+                    partitions.entry(partition.clone()).or_default();
+                }
+            }
+        }
+        add_assignments(&mut partitions, group);
+        let mut groups = [(reads, partitions)];
+        complete(client, &mut groups).await;
+        let [(_, partitions)] = groups;
+        partitions
+    })
+}
+
+/// The lag of groups that `Client::groups` has listed, by group id. A group is missing if its coordinator did not report its offsets.
+pub fn of_groups<'a>(
+    client: &'a Client,
+    groups: &'a [ListedGroup],
+) -> BoxFuture<'a, BTreeMap<String, PartitionLags>> {
+    Box::pin(async move {
+        let mut by_coordinator: BTreeMap<i32, Vec<ListedGroup>> = BTreeMap::new();
+        for group in groups {
+            let same = by_coordinator.entry(group.coordinator).or_default();
+            same.push(group.clone());
+        }
+        let mut requests = Vec::new();
+        for groups in by_coordinator.into_values() {
+            requests.push(read_coordinator(client, groups));
+        }
+        let (mut names, mut found) = (Vec::new(), Vec::new());
+        for (name, reads, partitions) in join_all(requests).await.into_iter().flatten() {
+            names.push(name);
+            found.push((reads, partitions));
+        }
+        complete(client, &mut found).await;
+        let partitions = found.into_iter().map(|(_, partitions)| partitions);
+        names.into_iter().zip(partitions).collect()
+    })
+}
+
+fn add_assignments(partitions: &mut PartitionLags, group: &Group) {
+    for partition in group.members.iter().flat_map(|member| &member.owns) {
+        partitions.entry(partition.clone()).or_default();
+    }
+}
+
+async fn read_coordinator(
+    client: &Client,
+    groups: Vec<ListedGroup>,
+) -> Vec<(String, Reads, PartitionLags)> {
+    let mut found = Vec::new();
+    for chunk in groups.chunks(CONCURRENT_GROUPS) {
+        let mut requests = Vec::new();
+        for group in chunk {
+            requests.push(soon(read_group(client, group)));
+        }
+        let responses = join_all(requests).await;
+        // Each further chunk would wait for the same timeout.
+        let is_unreachable = responses.iter().all(is_unanswered);
+        for (group, response) in chunk.iter().zip(responses) {
+            if let Ok((reads, partitions)) = response {
+                found.push((group.group.clone(), reads, partitions));
+            }
+        }
+        if is_unreachable {
+            break;
+        }
+    }
+    found
+}
+
+fn is_unanswered<T>(response: &Result<T, ClientError>) -> bool {
+    !matches!(response, Ok(_) | Err(ClientError::Refused { .. }))
+}
+
+async fn read_group(
+    client: &Client,
+    group: &ListedGroup,
+) -> Result<(Reads, PartitionLags), ClientError> {
+    let (name, coordinator) = (group.group.as_str(), group.coordinator);
+    let kind = group.kind.to_ascii_lowercase();
+    if kind == "share" {
+        let partitions = share_offsets(client, name, coordinator).await?;
+        return Ok((Reads::Records, partitions));
+    }
+    let mut partitions = PartitionLags::new();
+    for (partition, committed) in client.committed(name, coordinator).await? {
+        partitions.entry(partition).or_default().offset = Some(committed.offset);
+    }
+    let described = match kind.as_str() {
+        _ if group.state == "Empty" => None,
+        "consumer" => client.consumer_group(name, coordinator).await?,
+        "streams" => client.streams_group(name, coordinator).await,
+        _ => Some(client.classic_group(name, coordinator).await?),
+    };
+    if let Some(described) = described {
+        add_assignments(&mut partitions, &described);
+    }
+    Ok((Reads::Partitions, partitions))
+}
+
+/// Unlike `Client::share_positions`, this keeps the partitions for which the coordinator returns an error.
+async fn share_offsets(
+    client: &Client,
+    name: &str,
+    coordinator: i32,
+) -> Result<PartitionLags, ClientError> {
+    let group = DescribeShareGroupOffsetsRequestGroup {
+        group_id: GroupId(StrBytes::from_string(name.to_owned())),
+        topics: None,
+        ..Default::default()
+    };
+    let request = DescribeShareGroupOffsetsRequest {
+        groups: vec![group],
+        ..Default::default()
+    };
+    let response = client.ask(To::Broker(coordinator), &request).await?;
+    let mut partitions = PartitionLags::new();
+    for group in response.groups {
+        if let Some(refusal) = Refusal::of(group.error_code, group.error_message.as_deref()) {
+            return Err(refusal.about(format!("group {name}")));
+        }
+        for topic in group.topics {
+            let topic_name: Arc<str> = topic.topic_name.as_str().into();
+            for one in topic.partitions {
+                let has_offset = one.error_code == 0 && one.start_offset >= 0;
+                let state = PartitionLag {
+                    offset: has_offset.then_some(one.start_offset),
+                    end: None,
+                    lag: u64::try_from(one.lag).ok().filter(|_| has_offset),
+                };
+                let partition = TopicPartition::new(topic_name.clone(), one.partition_index);
+                partitions.insert(partition, state);
+            }
+        }
+    }
+    Ok(partitions)
+}
+
+/// The leaders of the partitions of some topics.
+#[derive(Debug, Default)]
+pub(crate) struct Leaders {
+    pub(crate) by_topic: BTreeMap<Arc<str>, BTreeMap<i32, i32>>,
+    /// Committed offsets can outlast their topic.
+    deleted: BTreeSet<Arc<str>>,
+}
+
+pub(crate) async fn leaders(
+    client: &Client,
+    topics: &BTreeSet<Arc<str>>,
+) -> Result<Leaders, ClientError> {
+    let mut leaders = Leaders::default();
+    let mut names: Vec<&str> = Vec::new();
+    for topic in topics {
+        names.push(topic);
+    }
+    if names.is_empty() {
+        return Ok(leaders);
+    }
+    let response = client.metadata(Some(&names), false).await?;
+    for topic in response.topics {
+        let name: Arc<str> = topic.name.as_ref().map_or("", |name| name.as_str()).into();
+        if topic.error_code == ErrorCode::UnknownTopicOrPartition.code() {
+            leaders.deleted.insert(name);
+            continue;
+        }
+        let partitions = topic.partitions.iter();
+        let partitions = partitions.map(|one| (one.partition_index, one.leader_id.0));
+        leaders.by_topic.insert(name, partitions.collect());
+    }
+    Ok(leaders)
+}
+
+/// Partitions with their leader, by leader.
+type ByLeader = BTreeMap<i32, BTreeMap<TopicPartition, i32>>;
+
+/// Adds the remaining partitions of each group's topics, the end offsets and the lag.
+async fn complete(client: &Client, groups: &mut [(Reads, PartitionLags)]) {
+    let mut topics = BTreeSet::new();
+    for (_, partitions) in groups.iter() {
+        topics.extend(topics_of(partitions));
+    }
+    let leaders = soon(leaders(client, &topics)).await.unwrap_or_default();
+    let (mut all, mut uncommitted) = (ByLeader::new(), ByLeader::new());
+    for (_, partitions) in groups.iter_mut() {
+        for topic in topics_of(partitions) {
+            if leaders.deleted.contains(&topic) {
+                partitions.retain(|partition, _| partition.topic != topic);
+            }
+            for (index, leader) in leaders.by_topic.get(&topic).into_iter().flatten() {
+                let partition = TopicPartition::new(Arc::clone(&topic), *index);
+                let state = partitions.entry(partition.clone()).or_default();
+                if state.offset.is_none() {
+                    let led = uncommitted.entry(*leader).or_default();
+                    led.insert(partition.clone(), *leader);
+                }
+                all.entry(*leader).or_default().insert(partition, *leader);
+            }
+        }
+    }
+    let (starts, ends) = futures_util::future::join(
+        offsets(client, &uncommitted, When::Start),
+        offsets(client, &all, When::End),
+    )
+    .await;
+    for (reads, partitions) in groups.iter_mut() {
+        for (partition, state) in partitions.iter_mut() {
+            state.end = ends.get(partition).copied();
+            // A share group completes records out of order, so only the broker can calculate its lag.
+            if *reads == Reads::Partitions || state.offset.is_none() {
+                state.lag = partition_lag(state.offset, starts.get(partition).copied(), state.end);
+            }
+        }
+    }
+}
+
+fn topics_of(partitions: &PartitionLags) -> BTreeSet<Arc<str>> {
+    let topics = partitions.keys().map(|one| Arc::clone(&one.topic));
+    topics.collect()
+}
+
+/// Omits the partitions whose leader does not respond in time.
+async fn offsets(
+    client: &Client,
+    by_leader: &ByLeader,
+    when: When,
+) -> BTreeMap<TopicPartition, i64> {
+    let mut requests = Vec::new();
+    for partitions in by_leader.values() {
+        requests.push(soon(client.offsets(partitions, when, false)));
+    }
+    let mut offsets = BTreeMap::new();
+    for response in join_all(requests).await {
+        for (partition, found) in response.unwrap_or_default() {
+            if let Some(found) = found.ok().filter(|found| found.offset >= 0) {
+                offsets.insert(partition, found.offset);
+            }
+        }
+    }
+    offsets
+}

@@ -1,0 +1,204 @@
+//! Tests of the diagnosis of group lag.
+
+use super::*;
+
+/// Committed and end, before and now.
+fn partition(index: i32, read: [i64; 2], end: [i64; 2], member: usize) -> PartitionFacts {
+    PartitionFacts {
+        partition: TopicPartition::new("t", index),
+        committed: read.map(Some),
+        end: end.map(Some),
+        recent: None,
+        last_stable: Some(end[1]),
+        held_by: None,
+        member: Some(member),
+    }
+}
+
+fn group(members: usize, partitions: Vec<PartitionFacts>) -> GroupFacts {
+    let member = |at: usize| MemberFacts {
+        id: format!("m{at}"),
+        client_id: "c".to_owned(),
+        host: "/10.0.0.1".to_owned(),
+        reads_bytes: None,
+        throttled_percent: 0,
+    };
+    GroupFacts {
+        group: "g".to_owned(),
+        state: "Stable".to_owned(),
+        members: (0..members).map(member).collect(),
+        partitions,
+        rebalance: None,
+        elapsed_ms: 1000,
+    }
+}
+
+fn causes(facts: &GroupFacts) -> Vec<String> {
+    explain(facts)
+        .into_iter()
+        .map(|finding| finding.cause)
+        .collect()
+}
+
+#[test]
+fn who_keeps_up_needs_no_explanation() {
+    let busy = group(1, vec![partition(0, [100, 200], [105, 205], 0)]);
+    assert_eq!(causes(&busy), [""; 0]);
+    // It lags and catches up.
+    let catching = group(1, vec![partition(0, [100, 900], [5000, 5100], 0)]);
+    assert_eq!(causes(&catching), [""; 0]);
+    assert!(well(&catching).starts_with("g has a lag of 4200 but is consuming"));
+}
+
+#[test]
+fn a_share_group_lags_as_a_whole() {
+    let shared = |read| {
+        let facts = group(3, vec![partition(0, read, [5000, 5100], 0)]);
+        let findings = explain_shared(&facts).into_iter();
+        findings.map(|finding| finding.cause).collect::<Vec<_>>()
+    };
+    assert_eq!(shared([100, 900]), [""; 0]);
+    let slow = "g processes records more slowly than they are produced";
+    assert_eq!(shared([100, 150]), [slow]);
+    assert!(shared([100, 100])[0].starts_with("g is making no progress"));
+}
+
+#[test]
+fn a_streams_group_without_its_topics_says_which() {
+    let mut facts = group(1, Vec::new());
+    facts.state = NOT_READY.to_owned();
+    assert!(causes(&facts)[0].starts_with("g has no tasks: a topic in its topology"));
+    facts.rebalance = Some(Rebalance {
+        waits_for: vec!["in".to_owned()],
+        ..Rebalance::default()
+    });
+    let lacks = "g has no tasks: source topics are missing: in";
+    assert_eq!(causes(&facts), [lacks]);
+}
+
+#[test]
+fn who_commits_every_five_seconds_is_well() {
+    let mut between = partition(0, [1000, 1000], [1400, 1400], 0);
+    between.recent = Some(500);
+    // A transaction that has just begun holds nobody back, and spare members are no fault.
+    let mut open = between.clone();
+    open.last_stable = Some(1000);
+    let mut new = partition(0, [0, 0], [900, 900], 0);
+    new.committed = [None; 2];
+    new.recent = Some(0);
+    for state in [between, open, new] {
+        let facts = group(2, vec![state]);
+        assert_eq!(causes(&facts), [""; 0]);
+        assert!(!facts.needs_second_look());
+    }
+    // Its records carry times of long ago: it takes a second look.
+    let dated = group(1, vec![partition(0, [1000, 1500], [1400, 2000], 0)]);
+    assert!(dated.needs_second_look());
+    assert_eq!(causes(&dated), [""; 0]);
+}
+
+#[test]
+fn each_cause_comes_first_where_it_is_the_one() {
+    let slow = || partition(0, [100, 150], [5000, 5100], 0);
+    let well = |index, member| partition(index, [100, 200], [100, 200], member);
+    let mut gone = group(0, vec![slow()]);
+    gone.state = "Empty".to_owned();
+    let mut rebalancing = group(2, vec![slow()]);
+    rebalancing.state = "PreparingRebalance".to_owned();
+    let mut told = rebalancing.clone();
+    told.rebalance = Some(Rebalance {
+        since_ms: 200_000,
+        cause: "c joined".to_owned(),
+        waits_for: vec!["d".to_owned()],
+    });
+    let mut held = partition(0, [100, 100], [5000, 5100], 0);
+    // Behind the marker of an earlier one.
+    held.last_stable = Some(101);
+    let mut whose = held.clone();
+    whose.held_by = Some("pay-1".to_owned());
+    let stuck = || partition(0, [100, 100], [5000, 5100], 0);
+    let mut paused = group(1, vec![stuck()]);
+    paused.members[0].reads_bytes = Some(0);
+    let mut throttled = group(1, vec![stuck()]);
+    throttled.members[0].throttled_percent = 40;
+    let mut lost = well(1, 0);
+    lost.end = [Some(100), None];
+    let mut little = group(0, vec![partition(0, [1, 1], [2, 2], 0)]);
+    little.state = "Empty".to_owned();
+    let table = [
+        (gone, "g has a lag of 4950 because it has no members"),
+        (little, "g has a lag of 1 because it has no members"),
+        (rebalancing, "g has a lag of 4950 because it is rebalancing"),
+        (
+            told,
+            "g has a lag of 4950 because it is rebalancing: c joined, 3 min ago",
+        ),
+        (
+            group(1, vec![held]),
+            "g is blocked by an open transaction: later records",
+        ),
+        (
+            group(1, vec![whose]),
+            "g is blocked by the open transaction of pay-1: later records",
+        ),
+        (paused, "c on 10.0.0.1 (m0) is not fetching: it is paused"),
+        (throttled, "c on 10.0.0.1 (m0) is throttled by a quota 40%"),
+        (
+            group(2, vec![slow(), well(1, 1)]),
+            "c on 10.0.0.1 (m0) consumes records more slowly",
+        ),
+        (
+            group(
+                2,
+                vec![
+                    partition(0, [5, 5], [90, 100], 0),
+                    partition(1, [5, 15], [90, 100], 1),
+                ],
+            ),
+            "c on 10.0.0.1 (m0) is making no progress",
+        ),
+        (group(1, vec![lost]), "g cannot read t-1"),
+    ];
+    for (facts, expected) in table {
+        let causes = causes(&facts);
+        assert!(causes[0].starts_with(expected), "{expected}: {causes:?}");
+    }
+}
+
+#[test]
+fn a_partition_without_a_commit_is_named() {
+    let mut stuck = partition(1, [0, 0], [10_000, 10_000], 0);
+    stuck.committed = [None; 2];
+    let mut facts = group(1, vec![partition(0, [1, 1], [1, 1], 0), stuck]);
+    let unknown = "g has no committed offset for t-1, so its lag there is unknown";
+    assert!(facts.needs_second_look());
+    assert_eq!(causes(&facts), [unknown]);
+
+    let mut stopped = facts.clone();
+    stopped.members.clear();
+    stopped.partitions[0].end = [Some(8); 2];
+    let no_members = "g has a lag of 7 or more because it has no members";
+    assert_eq!(causes(&stopped), [no_members, unknown]);
+
+    // Recent records are no finding, but the group is not reported as keeping up either.
+    facts.partitions[1].recent = Some(0);
+    assert_eq!(causes(&facts), [""; 0]);
+    assert!(well(&facts).starts_with("the lag of g is unknown"));
+
+    // The first commit between the two samples is progress.
+    facts.partitions[1].recent = None;
+    facts.partitions[1].committed = [None, Some(500)];
+    assert_eq!(causes(&facts), [""; 0]);
+}
+
+#[test]
+fn uneven_keys_are_no_fault_of_the_member() {
+    let hot = partition(0, [0, 900], [5000, 6000], 0);
+    let cold = partition(1, [10, 20], [10, 20], 1);
+    let causes = causes(&group(3, vec![hot, cold]));
+    assert!(
+        causes[0].starts_with("most records go to t-0"),
+        "{causes:?}"
+    );
+    assert!(causes[1].starts_with("one member is idle"), "{causes:?}");
+}
