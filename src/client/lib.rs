@@ -20,9 +20,11 @@ pub mod in_process;
 pub mod json_text;
 #[doc(hidden)]
 pub mod lag;
+mod last_records;
 mod log_dirs;
 pub mod log_position;
 mod login;
+mod marking_reader;
 mod member;
 mod offsets;
 mod options;
@@ -31,6 +33,10 @@ mod partitioner;
 mod producer;
 mod range;
 mod reader;
+#[doc(hidden)]
+pub mod record_filter;
+#[doc(hidden)]
+pub mod record_format;
 pub mod record_json;
 mod records;
 mod share_groups;
@@ -57,6 +63,8 @@ pub use coordinator_retry::{Patience, RetryDeadline};
 pub use error::{ClientError, Refusal};
 pub use groups::{Committed, Group, GroupMember, ListedGroup};
 pub use login::{Enter, Entering, Login, LoginError};
+#[doc(hidden)]
+pub use marking_reader::MarkingReader;
 pub use member::Member;
 pub use offsets::{FoundOffset, FoundOffsets, When};
 pub use options::{ClientOptions, InvalidOption, servers};
@@ -65,6 +73,8 @@ pub use producer::{Acks, NewRecord, Placed, Producer, ProducerOptions};
 pub use range::Range;
 pub use reader::{Position, Read, Reader};
 pub use records::{Fetched, each_record};
+#[doc(hidden)]
+pub use records::{Outcome, each_marked_record};
 pub use share_groups::{Reads, SharePosition};
 pub use topics::DescribedTopic;
 pub use transactions::Producers;

@@ -29,10 +29,38 @@ pub struct Fetched {
     pub records: Bytes,
 }
 
-/// Shows the records in their order, and says from which offset to read on. What `see` breaks at counts as seen.
+/// The outcome of the transaction that wrote a record.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// Also the outcome of a record that is not transactional.
+    Committed,
+    Aborted,
+    /// The record was fetched with `read_uncommitted`, which does not report outcomes.
+    Pending,
+}
+
+/// Visits the records in order and returns the next offset to fetch. The record at which `see` breaks counts as read.
 pub fn each_record(
     fetched: &Fetched,
     mut see: impl FnMut(&BatchHeader, &Record<'_>) -> ControlFlow<()>,
+) -> Result<i64, BatchError> {
+    visit(fetched, false, |header, record, _| see(header, record))
+}
+
+/// Like `each_record`, but also visits aborted records. See `MarkingReader`.
+#[doc(hidden)]
+pub fn each_marked_record(
+    fetched: &Fetched,
+    mut see: impl FnMut(&Record<'_>, Outcome) -> ControlFlow<()>,
+) -> Result<i64, BatchError> {
+    visit(fetched, true, |_, record, outcome| see(record, outcome))
+}
+
+fn visit(
+    fetched: &Fetched,
+    includes_aborted: bool,
+    mut see: impl FnMut(&BatchHeader, &Record<'_>, Outcome) -> ControlFlow<()>,
 ) -> Result<i64, BatchError> {
     let mut rest: &[u8] = &fetched.records;
     let mut next = fetched.from;
@@ -51,7 +79,12 @@ pub fn each_record(
         aborted.reach(&header);
         if header.is_control() {
             aborted.end(&header, batch)?;
-        } else if !aborted.has(&header) {
+        } else if includes_aborted || !aborted.has(&header) {
+            let outcome = match aborted.has(&header) {
+                true => Outcome::Aborted,
+                false if header.is_transactional() && !fetched.committed => Outcome::Pending,
+                false => Outcome::Committed,
+            };
             let records = Records::new(batch, LARGEST_BATCH)?;
             for record in &records {
                 let record = record?;
@@ -61,7 +94,7 @@ pub fn each_record(
                 if record.offset.0 >= fetched.until {
                     return Ok(fetched.until);
                 }
-                if see(&header, &record).is_break() {
+                if see(&header, &record, outcome).is_break() {
                     return Ok(record.offset.0 + 1);
                 }
             }
@@ -211,6 +244,13 @@ mod tests {
         };
         assert_eq!(read(&fetched(log(), 0, &[(7, 0)])), (vec![2, 4], 7));
         let mut all = fetched(log(), 0, &[(7, 0)]);
+        let mut aborted = Vec::new();
+        let next = each_marked_record(&all, |record, outcome| {
+            aborted.push((record.offset.0, outcome == Outcome::Aborted));
+            ControlFlow::Continue(())
+        });
+        assert_eq!(next.unwrap(), 7);
+        assert_eq!(aborted, [(0, true), (1, true), (2, false), (4, false)]);
         all.committed = false;
         assert_eq!(read(&all), (vec![0, 1, 2, 4], 7));
     }

@@ -1,0 +1,254 @@
+//! The filter language of the console and of `dohle consume`, for example `value.status == "PAID" and partition < 3`.
+//!
+//! A filter is evaluated on the displayed text of a record, after decoding, and performs no I/O.
+//!
+//! * Fields are `key`, `value`, `headers.NAME`, `partition`, `offset` and `timestamp`. The first three can be followed by a path into
+//!   their JSON: `.name`, `."any name"`, `["any name"]` or `[0]`.
+//! * The comparisons are `==`, `!=`, `<`, `<=`, `>`, `>=` and `contains`. They combine with `and`, `or`, `not` (or `&&`, `||`, `!`) and
+//!   parentheses. A field on its own is true unless it is missing, null or false.
+//! * A missing field equals `null`. `a != b` is always the opposite of `a == b`. A repeated header matches if any of its values does.
+//! * Numbers are compared exactly. Text that is compared with a number is read as a number, because headers are text and Protobuf's JSON
+//!   quotes 64-bit integers.
+
+mod decimal;
+mod parser;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use serde_json::value::RawValue;
+
+/// A record as it is displayed. `None` is a null key or value.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ShownRecord<'a> {
+    pub partition: i32,
+    pub offset: i64,
+    pub timestamp: i64,
+    pub key: Option<&'a str>,
+    pub value: Option<&'a str>,
+    pub headers: &'a [(String, Option<String>)],
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("at position {position}: {message}")]
+pub struct FilterError {
+    /// Counts characters, starting at 1.
+    pub position: usize,
+    pub message: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Filter(Expression);
+
+impl FromStr for Filter {
+    type Err = FilterError;
+
+    fn from_str(text: &str) -> Result<Self, FilterError> {
+        parser::parse(text).map(Self)
+    }
+}
+
+impl Filter {
+    pub fn matches(&self, record: &ShownRecord<'_>) -> bool {
+        self.0.matches(record)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Expression {
+    Any(Vec<Expression>),
+    All(Vec<Expression>),
+    Not(Box<Expression>),
+    Compare(Operand, Operator, Operand),
+    IsSet(Operand),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Operator {
+    Equal,
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+    Contains,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Operand {
+    Literal(Kind, String),
+    Key(Vec<Step>),
+    Value(Vec<Step>),
+    Header(String, Vec<Step>),
+    Partition,
+    Offset,
+    Timestamp,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Step {
+    Field(String),
+    Index(usize),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Null,
+    Boolean,
+    Number,
+    Text,
+    Array,
+    Object,
+}
+
+/// The value of an operand. Except for `Kind::Text`, `text` is JSON.
+struct Datum<'a> {
+    kind: Kind,
+    text: Cow<'a, str>,
+}
+
+impl Expression {
+    fn matches(&self, record: &ShownRecord<'_>) -> bool {
+        match self {
+            Self::Any(parts) => parts.iter().any(|part| part.matches(record)),
+            Self::All(parts) => parts.iter().all(|part| part.matches(record)),
+            Self::Not(inner) => !inner.matches(record),
+            Self::IsSet(operand) => operand.resolve(record).iter().any(Datum::is_set),
+            Self::Compare(left, operator, right) => {
+                let (left, right) = (left.resolve(record), right.resolve(record));
+                left.iter()
+                    .any(|left| right.iter().any(|right| operator.holds(left, right)))
+            }
+        }
+    }
+}
+
+impl Operand {
+    /// Returns at least one value.
+    fn resolve<'a>(&'a self, record: &ShownRecord<'a>) -> Vec<Datum<'a>> {
+        let number = |number: i64| {
+            let (kind, text) = (Kind::Number, Cow::Owned(number.to_string()));
+            vec![Datum { kind, text }]
+        };
+        let mut found = match self {
+            Self::Literal(kind, text) => vec![Datum::borrowed(*kind, text)],
+            Self::Key(path) => select(record.key, path),
+            Self::Value(path) => select(record.value, path),
+            Self::Header(name, path) => {
+                let named = record.headers.iter().filter(|header| header.0 == *name);
+                named
+                    .flat_map(|header| select(header.1.as_deref(), path))
+                    .collect()
+            }
+            Self::Partition => number(record.partition.into()),
+            Self::Offset => number(record.offset),
+            Self::Timestamp => number(record.timestamp),
+        };
+        if found.is_empty() {
+            found.push(Datum::borrowed(Kind::Null, "null"));
+        }
+        found
+    }
+}
+
+fn select<'a>(text: Option<&'a str>, path: &[Step]) -> Vec<Datum<'a>> {
+    let Some(text) = text else {
+        return Vec::new();
+    };
+    if !path.is_empty() {
+        let json = path.iter().try_fold(text, child);
+        return json.and_then(Datum::of_json).into_iter().collect();
+    }
+    let mut found = vec![Datum::borrowed(Kind::Text, text)];
+    // A string that a schema has decoded is displayed in quotes, and also matches without them.
+    if text.starts_with('"') {
+        found.extend(Datum::of_json(text));
+    }
+    found
+}
+
+/// `RawValue` keeps the digits of numbers, and skips nested values without recursion.
+fn child<'a>(json: &'a str, step: &Step) -> Option<&'a str> {
+    let raw: &'a RawValue = match step {
+        Step::Field(name) => {
+            let mut fields: BTreeMap<String, &'a RawValue> = serde_json::from_str(json).ok()?;
+            fields.remove(name)?
+        }
+        Step::Index(index) => {
+            let items: Vec<&'a RawValue> = serde_json::from_str(json).ok()?;
+            items.into_iter().nth(*index)?
+        }
+    };
+    Some(raw.get())
+}
+
+impl<'a> Datum<'a> {
+    fn borrowed(kind: Kind, text: &'a str) -> Self {
+        let text = Cow::Borrowed(text);
+        Self { kind, text }
+    }
+
+    fn of_json(json: &'a str) -> Option<Self> {
+        let kind = match json.chars().next()? {
+            '"' => {
+                let text: String = serde_json::from_str(json).ok()?;
+                let (kind, text) = (Kind::Text, Cow::Owned(text));
+                return Some(Self { kind, text });
+            }
+            'n' => Kind::Null,
+            't' | 'f' => Kind::Boolean,
+            '[' => Kind::Array,
+            '{' => Kind::Object,
+            _ => Kind::Number,
+        };
+        Some(Self::borrowed(kind, json))
+    }
+
+    fn is_set(&self) -> bool {
+        self.kind != Kind::Null && self.text != "false"
+    }
+}
+
+/// Returns `None` for values that cannot be compared.
+fn compare(left: &Datum<'_>, right: &Datum<'_>) -> Option<Ordering> {
+    match (left.kind, right.kind) {
+        (Kind::Null, Kind::Null) => Some(Ordering::Equal),
+        (Kind::Null, _) | (_, Kind::Null) => None,
+        (Kind::Number, _) | (_, Kind::Number) => decimal::compare(&left.text, &right.text),
+        (Kind::Text, Kind::Text) => Some(left.text.as_bytes().cmp(right.text.as_bytes())),
+        _ => (left.text == right.text).then_some(Ordering::Equal),
+    }
+}
+
+fn contains(whole: &Datum<'_>, part: &Datum<'_>) -> bool {
+    let has_text = |text: &str| part.kind != Kind::Null && text.contains(&*part.text);
+    match whole.kind {
+        Kind::Null => false,
+        Kind::Array => {
+            let items: Vec<&RawValue> = serde_json::from_str(&whole.text).unwrap_or_default();
+            let mut items = items.iter().filter_map(|item| Datum::of_json(item.get()));
+            items.any(|item| match item.kind {
+                Kind::Array | Kind::Object => has_text(&item.text),
+                _ => compare(&item, part) == Some(Ordering::Equal),
+            })
+        }
+        _ => has_text(&whole.text),
+    }
+}
+
+impl Operator {
+    fn holds(self, left: &Datum<'_>, right: &Datum<'_>) -> bool {
+        let accepts: fn(Ordering) -> bool = match self {
+            Self::Contains => return contains(left, right),
+            Self::Equal => Ordering::is_eq,
+            Self::Less => Ordering::is_lt,
+            Self::LessOrEqual => Ordering::is_le,
+            Self::Greater => Ordering::is_gt,
+            Self::GreaterOrEqual => Ordering::is_ge,
+        };
+        compare(left, right).is_some_and(accepts)
+    }
+}
