@@ -207,8 +207,11 @@ fn environment(node: &Node, (topic_id, epoch): (TopicId, LeaderEpoch), end: Offs
     let mut first_partitions = image
         .topics()
         .filter_map(|topic| topic.partition(PARTITION));
-    let is_new_after_restore = end == Offset::ZERO
-        && first_partitions.any(|state| state.leader_epoch.0 >= Origin::RESTORE_EPOCH_JUMP);
+    // A backup without topics has no leader epochs to raise, but `dohle standalone` also raises the controller epoch.
+    let is_controller_restored =
+        i64::from(image.applied().epoch()) >= i64::from(Origin::RESTORE_EPOCH_JUMP);
+    let is_cluster_restored = (end == Offset::ZERO && is_controller_restored)
+        || first_partitions.any(|state| state.leader_epoch.0 >= Origin::RESTORE_EPOCH_JUMP);
     // A single node can be restored without `dohle standalone`. Unpacking its backup gives the directory a new creation time.
     let created = || {
         let dir = node.partitions.logs().dirs().first()?.path().join(ZAB_DIR);
@@ -226,7 +229,7 @@ fn environment(node: &Node, (topic_id, epoch): (TopicId, LeaderEpoch), end: Offs
     Environment {
         origin: Origin {
             leader_epoch: epoch.0,
-            is_new_after_restore,
+            is_cluster_restored,
             data_copy,
             random: rand::random(),
         },

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::config::{Config, Mode};
+use crate::ids::retire;
 use crate::record::{Key, Record};
 use crate::register::register;
 use crate::response::json;
@@ -67,8 +68,10 @@ fn decide_change(state: &State, cache: &SchemaCache, change: &Change) -> Result<
             subject,
             version,
             permanent,
-        } => delete_version(state, subject, *version, *permanent),
-        Change::DeleteSubject { subject, permanent } => delete_subject(state, subject, *permanent),
+        } => delete_version(state, cache, subject, *version, *permanent),
+        Change::DeleteSubject { subject, permanent } => {
+            delete_subject(state, cache, subject, *permanent)
+        }
         Change::SetConfig { scope, config } => set_config(state, scope, config),
         Change::DeleteConfig { scope } => {
             require_writable(state, scope)?;
@@ -82,7 +85,7 @@ fn decide_change(state: &State, cache: &SchemaCache, change: &Change) -> Result<
                 previous,
             ))
         }
-        Change::SetMode { scope, mode, force } => set_mode(state, scope, *mode, *force),
+        Change::SetMode { scope, mode, force } => set_mode(state, cache, scope, *mode, *force),
         Change::DeleteMode { scope } => {
             let previous = state
                 .own_mode(scope)
@@ -149,15 +152,13 @@ fn require_unreferenced(
 }
 
 /// The records that delete versions of one context permanently.
-fn purge(state: &State, versions: &[&Arc<Version>]) -> Vec<Record> {
-    let highest_id = versions
-        .first()
-        .map(|one| state.ids.highest_id_record(one.context()));
+fn purge(state: &State, cache: &SchemaCache, versions: &[&Arc<Version>]) -> Vec<Record> {
+    let retired = retire(state, cache, versions);
     let tombstones = versions
         .iter()
         .rev()
         .flat_map(|one| state.tombstones(&Key::schema(&one.subject, one.version)));
-    highest_id.into_iter().chain(tombstones).collect()
+    retired.into_iter().chain(tombstones).collect()
 }
 
 /// A subject's config and mode are deleted with its last version.
@@ -174,6 +175,7 @@ fn purge_settings(state: &State, subject: &str) -> Vec<Record> {
 
 fn delete_version(
     state: &State,
+    cache: &SchemaCache,
     subject: &str,
     number: Option<i32>,
     permanent: bool,
@@ -198,7 +200,7 @@ fn delete_version(
                 ),
             ));
         }
-        (true, true) => purge(state, &[version]),
+        (true, true) => purge(state, cache, &[version]),
         (false, false) => vec![Record::schema(&Version {
             deleted: true,
             ..(**version).clone()
@@ -211,7 +213,12 @@ fn delete_version(
     Ok(Decision::new(records, number.to_string()))
 }
 
-fn delete_subject(state: &State, subject: &str, permanent: bool) -> Result<Decision, Error> {
+fn delete_subject(
+    state: &State,
+    cache: &SchemaCache,
+    subject: &str,
+    permanent: bool,
+) -> Result<Decision, Error> {
     let last = state.version(subject, None, true)?.version;
     require_writable(state, subject)?;
     let has_live = state.versions_of(subject).any(|one| !one.deleted);
@@ -236,7 +243,7 @@ fn delete_subject(state: &State, subject: &str, permanent: bool) -> Result<Decis
                 ),
             ));
         }
-        (true, false) => purge(state, &versions),
+        (true, false) => purge(state, cache, &versions),
         // Compaction drops the subject's earlier record of this type, so this one must cover its versions too.
         (false, true) => vec![Record::delete_subject(subject, last)],
     };
@@ -271,7 +278,13 @@ fn set_config(state: &State, scope: &str, update: &Config) -> Result<Decision, E
     ))
 }
 
-fn set_mode(state: &State, scope: &str, mode: Mode, force: bool) -> Result<Decision, Error> {
+fn set_mode(
+    state: &State,
+    cache: &SchemaCache,
+    scope: &str,
+    mode: Mode,
+    force: bool,
+) -> Result<Decision, Error> {
     names::check_scope(scope)?;
     let mut records = Vec::new();
     if mode == Mode::Import && !force && state.mode(scope) != Mode::Import {
@@ -287,7 +300,7 @@ fn set_mode(state: &State, scope: &str, mode: Mode, force: bool) -> Result<Decis
         }
         // As in Confluent's registry, an import starts without the soft-deleted versions.
         require_unreferenced(state, &versions, true)?;
-        records = purge(state, &versions);
+        records = purge(state, cache, &versions);
     }
     records.push(Record::mode(scope, mode));
     Ok(Decision::new(records, json!({ "mode": mode }).to_string()))

@@ -5,17 +5,26 @@
 //! * Compaction removes a permanently deleted schema. `__dohle_ids` keeps the highest id of its context.
 //! * A restore loses the end of the log. `__dohle_restore` raises all counters by a random amount, before the next write.
 //!
+//! An import chooses its own ids. `__dohle_retired_ID` therefore keeps the fingerprint of a schema that was removed or replaced.
+//!
 //! Other registries read these records as the config of a subject without versions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use imbl::OrdMap;
 use serde::Deserialize;
 use serde_json::json;
 
+use crate::content::Content;
 use crate::record::{Key, Record};
-use crate::{Error, names};
+use crate::{Error, SchemaCache, State, Version, names};
 
-pub(crate) const HIGHEST_ID: &str = "__dohle_ids";
-pub(crate) const RESTORE: &str = "__dohle_restore";
+const HIGHEST_ID: &str = "__dohle_ids";
+const RESTORE: &str = "__dohle_restore";
+const RETIRED_PREFIX: &str = "__dohle_retired_";
+/// The memory of one retired id. It is less than that of any version, so a deletion never fills the registry.
+const RETIRED_BYTES: usize = 256;
 
 /// More ids than a registry issues between two backups.
 const MIN_SKIPPED_IDS: i32 = 1 << 20;
@@ -26,8 +35,8 @@ const RANDOM_SKIPPED_IDS: i32 = 1 << 26;
 #[derive(Debug, Clone, Default)]
 pub struct Origin {
     pub leader_epoch: i32,
-    /// The log is empty, and other partitions show that the cluster was restored. The backup may predate the topic.
-    pub is_new_after_restore: bool,
+    /// The cluster's metadata shows a restore at some time. The log cannot show it if the backup predates the topic or its promotion.
+    pub is_cluster_restored: bool,
     /// For a cluster of one node: the topic id, and a value that differs in every copy of the data directory.
     pub data_copy: Option<(String, String)>,
     pub random: u64,
@@ -42,6 +51,8 @@ impl Origin {
 pub(crate) struct Ids {
     /// By context.
     highest: OrdMap<String, i32>,
+    /// The fingerprints of removed schemas, by reserved subject.
+    retired: OrdMap<String, Vec<String>>,
     /// All ids up to this one may have been issued, in any context.
     floor: i32,
     data_copy: Option<(String, String)>,
@@ -57,12 +68,24 @@ struct Stored {
     data_copy: Option<(String, String)>,
 }
 
+#[derive(Deserialize)]
+struct Retired {
+    fingerprints: Vec<String>,
+}
+
 impl Ids {
     pub fn is_reserved(subject: &str) -> bool {
-        [HIGHEST_ID, RESTORE].contains(&names::split(subject).1)
+        let name = names::split(subject).1;
+        [HIGHEST_ID, RESTORE].contains(&name) || name.starts_with(RETIRED_PREFIX)
     }
 
     pub fn replay(&mut self, subject: &str, value: &[u8]) -> Option<()> {
+        if names::split(subject).1.starts_with(RETIRED_PREFIX) {
+            let retired: Retired = serde_json::from_slice(value).ok()?;
+            self.retired
+                .insert(subject.to_owned(), retired.fingerprints);
+            return Some(());
+        }
         let stored: Stored = serde_json::from_slice(value).ok()?;
         if subject == RESTORE {
             self.floor = self.floor.max(stored.highest_id);
@@ -101,8 +124,17 @@ impl Ids {
         next.ok_or_else(|| Error::not_permitted(format!("The schema ids of context '{context}' have reached the limit of {}. Use another context.", i32::MAX)))
     }
 
-    /// Must accompany every record that removes or replaces a version.
-    pub fn highest_id_record(&self, context: &str) -> Record {
+    /// Whether the id belonged to a removed schema that differs from `content`.
+    pub fn was_other_schema(&self, context: &str, id: i32, content: &Content) -> bool {
+        let known = self.retired.get(&retired_subject(context, id));
+        known.is_some_and(|known| !known.contains(&fingerprint(content, &content.text)))
+    }
+
+    pub fn size_bytes(&self) -> usize {
+        self.retired.len() * RETIRED_BYTES
+    }
+
+    fn highest_id_record(&self, context: &str) -> Record {
         record(
             &names::qualify(context, HIGHEST_ID),
             self.highest(context),
@@ -123,7 +155,7 @@ impl Ids {
         let is_copied = copies.is_some_and(|(old, new)| old.0 == new.0 && old.1 != new.1);
         if !(self.is_restored
             || self.is_jump(origin.leader_epoch)
-            || origin.is_new_after_restore
+            || (origin.is_cluster_restored && self.floor == 0)
             || is_copied)
         {
             let has_changed = self.data_copy != origin.data_copy;
@@ -136,6 +168,54 @@ impl Ids {
         let floor = highest + MIN_SKIPPED_IDS.min(remaining / 2) + random;
         Some(record(RESTORE, floor, origin.data_copy.as_ref()))
     }
+}
+
+/// The records that must accompany the removal or replacement of versions. All versions belong to one context.
+pub(crate) fn retire(
+    state: &State,
+    cache: &SchemaCache,
+    versions: &[&Arc<Version>],
+) -> Vec<Record> {
+    let by_id: BTreeMap<i32, &Arc<Version>> = versions.iter().map(|one| (one.id, *one)).collect();
+    let mut records = Vec::new();
+    records.extend(
+        versions
+            .first()
+            .map(|one| state.ids.highest_id_record(one.context())),
+    );
+    for (id, version) in by_id {
+        let subject = retired_subject(version.context(), id);
+        if state.ids.retired.contains_key(&subject) {
+            continue;
+        }
+        let content = &version.content;
+        let mut fingerprints = vec![fingerprint(content, &content.text)];
+        // Another registry may have stored a different spelling than an import produces.
+        if let Ok(schema) = cache.get(state, version) {
+            fingerprints.push(fingerprint(content, &schema.canonical()));
+            fingerprints.dedup();
+        }
+        records.push(Key::scoped("CONFIG", &subject).with(&json!({
+            "subject": subject,
+            "compatibilityLevel": "NONE",
+            "fingerprints": fingerprints,
+        })));
+    }
+    records
+}
+
+fn retired_subject(context: &str, id: i32) -> String {
+    names::qualify(context, &format!("{RETIRED_PREFIX}{id}"))
+}
+
+/// The format, and the GUID that `content` would have with this text.
+fn fingerprint(content: &Content, text: &str) -> String {
+    let (references, metadata) = (
+        content.references.clone(),
+        content.metadata.as_deref().cloned(),
+    );
+    let guid = Content::new(content.format, text, references, metadata).guid_text();
+    format!("{}:{guid}", content.format.name())
 }
 
 fn record(subject: &str, highest_id: i32, data_copy: Option<&(String, String)>) -> Record {

@@ -64,13 +64,8 @@ pub(crate) fn check_scope(scope: &str) -> Result<(), Error> {
         "the name contains a control character".to_owned()
     } else if name.starts_with(":.")
         || name.starts_with(ALL_CONTEXTS)
-        || [
-            "__GLOBAL",
-            "__EMPTY",
-            crate::ids::HIGHEST_ID,
-            crate::ids::RESTORE,
-        ]
-        .contains(&name)
+        || ["__GLOBAL", "__EMPTY"].contains(&name)
+        || crate::ids::Ids::is_reserved(scope)
     {
         format!("the name '{name}' is reserved")
     } else {

@@ -8,6 +8,7 @@ use crate::compatibility::{Verdict, predecessors};
 use crate::config::{Config, Mode};
 use crate::content::{Content, Metadata, Version};
 use crate::decide::{Decision, MAX_SETTINGS_BYTES, require_writable};
+use crate::ids::retire;
 use crate::parsed::{Resolved, missing};
 use crate::record::{Key, Record};
 use crate::request::Submission;
@@ -257,7 +258,7 @@ pub(crate) fn register(
     }
     for old in state.versions_of(subject) {
         if old.version == number {
-            records.push(state.ids.highest_id_record(context));
+            records.extend(retire(state, cache, &[old]));
         } else if old.deleted
             && old.id == id
             && old.version < number
@@ -282,6 +283,37 @@ pub(crate) fn register(
     Ok(Decision::new(records, json(&response)))
 }
 
+/// An import may use an id only if no other schema has it, or ever had it.
+fn require_importable(
+    state: &State,
+    cache: &SchemaCache,
+    (context, id): (&str, i32),
+    content: &Content,
+) -> Result<(), Error> {
+    let is_same = |one: &Version| {
+        let stored = &one.content;
+        **stored == *content
+            || (stored.format, &stored.references, &stored.metadata)
+                == (content.format, &content.references, &content.metadata)
+                && cache
+                    .get(state, one)
+                    .is_ok_and(|schema| schema.canonical() == *content.text)
+    };
+    let cause = if state
+        .with_id(id)
+        .any(|one| one.context() == context && !is_same(one))
+    {
+        "the id belongs to another schema."
+    } else if state.ids.was_other_schema(context, id, content) {
+        "the id belonged to another schema, and records may still carry it. Use another id or another context."
+    } else {
+        return Ok(());
+    };
+    Err(Error::not_permitted(format!(
+        "Overwrite new schema with id {id} is not permitted: {cause}"
+    )))
+}
+
 fn choose_id_and_version(
     state: &State,
     cache: &SchemaCache,
@@ -303,28 +335,7 @@ fn choose_id_and_version(
     });
     match (state.mode(subject) == Mode::Import, requested(submission)) {
         (true, (Some(id), version)) => {
-            let is_other = |one: &Version| {
-                let stored = &one.content;
-                let is_same = **stored == candidate.content
-                    || (stored.format, &stored.references, &stored.metadata)
-                        == (
-                            candidate.content.format,
-                            &candidate.content.references,
-                            &candidate.content.metadata,
-                        )
-                        && cache
-                            .get(state, one)
-                            .is_ok_and(|schema| schema.canonical() == *candidate.content.text);
-                !is_same
-            };
-            if state
-                .with_id(id)
-                .any(|one| one.context() == context && is_other(one))
-            {
-                return Err(Error::not_permitted(format!(
-                    "Overwrite new schema with id {id} is not permitted: the id belongs to another schema."
-                )));
-            }
+            require_importable(state, cache, (context, id), &candidate.content)?;
             Ok((id, version.map_or(next, Ok)?))
         }
         (true, (None, _)) => Err(Error::not_permitted(format!(

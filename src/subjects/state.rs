@@ -406,7 +406,7 @@ impl State {
     /// An estimate of the memory in use.
     pub fn size_bytes(&self) -> usize {
         const MODE_BYTES: usize = 1024;
-        self.size_bytes + self.modes.len() * MODE_BYTES
+        self.size_bytes + self.modes.len() * MODE_BYTES + self.ids.size_bytes()
     }
 }
 

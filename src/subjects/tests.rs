@@ -8,6 +8,7 @@ use crate::*;
 struct Registry {
     state: State,
     log: Vec<Record>,
+    origin: Origin,
 }
 
 impl Registry {
@@ -21,7 +22,7 @@ impl Registry {
             Request::Read(query) => answer(&self.state, &cache, &query, &|_| true),
             Request::Write(change) => {
                 let environment = Environment {
-                    origin: Origin::default(),
+                    origin: self.origin.clone(),
                     max_bytes: 1 << 16,
                 };
                 let decision = decide(&self.state, &cache, &change, &environment)?;
@@ -293,5 +294,111 @@ fn settings_are_deleted_with_the_last_version() {
         ("GET /config/s", NONE, "NONE"),
         ("DELETE /subjects/s/versions/2?permanent=true", NONE, "2"),
         ("GET /config/s", NONE, "40408"),
+    ]);
+}
+
+fn imported(name: &str, id: i32, version: i32) -> Value {
+    json!({ "schema": format!("\"{name}\""), "id": id, "version": version })
+}
+
+/// The registry that a broker loads after compaction.
+fn compacted(registry: &Registry) -> Registry {
+    let mut seen = std::collections::BTreeSet::new();
+    let mut log: Vec<Record> = registry.log.iter().rev().cloned().collect();
+    log.retain(|record| seen.insert(record.key.clone()) && record.value.is_some());
+    log.reverse();
+    let mut loaded = Registry::default();
+    loaded.state.replay_batch(0, &log);
+    loaded
+}
+
+#[test]
+fn an_import_cannot_give_a_removed_id_to_another_schema() {
+    let import = || json!({"mode": "IMPORT"});
+    let soft = || ("DELETE /subjects/s", NONE, "[1]");
+    let removals = [
+        vec![soft(), ("DELETE /subjects/s?permanent=true", NONE, "[1]")],
+        vec![
+            soft(),
+            ("DELETE /subjects/s/versions/1?permanent=true", NONE, "1"),
+        ],
+        vec![soft(), ("PUT /mode", import(), "IMPORT")],
+        vec![
+            ("PUT /mode/s?force=true", import(), "IMPORT"),
+            (
+                "POST /subjects/s/versions",
+                imported("float", 9, 1),
+                r#""id":9"#,
+            ),
+        ],
+    ];
+    for removal in removals {
+        let mut registry = Registry::default();
+        registry.expect(&[("POST /subjects/s/versions", primitive("int"), r#""id":1"#)]);
+        registry.expect(&removal);
+        compacted(&registry).expect(&[
+            ("GET /schemas/ids/1", NONE, "40403"),
+            ("PUT /mode/m", import(), "IMPORT"),
+            (
+                "POST /subjects/m/versions",
+                imported("long", 1, 1),
+                "belonged to another schema",
+            ),
+            (
+                "POST /subjects/m/versions",
+                imported("int", 1, 1),
+                r#""id":1"#,
+            ),
+            ("PUT /mode/:.c:m", import(), "IMPORT"),
+            (
+                "POST /subjects/:.c:m/versions",
+                imported("long", 1, 1),
+                r#""id":1"#,
+            ),
+            (
+                "PUT /config/__dohle_retired_1",
+                json!({"compatibility": "FULL"}),
+                "42208",
+            ),
+        ]);
+    }
+}
+
+#[test]
+fn a_removed_schema_of_another_registry_can_be_imported_again() {
+    let key = r#"{"keytype":"SCHEMA","subject":"s","version":1,"magic":1}"#;
+    let value = json!({"subject": "s", "version": 1, "id": 8, "schema": r#"{ "type": "int" }"#});
+    let mut registry = Registry::default();
+    registry
+        .state
+        .replay(0, key.as_bytes(), Some(value.to_string().as_bytes()));
+    registry.expect(&[
+        ("DELETE /subjects/s", NONE, "[1]"),
+        ("PUT /mode/s", json!({"mode": "IMPORT"}), "IMPORT"),
+        ("POST /subjects/s/versions", imported("long", 8, 1), "42205"),
+        (
+            "POST /subjects/s/versions",
+            imported("int", 8, 1),
+            r#""id":8"#,
+        ),
+    ]);
+}
+
+#[test]
+fn ids_are_skipped_once_if_only_the_metadata_shows_a_restore() {
+    let mut registry = Registry::default();
+    registry.expect(&[("POST /subjects/a/versions", primitive("int"), r#""id":1"#)]);
+    registry.origin.is_cluster_restored = true;
+    registry.expect(&[
+        (
+            "POST /subjects/b/versions",
+            primitive("long"),
+            r#""id":1048578"#,
+        ),
+        (
+            "POST /subjects/c/versions",
+            primitive("float"),
+            r#""id":1048579"#,
+        ),
     ]);
 }

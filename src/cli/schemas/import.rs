@@ -125,7 +125,7 @@ fn refusal(conflicts: &[String]) -> String {
     let reported = conflicts.iter().take(MAX_REPORTED_CONFLICTS);
     let mut lines: Vec<String> = reported.map(|conflict| plain(conflict)).collect();
     lines.push(format!(
-        "nothing was imported (conflicts: {}). Permanently delete the conflicting versions, or import into an empty registry",
+        "nothing was imported (conflicts: {}). Import into a new registry. Deleting a version frees its number, but not its id",
         conflicts.len()
     ));
     lines.join("\n")
