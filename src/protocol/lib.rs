@@ -26,6 +26,8 @@ pub mod rebuilt_batch;
 pub mod record;
 pub mod record_batch;
 pub mod record_bytes;
+#[doc(hidden)]
+pub mod record_summary;
 pub mod record_walk;
 pub mod schema;
 pub mod varint;

@@ -22,6 +22,7 @@ use futures_util::future::BoxFuture;
 use dohle_base::metrics::{Samples, table};
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
+use dohle_protocol::record_summary::RecordSummary;
 use dohle_runtime::Node;
 use dohle_runtime::schema_hook::{Batch, Rejection, SchemaService};
 use dohle_service::{Context, Service, Stop};
@@ -126,7 +127,7 @@ impl SchemaService for Registry {
         self: Arc<Self>,
         node: Arc<Node>,
         batch: Batch,
-    ) -> BoxFuture<'static, Result<(), Rejection>> {
+    ) -> BoxFuture<'static, Result<RecordSummary, Rejection>> {
         Box::pin(validation::validate(self, node, batch))
     }
 }

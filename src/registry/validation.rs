@@ -14,6 +14,7 @@ use dohle_base::config::schema_options::SubjectStrategy;
 use dohle_base::error::ErrorCode;
 use dohle_protocol::record::{Record, Records};
 use dohle_protocol::record_batch::{BatchError, ensure_crc};
+use dohle_protocol::record_summary::RecordSummary;
 use dohle_runtime::schema_hook::{Batch, Rejection};
 use dohle_runtime::{Node, long_work};
 use dohle_schema::Schema;
@@ -29,18 +30,20 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// The time that one batch may take. The limits of `dohle_schema` apply to one value, but a batch can have thousands of costly values.
 const MAX_BATCH_TIME: Duration = Duration::from_secs(5);
 
-#[derive(Default)]
 struct Findings {
     records: Vec<(i32, String)>,
     /// Newer state could change the result.
     has_unknown_id: bool,
+    /// The last record needed a look-up or was decoded. Other records cost less than reading the clock.
+    was_costly: bool,
+    summary: RecordSummary,
 }
 
 pub(crate) async fn validate(
     registry: Arc<Registry>,
     node: Arc<Node>,
     batch: Batch,
-) -> Result<(), Rejection> {
+) -> Result<RecordSummary, Rejection> {
     let (batch, arrived) = (Arc::new(batch), Instant::now());
     let mut snapshot = registry.replica.snapshot();
     if snapshot.synced_at.is_none_or(|at| at.elapsed() > MAX_AGE) {
@@ -69,7 +72,7 @@ pub(crate) async fn validate(
         findings = inspect(&registry, snapshot, &batch).await?;
     }
     let Some((_, cause)) = findings.records.first() else {
-        return Ok(());
+        return Ok(findings.summary);
     };
     let message = format!(
         "Schema validation failed for topic {}: {cause}",
@@ -145,13 +148,20 @@ async fn check_batch(
     batch: &Batch,
     mut pacer: Option<Pacer>,
 ) -> Result<Findings, BatchError> {
-    let mut findings = Findings::default();
     let mut keys = Checker::new(state, cache, batch, true);
     let mut values = Checker::new(state, cache, batch, false);
     let records = Records::new(&batch.records, MAX_DECOMPRESSED_BYTES)?;
+    let mut findings = Findings {
+        records: Vec::new(),
+        has_unknown_id: false,
+        was_costly: false,
+        summary: RecordSummary::new(records.header()),
+    };
     for (index, record) in (0_i32..).zip(records.iter()) {
         let record = record?;
+        findings.summary.add(&record);
         if let Some(pacer) = &mut pacer
+            && std::mem::take(&mut findings.was_costly)
             && !pacer.may_continue().await
         {
             let cause = format!(
@@ -160,9 +170,13 @@ async fn check_batch(
             findings.records.push((index, cause));
             break;
         }
-        let outcome = keys
-            .check(&record, &mut findings)
-            .and_then(|()| values.check(&record, &mut findings));
+        let mut outcome = Ok(());
+        if keys.is_enabled {
+            outcome = keys.check(&record, &mut findings);
+        }
+        if values.is_enabled && outcome.is_ok() {
+            outcome = values.check(&record, &mut findings);
+        }
         if let Err(cause) = outcome {
             findings.records.push((index, cause));
             if findings.records.len() == MAX_REPORTED_RECORDS {
@@ -187,6 +201,7 @@ struct Checker<'a> {
     is_enabled: bool,
     /// Each id comes with its schema if payloads are validated.
     accepted: Vec<(SchemaId, Option<Arc<Schema>>)>,
+    last_accepted: Option<SchemaId>,
 }
 
 impl<'a> Checker<'a> {
@@ -204,6 +219,7 @@ impl<'a> Checker<'a> {
             strategy,
             is_enabled,
             accepted: Vec::new(),
+            last_accepted: None,
         }
     }
 
@@ -212,28 +228,31 @@ impl<'a> Checker<'a> {
             true => ("key", record.key, KEY_HEADER),
             false => ("value", record.value, VALUE_HEADER),
         };
-        let Some(data) = data.filter(|_| self.is_enabled) else {
+        let Some(data) = data else {
             return Ok(());
         };
-        let header = record
-            .headers
-            .filter(|one| one.key == header.as_bytes())
-            .last();
-        let framed = wire::parse(data, header.and_then(|one| one.value));
+        let mut id_header = None;
+        for one in record.headers {
+            if one.key == header.as_bytes() {
+                id_header = one.value;
+            }
+        }
+        let framed = wire::parse(data, id_header);
         let framed = framed.ok_or_else(|| {
             format!("the {part} has no schema id; use a schema registry serializer")
         })?;
+        let validates_payloads = self.batch.options.validates_payloads;
+        if !validates_payloads && self.last_accepted == Some(framed.id) {
+            return Ok(());
+        }
         let known = self.accepted.iter().position(|(id, _)| *id == framed.id);
+        findings.was_costly |= validates_payloads || known.is_none();
         if known.is_none() {
             let Some(version) = self.find(framed.id, part) else {
                 findings.has_unknown_id = true;
                 return Err(self.unregistered(framed.id, part));
             };
-            let schema = self
-                .batch
-                .options
-                .validates_payloads
-                .then(|| self.cache.get(self.state, &version));
+            let schema = validates_payloads.then(|| self.cache.get(self.state, &version));
             let schema = schema
                 .transpose()
                 .map_err(|error| format!("the schema of the {part} cannot be used: {error}"))?;
@@ -242,6 +261,7 @@ impl<'a> Checker<'a> {
             }
             self.accepted.push((framed.id, schema));
         }
+        self.last_accepted = Some(framed.id);
         match known.map_or(self.accepted.last(), |at| self.accepted.get(at)) {
             Some((_, Some(schema))) => schema
                 .validate(framed.payload, framed.message_indexes)

@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use crate::Node;
 use dohle_base::config::schema_options::SchemaOptions;
 use dohle_base::error::ErrorCode;
+use dohle_protocol::record_summary::RecordSummary;
 
 /// The tagged field of DescribeCluster that carries the registry's requests between brokers.
 pub const TAG: i32 = 9445;
@@ -34,11 +35,12 @@ pub trait SchemaService: Any + Send + Sync {
     /// Serves a request from another broker of this cluster.
     fn serve_peer(self: Arc<Self>, node: Arc<Node>, request: Bytes) -> BoxFuture<'static, Bytes>;
 
+    /// Returns the summary of the accepted records, so that the log does not read them again.
     fn validate(
         self: Arc<Self>,
         node: Arc<Node>,
         batch: Batch,
-    ) -> BoxFuture<'static, Result<(), Rejection>>;
+    ) -> BoxFuture<'static, Result<RecordSummary, Rejection>>;
 }
 
 #[derive(Default)]

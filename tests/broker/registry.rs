@@ -274,3 +274,26 @@ async fn the_second_port_serves_only_the_registry() {
         assert_eq!(response.split(' ').nth(1), Some(status), "{response}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_still_checks_validated_batches() {
+    let options = [
+        ("cleanup.policy", "compact"),
+        ("max.decompressed.message.bytes", "100"),
+    ];
+    let broker = validating("t-value", INT, &options).await;
+    let (key, large) = (Some(&b"k"[..]), [ONE, &[0_u8; 200][..]].concat());
+    for (timestamp, key, value, is_accepted) in [
+        (1, key, ONE, true),
+        (1, None, ONE, false),
+        (i64::MAX / 2, key, ONE, false),
+        (1, key, large.as_slice(), false),
+        (1, key, &b"\0\0\0\0\x09\x02"[..], false),
+    ] {
+        let mut batch = batch(Compression::Lz4, &[]);
+        batch.append(TimestampMs(1), Some(&b"first"[..]), Some(ONE), &[]);
+        batch.append(TimestampMs(timestamp), key, Some(value), &[]);
+        let (code, _) = produce_batch(&broker, "t", &batch).await;
+        assert_eq!(code == 0, is_accepted, "{timestamp} {key:?} {value:?}");
+    }
+}

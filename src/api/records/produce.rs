@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::copied_producers;
 use super::refused_batches::{Sequenced, Target};
-use super::schema_validation::{self, Rejections};
+use super::schema_validation::{self, Verdicts};
 use super::transactional_produce::{self, Postponed, is_of_several, new_transaction};
 use crate::topics::partition_view::serving_leader;
 use crate::{RequestContext, RequestError, Response};
@@ -33,6 +33,7 @@ use dohle_protocol::produce::{
     ProduceTopicResponse, RecordError,
 };
 use dohle_protocol::record_batch::{BatchError, is_transactional, next_batch, single_batch};
+use dohle_protocol::record_summary::RecordSummary;
 use dohle_runtime::coordinators::txn_partitions::Unverified;
 use dohle_runtime::long_work;
 use dohle_runtime::replicas::partition::{CommitOutcome, Partition, ProduceError};
@@ -53,8 +54,8 @@ const HANDOVER_POLL: Duration = Duration::from_millis(2);
 struct Pending {
     committing: Vec<Waiting>,
     postponed: Vec<Postponed>,
-    /// The batches that failed schema validation.
-    rejections: Rejections,
+    /// The results of schema validation.
+    verdicts: Verdicts,
 }
 
 /// A partition whose reply waits for its records to be committed.
@@ -101,7 +102,7 @@ pub(crate) async fn handle(
     let mut pending = Pending::default();
     let validated = schema_validation::select(&ctx, &request);
     if !validated.is_empty() {
-        pending.rejections = Box::pin(schema_validation::check(&ctx, validated)).await;
+        pending.verdicts = Box::pin(schema_validation::check(&ctx, validated)).await;
     }
     // Each may have to make or open its files.
     let partitions = request
@@ -165,8 +166,7 @@ fn append_all(
 ) -> ProduceResponse {
     let refusal = refuse_whole(ctx, &request);
     let transactional_id = request.transactional_id.as_deref().unwrap_or_default();
-    let options = (transactional_id, request.acks);
-    let now = ctx.node.now();
+    let (options, now) = ((transactional_id, request.acks), ctx.node.now());
     let topics = request
         .topics
         .into_iter()
@@ -183,8 +183,7 @@ fn append_all(
                 .into_iter()
                 .enumerate()
                 .map(|(partition, produced)| {
-                    let index = produced.index;
-                    let place = (at, partition);
+                    let (index, place) = (produced.index, (at, partition));
                     let batch = produced.records.as_deref().and_then(Sequenced::of);
                     let target = || Target {
                         topic: topic_name.to_string(),
@@ -193,7 +192,10 @@ fn append_all(
                     };
                     let before = batch.and_then(|batch| ctx.refused.error_before(target, batch));
                     let before = before.map(|code| ProducePartitionResponse::failed(index, code));
-                    let appended = match (&name, before.or(pending.rejections.remove(&place))) {
+                    let rejection = before.or(pending.verdicts.rejections.remove(&place));
+                    let summary = pending.verdicts.summaries.get(&place);
+                    let produced = (produced, summary);
+                    let appended = match (&name, rejection) {
                         (Ok(_), Some(rejection)) => Err(rejection),
                         (Ok(name), None) => match append(ctx, name, produced, options, now) {
                             Ok(Appending::Appended(appended)) => Ok(appended),
@@ -203,6 +205,7 @@ fn append_all(
                                     index,
                                     unverified,
                                     records,
+                                    summary: summary.copied(),
                                 });
                                 // Another takes its place.
                                 Err(ProducePartitionResponse::failed(index, ErrorCode::None))
@@ -354,7 +357,7 @@ type AppendedPartition = (ProducePartitionResponse, Option<Uncommitted>);
 fn append(
     ctx: &RequestContext,
     topic: &str,
-    produced: ProducePartition,
+    (produced, summary): (ProducePartition, Option<&RecordSummary>),
     (transactional_id, acks): (&str, i16),
     now: TimestampMs,
 ) -> Result<Appending, ProducePartitionResponse> {
@@ -382,7 +385,7 @@ fn append(
         let unverified = Unverified { partition, guard };
         return Ok(Appending::Postponed(unverified, records));
     }
-    append_now(&partition, &records, acks, now).map(Appending::Appended)
+    append_now(&partition, (&*records, summary), acks, now).map(Appending::Appended)
 }
 
 /// Asks the coordinator of a transaction for the partitions that it may begin in, and appends what may be.
@@ -416,7 +419,8 @@ fn append_verified(
     for (postponed, verified) in batches {
         let (topic, index) = postponed.place;
         let partition = postponed.unverified.partition;
-        let append = || append_now(&partition, &postponed.records, acks, ctx.node.now());
+        let records = (&*postponed.records, postponed.summary.as_ref());
+        let append = || append_now(&partition, records, acks, ctx.node.now());
         let answer = answer_of(verified.and_then(|()| append()), (topic, index), committing);
         let Some(topic) = response.topics.get_mut(topic) else {
             continue;
@@ -437,12 +441,12 @@ fn append_verified(
 
 fn append_now(
     partition: &Arc<Partition>,
-    records: &[u8],
+    records: (&[u8], Option<&RecordSummary>),
     acks: i16,
     now: TimestampMs,
 ) -> Result<AppendedPartition, ProducePartitionResponse> {
     let index = partition.index;
-    match partition.append(records, AppendOrigin::Client, acks == ACKS_ALL, now) {
+    match partition.append_summarized(records, AppendOrigin::Client, acks == ACKS_ALL, now) {
         Ok(appended) => Ok((
             ProducePartitionResponse {
                 base_offset: appended.info.first_offset,

@@ -9,12 +9,19 @@ use dohle_base::types::PartitionId;
 use dohle_controller::records::ConfigResourceType;
 use dohle_protocol::messages::StrBytes;
 use dohle_protocol::produce::{ProducePartitionResponse, ProduceRequest, RecordError};
+use dohle_protocol::record_summary::RecordSummary;
 use dohle_runtime::schema_hook::Batch;
 use dohle_security::{Operation, ResourceType};
 
 /// The positions of a topic and a partition in the request.
 type Place = (usize, usize);
-pub(super) type Rejections = BTreeMap<Place, ProducePartitionResponse>;
+
+#[derive(Default)]
+pub(super) struct Verdicts {
+    pub(super) rejections: BTreeMap<Place, ProducePartitionResponse>,
+    /// The summaries of the accepted batches.
+    pub(super) summaries: BTreeMap<Place, RecordSummary>,
+}
 
 pub(super) fn select(
     ctx: &RequestContext,
@@ -50,10 +57,10 @@ pub(super) fn select(
 pub(super) async fn check(
     ctx: &RequestContext,
     batches: Vec<(Place, PartitionId, Batch)>,
-) -> Rejections {
-    let (_unsettled, mut rejections) = (ctx.unsettled.hold(), Rejections::new());
+) -> Verdicts {
+    let (_unsettled, mut verdicts) = (ctx.unsettled.hold(), Verdicts::default());
     let Some(service) = ctx.node.schemas.get() else {
-        return rejections;
+        return verdicts;
     };
     for (place, index, batch) in batches {
         // Rejected here, because this broker could become the leader before the append.
@@ -62,15 +69,19 @@ pub(super) async fn check(
             match partition.and_then(|partition| partition.leader_epoch().map(|_| partition)) {
                 Ok(partition) => partition,
                 Err(code) => {
-                    rejections.insert(place, ProducePartitionResponse::failed(index, code));
+                    verdicts
+                        .rejections
+                        .insert(place, ProducePartitionResponse::failed(index, code));
                     continue;
                 }
             };
-        let Err(rejection) = Arc::clone(&service)
-            .validate(Arc::clone(&ctx.node), batch)
-            .await
-        else {
-            continue;
+        let verdict = Arc::clone(&service).validate(Arc::clone(&ctx.node), batch);
+        let rejection = match verdict.await {
+            Ok(summary) => {
+                verdicts.summaries.insert(place, summary);
+                continue;
+            }
+            Err(rejection) => rejection,
         };
         partition.count_failed_produce();
         let record_errors =
@@ -86,7 +97,7 @@ pub(super) async fn check(
             error_message: Some(StrBytes::from_string(rejection.message)),
             ..ProducePartitionResponse::failed(index, rejection.code)
         };
-        rejections.insert(place, response);
+        verdicts.rejections.insert(place, response);
     }
-    rejections
+    verdicts
 }

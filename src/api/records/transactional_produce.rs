@@ -15,6 +15,7 @@ use dohle_log::NewTransaction;
 use dohle_protocol::messages::StrBytes;
 use dohle_protocol::produce::ProducePartitionResponse;
 use dohle_protocol::record_batch::{BatchHeader, is_transactional};
+use dohle_protocol::record_summary::RecordSummary;
 use dohle_runtime::coordinators::txn_partitions::{TransactionWriter, Unverified};
 
 /// From this version on partitions join a transaction by being written to.
@@ -29,6 +30,7 @@ pub(crate) struct Postponed {
     pub(crate) index: PartitionId,
     pub(crate) unverified: Unverified,
     pub(crate) records: Bytes,
+    pub(crate) summary: Option<RecordSummary>,
 }
 
 /// What a log has to know of a batch that may begin a transaction; `None` for every other batch.

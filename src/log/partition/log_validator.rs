@@ -18,6 +18,7 @@ use dohle_protocol::record_batch::{
     BatchError, BatchHeader, TimestampType, ensure_crc, set_max_timestamp, single_batch,
     validate_base_offset, validate_batch_header,
 };
+use dohle_protocol::record_summary::RecordSummary;
 use dohle_protocol::record_walk::{RecordHead, RecordShape, RecordSink, walk_records};
 
 /// What depends on the version of the Produce request is checked by the API.
@@ -37,6 +38,17 @@ pub struct Validated<'a> {
 /// Checks the one batch of `records` for a log of `partition`.
 pub fn validate<'a>(
     records: &'a [u8],
+    partition: &dyn Display,
+    config: &LogConfig,
+    origin: AppendOrigin,
+    now: TimestampMs,
+) -> Result<Validated<'a>, AppendError> {
+    validate_summarized((records, None), partition, config, origin, now)
+}
+
+/// Like `validate`, but reads the records only if their summary is missing or shows a problem, or if they must be recompressed.
+pub(super) fn validate_summarized<'a>(
+    (records, summary): (&'a [u8], Option<&RecordSummary>),
     partition: &dyn Display,
     config: &LogConfig,
     origin: AppendOrigin,
@@ -67,7 +79,7 @@ pub fn validate<'a>(
         now,
     };
     let (mut bytes, max_timestamp) = match recompress {
-        None => (Cow::Borrowed(batch), checks.walk()?),
+        None => (Cow::Borrowed(batch), checks.walk(summary)?),
         Some(codec) => {
             let (bytes, max_timestamp) = checks.rebuild(codec)?;
             (Cow::Owned(bytes), max_timestamp)
@@ -118,47 +130,9 @@ fn max_message_bytes(config: &LogConfig) -> usize {
     usize::try_from(config.max_message_bytes).unwrap_or(0)
 }
 
-/// What all records of a batch have in common, as far as anybody asks.
-#[derive(Debug)]
-struct Summary {
-    records: i32,
-    /// Their offsets are 0, 1, 2, ….
-    numbered: bool,
-    keyless: bool,
-    /// Of no records: the largest time there is, and no time.
-    min_timestamp: i64,
-    max_timestamp: i64,
-    header: BatchHeader,
-}
-
-impl Summary {
-    fn new(header: &BatchHeader) -> Self {
-        Self {
-            records: 0,
-            numbered: true,
-            keyless: false,
-            min_timestamp: i64::MAX,
-            max_timestamp: TimestampMs::NONE.0,
-            header: *header,
-        }
-    }
-}
-
-impl RecordSink for Summary {
-    #[inline]
-    fn record(&mut self, shape: RecordShape) {
-        let timestamp = self.header.record_timestamp(shape.timestamp_delta).0;
-        self.numbered &= shape.offset_delta == self.records;
-        self.keyless |= shape.key_size < 0;
-        self.min_timestamp = self.min_timestamp.min(timestamp);
-        self.max_timestamp = self.max_timestamp.max(timestamp);
-        self.records = self.records.wrapping_add(1);
-    }
-}
-
-/// The same, with a batch made of the records meanwhile.
+/// Summarizes the records while it copies them into a new batch.
 struct Rebuild {
-    summary: Summary,
+    summary: RecordSummary,
     batch: RebuiltBatch,
 }
 
@@ -191,11 +165,14 @@ struct Checks<'a> {
 
 impl Checks<'_> {
     /// The largest time of a batch that may stay as it is.
-    fn walk(&self) -> Result<TimestampMs, AppendError> {
-        let mut summary = Summary::new(self.header);
-        self.run(&mut summary)?;
+    fn walk(&self, known: Option<&RecordSummary>) -> Result<TimestampMs, AppendError> {
+        let mut summary = RecordSummary::new(self.header);
+        match known.filter(|known| known.covers(self.header, self.config.max_decompressed_bytes)) {
+            Some(known) => summary = *known,
+            None => self.run(&mut summary)?,
+        }
         self.check(&summary)?;
-        if !summary.numbered {
+        if !summary.is_consecutive {
             return Err(
                 BatchError::Structure("record offsets in the batch are not consecutive").into(),
             );
@@ -206,7 +183,7 @@ impl Checks<'_> {
     /// The batch in another compression, and its largest time.
     fn rebuild(&self, codec: CodecLevel) -> Result<(Vec<u8>, TimestampMs), AppendError> {
         let mut rebuild = Rebuild {
-            summary: Summary::new(self.header),
+            summary: RecordSummary::new(self.header),
             batch: RebuiltBatch::new(self.header, codec, max_message_bytes(self.config)),
         };
         self.run(&mut rebuild)?;
@@ -228,7 +205,7 @@ impl Checks<'_> {
     }
 
     /// Looks at each record only when one of them may be at fault.
-    fn check(&self, summary: &Summary) -> Result<(), AppendError> {
+    fn check(&self, summary: &RecordSummary) -> Result<(), AppendError> {
         let stamped = self.header.timestamp_type() == TimestampType::LogAppendTime;
         let timely = if self.config.log_append_time {
             !stamped
@@ -238,7 +215,7 @@ impl Checks<'_> {
                 && self.is_surely_timely(summary.max_timestamp)
                 && !none
         };
-        if timely && !(self.keys && summary.keyless) {
+        if timely && !(self.keys && summary.has_null_key) {
             return Ok(());
         }
         let mut found = Problems {

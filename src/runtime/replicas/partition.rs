@@ -50,6 +50,7 @@ use dohle_log::{
     AppendError, AppendInfo, AppendOrigin, LogConfig, LogDir, NewTransaction, PartitionLog,
     ProducerEntry, VerificationGuard, is_disk_full,
 };
+use dohle_protocol::record_summary::RecordSummary;
 use dohle_replication::trust::Trust;
 
 pub use super::partition_read::{Isolation, NotRead, ReadOutcome, ReadRequest};
@@ -212,6 +213,18 @@ impl Partition {
         wait: bool,
         now: TimestampMs,
     ) -> Result<Appended, ProduceError> {
+        self.append_summarized((records, None), origin, wait, now)
+    }
+
+    /// Like `append`, for a caller that may have decoded the records already.
+    #[doc(hidden)]
+    pub fn append_summarized(
+        self: &Arc<Self>,
+        records: (&[u8], Option<&RecordSummary>),
+        origin: AppendOrigin,
+        wait: bool,
+        now: TimestampMs,
+    ) -> Result<Appended, ProduceError> {
         self.append_locked(
             crate::long_work::lock(&self.state),
             records,
@@ -232,13 +245,13 @@ impl Partition {
         if state.leading != Some(epoch) || state.log.log_end_offset() != end {
             return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
         }
-        self.append_locked(state, records, (AppendOrigin::Client, true), now)
+        self.append_locked(state, (records, None), (AppendOrigin::Client, true), now)
     }
 
     fn append_locked(
         self: &Arc<Self>,
         mut state: parking_lot::MutexGuard<'_, State>,
-        records: &[u8],
+        records: (&[u8], Option<&RecordSummary>),
         (origin, wait): (AppendOrigin, bool),
         now: TimestampMs,
     ) -> Result<Appended, ProduceError> {
@@ -262,7 +275,7 @@ impl Partition {
                 floor: space.floor(),
             });
         }
-        let mut info = match state.log.append_as_leader(records, epoch, origin, now) {
+        let mut info = match state.log.append_summarized(records, epoch, origin, now) {
             Ok(info) => info,
             Err(error) => {
                 if let AppendError::Disk(cause) = &error {
