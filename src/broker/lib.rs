@@ -82,6 +82,9 @@ pub struct Broker {
     pub listeners: Vec<BoundListener>,
     /// Where HTTP is served, if it is.
     pub http: Option<SocketAddr>,
+    /// The bound address of `schema.registry.listen`.
+    #[doc(hidden)]
+    pub schema_registry: Option<SocketAddr>,
     pub readiness: Arc<Readiness>,
     shutdown: watch::Sender<bool>,
     stop_services: Stop,
@@ -184,15 +187,13 @@ async fn open_and_start(
     let listeners = Arc::new(listeners);
     let services = services::list(Arc::clone(&listeners));
     let (shutdown, _) = watch::channel(false);
-    if let Some(socket) = registry {
+    let schema_registry = registry.and_then(|socket| {
+        let (address, stop) = (socket.local_addr().ok(), shutdown.subscribe());
         let (socket, routes) = ((socket, pages.clone()), dohle_registry::dedicated_routes());
-        tokio::spawn(dohle_net::http::serve_routes(
-            socket,
-            shown.clone(),
-            routes,
-            shutdown.subscribe(),
-        ));
-    }
+        let served = dohle_net::http::serve_routes(socket, shown.clone(), routes, stop);
+        tokio::spawn(served);
+        address
+    });
     let http = http.map(|socket| {
         let address = socket.local_addr().ok();
         tokio::spawn(dohle_net::http::serve(
@@ -213,6 +214,7 @@ async fn open_and_start(
         node: context.node,
         listeners: bound,
         http: http.flatten(),
+        schema_registry,
         readiness: Arc::clone(&shown.readiness),
         shutdown,
         stop_services,

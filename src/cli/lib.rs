@@ -449,6 +449,19 @@ fn unless_stopped_within(limit: Duration, end: impl FnOnce() + Send + 'static) -
     stopped
 }
 
+fn http_lines(
+    has_tls: bool,
+    http: Option<std::net::SocketAddr>,
+    registry: Option<std::net::SocketAddr>,
+) -> String {
+    let scheme = if has_tls { "https" } else { "http" };
+    let http =
+        http.map(|at| format!("  http   {scheme}://{at}/metrics  /health/ready  /console\n"));
+    let registry =
+        registry.map(|at| format!("  schema {scheme}://{at}  (schema.registry.listen)\n"));
+    http.into_iter().chain(registry).collect()
+}
+
 fn banner(broker: &Broker) -> String {
     use std::fmt::Write as _;
     let mut text = String::new();
@@ -470,17 +483,7 @@ fn banner(broker: &Broker) -> String {
         told.host = published.unwrap_or(told.host);
         let _ = writeln!(text, "  kafka  {told}  (listening on {})", listener.address);
     }
-    if let Some(http) = broker.http {
-        let scheme = if broker.node.config().http_tls {
-            "https"
-        } else {
-            "http"
-        };
-        let _ = writeln!(
-            text,
-            "  http   {scheme}://{http}/metrics  /health/ready  /console"
-        );
-    }
+    text += &http_lines(config.http_tls, broker.http, broker.schema_registry);
     for dir in broker.node.partitions.logs().dirs() {
         let state = if dir.is_online() { "" } else { "  (offline)" };
         let _ = writeln!(text, "  data   {}{state}", dir.path().display());
@@ -512,6 +515,16 @@ mod tests {
     use std::io::{Read as _, Write as _};
 
     use super::*;
+
+    #[test]
+    fn the_banner_shows_the_registry_port() {
+        let lines = http_lines(true, None, "127.0.0.1:8081".parse().ok());
+        assert_eq!(
+            lines,
+            "  schema https://127.0.0.1:8081  (schema.registry.listen)\n"
+        );
+        assert_eq!(http_lines(false, None, None), "");
+    }
 
     #[test]
     fn the_command_line_is_sound() {

@@ -30,6 +30,8 @@ pub(crate) fn routes() -> Router<ConsoleState> {
 }
 
 const PAGE_SIZE: usize = 200;
+/// No stored subject starts with this prefix.
+const DEFAULT_CONTEXT: &str = ":.:";
 
 type Parameters = BTreeMap<String, String>;
 
@@ -37,8 +39,23 @@ fn parameter<'a>(parameters: &'a Parameters, name: &str) -> &'a str {
     parameters.get(name).map_or("", String::as_str)
 }
 
+/// Browsers resolve the path segments `.` and `..`, even percent-encoded. These subjects therefore get the prefix of the default context.
 fn path(subject: &str) -> String {
-    format!("/console/schemas/{}", segment(subject))
+    let prefix = if matches!(subject, "." | "..") {
+        DEFAULT_CONTEXT
+    } else {
+        ""
+    };
+    format!(
+        "/console/schemas/{}",
+        segment(&format!("{prefix}{subject}"))
+    )
+}
+
+fn subject_of(name: &str) -> String {
+    name.strip_prefix(DEFAULT_CONTEXT)
+        .unwrap_or(name)
+        .to_owned()
 }
 
 /// Renders on a blocking thread, because parsing and comparing schemas takes time.
@@ -78,6 +95,7 @@ async fn one(
     Path(subject): Path<String>,
     Query(query): Query<Parameters>,
 ) -> Response {
+    let subject = subject_of(&subject);
     let render = move |viewer: &Viewer, view: &View| subject_page(viewer, view, &subject, &query);
     respond(&state, viewer, render).await
 }
@@ -88,6 +106,7 @@ async fn check(
     Path(subject): Path<String>,
     body: Bytes,
 ) -> Response {
+    let subject = subject_of(&subject);
     let form = crate::form::fields(&body);
     let render = move |viewer: &Viewer, view: &View| check_page(viewer, view, &subject, &form);
     respond(&state, viewer, render).await
@@ -322,5 +341,14 @@ mod tests {
             shown.contains("<del>-&lt;b&gt;</del>\n<ins>+\\u{202e}</ins>\n same"),
             "{shown}"
         );
+    }
+
+    #[test]
+    fn a_subject_of_dots_has_a_usable_link() {
+        assert_eq!(path("."), "/console/schemas/%3A.%3A.");
+        assert_eq!(path(".."), "/console/schemas/%3A.%3A..");
+        assert_eq!(path("a.b"), "/console/schemas/a.b");
+        assert_eq!(subject_of(":.:.."), "..");
+        assert_eq!(subject_of(":.c:.."), ":.c:..");
     }
 }

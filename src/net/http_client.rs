@@ -84,7 +84,10 @@ impl HttpClient {
     /// Appends `path` to the client's URL. `authorization` is not sent to the target of a redirect.
     pub fn get(&self, path: &str, authorization: Option<&str>) -> Result<HttpResponse, HttpError> {
         let request = self.agent.get(format!("{}{path}", self.url));
-        self.read(authorized(request, authorization).call())
+        self.read(
+            authorized(request, authorization).call(),
+            MAX_RESPONSE_BYTES,
+        )
     }
 
     pub(crate) fn post_form(
@@ -94,13 +97,18 @@ impl HttpClient {
     ) -> Result<HttpResponse, HttpError> {
         let request = self.agent.post(&self.url);
         let request = request.header(header::ACCEPT, "application/json");
-        self.read(authorized(request, authorization).send_form(form.iter().copied()))
+        let response = authorized(request, authorization).send_form(form.iter().copied());
+        self.read(response, MAX_RESPONSE_BYTES)
     }
 
-    fn read(&self, response: Result<Response<Body>, Error>) -> Result<HttpResponse, HttpError> {
+    fn read(
+        &self,
+        response: Result<Response<Body>, Error>,
+        max_bytes: u64,
+    ) -> Result<HttpResponse, HttpError> {
         let mut response = response.map_err(|error| self.explain(error))?;
         let status = response.status().as_u16();
-        let body = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES);
+        let body = response.body_mut().with_config().limit(max_bytes);
         let body = body.lossy_utf8(true).read_to_string();
         let body = body.map_err(|error| self.explain(error))?;
         Ok(HttpResponse { status, body })

@@ -15,7 +15,7 @@ use rustls::{
 
 use crate::keystore::read_pem;
 use crate::server_key::ServerKeys;
-use crate::tls::{TlsError, authorities, error, provider, text, versions};
+use crate::tls::{TRUST_STORE, TlsError, authorities, error, provider, text, versions};
 use dohle_base::config::BrokerOptions;
 use dohle_security::certificate;
 use dohle_security::certification_path::{CertificateRejection, Trusted};
@@ -48,6 +48,8 @@ pub(crate) struct Authorities {
     /// An error is reported in each handshake.
     trusted: Result<Trusted, String>,
     has_store: bool,
+    /// The option or flag that errors name as the source of trusted CAs.
+    pub(crate) option: &'static str,
 }
 
 impl Authorities {
@@ -56,6 +58,7 @@ impl Authorities {
         Self::load(options, false).unwrap_or_else(|error| Self {
             trusted: Err(error.to_string()),
             has_store: true,
+            option: TRUST_STORE,
         })
     }
 
@@ -74,6 +77,7 @@ impl Authorities {
         Ok(Self {
             trusted: all.map(|all| Trusted::new(&all, options.ssl_weak_certificates_allowed)),
             has_store,
+            option: TRUST_STORE,
         })
     }
 
@@ -88,10 +92,13 @@ impl Authorities {
         let trusted = self.trusted.as_ref().map_err(Clone::clone)?;
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         let checked = trusted.check_server(shown, above, now);
+        let option = self.option;
         checked.map_err(|why| match why {
             CertificateRejection::Unknown if !self.has_store => {
-                "the certificate is not signed by any of the system's CAs: set ssl.truststore.location to trust another CA"
-                    .to_owned()
+                format!("the certificate is not signed by any of the system's CAs: set {option} to trust another CA")
+            }
+            CertificateRejection::Unknown => {
+                format!("the certificate is not signed by any CA in {option}")
             }
             why => why.to_string(),
         })?;

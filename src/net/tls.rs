@@ -268,7 +268,7 @@ pub(crate) fn read(
 }
 
 const KEY_STORE: &str = "ssl.keystore.location";
-const TRUST_STORE: &str = "ssl.truststore.location";
+pub(crate) const TRUST_STORE: &str = "ssl.truststore.location";
 
 /// Those that the trust store names, where there is one.
 pub(crate) fn authorities(

@@ -167,10 +167,8 @@ fn append_all(
     let refusal = refuse_whole(ctx, &request);
     let transactional_id = request.transactional_id.as_deref().unwrap_or_default();
     let (options, now) = ((transactional_id, request.acks), ctx.node.now());
-    let topics = request
-        .topics
-        .into_iter()
-        .enumerate()
+    let numbered = request.topics.into_iter().enumerate();
+    let topics = numbered
         .map(|(at, topic)| {
             let name = match &refusal {
                 Some(refusal) => Err(refusal.code),
@@ -207,7 +205,7 @@ fn append_all(
                                     records,
                                     summary: summary.copied(),
                                 });
-                                // Another takes its place.
+                                // A placeholder, which `append_postponed` replaces.
                                 Err(ProducePartitionResponse::failed(index, ErrorCode::None))
                             }
                             Err(refused) => Err(refused),

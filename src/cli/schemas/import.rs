@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::TIMEOUT;
 use super::import_plan::{Step, plan};
-use super::snapshot::{self, Key, Snapshot, scope_path};
+use super::snapshot::{self, GLOBAL_SCOPE, Key, Snapshot, scope_path};
 use crate::output::{OutputArgs, Rows};
 use crate::progress::Progress;
 use crate::registry_connection::{authorization, tls};
@@ -82,7 +82,10 @@ impl Import {
             }
             None => authorization(&properties),
         };
-        let tls = tls(&properties)?;
+        let mut tls = tls(&properties)?;
+        if self.source_ca.is_some() || self.source_config.is_none() {
+            tls = tls.with_trust_flag("--source-ca");
+        }
         let source = RegistryClient::new(&self.url, tls, login, TIMEOUT);
         Ok(source.with_login_hint("log in with --source-user or --source-config"))
     }
@@ -100,6 +103,7 @@ impl Import {
             let settings = Settings::read(&source, target, scope)?;
             writer.settings.insert(scope.clone(), settings);
         }
+        writer.pin_default_context(&source)?;
         if copied.versions.values().any(|one| one.rule_set.is_some()) {
             complain("warning: the source has rule sets, which are not supported and not copied");
         }
@@ -155,7 +159,8 @@ impl Settings {
         Ok(Self {
             config: differs.then_some(config),
             source_mode,
-            previous_mode: previous_mode.filter(|mode| mode != IMPORT || scope.is_empty()),
+            previous_mode: previous_mode
+                .filter(|mode| mode != IMPORT || ["", GLOBAL_SCOPE].contains(&scope)),
             current_mode,
         })
     }
@@ -167,6 +172,31 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
+    /// The default context may override the global scope with a default value, such as `BACKWARD`. The target reports the same value, but would
+    /// inherit the global one after the import.
+    fn pin_default_context(&mut self, source: &RegistryClient) -> Result<(), String> {
+        let global = self.settings.get(GLOBAL_SCOPE);
+        let changes_config = global.is_some_and(|one| one.config.is_some());
+        let has_mode = global.is_some_and(|one| one.source_mode.is_some());
+        let Some(default) = self.settings.get_mut("") else {
+            return Ok(());
+        };
+        if changes_config && default.config.is_none() {
+            let mut config =
+                snapshot::config(source, "").map_err(|error| failed(source, &error))?;
+            config.retain(|name, _| name == "compatibility");
+            default.config = Some(config).filter(|config| !config.is_empty());
+        }
+        if has_mode {
+            let effective = source.get::<Value>("/mode?defaultToGlobal=true");
+            let effective = effective.map_err(|error| failed(source, &error))?;
+            let mode = effective.get("mode").and_then(Value::as_str);
+            default.source_mode = mode.map(str::to_owned);
+            default.current_mode = None;
+        }
+        Ok(())
+    }
+
     fn write(&mut self, source: &Snapshot, steps: &[Step]) -> Result<(), String> {
         let copied = self.copy(source, steps);
         // The whole registry comes last, because a read-only mode may prevent other changes.

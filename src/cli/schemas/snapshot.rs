@@ -8,6 +8,8 @@ use serde_json::{Map, Value};
 
 const PAGE_SIZE: usize = 1000;
 const MAX_SUBJECTS: usize = 2_000_000;
+/// Every context inherits from this scope, but `/contexts` does not list it.
+pub const GLOBAL_SCOPE: &str = ":.__GLOBAL:";
 
 /// A subject and a version.
 pub type Key = (String, i32);
@@ -111,12 +113,27 @@ pub fn config(registry: &RegistryClient, scope: &str) -> Result<Map<String, Valu
     Ok(config)
 }
 
+/// A registry without that scope may reject its name.
+fn has_global_scope(registry: &RegistryClient) -> Result<bool, RegistryError> {
+    let has_settings = config(registry, GLOBAL_SCOPE)
+        .and_then(|found| Ok(!found.is_empty() || mode(registry, GLOBAL_SCOPE)?.is_some()));
+    match has_settings {
+        Err(RegistryError::Rejected {
+            status: 400 | 422, ..
+        }) => Ok(false),
+        other => other,
+    }
+}
+
 impl Snapshot {
     pub fn read(registry: &RegistryClient) -> Result<Self, RegistryError> {
         let mut snapshot = Self {
             scopes: contexts(registry)?,
             ..Self::default()
         };
+        if has_global_scope(registry)? {
+            snapshot.scopes.insert(GLOBAL_SCOPE.to_owned());
+        }
         for subject in subjects(registry, true)? {
             let live = versions(registry, &subject, false)?;
             for version in versions(registry, &subject, true)? {

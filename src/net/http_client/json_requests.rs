@@ -58,12 +58,7 @@ impl HttpClient {
             }
             None => self.agent.run(request.body(()).map_err(invalid)?),
         };
-        let mut response = response.map_err(|error| self.explain(error))?;
-        let status = response.status().as_u16();
-        let body = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES);
-        let body = body.lossy_utf8(true).read_to_string();
-        let body = body.map_err(|error| self.explain(error))?;
-        Ok(HttpResponse { status, body })
+        self.read(response, MAX_RESPONSE_BYTES)
     }
 }
 

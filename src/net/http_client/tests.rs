@@ -258,3 +258,18 @@ fn the_timeout_covers_the_handshake() {
     let error = client.get("", None).err().unwrap();
     assert_eq!(error.to_string(), "no response within 50ms");
 }
+
+#[test]
+fn trust_errors_name_the_flag_of_the_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = issue(dir.path(), "ca", &[], None);
+    let own = issue(dir.path(), "own", &["localhost"], None);
+    let trusted = options(&[("ssl.truststore.location", format!("{}.crt", ca.path))]);
+    let tls = ClientTls::of_node(&trusted).with_trust_flag("--ca");
+    let outcome = fetch_from(server(&own, None), &tls);
+    assert!(outcome.ends_with("any CA in --ca"), "{outcome}");
+
+    let missing = options(&[("ssl.truststore.location", "/missing".into())]);
+    let tls = ClientTls::of_node(&missing).with_trust_flag("--ca");
+    assert_eq!(tls.load().unwrap_err().option, "--ca");
+}

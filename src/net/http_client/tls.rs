@@ -19,7 +19,7 @@ use ureq::unversioned::transport::{
 
 use crate::server_certificates::{Authorities, config_builder, has_key_store};
 use crate::server_key::ServerKeys;
-use crate::tls::{TlsError, explained, text};
+use crate::tls::{TRUST_STORE, TlsError, explained, text};
 use dohle_base::config::{BrokerConfig, BrokerOptions, LoginModule, Origin, Password, broker};
 use dohle_security::certificate;
 
@@ -31,6 +31,8 @@ pub struct ClientTls {
     is_trust_store_shared: bool,
     /// The key store was configured for Kafka connections. If it cannot be read, the client presents no certificate.
     is_key_store_shared: bool,
+    /// The name of the trust store in errors.
+    trust_option: &'static str,
 }
 
 impl ClientTls {
@@ -88,6 +90,7 @@ impl ClientTls {
                 options: Box::new(options),
                 is_trust_store_shared: false,
                 is_key_store_shared: false,
+                trust_option: TRUST_STORE,
             },
             false => Self::sharing_trust(options, shared),
         })
@@ -106,7 +109,16 @@ impl ClientTls {
             options: Box::new(options),
             is_trust_store_shared: true,
             is_key_store_shared: false,
+            trust_option: TRUST_STORE,
         }
+    }
+
+    /// Makes errors name `flag` instead of `ssl.truststore.location`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_trust_flag(mut self, flag: &'static str) -> Self {
+        self.trust_option = flag;
+        self
     }
 
     /// Whether the value of this option comes from the JAAS configuration.
@@ -117,7 +129,14 @@ impl ClientTls {
     /// Reads the stores.
     pub(crate) fn load(&self) -> Result<Arc<ClientConfig>, TlsError> {
         let options = &*self.options;
-        let authorities = Authorities::load(options, self.is_trust_store_shared)?;
+        let loaded = Authorities::load(options, self.is_trust_store_shared);
+        let mut authorities = loaded.map_err(|mut error| {
+            if error.option == TRUST_STORE {
+                error.option = self.trust_option;
+            }
+            error
+        })?;
+        authorities.option = self.trust_option;
         let builder = config_builder(options, authorities, true)?;
         let keys = match has_key_store(options).then(|| ServerKeys::of(options)) {
             Some(Ok(keys)) => keys.certified_keys(),

@@ -108,7 +108,13 @@ impl Encoder<'_> {
                 self.out
                     .extend(self.in_range(number, value).then(|| number.to_le_bytes())?);
             }
-            (Shape::String, Kind::String(text)) => self.with_len(text.as_bytes()),
+            (Shape::String, Kind::String(text)) => {
+                // The only logical type of a string is `uuid`.
+                if written.logical.is_some() && !self.is_default {
+                    logical::parse_uuid(text)?;
+                }
+                self.with_len(text.as_bytes());
+            }
             (Shape::Bytes, _) => self.with_len(&self.bytes(written, value, None)?),
             (Shape::Fixed(size), _) => {
                 let bytes = self.bytes(written, value, Some(*size))?;
@@ -231,14 +237,27 @@ impl Encoder<'_> {
         [named, plain, lossy].concat()
     }
 
-    fn mismatch(&self, id: TypeId, value: &Json) -> Mismatch {
+    fn expectation(&self, id: TypeId) -> String {
+        const MAX_BRANCHES: usize = 8;
         let expected = self.schema.get(id);
-        let expected = match (expected.logical, &expected.shape) {
+        let is_logical = |branch: &TypeId| self.schema.get(*branch).logical.is_some();
+        match (expected.logical, &expected.shape) {
             (Some(logical), _) => logical.expectation(),
             (None, Shape::Fixed(size)) => format!("{size} bytes"),
             (None, Shape::Enum { .. }) => format!("a symbol of {}", self.schema.describe(id)),
+            // The name of a branch, such as `bytes`, does not show what its logical type requires.
+            (None, Shape::Union(branches))
+                if branches.len() <= MAX_BRANCHES && branches.iter().any(is_logical) =>
+            {
+                let each = branches.iter().map(|branch| self.expectation(*branch));
+                each.collect::<Vec<_>>().join(" or ")
+            }
             _ => self.schema.describe(id),
-        };
+        }
+    }
+
+    fn mismatch(&self, id: TypeId, value: &Json) -> Mismatch {
+        let expected = self.expectation(id);
         let found = match &value.kind {
             Kind::Array(_) => "an array".to_owned(),
             Kind::Object(_) => "an object".to_owned(),

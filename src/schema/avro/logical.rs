@@ -48,7 +48,7 @@ impl Logical {
             ("local-timestamp-millis", Shape::Long) => Self::LocalTimestamp(3),
             ("local-timestamp-micros", Shape::Long) => Self::LocalTimestamp(6),
             ("local-timestamp-nanos", Shape::Long) => Self::LocalTimestamp(9),
-            ("uuid", Shape::Fixed(16)) => Self::Uuid,
+            ("uuid", Shape::String | Shape::Fixed(16)) => Self::Uuid,
             ("duration", Shape::Fixed(12)) => Self::Duration,
             _ => return None,
         })
@@ -61,7 +61,9 @@ impl Logical {
                 return format!("a decimal with precision {precision} and scale {scale}");
             }
             Self::Date => return "a date such as \"2024-05-31\"".to_owned(),
-            Self::Uuid => return "a UUID".to_owned(),
+            Self::Uuid => {
+                return "a UUID such as \"123e4567-e89b-12d3-a456-426614174000\"".to_owned();
+            }
             Self::Duration => return "an object with months, days and milliseconds".to_owned(),
             Self::Time(digits) => ("a time such as \"17:30:00\"", digits),
             Self::Timestamp(digits) => ("a timestamp such as \"2024-05-31T17:30:00Z\"", digits),
@@ -158,10 +160,7 @@ impl Logical {
                 }
                 None
             }
-            Self::Uuid => value
-                .as_str()
-                .filter(|text| text.len() == 36)
-                .and_then(|text| from_hex(&text.replace('-', ""))),
+            Self::Uuid => value.as_str().and_then(parse_uuid),
             Self::Duration
                 if value
                     .as_object()
@@ -185,6 +184,11 @@ impl Logical {
         };
         readable.or_else(|| parse_bytes(value, size))
     }
+}
+
+pub(super) fn parse_uuid(text: &str) -> Option<Vec<u8>> {
+    let has_groups = text.split('-').map(str::len).eq([8_usize, 4, 4, 4, 12]);
+    has_groups.then(|| from_hex(&text.replace('-', "")))?
 }
 
 fn unscaled_bytes(

@@ -544,3 +544,33 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn errors_describe_logical_types() {
+    let decimal = logical("bytes", "'decimal','precision':4,'scale':2");
+    let (uuid, fixed) = (
+        logical("string", "'uuid'"),
+        logical("fixed", "'uuid','size':16"),
+    );
+    let optional = |branch: &str| format!("['null',{branch}]");
+    let table = [
+        (
+            optional(&decimal),
+            "'0.001'",
+            "expected null or a decimal with precision 4 and scale 2",
+        ),
+        (optional(&uuid), "'text'", "expected null or a UUID such as"),
+        (uuid.clone(), "'text'", "expected a UUID such as"),
+        (
+            fixed,
+            "'----123e4567e89b12d3a456426614174000'",
+            "expected a UUID such as",
+        ),
+    ];
+    for (source, json, expected) in table {
+        let error = schema(&source).encode(&text(json)).unwrap_err().0;
+        assert!(error.contains(expected), "{json}: {error}");
+    }
+    let valid = text("'123E4567-e89b-12d3-a456-426614174000'");
+    assert_eq!(schema(&uuid).encode(&valid).unwrap().len(), 37);
+}

@@ -152,6 +152,12 @@ pub fn import(_: &str) -> Result<()> {
     call(from, "DELETE /subjects/z-bird/versions/1", "")?;
     call(from, "DELETE /subjects/gone", "")?;
     call(from, "PUT /config/z-bird", r#"{"compatibility":"FULL"}"#)?;
+    call(
+        from,
+        "PUT /config/:.__GLOBAL:",
+        r#"{"compatibility":"NONE"}"#,
+    )?;
+    call(from, "PUT /config", r#"{"compatibility":"BACKWARD"}"#)?;
     call(from, "PUT /mode/a-nest", r#"{"mode":"READONLY"}"#)?;
 
     let command = format!("schemas import http://{from} --json");
@@ -174,6 +180,8 @@ pub fn import(_: &str) -> Result<()> {
         "/subjects/gone/versions/1?deleted=true",
         "/subjects/a-nest/versions/1",
         "/subjects/:.shop:number/versions/1",
+        "/config",
+        "/config/:.__GLOBAL:",
         "/config/z-bird",
         "/mode/a-nest",
         "/mode/z-bird?defaultToGlobal=true",
