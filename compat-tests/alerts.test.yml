@@ -255,6 +255,21 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "behind"}
             exp_annotations: {summary: "Uploads to the object store are lagging on behind: run dohle explain"}
+  - name: RemoteBackupStale
+    interval: 1m
+    input_series:
+      - {series: 'dohle_remote_backup_age_seconds{instance="stuck",data="partitions"}', values: '0+60x30'}
+      - {series: 'dohle_remote_backup_age_seconds{instance="stuck",data="metadata"}', values: '290x30'}
+      - {series: 'dohle_remote_backup_interval_seconds{instance="stuck"}', values: '300x30'}
+      - {series: 'dohle_remote_backup_age_seconds{instance="hourly",data="partitions"}', values: '0+60x30'}
+      - {series: 'dohle_remote_backup_interval_seconds{instance="hourly"}', values: '3600x30'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: RemoteBackupStale}
+      - eval_time: 20m
+        alertname: RemoteBackupStale
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: "stuck", data: "partitions"}
+            exp_annotations: {summary: "The backup of the partitions on stuck is older than twice its interval: read the broker's log"}
   - name: RemoteObjectDamaged
     interval: 1m
     input_series:

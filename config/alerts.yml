@@ -102,6 +102,11 @@ groups:
         for: 30m
         labels: {severity: ticket}
         annotations: {summary: "Uploads to the object store are lagging on {{ $labels.instance }}: run dohle explain"}
+      - alert: RemoteBackupStale
+        expr: dohle_remote_backup_age_seconds > ignoring (data) group_left () (2 * dohle_remote_backup_interval_seconds)
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "The backup of the {{ $labels.data }} on {{ $labels.instance }} is older than twice its interval: read the broker's log"}
       - alert: RemoteObjectDamaged
         expr: increase(dohle_remote_damaged_objects_total[1h]) > 0
         labels: {severity: ticket}

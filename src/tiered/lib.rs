@@ -8,6 +8,7 @@ mod backup;
 mod catalog;
 mod chunks;
 mod limiter;
+mod location;
 mod monitor;
 mod reader;
 pub mod restore;
@@ -107,6 +108,10 @@ impl Service for TieredStorage {
             Arc::clone(&context.node),
             Arc::clone(&store),
         ));
+        runtime.spawn(location::watch(
+            Arc::clone(&context.node),
+            Arc::clone(&store),
+        ));
         let logs = context.node.partitions.logs().stores().iter();
         let log_dirs = logs.map(|store| Arc::clone(store.dir())).collect();
         let reader = self
@@ -139,6 +144,14 @@ impl Service for TieredStorage {
         };
         self.statuses.collect(samples);
         self.backup.collect(node.now(), samples);
+        let interval_ms = node.config().services().remote_log_backup_interval_ms;
+        if interval_ms >= 0 {
+            samples.push(
+                table::REMOTE_BACKUP_INTERVAL,
+                &[],
+                interval_ms as f64 / 1000.0,
+            );
+        }
         reader.store.collect(samples);
         samples.push(table::REMOTE_CACHE_BYTES, &[], reader.chunks.bytes() as f64);
     }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -48,6 +48,8 @@ pub(crate) struct Store {
     pub(crate) bucket: Bucket,
     pub(crate) config: Arc<ArcSwap<BrokerConfig>>,
     pub(crate) shared_pieces: SharedPieces,
+    /// The bucket is known to have a list that the cluster has published.
+    pub(crate) is_confirmed: AtomicBool,
     counters: Counters,
     copies: Limiter,
     copy_pace: Mutex<Pace>,
@@ -78,6 +80,7 @@ impl Store {
             bucket,
             config,
             shared_pieces: SharedPieces::default(),
+            is_confirmed: AtomicBool::new(false),
             counters: Counters::default(),
             copies: Limiter::default(),
             copy_pace: Mutex::default(),

@@ -8,11 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use crate::reader::Reader;
 use crate::status::{Statuses, TierStatus};
+use crate::store::Store;
 use crate::uploader::{self, Uploader};
 use dohle_base::types::LeaderEpoch;
 use dohle_controller::MetadataDelta;
@@ -25,7 +28,7 @@ use dohle_service::Context;
 use dohle_tiering::leader::Leader;
 use dohle_tiering::policy::LeaderView;
 use dohle_tiering::purge::Purge;
-use dohle_tiering::{ErrorKind, TierChange, TierError, TierKey};
+use dohle_tiering::{ErrorKind, TierChange, TierError, TierHead, TierKey, producers};
 
 const MAX_INTERVAL_MS: i64 = 1_000;
 /// The pause after a survey is at least this long, and at least `PAUSE_FACTOR` times as long as the survey.
@@ -36,6 +39,8 @@ const MAX_ROLL_INTERVAL_MS: i64 = 30_000;
 /// The limits of concurrent jobs that use the store, and of those that only change the metadata.
 const MAX_STORE_JOBS: usize = 128;
 const MAX_METADATA_JOBS: usize = 256;
+/// How long the restart of a log waits for the tier's producer state.
+const PRODUCERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct Wakeup {
@@ -88,14 +93,18 @@ pub(crate) struct Supervisor {
     metadata_jobs: JoinSet<TierKey>,
 }
 
-/// Does the work on the local logs, and returns the views of the partitions that this broker leads. Blocks on the disk.
-fn survey(node: &Node, tiered: &[Arc<Partition>], statuses: &Statuses) -> Vec<Surveyed> {
-    let restarted: Vec<_> = tiered
+/// A partition whose log lacks records of the tier with this head.
+type Behind = (Arc<Partition>, Arc<TierHead>);
+
+/// Does the work on the local logs. Returns the views of the partitions that this broker leads, and the logs that it must restart first. Blocks on the disk.
+fn survey(
+    node: &Node,
+    tiered: &[Arc<Partition>],
+    statuses: &Statuses,
+) -> (Vec<Surveyed>, Vec<Behind>) {
+    let behind = tiered
         .iter()
-        .filter(|one| one.restart_after_tier())
-        .cloned()
-        .collect();
-    node.partitions.settle_cuts(&restarted);
+        .filter_map(|one| Some((Arc::clone(one), one.tier_ahead_of_log()?)));
     let view = |partition: &Arc<Partition>| {
         if partition.has_released_segments() {
             delete_old_segments_of(&node.partitions, partition, node.now());
@@ -109,7 +118,43 @@ fn survey(node: &Node, tiered: &[Arc<Partition>], statuses: &Statuses) -> Vec<Su
         });
         Some((Arc::clone(partition), view.ok()??))
     };
-    tiered.iter().filter_map(view).collect()
+    (tiered.iter().filter_map(view).collect(), behind.collect())
+}
+
+/// The producer snapshot at the end of a tier. It is empty if the store fails, because the partition is offline until its log restarts.
+async fn load_producers(store: Option<&Store>, partition: &Partition, head: &TierHead) -> Bytes {
+    let Some(store) = store else {
+        return Bytes::new();
+    };
+    let error = match tokio::time::timeout(PRODUCERS_TIMEOUT, producers::load_snapshot(store, head))
+        .await
+    {
+        Ok(Ok(snapshot)) => return snapshot,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "the object store did not respond in time".to_owned(),
+    };
+    dohle_base::warn!(%partition, %error, "failed to load the producer state from the remote tier; retries of tiered batches may be stored twice");
+    Bytes::new()
+}
+
+/// Restarts logs at the ends of their tiers.
+async fn restart_logs(node: Arc<Node>, store: Option<Arc<Store>>, behind: Vec<Behind>) {
+    let mut loads = Vec::new();
+    for (partition, head) in &behind {
+        loads.push(load_producers(store.as_deref(), partition, head));
+    }
+    let snapshots = join_all(loads).await;
+    let restart = tokio::task::spawn_blocking(move || {
+        let mut restarted = Vec::new();
+        for ((partition, head), producers) in behind.into_iter().zip(snapshots) {
+            if partition.restart_after_tier(head.end(), &producers) {
+                restarted.push(partition);
+            }
+        }
+        node.partitions.settle_cuts(&restarted);
+    });
+    // After a failure, the next survey finds the same logs.
+    let _ = restart.await;
 }
 
 impl Supervisor {
@@ -192,12 +237,17 @@ impl Supervisor {
             Arc::clone(&self.tiered),
             Arc::clone(&self.statuses),
         );
-        let mut led = match tiered.is_empty() {
-            true => Vec::new(),
+        let (mut led, mut behind) = match tiered.is_empty() {
+            true => (Vec::new(), Vec::new()),
             false => tokio::task::spawn_blocking(move || survey(&node, &tiered, &statuses))
                 .await
                 .unwrap_or_default(),
         };
+        if !behind.is_empty() {
+            behind.truncate(MAX_STORE_JOBS);
+            let store = self.reader.as_ref().map(|reader| Arc::clone(&reader.store));
+            restart_logs(Arc::clone(&self.node), store, behind).await;
+        }
         // The partitions that have waited longest get the free jobs.
         led.sort_by_key(|(partition, _)| {
             self.terms

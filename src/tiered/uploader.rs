@@ -1,9 +1,11 @@
 //! Performs the operations of `dohle_tiering::leader` for one partition: it reads the local log, uploads and verifies segments, and commits changes.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::location;
 use crate::store::{Operation, Store, blocking};
 use dohle_base::disk::storage::{OpenMode, read_exact_at};
 use dohle_base::error::ErrorCode;
@@ -251,6 +253,7 @@ impl Environment for Uploader {
         local: LocalSegment,
     ) -> Result<Segment, TierError> {
         let _permit = self.store.copy_permit().await;
+        location::check(&self.node, &self.store).await?;
         let uploader = self.clone();
         let facts = blocking(move || uploader.facts(id, local)).await?;
         let [log, indexes, manifest] = layout::segment_keys(directory, local.start, id);
@@ -284,7 +287,10 @@ impl Environment for Uploader {
     }
 
     async fn commit(&self, change: TierChange) -> Result<Arc<TierHead>, TierError> {
-        commit(&self.node, &self.partition, self.leader_epoch, change).await
+        let has_list = matches!(change, TierChange::Publish { list: Some(_), .. });
+        let head = commit(&self.node, &self.partition, self.leader_epoch, change).await?;
+        self.store.is_confirmed.fetch_or(has_list, Relaxed);
+        Ok(head)
     }
 
     async fn release(&self, offset: Offset) -> Result<(), TierError> {

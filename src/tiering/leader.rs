@@ -266,7 +266,8 @@ impl<E: Environment> Round<'_, E> {
     async fn upload_segment(&self, local: LocalSegment) -> Result<Segment, TierError> {
         let directory = &self.head.directory;
         let segment = self.env.upload(directory, self.new_id(), local).await?;
-        if self.env.replicas_skip_uploads() {
+        // A leader that lacks a published segment starts its log after it. All replicas then delete their copies without a release.
+        if self.env.replicas_skip_uploads() || self.view.config.unclean_leader_election_enable {
             self.env.verify(directory, segment).await?;
         }
         Ok(segment)

@@ -3,6 +3,7 @@
 mod faults;
 mod fixture;
 mod kill_loop;
+mod ownership;
 mod replicas;
 mod semantics;
 mod stores;
@@ -34,6 +35,9 @@ const ON_A_FOLDER: &[Named] = &[
     ("damaged_objects_are_never_served", faults::damage),
     ("a_new_replica_copies_the_local_part", replicas::new_replica),
     ("a_disk_is_replaced", replicas::replaced_disk),
+    ("a_follower_serves_remote_records", replicas::follower_fetch),
+    ("a_former_owner_changes_nothing", ownership::former_owner),
+    ("a_wrong_store_gets_no_segments", ownership::wrong_store),
 ];
 const JAVA: Named = ("java_consumers_read_from_minio", stores::java_consumers);
 const ON_MINIO: &[Named] = &[

@@ -4,6 +4,7 @@ use super::settings::{Setting, Settings};
 use super::{BrokerConfig, ConfigError, Origin, kafka_only};
 
 const CLASS: &str = "remote.log.storage.manager.class.name";
+const PREFIX: &str = "remote.log.storage.manager.impl.prefix";
 const AIVEN: &str = "io.aiven.kafka.tieredstorage.RemoteStorageManager";
 const OWN_PREFIX: &str = "remote.log.storage.";
 const URL: &str = "remote.log.storage.url";
@@ -59,7 +60,7 @@ const UNSUPPORTED: [(&str, &str, &str); 5] = [
 pub(super) fn translate(settings: &mut Settings, config: &mut BrokerConfig) -> Option<ConfigError> {
     let prefix_of =
         |option: &str, default: &str| settings.text(option).unwrap_or(default).to_owned();
-    let prefix = prefix_of("remote.log.storage.manager.impl.prefix", "rsm.config.");
+    let prefix = prefix_of(PREFIX, "rsm.config.");
     let metadata_prefix = prefix_of("remote.log.metadata.manager.impl.prefix", "rlmm.config.");
     let enable = settings.text("remote.log.storage.system.enable");
     let mut fault = None;
@@ -90,7 +91,10 @@ struct Plugin<'a> {
 impl Plugin<'_> {
     fn translate(&mut self) -> Result<(), ConfigError> {
         match self.settings.text(CLASS) {
-            Some(AIVEN) => {}
+            // These options select the translation, so they must not be reported as having no effect.
+            Some(AIVEN) => self
+                .settings
+                .retain(|setting| setting.name != CLASS && setting.name != PREFIX),
             Some(class) if self.settings.text(URL).is_none() => {
                 let reason = format!("dohle does not load the Java plugin {class}; {USE_URL}");
                 return Err(ConfigError::Option {
@@ -267,6 +271,16 @@ mod tests {
             .clone();
         assert_eq!(secret.unwrap().text(), "hush-hush");
         assert!(!format!("{config:?}").contains("hush-hush"));
+    }
+
+    #[test]
+    fn the_plugin_class_has_an_effect_only_if_it_is_translated() {
+        for (enable, is_reported) in [("true", false), ("false", true)] {
+            let option = format!("remote.log.storage.system.enable={enable}");
+            let config = load(&[option.as_str()]).unwrap();
+            let mut reported = config.without_effect().iter();
+            assert_eq!(reported.any(|option| option.name == CLASS), is_reported);
+        }
     }
 
     #[test]

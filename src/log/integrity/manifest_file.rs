@@ -159,7 +159,7 @@ impl PartitionLog {
         }
         let mut manifest = Manifest {
             owner: self.metadata(),
-            log_start: self.log_start,
+            log_start: self.storable_log_start(durable),
             epochs: self.epochs.entries().to_vec(),
             segments,
             replacement: self

@@ -12,4 +12,5 @@ pub(crate) mod log_validator;
 pub(crate) mod partition_log;
 pub(crate) mod read;
 pub(crate) mod retention;
+mod tiered;
 pub(crate) mod truncate;

@@ -19,13 +19,14 @@ use crate::directory::checkpoint::{self, PartitionMetadata};
 use crate::directory::replica_store::Life;
 use crate::integrity::manifest_file::ManifestFile;
 use crate::producers::producer_recovery::{snapshot_path, write_snapshot};
+use crate::producers::producer_snapshot;
 use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::producers::verification::Verifications;
 use crate::segment::log_segment::{LARGEST_RELATIVE_OFFSET, LogSegment};
 use crate::segment::offset_index;
 use crate::segment::segment_reader::NotCached;
 use crate::segment::time_index;
-use dohle_base::disk::storage::{File, OpenMode, Storage};
+use dohle_base::disk::storage::{File, OpenMode, Storage, write_atomically};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
 use dohle_protocol::record_batch::BatchHeader;
 
@@ -147,6 +148,8 @@ pub struct PartitionLog {
     /// Damage has kept batches out of `producers`: transactions from this offset on may be decided differently, and sequence numbers
     /// may be stale. No snapshot is written meanwhile.
     pub(crate) producers_unknown_from: Option<Offset>,
+    /// See `set_tiered`.
+    pub(crate) is_tiered: bool,
 }
 
 impl PartitionLog {
@@ -184,6 +187,7 @@ impl PartitionLog {
             verifications: Verifications::default(),
             manifest: ManifestFile::default(),
             producers_unknown_from: None,
+            is_tiered: false,
         }
     }
 
@@ -451,9 +455,16 @@ impl PartitionLog {
             return Ok(None);
         }
         let path = snapshot_path(&self.dir, self.log_end);
-        let file = write_snapshot(&*self.storage, &path, &self.producers)?;
+        let file = if self.is_tiered && self.log_end == self.first_base_offset() {
+            // The existing file is the only local record of these producers, so it is not overwritten in place.
+            let snapshot = producer_snapshot::encode(&self.producers);
+            write_atomically(&*self.storage, &path, &snapshot)?;
+            None
+        } else {
+            Some(write_snapshot(&*self.storage, &path, &self.producers)?)
+        };
         self.snapshot_offset = Some(self.log_end);
-        Ok(Some(file))
+        Ok(file)
     }
 
     /// Brings the small files up to date: for a flush, and for a clean close.

@@ -80,6 +80,9 @@ impl PartitionLog {
         if count == 0 {
             return Ok(None);
         }
+        if self.is_tiered {
+            self.sync_before_deletion(count)?;
+        }
         // The new name must be there before the old ones go.
         self.storage.sync_dir(&self.dir)?;
         let mut paths = Vec::new();

@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use super::partition_log::PartitionLog;
 use crate::directory::checkpoint::{self, PartitionMetadata};
-use crate::producers::producer_recovery::ProducerSnapshots;
-use crate::segment::log_segment::LogSegment;
+use crate::producers::producer_recovery::{ProducerSnapshots, snapshot_path, write_snapshot};
+use crate::producers::producer_state_manager::ProducerStateManager;
+use crate::segment::log_segment::{LogSegment, file_name};
 use dohle_base::disk::storage::write_atomically;
 use dohle_base::types::Offset;
 
@@ -36,7 +37,14 @@ impl PartitionLog {
             .first()
             .is_none_or(|first| offset < first.base_offset())
         {
-            self.truncate_fully_and_start_at(offset)?;
+            let mut earlier = ProducerStateManager::default();
+            if self.is_tiered {
+                earlier = self
+                    .producers_before(self.first_base_offset())?
+                    .before(offset);
+                earlier.add_missing(self.producers.before(offset));
+            }
+            self.reset(offset, earlier)?;
             return Ok(true);
         }
         self.retract_manifest_from(offset)?;
@@ -65,8 +73,24 @@ impl PartitionLog {
     /// Nothing is left, and the next batch gets `offset`. Before anything goes the log begins a new life: what checkpoints say
     /// of the old one, a log start above `offset` for example, must not be believed of what comes.
     pub fn truncate_fully_and_start_at(&mut self, offset: Offset) -> io::Result<()> {
+        self.reset(offset, ProducerStateManager::default())
+    }
+
+    /// Like `truncate_fully_and_start_at`, with the producer state at `offset`. Its snapshot is durable before the new segment is created, so a
+    /// crash leaves a prefix of the old log, or the new log with this state.
+    pub(crate) fn reset(
+        &mut self,
+        offset: Offset,
+        producers: ProducerStateManager,
+    ) -> io::Result<()> {
         self.ensure_made()?;
         let storage = Arc::clone(&self.storage);
+        let staged = self.dir.join(file_name(offset, ".snapshot.tmp"));
+        let has_snapshot = !producers.is_empty();
+        if has_snapshot {
+            // Written first, so that a full disk fails the reset before anything is deleted.
+            write_snapshot(&*storage, &staged, &producers)?.sync_data()?;
+        }
         self.remove_manifest()?;
         if let Some(life) = self.life.next() {
             let path = self.dir.join(checkpoint::PARTITION_METADATA);
@@ -82,13 +106,22 @@ impl PartitionLog {
         LogSegment::remove_all(&*storage, &self.dir, &gone)?;
         self.retired_bytes = 0;
         self.unsynced.clear();
+        if has_snapshot {
+            ProducerSnapshots::find(&*storage, &self.dir)?.remove_beyond(Offset(-1))?;
+            storage.rename(&staged, &snapshot_path(&self.dir, offset))?;
+            storage.sync_dir(&self.dir)?;
+        }
         self.start_segment(offset)?;
         self.log_start = offset;
         self.ended_at(offset);
         self.epochs.clear();
         self.epochs_dirty = true;
-        ProducerSnapshots::find(&*storage, &self.dir)?.remove_beyond(Offset(-1))?;
-        self.producers = crate::ProducerStateManager::default();
+        if has_snapshot {
+            self.snapshot_offset = Some(offset);
+        } else {
+            ProducerSnapshots::find(&*storage, &self.dir)?.remove_beyond(Offset(-1))?;
+        }
+        self.producers = producers;
         self.write_epochs()?;
         // Without it the log could come back from before.
         storage.sync_dir(&self.dir)?;
@@ -130,7 +163,12 @@ impl PartitionLog {
     fn rebuild_producers(&mut self) -> io::Result<()> {
         let mut snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
         snapshots.remove_beyond(self.log_end)?;
-        let (producers, _) = self.replayed_producers(&snapshots, self.log_end)?;
+        let (mut producers, _) = self.replayed_producers(&snapshots, self.log_end)?;
+        if self.is_tiered {
+            // The snapshot at the first segment may be missing or damaged.
+            let remote = self.producers.before(self.first_base_offset());
+            producers.state.add_missing(remote);
+        }
         // A transaction index that was written while the producers were unknown still needs its rebuild.
         let earlier = self
             .producers_unknown_from

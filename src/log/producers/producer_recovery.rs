@@ -220,7 +220,7 @@ impl PartitionLog {
             storage: &*self.storage,
             snapshots,
             epochs: &self.epochs,
-            log_start: self.log_start,
+            log_start: self.replay_start(),
         };
         sources.producers_at(&self.segments, offset)
     }
@@ -228,55 +228,6 @@ impl PartitionLog {
     pub(crate) fn producers_before(&self, offset: Offset) -> io::Result<ProducerStateManager> {
         let snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
         Ok(self.replayed_producers(&snapshots, offset)?.0.state)
-    }
-
-    /// A snapshot of the producers that a replica cannot learn from the batches from `offset` on. Transactions that began below
-    /// `offset` must be decided, so the snapshot has no open ones.
-    #[doc(hidden)]
-    pub fn export_producers(&self, offset: Offset) -> Vec<u8> {
-        let silent = self.producers.entries().into_iter().filter(|(_, entry)| {
-            entry
-                .batches
-                .back()
-                .is_none_or(|last| last.last_offset < offset)
-        });
-        let silent = silent.map(|(id, entry)| {
-            let mut entry = entry.clone();
-            entry.current_txn_first_offset = None;
-            (id, entry)
-        });
-        producer_snapshot::encode(&ProducerStateManager::from_entries(silent))
-    }
-
-    /// Gives the result of `export_producers` to a log that was just reset. An unreadable snapshot is ignored.
-    #[doc(hidden)]
-    pub fn import_producers(&mut self, snapshot: &[u8]) -> io::Result<()> {
-        let Some(producers) = producer_snapshot::decode(snapshot) else {
-            return Ok(());
-        };
-        self.producers = producers;
-        if let Some(file) = self.write_producer_snapshot()? {
-            file.sync_data()?;
-            self.storage.sync_dir(&self.dir)?;
-        }
-        Ok(())
-    }
-
-    /// Syncs the snapshot that replaces the segments below the log start offset. A log without new appends is not flushed, so a power failure after
-    /// their deletion could otherwise lose their producers.
-    #[doc(hidden)]
-    pub fn sync_start_snapshot(&self) -> io::Result<()> {
-        let later = self.segments.iter().skip(1).map(LogSegment::base_offset);
-        let Some(start) = later.take_while(|base| *base <= self.log_start).last() else {
-            return Ok(());
-        };
-        match self
-            .storage
-            .open(&snapshot_path(&self.dir, start), OpenMode::Read)
-        {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            file => file?.sync_data(),
-        }
     }
 
     /// Whether damage has kept batches out of the producer state. Appends could then miss a duplicate.

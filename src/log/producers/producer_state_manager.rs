@@ -126,6 +126,24 @@ impl ProducerStateManager {
         }
     }
 
+    /// The state that a log which starts at `offset` cannot learn from its own batches. It has no open transactions: those that began below the
+    /// start of a tiered log are decided, and later ones are in its batches.
+    pub(crate) fn before(&self, offset: Offset) -> Self {
+        Self::from_entries(self.producers.iter().filter_map(|(id, entry)| {
+            let mut earlier = entry.clone();
+            earlier.batches.retain(|batch| batch.last_offset < offset);
+            earlier.current_txn_first_offset = None;
+            (entry.batches.is_empty() || !earlier.batches.is_empty()).then_some((*id, earlier))
+        }))
+    }
+
+    /// Adds the producers that only `earlier` knows. It must be a result of `before`.
+    pub(crate) fn add_missing(&mut self, earlier: Self) {
+        for (id, entry) in earlier.producers {
+            self.producers.entry(id).or_insert(entry);
+        }
+    }
+
     pub fn len(&self) -> usize {
         self.producers.len()
     }

@@ -460,7 +460,6 @@ impl Partition {
         let is_tiered = state.tier_head().is_some();
         if is_tiered && state.usable().and(state.check_settled()).is_ok() {
             state.log.roll_if_all_deleted()?;
-            state.log.sync_start_snapshot()?;
         }
         // The retention of a tiered partition is decided in the metadata.
         let applies_retention = state.applies_retention() && !is_tiered;

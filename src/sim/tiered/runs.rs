@@ -22,8 +22,7 @@ fn run(seed: u64, mutation: Mutation) -> (World, Result<(), String>) {
 #[test]
 fn records_stay_readable_and_no_orphan_remains() {
     let (mut lists, mut remote_reads, mut late_requests, mut damaged) = (0, 0, 0, 0);
-    // Seed 10 finds a known fault; see `sim/README.md`.
-    for seed in 2..=9 {
+    for seed in 2..=10 {
         let (world, result) = run(seed, Mutation::None);
         assert_eq!(result, Ok(()), "seed {seed}");
         let (audit, store) = (&world.audit, world.store.0.borrow());

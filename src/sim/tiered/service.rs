@@ -106,7 +106,10 @@ impl Service {
         self.next_survey = cluster.now + INTERVAL_MS;
         let previous = self.term.take();
         if let Some(partition) = &node.partition {
-            if partition.restart_after_tier() {
+            // Simulated segments have no producer snapshots.
+            if let Some(head) = partition.tier_ahead_of_log()
+                && partition.restart_after_tier(head.end(), &[])
+            {
                 partitions.settle_cuts(&[Arc::clone(partition)]);
                 self.log_restarts += 1;
             }

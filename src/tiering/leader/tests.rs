@@ -176,6 +176,16 @@ fn a_damaged_segment_is_not_published_if_replicas_may_skip_it() {
 }
 
 #[test]
+fn a_damaged_segment_is_not_published_if_unclean_elections_are_enabled() {
+    let store = TestStore::new();
+    store.damages.set(Some(layout::LOG));
+    let mut view = view(&store, 0);
+    Arc::make_mut(&mut view.config).unclean_leader_election_enable = true;
+    let error = run(new_leader().run(&store, &view)).unwrap_err();
+    assert_eq!((error.kind, store.head().list), (ErrorKind::Damaged, None));
+}
+
+#[test]
 fn the_pages_of_an_expired_list_are_deleted_with_the_next_upload() {
     let (store, _) = TestStore::with_list(300);
     store.head.borrow_mut().start = Offset(3000);

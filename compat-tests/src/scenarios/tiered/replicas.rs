@@ -5,11 +5,12 @@ use std::fs;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-use super::fixture::{EARLIEST, LATEST, Topic, is_stored_at, new_producer, with_options};
+use super::fixture::{EARLIEST, LATEST, Topic, is_stored_at, new_producer, wait_for, with_options};
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::object_stores::Store;
 use crate::scenarios::staying::brokers;
-use crate::spoken::{settled, shown};
+use crate::spoken::{ask, is_fine, settled, shown};
+use crate::wait;
 
 /// Writes twelve records. The returned producer wrote only the first two, which are no longer local.
 fn fill(cluster: &Cluster, on: &[u16]) -> Result<(Topic, Value)> {
@@ -83,4 +84,43 @@ pub fn replaced_disk() -> Result<()> {
     let topic = topic.via(cluster.address(2));
     check_new_leader(&topic, &producer)?;
     topic.wait_for_objects(&store, || Ok(7))
+}
+
+/// A consumer with `client.rack` reads from a follower that no longer has the records locally.
+pub fn follower_fetch() -> Result<()> {
+    let store = Store::folder()?;
+    let racks = [
+        "broker.rack=near",
+        "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector",
+    ];
+    let cluster = with_options(&store, |options| {
+        let mut all = options.to_vec();
+        all.extend(racks);
+        brokers(2, &all)
+    })?;
+    let (topic, _) = fill(&cluster, &[1, 2])?;
+    wait_for("the follower's first segment", Some(10), || {
+        let segments = topic.local_segments(&cluster.data_dir(2))?;
+        Ok(segments.first().map(|(base_offset, _)| *base_offset))
+    })?;
+    for offset in 0..12 {
+        let partitions = json!([{"fetch_offset": offset, "partition_max_bytes": 1 << 20}]);
+        let topics = json!([{"topic": topic.name, "partitions": partitions}]);
+        let request =
+            json!({"max_wait_ms": 100, "min_bytes": 1, "rack_id": "near", "topics": topics});
+        let result = wait::until("the follower returns records", wait::SOON, || {
+            let mut response = ask(&cluster.address(2), "Fetch", 11, &request)?;
+            let result = response["responses"][0]["partitions"][0].take();
+            // Any other error would make the consumer stop or reset its offset.
+            let is_retriable = result["error_code"] == "NOT_LEADER_OR_FOLLOWER";
+            ensure!(
+                is_fine(&result) || is_retriable,
+                "offset {offset}: {result}"
+            );
+            Ok(result["records"].is_array().then_some(result))
+        })?;
+        let value = &result["records"][0]["records"][0]["value"];
+        ensure!(*value == topic.value(offset), "offset {offset}: {result}");
+    }
+    Ok(())
 }

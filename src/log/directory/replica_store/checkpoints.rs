@@ -195,7 +195,7 @@ impl CheckpointDraft {
         let offset = match self.kind {
             // A log start of 0 goes without saying.
             CheckpointKind::LogStartOffset => {
-                Some(log.log_start_offset()).filter(|start| start.0 > 0)
+                Some(log.storable_log_start(log.recovery_point())).filter(|start| start.0 > 0)
             }
             _ if log.is_future() => None,
             CheckpointKind::RecoveryPoint => Some(log.recovery_point()),

@@ -59,6 +59,17 @@ impl PartitionLog {
         self.after_cut()
     }
 
+    /// Like `begin_anew_at`, for a tiered log. `producers` is a snapshot of the producer state at `offset`.
+    #[doc(hidden)]
+    pub fn restart_with_producers(
+        &mut self,
+        offset: Offset,
+        producers: &[u8],
+    ) -> io::Result<Option<CutLog>> {
+        self.reset_with_snapshot(offset, producers)?;
+        self.after_cut()
+    }
+
     pub(super) fn after_cut(&self) -> io::Result<Option<CutLog>> {
         if !self.life.is_kept() {
             return Ok(None);

@@ -35,7 +35,11 @@ impl ReplicaStore {
         );
         future.life = Life::new(&self.count);
         future.ensure_made()?;
-        future.truncate_fully_and_start_at(log.log_start_offset())?;
+        let start = log.log_start_offset();
+        match log.is_tiered {
+            true => future.reset_with_snapshot(start, &log.export_producers(start))?,
+            false => future.truncate_fully_and_start_at(start)?,
+        }
         self.dir.log_added();
         Ok(future)
     }

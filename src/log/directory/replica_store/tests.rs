@@ -1,4 +1,5 @@
 mod model;
+mod tiered;
 
 use std::io::IoSlice;
 

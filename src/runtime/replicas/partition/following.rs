@@ -100,6 +100,10 @@ impl State {
             self.readers.iter().for_each(|reader| reader.wake());
         }
         if log_start > self.log.log_start_offset() {
+            if self.leading.is_none() && self.config.remote_storage_enable {
+                // The leader may have applied the head before this broker.
+                self.log.set_tiered(true);
+            }
             self.log.delete_records_before(log_start)?;
         }
         Ok(())

@@ -113,6 +113,7 @@ impl Partition {
     pub fn continue_move(&self, mut log: PartitionLog, place: Place) {
         let mut state = self.state.lock();
         log.set_config(LogConfig::from(&*state.config));
+        log.set_tiered(state.config.remote_storage_enable);
         state.future = Some(Arc::new(FutureLog {
             log: Mutex::new(log),
             place,
@@ -133,7 +134,7 @@ impl Partition {
         let mut copy = future.log.lock();
         let (end, epoch) = (copy.log_end_offset(), copy.latest_epoch());
         // The copy's lock is this thread's own: nobody takes it and then the partition's.
-        let (bounds, slice) = {
+        let (bounds, producers, slice) = {
             let state = self.state.lock();
             if state.unmovable(&future) {
                 return Err(MoveError::Over);
@@ -141,9 +142,10 @@ impl Partition {
             let bounds = state.log.copy_bounds(end, epoch);
             let from = bounds.valid_end.max(bounds.log_start);
             let log_end = state.log.log_end_offset();
-            (bounds, state.log.read(from, max_bytes, log_end, true)?)
+            let slice = state.log.read(from, max_bytes, log_end, true)?;
+            (bounds, state.log.producers_for_copy(bounds), slice)
         };
-        copy.keep_to(bounds)?;
+        copy.align_copy(bounds, producers.as_deref())?;
         let Some(slice) = slice else {
             return Ok(0);
         };
@@ -252,7 +254,7 @@ impl State {
             let bounds = self
                 .log
                 .copy_bounds(copy.log_end_offset(), copy.latest_epoch());
-            copy.keep_to(bounds)?;
+            copy.align_copy(bounds, self.log.producers_for_copy(bounds).as_deref())?;
             if copy.log_end_offset() == self.log.log_end_offset() {
                 break;
             }

@@ -1,6 +1,6 @@
 //! A partition's view of its remote tier. `dohle_tiering` decides, and the tiered storage service drives it.
 //!
-//! The local log knows nothing about the tier: its start is the *local* log start offset, which is also what followers replicate. The log start offset
+//! The local log knows only whether a tier exists. Its start is the *local* log start offset, which is also what followers replicate. The log start offset
 //! that clients see comes from the tier's head. Tiered records are never lost: a leader whose log lacks some of them restarts its log after them.
 
 use std::io;
@@ -38,6 +38,11 @@ impl State {
         head.filter(|head| !head.is_retired)
     }
 
+    fn tier_ahead_of_log(&self) -> Option<&Arc<TierHead>> {
+        let is_due = self.is_behind_tier && self.usable().is_ok() && self.trust.yields().is_none();
+        self.tier_head().filter(|_| is_due)
+    }
+
     /// The log start offset over both tiers.
     pub(super) fn log_start(&self) -> Offset {
         let local = self.log.log_start_offset();
@@ -60,6 +65,8 @@ impl State {
 
     /// Compares a leader's log with the head, and applies the head's log start offset. Followers get that offset from the leader.
     pub(super) fn check_tier(&mut self) {
+        let is_tiered = self.tier_head().is_some();
+        self.log.set_tiered(is_tiered);
         let head = self
             .tier_head()
             .filter(|_| self.leading.is_some() && !self.mirrors);
@@ -230,14 +237,19 @@ impl Partition {
             && log.end_of(0) <= log.log_start_offset()
     }
 
-    /// Restarts a leader's log at the end of its tier, if it is behind the tier. Returns whether it did; nothing is appended before
-    /// `Partitions::settle_cuts`. It blocks on the disk.
-    pub fn restart_after_tier(self: &Arc<Self>) -> bool {
+    /// The head of the tier, if this leader must call `restart_after_tier`.
+    pub fn tier_ahead_of_log(&self) -> Option<Arc<TierHead>> {
+        self.state.lock().tier_ahead_of_log().cloned()
+    }
+
+    /// Restarts a leader's log at `end`, if the log is behind the tier and the tier still ends there. `producers` is the producer snapshot at that
+    /// offset, or empty. Returns whether the log was restarted; nothing is appended before `Partitions::settle_cuts`. It blocks on the disk.
+    pub fn restart_after_tier(self: &Arc<Self>, end: Offset, producers: &[u8]) -> bool {
         let mut state = self.state.lock();
-        let is_due =
-            state.is_behind_tier && state.usable().is_ok() && state.trust.yields().is_none();
-        let end = state.tier_head().filter(|_| is_due).map(|head| head.end());
-        let (Some(end), Some(epoch)) = (end, state.leading) else {
+        let is_due = state
+            .tier_ahead_of_log()
+            .is_some_and(|head| head.end() == end);
+        let Some(epoch) = state.leading.filter(|_| is_due) else {
             return false;
         };
         dohle_base::warn!(
@@ -251,7 +263,10 @@ impl Partition {
             state.place.dir.strays_added(1);
             dohle_base::warn!(partition = %self, folder = %folder.display(), "saved a copy of the diverged records before discarding them");
         }
-        if let Err(error) = self.cut_locked(&mut state, |state| Ok(state.log.begin_anew_at(end)?)) {
+        let restarted = self.cut_locked(&mut state, |state| {
+            Ok(state.log.restart_with_producers(end, producers)?)
+        });
+        if let Err(error) = restarted {
             dohle_base::error!(partition = %self, %error, "failed to restart the local log");
             return false;
         }
@@ -276,9 +291,7 @@ impl Partition {
         producers: &[u8],
     ) -> Result<Position, FollowError> {
         self.cut(leader_epoch, |state| {
-            let cut = state.log.begin_anew_at(offset)?;
-            state.log.import_producers(producers)?;
-            Ok(cut)
+            Ok(state.log.restart_with_producers(offset, producers)?)
         })
     }
 

@@ -123,7 +123,11 @@ fn a_leader_that_lacks_tiered_records_serves_nothing_until_it_restarts_its_log()
         let error = read_error(&partition, 0, Isolation::ReadUncommitted);
         assert_eq!(error, Some(ErrorCode::NotLeaderOrFollower), "{case}");
         assert!(partition.tier_view(NOW).unwrap().is_none(), "{case}");
-        assert!(partition.restart_after_tier(), "{case}");
+        assert!(
+            !partition.restart_after_tier(Offset(end - 1), &[]),
+            "{case}"
+        );
+        assert!(partition.restart_after_tier(Offset(end), &[]), "{case}");
         let offsets = partition.offsets();
         let found = (
             offsets.log_start.0,
@@ -132,7 +136,7 @@ fn a_leader_that_lacks_tiered_records_serves_nothing_until_it_restarts_its_log()
         );
         assert_eq!(found, (0, end, end), "{case}");
         set_head(&partition, 0, end, last_epoch);
-        assert!(!partition.restart_after_tier(), "{case}");
+        assert!(partition.tier_ahead_of_log().is_none(), "{case}");
     }
 }
 
@@ -145,26 +149,35 @@ fn a_replica_that_skipped_the_tiered_records_recognizes_a_retry() {
     );
     batch.append(NOW, None, None, &[]);
     let batch = batch.build();
-    let (old, new) = (leader(2), leader(0));
+    let old = leader(2);
     old.append(&batch, AppendOrigin::Client, false, NOW)
         .unwrap();
     assert_eq!(old.export_producers(Offset(3)), None);
     set_head(&old, 0, 3, 0);
     let producers = old.export_producers(Offset(3)).unwrap();
 
-    new.become_led(NodeId(2), LeaderEpoch(1), ME);
-    new.start_with_producers(LeaderEpoch(1), Offset(3), &producers)
-        .unwrap();
-    new.take_cut();
-    new.cut_settled();
-    new.become_led(ME, LeaderEpoch(2), ME);
-    let retry = new
-        .append(&batch, AppendOrigin::Client, false, NOW)
-        .unwrap();
-    assert_eq!(
-        (retry.info.first_offset, new.offsets().log_end),
-        (Offset(2), Offset(3))
-    );
+    for restarts_as_leader in [false, true] {
+        let new = leader(0);
+        if restarts_as_leader {
+            new.become_led(ME, LeaderEpoch(1), ME);
+            set_head(&new, 0, 3, 0);
+            assert!(new.restart_after_tier(Offset(3), &producers));
+        } else {
+            new.become_led(NodeId(2), LeaderEpoch(1), ME);
+            new.start_with_producers(LeaderEpoch(1), Offset(3), &producers)
+                .unwrap();
+        }
+        new.take_cut();
+        new.cut_settled();
+        new.become_led(ME, LeaderEpoch(2), ME);
+        let retry = new
+            .append(&batch, AppendOrigin::Client, false, NOW)
+            .unwrap();
+        assert_eq!(
+            (retry.info.first_offset, new.offsets().log_end),
+            (Offset(2), Offset(3))
+        );
+    }
 }
 
 #[test]

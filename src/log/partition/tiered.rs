@@ -1,0 +1,100 @@
+//! Preserves the producer state of a log whose earlier records are in a remote tier.
+//!
+//! Records below the start of such a log still exist, so a retry of them must still be recognized. The state is in the snapshot at the first
+//! segment and in the batches after it. Invariants:
+//!
+//! * The snapshot at the first segment is durable before that segment becomes the first one on disk.
+//! * No stored log start offset is beyond the durable files, because recovery would then reset the log.
+
+use std::io;
+
+use super::future_log::CopyBounds;
+use super::partition_log::PartitionLog;
+use crate::producers::producer_recovery::snapshot_path;
+use crate::producers::producer_snapshot;
+use crate::segment::log_segment::LogSegment;
+use dohle_base::disk::storage::OpenMode;
+use dohle_base::types::Offset;
+
+impl PartitionLog {
+    /// Sets whether the partition has a remote tier. The log start offset that clients see is then in the metadata, so a crash may move the
+    /// local one back.
+    #[doc(hidden)]
+    pub fn set_tiered(&mut self, is_tiered: bool) {
+        self.is_tiered = is_tiered;
+    }
+
+    /// A snapshot of the producers that a replica cannot learn from the batches from `offset` on.
+    #[doc(hidden)]
+    pub fn export_producers(&self, offset: Offset) -> Vec<u8> {
+        producer_snapshot::encode(&self.producers.before(offset))
+    }
+
+    /// The producer state with which a future log must restart, if this log is tiered and the copy does not reach its start.
+    #[doc(hidden)]
+    pub fn producers_for_copy(&self, bounds: CopyBounds) -> Option<Vec<u8>> {
+        (self.is_tiered && bounds.valid_end < bounds.log_start)
+            .then(|| self.export_producers(bounds.log_start))
+    }
+
+    /// Like `keep_to`, with the result of `producers_for_copy`.
+    #[doc(hidden)]
+    pub fn align_copy(&mut self, bounds: CopyBounds, producers: Option<&[u8]>) -> io::Result<()> {
+        match producers {
+            Some(snapshot) => self.reset_with_snapshot(bounds.log_start, snapshot),
+            None => self.keep_to(bounds),
+        }
+    }
+
+    /// Empties the log. An unreadable snapshot counts as an empty one.
+    pub(crate) fn reset_with_snapshot(
+        &mut self,
+        offset: Offset,
+        snapshot: &[u8],
+    ) -> io::Result<()> {
+        self.is_tiered = true;
+        let producers = producer_snapshot::decode(snapshot).unwrap_or_default();
+        self.reset(offset, producers.before(offset))
+    }
+
+    pub(crate) fn first_base_offset(&self) -> Offset {
+        let first = self.segments.first();
+        first.map_or(self.log_start, LogSegment::base_offset)
+    }
+
+    /// The log start offset for a checkpoint or a manifest, if the segment files are durable up to `flushed`.
+    pub(crate) fn storable_log_start(&self, flushed: Offset) -> Offset {
+        match self.is_tiered {
+            true => self.log_start.min(flushed.max(self.first_base_offset())),
+            false => self.log_start,
+        }
+    }
+
+    /// Where producer state is rebuilt from if there is no snapshot.
+    pub(crate) fn replay_start(&self) -> Offset {
+        match self.is_tiered {
+            true => self.log_start.min(self.first_base_offset()),
+            false => self.log_start,
+        }
+    }
+
+    /// Syncs the first `count` segments and the snapshots at their ends, where no flush has done so. A crash can interrupt their deletion at any
+    /// segment, and recovery then rebuilds the producer state from the remaining ones.
+    pub(crate) fn sync_before_deletion(&self, count: usize) -> io::Result<()> {
+        for (at, segment) in self.segments.iter().enumerate().take(count) {
+            let end = self.end_of(at);
+            if end < self.flushed {
+                continue;
+            }
+            if end > self.flushed {
+                segment.file(&*self.storage)?.sync_data()?;
+            }
+            let path = snapshot_path(&self.dir, end);
+            match self.storage.open(&path, OpenMode::Read) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                file => file?.sync_data()?,
+            }
+        }
+        Ok(())
+    }
+}
