@@ -159,6 +159,7 @@ async fn open_and_start(
 ) -> Result<Broker, BrokerError> {
     let config = voters::find(config).await?;
     security::check_first_users(&config)?;
+    security::check_single_sign_on(&config)?;
     let pages = security::pages(&config)?;
     let open = listeners::open_all(&config).await?;
     let http = bind_http("http.listen", &config.http_listen).await?;

@@ -20,6 +20,7 @@ use dohle_controller::security_image::{ScramRecord, ServerKeyRecord};
 use dohle_log::ZAB_DIR;
 use dohle_net::listener_security::{self, ListenerSecurity, ListenerSecurityError, Secured};
 use dohle_net::oauth_keys::Authority;
+use dohle_net::single_sign_on;
 use dohle_runtime::Node;
 use dohle_runtime::ensemble::zab_peer::{MetadataHandle, SubmitError};
 use dohle_runtime::peers::broker_connection::OwnKeys;
@@ -98,7 +99,12 @@ pub(crate) fn faults(config: &BrokerConfig) -> Vec<SecurityError> {
     let users = users.map_or("", config::Password::text);
     let users = first_users::parse(users, Vec::new).err();
     faults.extend(users.map(SecurityError::FirstUsers));
+    faults.extend(check_single_sign_on(config).err());
     faults
+}
+
+pub(crate) fn check_single_sign_on(config: &BrokerConfig) -> Result<(), SecurityError> {
+    single_sign_on::check_options(config).map_err(SecurityError::from)
 }
 
 /// Whether this server has yet to hear of its cluster.

@@ -49,6 +49,7 @@ pub(crate) fn page(viewer: &Viewer, here: Section, title: &str, body: Markup) ->
                         }
                     }
                     @if let Some(name) = viewer.name() { span.who title="Logged in as" { (name) } }
+                    @if viewer.has_session() { form method="post" action="/console/logout" { button { "Log out" } } }
                 }
                 main #main { h1 { (title) } (body) }
             }

@@ -18,6 +18,7 @@ mod form;
 mod formats;
 mod groups;
 mod layout;
+mod login;
 mod messages;
 mod overview;
 mod plots;
@@ -79,7 +80,9 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(actions::routes())
         .route_layer(middleware::from_fn_with_state(state.clone(), quota::meter))
         .route_layer(middleware::from_fn_with_state(state.clone(), viewer::admit))
+        .route_layer(middleware::from_fn_with_state(state.clone(), login::prompt))
         // The routes below need no login.
+        .merge(login::routes())
         .route(
             "/console/",
             get(|| async { Redirect::permanent("/console") }),

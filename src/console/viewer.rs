@@ -14,16 +14,22 @@ use dohle_net::http::Peer;
 use dohle_net::http_access::Visitor;
 use dohle_net::http_caller::{Caller, HIDDEN_DETAILS};
 use dohle_net::same_site::{is_of_own_page, is_own_name};
+use dohle_net::single_sign_on::HasSession;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::http_login::Shown;
 use dohle_security::{Operation, Principal, ResourceType};
 
 #[derive(Clone)]
-pub(crate) struct Viewer(Caller);
+pub(crate) struct Viewer(Caller, Option<HasSession>);
 
 impl Viewer {
     pub(crate) fn caller(&self) -> &Caller {
         &self.0
+    }
+
+    /// Whether the viewer logged in by single sign-on, and can therefore log out.
+    pub(crate) fn has_session(&self) -> bool {
+        self.1.is_some()
     }
 
     /// The name in the page header; `None` if no login is required.
@@ -94,7 +100,7 @@ impl Viewer {
     }
 }
 
-/// Lets in whom a listener would let in, and nobody whose browser was sent here under a foreign name.
+/// Admits the users that a listener would admit. Rejects cross-site changes, and anonymous requests to an unknown host name.
 pub(crate) async fn admit(
     State(state): State<ConsoleState>,
     ConnectInfo(Peer { from, .. }): ConnectInfo<Peer>,
@@ -137,7 +143,8 @@ pub(crate) async fn admit(
         }
     }
     let caller = Caller::new(visitor, from.ip(), state.access);
-    request.extensions_mut().insert(Viewer(caller));
+    let session = request.extensions().get::<HasSession>().copied();
+    request.extensions_mut().insert(Viewer(caller, session));
     next.run(request).await
 }
 

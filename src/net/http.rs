@@ -37,6 +37,7 @@ use crate::http_limit::Limited;
 use crate::http_routes::{Authorization, Routes, Rules};
 use crate::https::HttpsListener;
 use crate::listener_security::ListenerSecurity;
+use crate::single_sign_on::attach_session;
 use dohle_base::error::ErrorCode;
 use dohle_base::logging::LogLevels;
 use dohle_base::metrics::Metrics;
@@ -124,8 +125,10 @@ pub async fn serve_routes(
 ) -> std::io::Result<()> {
     let (router, rules) = routes.into_parts(&state);
     let guard = middleware::from_fn_with_state((state.clone(), Arc::new(rules)), check_access);
+    let sessions = middleware::from_fn_with_state(Arc::clone(&state.access), attach_session);
     let pages = router
         .layer(guard)
+        .layer(sessions)
         .with_state(state)
         .into_make_service_with_connect_info::<Peer>();
     let stopping = async move {

@@ -5,6 +5,7 @@
 //!
 //! * `http.token`;
 //! * the PLAIN or SCRAM password of a user who may make the same change over the Kafka protocol;
+//! * the console session of such a user (`single_sign_on`);
 //! * the token in the data directory, which proves that the command runs as the owner of the data.
 //!
 //! Passwords are accepted, and prompted for, only over TLS or from this machine. If every listener requires a certificate along
@@ -27,6 +28,7 @@ use axum::response::{IntoResponse as _, Response};
 use tokio::sync::Semaphore;
 
 use crate::listener_security::{Sasl, Secured};
+use crate::single_sign_on::{self, Registration};
 use dohle_base::config::{BrokerConfig, ClientAuth, Listener, PAGES, Password};
 use dohle_base::disk::private;
 use dohle_controller::records;
@@ -81,6 +83,11 @@ pub trait Users: Send + Sync {
     fn are_asked_here(&self) -> bool {
         true
     }
+    /// The listeners whose identity providers the HTTP port trusts.
+    #[doc(hidden)]
+    fn listeners(&self) -> Option<Arc<Secured>> {
+        None
+    }
 }
 
 /// Who looks at pages that show what clients are shown.
@@ -105,6 +112,8 @@ pub struct Access {
     pub(crate) metrics_require_login: bool,
     /// The options by which a command recognizes this node.
     pub(crate) identity: crate::node_identity::Identity,
+    /// `None` if single sign-on is disabled.
+    pub(crate) registration: Option<Arc<Registration>>,
     token: Option<Password>,
     /// How long who showed something wrong waits to hear it.
     failure_delay: Duration,
@@ -144,6 +153,7 @@ impl Access {
             refusals: Repeated::default(),
             metrics_require_login: config.services().http_metrics_login_required,
             identity: crate::node_identity::of(config),
+            registration: Registration::new(config),
             token: config.http_token.clone(),
             failure_delay: Duration::from_millis(
                 u64::try_from(config.connection_failed_authentication_delay_ms).unwrap_or(0),
@@ -267,6 +277,10 @@ impl Access {
         known.is_some_and(|known| known.users.allow_describing_all(user))
     }
 
+    pub(crate) fn listeners(&self) -> Option<Arc<Secured>> {
+        self.known.get()?.users.listeners()
+    }
+
     /// `knows_users`: a login is as good as a token.
     async fn log_in(
         &self,
@@ -275,6 +289,13 @@ impl Access {
         knows_users: bool,
     ) -> Result<Visitor, Refused> {
         let takes_logins = knows_users && (self.is_tls || from.to_canonical().is_loopback());
+        // A session may arrive without TLS, from a proxy that terminates it.
+        if let Shown::Bearer(token) = &shown
+            && knows_users
+            && let Some(user) = single_sign_on::session_user(self, token)
+        {
+            return Ok(Visitor::User(user));
+        }
         let (user, password) = match shown {
             shown if self.is_token(&shown) => return Ok(Visitor::Owner),
             Shown::Basic { user, password } if takes_logins => (user, password),
@@ -431,6 +452,10 @@ impl Users for NodeUsers {
     fn allow_describing_all(&self, user: Requester<'_>) -> bool {
         let image = self.metadata.image();
         may_describe_all(&self.authorizer, image.security().acls(), user)
+    }
+
+    fn listeners(&self) -> Option<Arc<Secured>> {
+        Some(self.listeners.load_full())
     }
 
     fn are_asked_here(&self) -> bool {

@@ -32,6 +32,8 @@ mod pipeline;
 pub mod same_site;
 pub mod server_certificates;
 mod server_key;
+#[doc(hidden)]
+pub mod single_sign_on;
 mod throttle;
 pub mod tls;
 mod transport;

@@ -21,6 +21,7 @@ use dohle_runtime::{monotonic_clock, wall_clock};
 use dohle_security::jwt::{Bearer, KeySet, Refused, Rules, Token};
 use dohle_security::key_schedule::KeySchedule;
 use dohle_security::oauth::Bearers;
+use dohle_security::oidc::{LoginError, Verifier, is_console_token};
 
 #[doc(hidden)]
 pub use crate::http_client::ClientTls as Roots;
@@ -135,6 +136,44 @@ impl Authority {
         matches!(self.source, Source::Nobody)
     }
 
+    /// The issuer, if tokens are signed and the issuer is a URL that OpenID Connect discovery can use.
+    pub(crate) fn issuer_url(&self) -> Option<&str> {
+        let issuer = self.rules.issuer.as_deref();
+        issuer.filter(|issuer| !self.is_nobody() && is_http_url(issuer))
+    }
+
+    pub(crate) fn tls(&self) -> &ClientTls {
+        &self.tls
+    }
+
+    /// Whether the token's key is missing. If it is, the next refresh becomes due early.
+    pub(crate) fn note_unknown_key(&self, token: &str) -> bool {
+        let Ok(token) = Token::parse(token) else {
+            return false;
+        };
+        let keys = self.keys.load();
+        let is_unknown = !keys.as_deref().is_some_and(|keys| keys.has(token.key_id()));
+        self.lacks_key.fetch_or(is_unknown, Ordering::Relaxed);
+        is_unknown
+    }
+
+    /// Runs `verify` with the current keys, for the ID tokens of the client `client_id`.
+    pub(crate) fn with_verifier<T>(
+        &self,
+        client_id: &str,
+        verify: impl FnOnce(&Verifier<'_>) -> Result<T, LoginError>,
+    ) -> Result<T, LoginError> {
+        let keys = self.keys.load_full().ok_or_else(|| {
+            let cause = "no keys have been loaded from sasl.oauthbearer.jwks.endpoint.url";
+            LoginError::Unavailable(cause.to_owned())
+        })?;
+        verify(&Verifier {
+            keys: &keys,
+            rules: &self.rules,
+            client_id,
+        })
+    }
+
     /// The time until the next call of `refresh` is due.
     pub fn wait(&self) -> Duration {
         if self.is_nobody() {
@@ -223,6 +262,9 @@ fn source(url: &str) -> Result<Source, (&'static str, String)> {
 impl Bearers for Authority {
     fn check(&self, token: &str) -> Result<Bearer, Refused> {
         let token = Token::parse(token)?;
+        if is_console_token(&token) {
+            return Err("the token was issued for a console login, not for a Kafka client");
+        }
         let keys = self.keys.load();
         if !self.is_nobody() {
             let keys = keys

@@ -296,6 +296,15 @@ impl<'a> Token<'a> {
         self.header.key.as_deref()
     }
 
+    /// The claims, which may not have been verified.
+    pub(crate) fn claims(&self) -> &Map<String, Value> {
+        &self.claims
+    }
+
+    pub(crate) fn is_signed_by(&self, keys: &KeySet) -> bool {
+        keys.verifies(&self.header, self.said.as_bytes(), &self.signature)
+    }
+
     /// Whom it names, good or not.
     pub fn claimed(&self, rules: &Rules) -> Option<&str> {
         let name = text(&self.claims, &rules.subject).map(str::trim);
@@ -314,7 +323,7 @@ impl<'a> Token<'a> {
             None => {
                 return Err("the token is signed, but this listener accepts only unsecured tokens");
             }
-            Some(keys) if keys.verifies(&self.header, self.said.as_bytes(), &self.signature) => {}
+            Some(keys) if self.is_signed_by(keys) => {}
             Some(_) => return Err("the token is not signed by a trusted key"),
         }
         self.check_times(rules, now_ms)?;
@@ -339,7 +348,7 @@ impl<'a> Token<'a> {
     }
 
     /// Claims have seconds; a fraction of one is not counted.
-    fn time_ms(&self, claim: &str) -> Result<Option<i64>, Refused> {
+    pub(crate) fn time_ms(&self, claim: &str) -> Result<Option<i64>, Refused> {
         const LATEST: f64 = (i64::MAX / 1000) as f64;
         match self.claims.get(claim) {
             None | Some(Value::Null) => Ok(None),
@@ -391,7 +400,7 @@ impl<'a> Token<'a> {
         }
     }
 
-    fn is_for(&self, audience: &[String]) -> bool {
+    pub(crate) fn is_for(&self, audience: &[String]) -> bool {
         let is_ours = |one: &Value| {
             one.as_str()
                 .is_some_and(|one| audience.iter().any(|own| own == one))

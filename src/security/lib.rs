@@ -16,6 +16,8 @@ pub mod jwt;
 pub mod key_schedule;
 pub mod names;
 pub mod oauth;
+#[doc(hidden)]
+pub mod oidc;
 pub mod peer_login;
 mod principal;
 pub mod principal_mapping;

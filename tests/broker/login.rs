@@ -55,15 +55,15 @@ fn start(options: &[(&str, &str)]) -> TestNode {
     TestNode::start(&[&common, options].concat())
 }
 
-struct Client(TcpStream);
+pub(crate) struct Client(TcpStream);
 
 impl Client {
-    async fn connect(broker: &Broker) -> Self {
+    pub(crate) async fn connect(broker: &Broker) -> Self {
         let address = broker.listeners[0].address;
         Self(TcpStream::connect(address).await.unwrap())
     }
 
-    async fn send(&mut self, key: i16, version: i16, body: &[u8]) {
+    pub(crate) async fn send(&mut self, key: i16, version: i16, body: &[u8]) {
         let mut frame = Vec::new();
         frame.extend((10 + body.len() as i32).to_be_bytes());
         frame.extend(key.to_be_bytes());
@@ -75,7 +75,7 @@ impl Client {
     }
 
     /// The next frame; `None` when the connection has ended.
-    async fn next(&mut self) -> Option<Vec<u8>> {
+    pub(crate) async fn next(&mut self) -> Option<Vec<u8>> {
         let read = async {
             let len = self.0.read_i32().await.ok()?;
             let mut frame = vec![0; len as usize];
@@ -93,14 +93,14 @@ impl Client {
         Some(i16::from_be_bytes(frame[4..6].try_into().unwrap()))
     }
 
-    async fn handshake(&mut self, version: i16, mechanism: &str) -> Option<i16> {
+    pub(crate) async fn handshake(&mut self, version: i16, mechanism: &str) -> Option<i16> {
         let mut body = (mechanism.len() as i16).to_be_bytes().to_vec();
         body.extend(mechanism.as_bytes());
         self.send(17, version, &body).await;
         self.code().await
     }
 
-    async fn token(&mut self, token: &[u8]) -> Option<i16> {
+    pub(crate) async fn token(&mut self, token: &[u8]) -> Option<i16> {
         let mut body = (token.len() as i32).to_be_bytes().to_vec();
         body.extend(token);
         self.send(36, 1, &body).await;

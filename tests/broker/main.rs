@@ -21,6 +21,7 @@ mod quotas;
 mod registry;
 mod secrets;
 mod share_groups;
+mod single_sign_on;
 mod tier_commands;
 mod token_endpoint;
 mod wire;

@@ -54,10 +54,10 @@ pub use security::{
 };
 pub use service_options::ServiceOptions;
 pub use topic_options::{TOPIC_OPTIONS, TopicConfig};
+#[doc(hidden)]
+pub use value::without_unit;
 pub use value::{
     CleanupPolicy, CompressionType, ConfigType, LogFormat, MigrationPolicy, ReplicaSelector,
     ThrottledReplicas, TimestampType, TopicPattern, Unit,
 };
-#[doc(hidden)]
-pub use value::without_unit;
 pub use value_warnings::doubts;

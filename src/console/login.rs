@@ -1,0 +1,257 @@
+//! The routes and pages of single sign-on: login, the provider's callback, and logout. They are open to users who are not logged in.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use axum::Router;
+use axum::extract::{ConnectInfo, Query, Request, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{get, post};
+use maud::{DOCTYPE, Markup, html};
+
+use crate::state::ConsoleState;
+use dohle_net::http::Peer;
+use dohle_net::same_site::is_of_own_page;
+use dohle_net::single_sign_on::{Redirection, SingleSignOn, browser_request};
+use dohle_security::oidc::{LoginError, Prompt, return_path, with_query};
+
+const LOGIN: &str = "/console/login";
+const PASSWORD_LOGIN: &str = "/console/login/password";
+
+type Parameters = Query<BTreeMap<String, String>>;
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/login", get(start))
+        .route("/console/login/callback", get(callback))
+        .route("/console/login/password", get(choose_password))
+        .route("/console/logout", post(log_out))
+        .route("/console/logout/provider", get(log_out_of_provider))
+}
+
+/// Replaces the 401 for a browser without credentials with a way to log in.
+pub(crate) async fn prompt(
+    State(state): State<ConsoleState>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let has_credentials = request.headers().contains_key(header::AUTHORIZATION);
+    let Some(sign_on) = SingleSignOn::of(&state.access).filter(|_| !has_credentials) else {
+        return next.run(request).await;
+    };
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let headers = request.headers().clone();
+    let mut response = next.run(request).await;
+    if response.status() != StatusCode::UNAUTHORIZED {
+        return response;
+    }
+    let challenge = response.headers().get(header::WWW_AUTHENTICATE).cloned();
+    let accepts_passwords = challenge.is_some() && sign_on.has_password_mechanism();
+    let browser = browser_request(&method, &uri, &headers);
+    let (path, message) = match browser.is_change {
+        true => (
+            "/console",
+            "Your session has ended, so nothing was changed. Log in and submit the form again.",
+        ),
+        false => (browser.path_and_query, "This console requires a login."),
+    };
+    let login_url = with_query(LOGIN, &[("next", return_path(path))]);
+    let login_page = || {
+        let body = html! { p { (message) } (links(path, accepts_passwords)) };
+        (StatusCode::UNAUTHORIZED, page("Log in", body))
+    };
+    match browser.prompt(sign_on.cookies(&headers).method(), accepts_passwords) {
+        Prompt::Unchanged => response,
+        Prompt::NoChallenge => {
+            response.headers_mut().remove(header::WWW_AUTHENTICATE);
+            response
+        }
+        Prompt::Redirect => redirect(login_url, Vec::new()),
+        Prompt::Refresh => {
+            let refresh = [(header::REFRESH, format!("0; url={login_url}"))];
+            (refresh, login_page().1).into_response()
+        }
+        Prompt::Page => login_page().into_response(),
+        Prompt::PasswordDialog => {
+            let mut dialog = login_page().into_response();
+            if let Some(challenge) = challenge {
+                dialog
+                    .headers_mut()
+                    .insert(header::WWW_AUTHENTICATE, challenge);
+            }
+            dialog
+        }
+    }
+}
+
+async fn start(
+    State(state): State<ConsoleState>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    Query(query): Parameters,
+    headers: HeaderMap,
+) -> Response {
+    let Some(sign_on) = SingleSignOn::of(&state.access) else {
+        return disabled();
+    };
+    let next = next_path(&query);
+    // The marker prevents a loop behind a proxy that rewrites the Host header.
+    if let Some(origin) = sign_on.other_origin(&headers)
+        && !query.contains_key("redirected")
+    {
+        let parameters = [("next", next), ("redirected", "true")];
+        return redirect(
+            with_query(&format!("{origin}{LOGIN}"), &parameters),
+            Vec::new(),
+        );
+    }
+    match sign_on.start_login(&headers, next).await {
+        Ok(Redirection { location, cookies }) => redirect(location, cookies),
+        Err(error) => failure(&state, &sign_on, peer.from, &error),
+    }
+}
+
+async fn callback(
+    State(state): State<ConsoleState>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    Query(query): Parameters,
+    headers: HeaderMap,
+) -> Response {
+    let Some(sign_on) = SingleSignOn::of(&state.access) else {
+        return disabled();
+    };
+    match sign_on.finish_login(&headers, query).await {
+        Ok((principal, Redirection { location, cookies })) => {
+            dohle_base::info!(client = %peer.from, %principal, "console login succeeded");
+            redirect(location, cookies)
+        }
+        Err(error) => failure(&state, &sign_on, peer.from, &error),
+    }
+}
+
+async fn choose_password(
+    State(state): State<ConsoleState>,
+    Query(query): Parameters,
+    headers: HeaderMap,
+) -> Response {
+    let sign_on = SingleSignOn::of(&state.access);
+    let cookies = sign_on.map(|sign_on| sign_on.cookies(&headers).choose_password());
+    redirect(next_path(&query).to_owned(), cookies.unwrap_or_default())
+}
+
+/// Shows a page instead of redirecting: the provider would log the user in again at once.
+async fn log_out(State(state): State<ConsoleState>, headers: HeaderMap) -> Response {
+    if !is_of_own_page(&headers) {
+        return (StatusCode::FORBIDDEN, "cross-site request rejected\n").into_response();
+    }
+    let Some(sign_on) = SingleSignOn::of(&state.access) else {
+        return disabled();
+    };
+    let body = html! {
+        p {
+            "You are logged out of the console. On a shared computer, also "
+            a href="/console/logout/provider" { "log out of your identity provider" } "."
+        }
+        (links("/console", sign_on.has_password_mechanism()))
+    };
+    with_cookies(
+        page("Logged out", body).into_response(),
+        sign_on.log_out(&headers),
+    )
+}
+
+async fn log_out_of_provider(State(state): State<ConsoleState>) -> Response {
+    let Some(sign_on) = SingleSignOn::of(&state.access) else {
+        return disabled();
+    };
+    let (status, message) = match sign_on.provider_logout_url().await {
+        Ok(Some(url)) => return redirect(url, Vec::new()),
+        Ok(None) => (
+            StatusCode::NOT_FOUND,
+            "the identity provider publishes no logout page; log out on its own site".to_owned(),
+        ),
+        Err(error) => (StatusCode::BAD_GATEWAY, error.to_string()),
+    };
+    let body = html! { p.problem { (message) } };
+    (status, page("Cannot log out of the provider", body)).into_response()
+}
+
+fn next_path(query: &BTreeMap<String, String>) -> &str {
+    return_path(query.get("next").map_or("", String::as_str))
+}
+
+fn redirect(location: String, cookies: Vec<String>) -> Response {
+    let response = (StatusCode::SEE_OTHER, [(header::LOCATION, location)]);
+    with_cookies(response.into_response(), cookies)
+}
+
+fn with_cookies(mut response: Response, cookies: Vec<String>) -> Response {
+    for value in cookies
+        .iter()
+        .filter_map(|cookie| HeaderValue::from_str(cookie).ok())
+    {
+        response.headers_mut().append(header::SET_COOKIE, value);
+    }
+    response
+}
+
+fn disabled() -> Response {
+    let message = "single sign-on is unavailable: http.oidc.client.id is not set, or this node is not serving clients\n";
+    (StatusCode::NOT_FOUND, message).into_response()
+}
+
+fn failure(
+    state: &ConsoleState,
+    sign_on: &SingleSignOn,
+    client: SocketAddr,
+    error: &LoginError,
+) -> Response {
+    let refusals = &state.access.refusals;
+    if let Some(unlogged) = refusals.admit(&format!("oidc {}", client.ip()), Instant::now()) {
+        dohle_base::warn!(%client, %error, unlogged, "console login failed");
+    }
+    let status = match error {
+        LoginError::Unavailable(_) | LoginError::InvalidResponse(_) => StatusCode::BAD_GATEWAY,
+        _ => StatusCode::FORBIDDEN,
+    };
+    let body = html! {
+        p.problem { (error.to_string()) }
+        (links("/console", sign_on.has_password_mechanism()))
+    };
+    (status, page("Login failed", body)).into_response()
+}
+
+fn links(path: &str, accepts_passwords: bool) -> Markup {
+    let next = [("next", return_path(path))];
+    html! {
+        p { a href=(with_query(LOGIN, &next)) { strong { "Log in with single sign-on" } } }
+        @if accepts_passwords {
+            p { a href=(with_query(PASSWORD_LOGIN, &next)) { "Log in with a password" } }
+        }
+    }
+}
+
+/// A frame without navigation or scripts, because there is no viewer yet.
+fn page(title: &str, body: Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta name="color-scheme" content="light dark";
+                title { (title) " · dohle" }
+                link rel="icon" href="/console/icon.svg" type="image/svg+xml";
+                link rel="stylesheet" href="/console/style.css";
+            }
+            body {
+                header.top {
+                    a.brand href="/console" { img src="/console/icon.svg" alt="" width="24" height="24"; "dohle" }
+                }
+                main #main { h1 { (title) } (body) }
+            }
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Verifies console sessions, and remembers logouts.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::{LoginError, NONCE_PREFIX, nonce, quote};
+use crate::jwt::{KeySet, Rules, Token};
+use crate::{Principal, is_same};
+
+const MAX_LOGOUTS: usize = 10_000;
+
+/// An ID token, and the secret from which its nonce was derived. The token alone is not a credential.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Session {
+    pub(super) secret: String,
+    pub(super) id_token: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SessionUser {
+    pub principal: Principal,
+    pub expires_ms: i64,
+    /// Identifies the session. The token's text does not, because a token has several valid encodings.
+    nonce: String,
+}
+
+/// The keys and rules of an OAUTHBEARER listener. The console's client id replaces the listener's audience.
+pub struct Verifier<'a> {
+    pub keys: &'a KeySet,
+    pub rules: &'a Rules,
+    pub client_id: &'a str,
+}
+
+impl Session {
+    pub fn parse(text: &str) -> Option<Self> {
+        let (secret, id_token) = text.split_once('.')?;
+        Some(Self {
+            secret: secret.to_owned(),
+            id_token: id_token.to_owned(),
+        })
+    }
+
+    pub fn encode(&self) -> String {
+        format!("{}.{}", self.secret, self.id_token)
+    }
+
+    pub fn id_token(&self) -> &str {
+        &self.id_token
+    }
+}
+
+impl Verifier<'_> {
+    pub fn verify(&self, session: &Session, now_ms: i64) -> Result<SessionUser, LoginError> {
+        // The token parser tolerates characters that a cookie cannot hold.
+        let is_compact = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.=".contains(&byte);
+        if !session.id_token.bytes().all(is_compact) {
+            return Err(LoginError::InvalidToken("it is not in compact form"));
+        }
+        let token = Token::parse(&session.id_token).map_err(LoginError::InvalidToken)?;
+        if !token.is_signed_by(self.keys) {
+            return Err(LoginError::InvalidToken(
+                "it is not signed by a key from sasl.oauthbearer.jwks.endpoint.url",
+            ));
+        }
+        let text = |claim: &str| token.claims().get(claim).and_then(Value::as_str);
+        if text("iss") != self.rules.issuer.as_deref() {
+            return Err(LoginError::WrongIssuer(quote(
+                text("iss").unwrap_or("nothing"),
+            )));
+        }
+        let rules = Rules {
+            audience: vec![self.client_id.to_owned()],
+            ..self.rules.clone()
+        };
+        if !token.is_for(&rules.audience) || text("azp").is_some_and(|id| id != self.client_id) {
+            return Err(LoginError::WrongClient);
+        }
+        let nonce = nonce(&session.secret);
+        if !text("nonce").is_some_and(|found| is_same(found.as_bytes(), nonce.as_bytes())) {
+            return Err(LoginError::WrongNonce);
+        }
+        check_clock(&token, rules.skew_ms, now_ms)?;
+        if token.claimed(&rules).is_none() {
+            return Err(LoginError::NoSubject(rules.subject));
+        }
+        let bearer = token.check(Some(self.keys), &rules, now_ms);
+        let bearer = bearer.map_err(LoginError::InvalidToken)?;
+        Ok(SessionUser {
+            principal: Principal::user(&bearer.name),
+            expires_ms: bearer.ends_ms,
+            nonce,
+        })
+    }
+
+    /// Detects a provider that identifies users differently in its two kinds of token. An access token that the listener would reject is
+    /// meant for another service, and is ignored.
+    pub fn compare_access_token(
+        &self,
+        user: &SessionUser,
+        access_token: &str,
+        now_ms: i64,
+    ) -> Result<(), LoginError> {
+        let Ok(token) = Token::parse(access_token) else {
+            return Ok(());
+        };
+        let Ok(bearer) = token.check(Some(self.keys), self.rules, now_ms) else {
+            return Ok(());
+        };
+        match Principal::user(&bearer.name) == user.principal {
+            true => Ok(()),
+            false => Err(LoginError::DifferentUser),
+        }
+    }
+}
+
+/// Expiry has no tolerance: the cookie of an expired token would be dropped at once, and the browser would log in again in a loop.
+fn check_clock(token: &Token<'_>, skew_ms: i64, now_ms: i64) -> Result<(), LoginError> {
+    let time_ms = |claim: &str| token.time_ms(claim).map_err(LoginError::InvalidToken);
+    if let Some(expires_ms) = time_ms("exp")?.filter(|expires_ms| *expires_ms <= now_ms) {
+        return Err(LoginError::Expired(
+            now_ms.saturating_sub(expires_ms) / 1000,
+        ));
+    }
+    let starts_ms = time_ms("iat")?.max(time_ms("nbf")?);
+    match starts_ms.map(|starts_ms| starts_ms.saturating_sub(now_ms)) {
+        Some(ahead_ms) if ahead_ms > skew_ms => Err(LoginError::ClockSkew(ahead_ms / 1000)),
+        _ => Ok(()),
+    }
+}
+
+/// Whether the token was issued for a console login, on this cluster or another.
+pub fn is_console_token(token: &Token<'_>) -> bool {
+    let nonce = token.claims().get("nonce").and_then(Value::as_str);
+    nonce.is_some_and(|nonce| nonce.starts_with(NONCE_PREFIX))
+}
+
+/// The sessions that were ended on this broker. At the limit, the session that expires first is forgotten.
+#[derive(Debug, Default)]
+pub struct LoggedOut(BTreeSet<(i64, String)>);
+
+impl LoggedOut {
+    pub fn insert(&mut self, user: SessionUser) {
+        self.0.insert((user.expires_ms, user.nonce));
+        if self.0.len() > MAX_LOGOUTS {
+            self.0.pop_first();
+        }
+    }
+
+    pub fn contains(&self, user: &SessionUser) -> bool {
+        self.0.contains(&(user.expires_ms, user.nonce.clone()))
+    }
+}
