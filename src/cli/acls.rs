@@ -24,7 +24,7 @@ pub struct Acls {
 /// The principal, operations and resource of an ACL.
 #[derive(Debug, Args)]
 struct Rule {
-    /// The principal: User:NAME, or User:* for all users
+    /// The principal: User:NAME, User:* for all users, or Group:NAME for a group in OAuth tokens
     principal: Principal,
     /// Comma-separated operations (read, write, describe, create, delete, alter, …), or all
     operations: Operations,

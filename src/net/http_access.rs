@@ -5,7 +5,7 @@
 //!
 //! * `http.token`;
 //! * the PLAIN or SCRAM password of a user who may make the same change over the Kafka protocol;
-//! * the console session of such a user (`single_sign_on`);
+//! * a signed OAuth token or a console session (`single_sign_on`) of such a user;
 //! * the token in the data directory, which proves that the command runs as the owner of the data.
 //!
 //! Passwords are accepted, and prompted for, only over TLS or from this machine. If every listener requires a certificate along
@@ -39,7 +39,7 @@ use dohle_runtime::monitoring::log_limit::Repeated;
 use dohle_security::acl::{AclSet, PatternType};
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::http_login::Shown;
-use dohle_security::sasl::Mechanism;
+use dohle_security::sasl::{Mechanism, check_bearer};
 use dohle_security::scram::ScramMechanism;
 use dohle_security::{Authorizer, Operation, Principal, ResourceType, is_same};
 
@@ -281,6 +281,16 @@ impl Access {
         self.known.get()?.users.listeners()
     }
 
+    /// The user of an OAuth token that a listener accepts. Unsigned tokens are never accepted here.
+    fn oauth_user(&self, token: &str) -> Option<Principal> {
+        let listeners = self.listeners()?;
+        let identity = logins(&listeners)
+            .filter_map(|sasl| sasl.bearers.as_deref())
+            .filter(|authority| !authority.is_nobody())
+            .find_map(|authority| check_bearer(authority, token).ok())?;
+        Some(identity.principal)
+    }
+
     /// `knows_users`: a login is as good as a token.
     async fn log_in(
         &self,
@@ -302,7 +312,10 @@ impl Access {
             Shown::Basic { .. } if knows_users => return Err(Refused::InTheClear),
             // Who is asked for a password sends it before it can hear that it should not have.
             _ if !takes_logins => return Err(Refused::NeedsToken),
-            Shown::Bearer(_) => return Err(Refused::WrongToken),
+            Shown::Bearer(token) => {
+                let user = self.oauth_user(&token).ok_or(Refused::WrongToken)?;
+                return Ok(Visitor::User(user));
+            }
             _ => return Err(Refused::ShowsNothing),
         };
         let known = self.known.get().ok_or(Refused::TooSoon)?;

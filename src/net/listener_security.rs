@@ -28,6 +28,7 @@ use dohle_base::config::{
 use dohle_security::jaas::PlainUsers;
 use dohle_security::principal_mapping::PrincipalMapping;
 use dohle_security::sasl::Mechanism;
+use dohle_security::user_groups::GroupClaim;
 use dohle_security::{Principal, certificate, subject};
 
 const RULES: &str = "ssl.principal.mapping.rules";
@@ -376,7 +377,14 @@ fn authority(of: Of<'_>) -> Result<Authority, ListenerSecurityError> {
                 false => of.tls_fault(error),
             })?;
     }
-    Authority::new(&options, Some(tls)).map_err(|(option, why)| of.fault(option, why))
+    let services = of.config.services();
+    let group_claim = GroupClaim::new(
+        services.sasl_oauthbearer_groups_claim_name.as_deref(),
+        &services.sasl_oauthbearer_groups_claim_delimiter,
+    );
+    Authority::new(&options, Some(tls))
+        .map(|authority| authority.with_group_claim(group_claim))
+        .map_err(|(option, why)| of.fault(option, why))
 }
 
 /// Of each mechanism by itself: what is wrong with one hides nothing of another.

@@ -364,7 +364,7 @@ impl Login {
             node.own_keys.note_unheard();
         }
         if let (Ok(Step { is: Some(is), .. }), Some(before)) = (&stepped, &tokens.again)
-            && is.principal != before.is
+            && !is.principal.is_same_user(&before.is)
         {
             let (old, new) = (&before.is, &is.principal);
             stepped = Err(Refusal {

@@ -22,6 +22,7 @@ use dohle_security::jwt::{Bearer, KeySet, Refused, Rules, Token};
 use dohle_security::key_schedule::KeySchedule;
 use dohle_security::oauth::Bearers;
 use dohle_security::oidc::{LoginError, Verifier, is_console_token};
+use dohle_security::user_groups::{GroupClaim, UserGroups};
 
 #[doc(hidden)]
 pub use crate::http_client::ClientTls as Roots;
@@ -60,6 +61,7 @@ impl Source {
 pub struct Authority {
     source: Source,
     rules: Rules,
+    group_claim: GroupClaim,
     tls: ClientTls,
     keys: ArcSwapOption<KeySet>,
     /// A token referred to an unknown key.
@@ -115,6 +117,7 @@ impl Authority {
                 scope: options.sasl_oauthbearer_scope_claim_name.clone(),
                 is_signed: !is_unsecured,
             },
+            group_claim: GroupClaim::default(),
             tls: tls.unwrap_or_else(|| ClientTls::of_node(options)),
             keys: ArcSwapOption::empty(),
             lacks_key: AtomicBool::new(false),
@@ -130,6 +133,13 @@ impl Authority {
             read.map_err(|why| ("sasl.oauthbearer.jwks.endpoint.url", why))?;
         }
         Ok(authority)
+    }
+
+    pub(crate) fn with_group_claim(self, group_claim: GroupClaim) -> Self {
+        Self {
+            group_claim,
+            ..self
+        }
     }
 
     pub fn is_nobody(&self) -> bool {
@@ -170,6 +180,7 @@ impl Authority {
         verify(&Verifier {
             keys: &keys,
             rules: &self.rules,
+            group_claim: &self.group_claim,
             client_id,
         })
     }
@@ -275,6 +286,10 @@ impl Bearers for Authority {
             }
         }
         token.check(keys.as_deref(), &self.rules, wall_clock().0)
+    }
+
+    fn groups(&self, token: &str) -> Result<UserGroups, Refused> {
+        self.group_claim.read(&Token::parse(token)?)
     }
 
     fn claimed(&self, token: &str) -> Option<String> {

@@ -11,6 +11,7 @@ use imbl::OrdMap;
 use minicbor::{Decode, Encode};
 
 use crate::authorizer::{Operation, ResourceType};
+use crate::user_groups::UserGroups;
 
 /// Any name, host or user.
 pub const WILDCARD: &str = "*";
@@ -338,6 +339,16 @@ impl AclSet {
 
     /// A denial counts more than whatever allows.
     pub fn verdict(&self, asked: &Asked<'_>, resource: ResourceType, name: &str) -> Verdict {
+        self.verdict_with_groups(asked, &UserGroups::default(), resource, name)
+    }
+
+    pub(crate) fn verdict_with_groups(
+        &self,
+        asked: &Asked<'_>,
+        groups: &UserGroups,
+        resource: ResourceType,
+        name: &str,
+    ) -> Verdict {
         let names = |pattern| self.0.get(&(resource, pattern)).into_iter();
         let literal = names(PatternType::Literal)
             .flat_map(|names| [name, WILDCARD].map(|name| names.acls.get(name)))
@@ -348,7 +359,7 @@ impl AclSet {
             if verdict == Verdict::Unknown {
                 verdict = Verdict::Denied;
             }
-            for acl in acls.iter().filter(|acl| applies(acl, asked)) {
+            for acl in acls.iter().filter(|acl| applies(acl, asked, groups)) {
                 match acl.permission {
                     Permission::Deny => return Verdict::Denied,
                     Permission::Allow => verdict = Verdict::Allowed,
@@ -359,10 +370,9 @@ impl AclSet {
     }
 
     /// The decision of the ACLs that match `name`, apply to the request, and have a name that starts with `namespace`. `None` if there are none.
-    #[doc(hidden)]
-    pub fn decide_within(
+    pub(crate) fn decide_within(
         &self,
-        asked: &Asked<'_>,
+        (asked, groups): (&Asked<'_>, &UserGroups),
         resource: ResourceType,
         namespace: &str,
         name: &str,
@@ -371,7 +381,8 @@ impl AclSet {
         let literal = names(PatternType::Literal).filter_map(|names| names.acls.get(name));
         let prefixed = names(PatternType::Prefixed).flat_map(|names| names.prefixes(name));
         let acls = literal.chain(prefixed).flat_map(|acls| acls.iter());
-        let relevant = acls.filter(|acl| acl.name.starts_with(namespace) && applies(acl, asked));
+        let relevant =
+            acls.filter(|acl| acl.name.starts_with(namespace) && applies(acl, asked, groups));
         relevant
             .map(|acl| acl.permission == Permission::Allow)
             .min()
@@ -379,9 +390,18 @@ impl AclSet {
 
     /// Whether there is some resource of this type, whatever its name, with which it would be allowed.
     pub fn allows_any(&self, asked: &Asked<'_>, resource: ResourceType) -> bool {
+        self.allows_any_with_groups(asked, &UserGroups::default(), resource)
+    }
+
+    pub(crate) fn allows_any_with_groups(
+        &self,
+        asked: &Asked<'_>,
+        groups: &UserGroups,
+        resource: ResourceType,
+    ) -> bool {
         let of_type = || {
             let acls = self.iter().filter(|acl| acl.resource == resource);
-            acls.filter(|acl| applies(acl, asked))
+            acls.filter(|acl| applies(acl, asked, groups))
         };
         let denied: Vec<&Acl> = of_type()
             .filter(|acl| acl.permission == Permission::Deny)
@@ -403,9 +423,11 @@ impl AclSet {
     }
 }
 
-/// Whether an entry of the resource is about who asks and what is asked.
-fn applies(acl: &Acl, asked: &Asked<'_>) -> bool {
-    let of_user = acl.principal == ANY_USER || acl.principal == asked.principal;
+/// Whether the ACL matches the request's user or one of the user's groups, its operation and its host.
+fn applies(acl: &Acl, asked: &Asked<'_>, groups: &UserGroups) -> bool {
+    let of_user = acl.principal == ANY_USER
+        || acl.principal == asked.principal
+        || groups.match_acl(&acl.principal);
     of_user && covers(acl, asked.operation) && is_from(&acl.host, asked.host)
 }
 

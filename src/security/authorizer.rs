@@ -169,7 +169,7 @@ impl Authorizer {
     ) -> bool {
         let (kind, name) = resource;
         self.judge(asker, operation, |asked, allow_where_no_acl| {
-            match acls.verdict(asked, kind, name) {
+            match acls.verdict_with_groups(asked, asker.principal.groups(), kind, name) {
                 Verdict::Allowed => true,
                 Verdict::Denied => false,
                 Verdict::Unknown => allow_where_no_acl,
@@ -194,13 +194,13 @@ impl Authorizer {
             .or_else(|| subject.strip_suffix("-key"));
         let topic = topic.filter(|topic| !topic.contains(':'));
         self.judge(asker, operation, |asked, _| {
-            let denies = |name: &str| {
-                acls.decide_within(asked, ResourceType::Topic, "", name) == Some(false)
-            };
+            let user = (asked, asker.principal.groups());
+            let denies =
+                |name: &str| acls.decide_within(user, ResourceType::Topic, "", name) == Some(false);
             if denies("*") || topic.is_some_and(denies) {
                 return false;
             }
-            let decision = acls.decide_within(asked, ResourceType::Topic, NAMESPACE, &own);
+            let decision = acls.decide_within(user, ResourceType::Topic, NAMESPACE, &own);
             decision.unwrap_or_else(|| {
                 self.allows(
                     acls,
@@ -223,7 +223,7 @@ impl Authorizer {
         // With a name that nobody has, as Kafka asks.
         self.allows(acls, asker, operation, (resource, "hardcode"))
             || self.judge(asker, operation, |asked, _| {
-                acls.allows_any(asked, resource)
+                acls.allows_any_with_groups(asked, asker.principal.groups(), resource)
             })
     }
 
@@ -244,7 +244,10 @@ impl Authorizer {
             return true;
         }
         let principal = asker.principal.to_string();
-        if super_users.contains(&principal) {
+        let groups = asker.principal.groups();
+        let has_super_group =
+            !groups.is_empty() && super_users.iter().any(|entry| groups.contains(entry));
+        if has_super_group || super_users.contains(&principal) {
             return true;
         }
         let asked = Asked {

@@ -29,6 +29,8 @@ pub mod server_certificate;
 pub mod signature;
 pub mod subject;
 pub mod token_bucket;
+#[doc(hidden)]
+pub mod user_groups;
 
 pub use authorizer::{Authorizer, Operation, ResourceType};
 pub use principal::{Principal, USER};

@@ -1,6 +1,7 @@
 //! OAUTHBEARER (RFC 7628): the client's initial response, and the error that is sent when its token is rejected.
 
 use crate::jwt::{Bearer, Refused};
+use crate::user_groups::UserGroups;
 
 /// Whoever knows which tokens are good.
 pub trait Bearers {
@@ -9,6 +10,12 @@ pub trait Bearers {
     /// Whom a token names, good or not: for the log.
     fn claimed(&self, _token: &str) -> Option<String> {
         None
+    }
+
+    /// The groups in a token that `check` has accepted.
+    #[doc(hidden)]
+    fn groups(&self, _token: &str) -> Result<UserGroups, Refused> {
+        Ok(UserGroups::default())
     }
 }
 

@@ -58,7 +58,7 @@ pub enum LoginError {
     )]
     NoSubject(String),
     #[error(
-        "the ID token and the access token for Kafka identify the user differently; configure the provider to put the same claims in both"
+        "the ID token and the access token for Kafka differ in the user's name or groups; configure the provider to put the same claims in both"
     )]
     DifferentUser,
     #[error("the ID token is invalid: {0}")]

@@ -6,12 +6,15 @@
 use std::sync::Arc;
 
 use crate::peer_login::ProvenServer;
+use crate::user_groups::UserGroups;
 
 /// `User:ANONYMOUS` until it authenticates.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Principal {
     kind: Kind,
     name: Arc<str>,
+    /// Part of equality, so that a cache keyed by principal cannot mix up two logins with different groups.
+    groups: UserGroups,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -32,7 +35,25 @@ impl Principal {
         Self {
             kind: Kind::User,
             name: name.into(),
+            groups: UserGroups::default(),
         }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_groups(self, groups: UserGroups) -> Self {
+        Self { groups, ..self }
+    }
+
+    #[doc(hidden)]
+    pub fn groups(&self) -> &UserGroups {
+        &self.groups
+    }
+
+    /// Compares the type and name, but not the groups.
+    #[doc(hidden)]
+    pub fn is_same_user(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.name == other.name
     }
 
     pub fn kind(&self) -> &'static str {
@@ -57,6 +78,7 @@ impl From<ProvenServer> for Principal {
         Self {
             kind: Kind::Server,
             name: server.node().to_string().into(),
+            groups: UserGroups::default(),
         }
     }
 }

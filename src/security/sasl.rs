@@ -235,13 +235,9 @@ impl Login {
                     "OAUTHBEARER is not configured on this listener",
                 ))?;
                 self.claimed = bearers.claimed(response.token);
-                match bearers.check(response.token) {
-                    Ok(bearer) => {
-                        check_acts_for(&response.acts_for, &bearer.name)?;
-                        let is = Identity {
-                            ends_ms: Some(bearer.ends_ms),
-                            ..Principal::user(&bearer.name).into()
-                        };
+                match check_bearer(bearers, response.token) {
+                    Ok(is) => {
+                        check_acts_for(&response.acts_for, is.principal.name())?;
                         Ok(Step::done(Vec::new(), is))
                     }
                     Err(why) => {
@@ -316,6 +312,17 @@ fn plain(token: &[u8], users: &PlainUsers, claimed: &mut Option<String>) -> Resu
     }
     check_acts_for(acts_for, user)?;
     Ok(Step::done(Vec::new(), Principal::user(user)))
+}
+
+/// Verifies an OAuth token, and returns its user with the user's groups.
+#[doc(hidden)]
+pub fn check_bearer(bearers: &dyn Bearers, token: &str) -> Result<Identity, Refused> {
+    let bearer = bearers.check(token)?;
+    let principal = Principal::user(&bearer.name).with_groups(bearers.groups(token)?);
+    Ok(Identity {
+        ends_ms: Some(bearer.ends_ms),
+        ..principal.into()
+    })
 }
 
 fn check_acts_for(acts_for: &str, user: &str) -> Result<(), Refusal> {

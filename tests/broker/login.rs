@@ -88,7 +88,7 @@ impl Client {
     }
 
     /// The error code that begins the answer, behind the correlation id.
-    async fn code(&mut self) -> Option<i16> {
+    pub(crate) async fn code(&mut self) -> Option<i16> {
         let frame = self.next().await?;
         Some(i16::from_be_bytes(frame[4..6].try_into().unwrap()))
     }

@@ -10,6 +10,7 @@
 
 mod commands;
 mod embedded;
+mod group_acls;
 mod http_names;
 mod http_rights;
 mod https;

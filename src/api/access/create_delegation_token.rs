@@ -1,6 +1,7 @@
 //! CreateDelegationToken (38), versions 1–3 (KIP-48): issues a token with which other clients can log in as the authenticated user.
 //!
-//! v2 is flexible; v3 can create tokens for another user (KIP-373). Matches Apache Kafka 4.4.0.
+//! v2 is flexible; v3 can create tokens for another user (KIP-373). Matches Apache Kafka 4.4.0, except for users with groups
+//! (`may_shed_groups`).
 
 use kafka_protocol::messages::{CreateDelegationTokenRequest, CreateDelegationTokenResponse};
 use ring::rand::{SecureRandom, SystemRandom};
@@ -14,6 +15,7 @@ use dohle_base::types::TopicId;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::delegation_tokens::TokenCommand;
 use dohle_controller::security_changes::{SecurityCommand, SecurityReply};
+use dohle_security::authorizer::Requester;
 use dohle_security::delegation_token::{DelegationToken, TokenUser, credentials, password};
 use dohle_security::{Operation, ResourceType, USER};
 
@@ -70,6 +72,19 @@ struct Wanted {
     max_lifetime_ms: i64,
 }
 
+/// A login with a delegation token has no groups, and so escapes their deny ACLs. A user with groups therefore needs an explicit grant.
+fn may_shed_groups(ctx: &RequestContext, owner: &str) -> bool {
+    let user = Requester {
+        principal: &ctx.principal,
+        host: ctx.client.ip(),
+    };
+    let image = ctx.node.metadata();
+    let (acls, resource) = (image.security().acls(), (ResourceType::User, owner));
+    let strict = ctx.node.authorizer.strict();
+    ctx.principal.groups().is_empty()
+        || strict.allows(acls, user, Operation::CreateTokens, resource)
+}
+
 /// With its password.
 async fn create(
     ctx: &RequestContext,
@@ -82,6 +97,17 @@ async fn create(
     if wanted.owner != wanted.requester
         && !ctx.authorize(Operation::CreateTokens, ResourceType::User, &owner)
     {
+        return Err(ErrorCode::DelegationTokenAuthorizationFailed.into());
+    }
+    if wanted.owner == wanted.requester && !may_shed_groups(ctx, &owner) {
+        let resource = (ResourceType::User, owner.as_str());
+        let denials = &ctx.node.denials;
+        denials.tell(
+            &ctx.principal,
+            ctx.client,
+            Operation::CreateTokens,
+            resource,
+        );
         return Err(ErrorCode::DelegationTokenAuthorizationFailed.into());
     }
     if wanted.renewers.iter().any(|renewer| renewer.kind != USER) {

@@ -39,7 +39,13 @@ pub fn doubts(config: &BrokerConfig) -> Vec<String> {
     });
     doubts
         .chain(doubled_backslashes(config))
-        .chain(super_users(&config.super_users))
+        .chain(super_users(
+            &config.super_users,
+            config
+                .services()
+                .sasl_oauthbearer_groups_claim_name
+                .is_some(),
+        ))
         .chain(even_voters(config))
         .collect()
 }
@@ -90,10 +96,10 @@ fn doubt(option: &str, value: &str) -> Option<&'static str> {
 }
 
 /// Those whom nobody can be. Kafka does not start with some of them.
-fn super_users(value: &str) -> impl Iterator<Item = String> {
+fn super_users(value: &str, has_groups: bool) -> impl Iterator<Item = String> {
     let begins = |user: &str| {
         let kind = user.trim_start().split_once(':');
-        kind.is_some_and(|(kind, _)| kind.eq_ignore_ascii_case("User"))
+        kind.is_some_and(|(kind, _)| kind.eq_ignore_ascii_case("User") || kind == "Group")
     };
     let users = value.split(';').map(str::trim);
     users
@@ -105,10 +111,15 @@ fn super_users(value: &str) -> impl Iterator<Item = String> {
                 return Some(format!("super.users: {told}: {user}"));
             }
             let name = match user.split_once(':') {
-                Some(("User", "" | "*")) => {
+                Some(("User" | "Group", "" | "*")) => {
                     return Some(format!("super.users: {user} matches no user"));
                 }
-                Some(("User", name)) if name == name.trim() => return None,
+                Some(("Group", _)) if !has_groups => {
+                    return Some(format!(
+                        "super.users: {user} matches no user, because sasl.oauthbearer.groups.claim.name is not set"
+                    ));
+                }
+                Some(("User" | "Group", name)) if name == name.trim() => return None,
                 Some(("User", name)) => name.trim(),
                 Some((kind, name)) if kind.chars().all(char::is_alphabetic) => name,
                 _ => user,
@@ -203,18 +214,19 @@ mod tests {
 
     #[test]
     fn super_users_that_nobody_can_be_are_named() {
+        assert_eq!(super_users("Group:a;User:b", true).count(), 0);
         for (value, told) in [
             ("User:a; User:CN=b,O=c ;;User:d:e", &[][..]),
             ("User:a,User:b", &["semicolons"]),
             ("User:a, user:b;User:c", &["semicolons"]),
             ("user:a;b", &["User:a?", "User:b?"]),
-            ("Group:a;CN=a:b", &["User:a?", "User:CN=a:b?"]),
+            ("Group:a;CN=a:b", &["groups.claim.name", "User:CN=a:b?"]),
             (
                 "User: a;User:;User:*",
                 &["User:a?", "User: matches no", "User:* matches no"],
             ),
         ] {
-            let lines: Vec<String> = super_users(value).collect();
+            let lines: Vec<String> = super_users(value, false).collect();
             assert_eq!(lines.len(), told.len(), "{lines:?}");
             for (line, told) in lines.iter().zip(told) {
                 assert!(line.contains(told), "{line}");

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{LoginError, NONCE_PREFIX, nonce, quote};
 use crate::jwt::{KeySet, Rules, Token};
+use crate::user_groups::GroupClaim;
 use crate::{Principal, is_same};
 
 const MAX_LOGOUTS: usize = 10_000;
@@ -29,6 +30,7 @@ pub struct SessionUser {
 pub struct Verifier<'a> {
     pub keys: &'a KeySet,
     pub rules: &'a Rules,
+    pub group_claim: &'a GroupClaim,
     pub client_id: &'a str,
 }
 
@@ -86,8 +88,12 @@ impl Verifier<'_> {
         }
         let bearer = token.check(Some(self.keys), &rules, now_ms);
         let bearer = bearer.map_err(LoginError::InvalidToken)?;
+        let groups = self
+            .group_claim
+            .read(&token)
+            .map_err(LoginError::InvalidToken)?;
         Ok(SessionUser {
-            principal: Principal::user(&bearer.name),
+            principal: Principal::user(&bearer.name).with_groups(groups),
             expires_ms: bearer.ends_ms,
             nonce,
         })
@@ -107,7 +113,11 @@ impl Verifier<'_> {
         let Ok(bearer) = token.check(Some(self.keys), self.rules, now_ms) else {
             return Ok(());
         };
-        match Principal::user(&bearer.name) == user.principal {
+        let groups = self
+            .group_claim
+            .read(&token)
+            .map_err(|_| LoginError::DifferentUser)?;
+        match Principal::user(&bearer.name).with_groups(groups) == user.principal {
             true => Ok(()),
             false => Err(LoginError::DifferentUser),
         }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::jwt::{KeySet, Rules, Token};
+use crate::user_groups::GroupClaim;
 
 const ISSUER: &str = "https://id.example";
 const NOW_MS: i64 = 1_000_000;
@@ -56,6 +57,7 @@ fn with_verifier<T>(run: impl FnOnce(&Verifier<'_>) -> T) -> T {
     run(&Verifier {
         keys: &keys,
         rules: &rules,
+        group_claim: &GroupClaim::new(Some("groups"), ","),
         client_id: "console",
     })
 }
@@ -130,6 +132,7 @@ fn an_access_token_for_kafka_must_identify_the_same_user() {
     let user = verify(token(1, &json!({}))).unwrap();
     for (access_token, is_accepted) in [
         ("opaque".to_owned(), true),
+        (token(1, &json!({"aud": "kafka", "groups": "a"})), false),
         (token(1, &json!({"aud": "kafka"})), true),
         (token(1, &json!({"aud": "mail", "sub": "a@example"})), true),
         (
