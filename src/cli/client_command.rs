@@ -3,35 +3,44 @@
 use clap::Subcommand;
 
 use super::{
-    acls, configs, consume, explain, groups, log, produce, quotas, reassign, schemas, topics,
-    transactions, users,
+    acls, brokers, configs, consume, explain, groups, log, produce, quotas, reassign, schemas,
+    topics, transactions, users,
 };
 use crate::selection::Cluster;
 
 #[derive(Debug, Subcommand)]
 pub enum ClientCommand {
     /// List, describe, create, delete and alter topics
-    #[command(alias = "topic")]
+    #[command(visible_alias = "topic")]
     Topics(topics::Topics),
     /// Write records to a topic
     Produce(produce::Produce),
     /// Read records from topics
     Consume(consume::Consume),
     /// List, register, check, compare, delete and import schemas
+    #[command(visible_alias = "schema")]
     Schemas(schemas::Schemas),
     /// List, describe and delete consumer groups, and reset their offsets
+    #[command(visible_alias = "group")]
     Groups(groups::Groups),
     /// Show and change the options of topics, brokers and groups at runtime
     Configs(configs::Configs),
     /// List, add and remove ACLs
+    #[command(visible_alias = "acl")]
     Acls(acls::Acls),
     /// Manage SCRAM users and their passwords
+    #[command(visible_alias = "user")]
     Users(users::Users),
     /// List, set and remove client quotas
+    #[command(visible_alias = "quota")]
     Quotas(quotas::Quotas),
+    /// List the brokers of the cluster
+    #[command(visible_alias = "broker")]
+    Brokers(brokers::Brokers),
     /// Move the replicas of a topic to other brokers
     Reassign(reassign::Reassign),
     /// List transactional ids and describe transactions
+    #[command(visible_alias = "transaction")]
     Transactions(transactions::Transactions),
     /// Show log sizes, delete old records, and verify log files
     Log(log::Log),
@@ -50,6 +59,7 @@ pub fn run(command: ClientCommand, cluster: &Cluster) -> Result<(), String> {
         ClientCommand::Acls(acls) => acls::run(acls, cluster),
         ClientCommand::Users(users) => users::run(users, cluster),
         ClientCommand::Quotas(quotas) => quotas::run(quotas, cluster),
+        ClientCommand::Brokers(brokers) => brokers::run(&brokers, cluster),
         ClientCommand::Reassign(reassign) => reassign::run(reassign, cluster),
         ClientCommand::Transactions(transactions) => transactions::run(transactions, cluster),
         ClientCommand::Log(log) => log::run(log, cluster),

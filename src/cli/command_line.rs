@@ -14,20 +14,30 @@ use crate::selection::{Inputs, Invocation, Kind, Properties};
 use crate::terminal::secrets;
 use crate::{Cli, Command, NodeArgs, lines, variables};
 
-const BOOTSTRAP_SERVER: &str = "bootstrap-server";
-const COMMAND_CONFIG: &str = "command-config";
-const CONTEXT: &str = "context";
+pub const BOOTSTRAP_SERVER: &str = "bootstrap-server";
+pub const COMMAND_CONFIG: &str = "command-config";
+pub const CONTEXT: &str = "context";
 const PASSWORD_TIP: &str =
     "the password is read from DOHLE_PASSWORD or standard input, not from an argument";
 
 /// All commands and flags. The connection flags are added here, so that no command can read them itself.
 pub fn definition() -> clap::Command {
     Cli::command().mut_subcommands(|command| {
+        let command = command.mut_subcommands(with_short_name);
         match ClientCommand::has_subcommand(command.get_name()) {
             true => with_connection_flags(command),
             false => command,
         }
     })
+}
+
+fn with_short_name(action: clap::Command) -> clap::Command {
+    let alias = match action.get_name() {
+        "list" => "ls",
+        "delete" | "remove" => "rm",
+        _ => return action,
+    };
+    action.visible_alias(alias)
 }
 
 fn with_connection_flags(command: clap::Command) -> clap::Command {
@@ -45,7 +55,8 @@ fn with_connection_flags(command: clap::Command) -> clap::Command {
             BOOTSTRAP_SERVER,
             "HOST:PORT",
             "Comma-separated brokers to connect to [default: bootstrap.servers from the client properties, or localhost:9092]",
-        ),
+        )
+        .short('b'),
         flag(
             COMMAND_CONFIG,
             "FILE",
@@ -115,9 +126,14 @@ fn explain_unexpected(mut error: clap::Error, words: &[OsString]) -> clap::Error
     let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
     let position = words.iter().rposition(|word| *word == argument);
     let previous = position.and_then(|position| words.get(position.checked_sub(1)?));
-    let sets_password = words.windows(2).any(|pair| pair == ["users", "set"]);
+    let sets_password = words
+        .windows(2)
+        .any(|pair| pair == ["users", "set"] || pair == ["user", "set"]);
     let follows_secret = previous.is_some_and(|word| secrets::may_continue(word));
-    let flag = argument.strip_prefix("--");
+    let flag = match argument.as_str() {
+        "-b" => Some(BOOTSTRAP_SERVER),
+        argument => argument.strip_prefix("--"),
+    };
     let tip = match flag {
         Some(BOOTSTRAP_SERVER | COMMAND_CONFIG | CONTEXT) => format!(
             "{argument} goes after the name of a client command, as in `dohle topics list {argument} …`. \

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use dohle_client::config_units::{readable, to_kafka_value};
 use dohle_client::configs::{BROKER, TOPIC};
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
@@ -110,7 +111,7 @@ enum Action {
     Set {
         /// topic/NAME, broker/ID, broker (the defaults for all brokers), group/NAME, logger/ID or client-metrics/NAME
         resource: Resource,
-        /// The options to change
+        /// The options to change. Sizes and durations may have a unit: retention.ms=7d, retention.bytes=10GiB
         #[arg(required = true, value_name = "KEY=VALUE")]
         configs: Vec<String>,
     },
@@ -132,7 +133,7 @@ pub fn run(configs: Configs, cluster: &Cluster) -> Result<(), String> {
             output,
         } => cluster.run(async |client| {
             let configs = describe(client, &resource).await?;
-            rows(&configs, all).print(output);
+            rows(&configs, all, output).print(output);
             Ok(())
         }),
         Action::Set { resource, configs } => change(cluster, &resource, changes(&configs, &[])?),
@@ -156,10 +157,11 @@ fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-pub fn pair(config: &str) -> Result<(&str, &str), String> {
+/// Splits `KEY=VALUE`, and converts a value such as `7d` to the option's own unit.
+pub fn pair(config: &str) -> Result<(&str, String), String> {
     let pair = config.split_once('=');
     let (key, value) = pair.ok_or_else(|| format!("{config}: expected KEY=VALUE"))?;
-    Ok((key.trim(), value))
+    Ok((key.trim(), to_kafka_value(key.trim(), value)?))
 }
 
 pub fn changes(set: &[String], reset: &[String]) -> Result<Vec<AlterableConfig>, String> {
@@ -172,7 +174,7 @@ pub fn changes(set: &[String], reset: &[String]) -> Result<Vec<AlterableConfig>,
         follows_secret = secrets::may_continue(config);
         let (key, value) = pair(config)?;
         let change = AlterableConfig::default().with_config_operation(SET);
-        changes.push(change.with_name(text(key)).with_value(Some(text(value))));
+        changes.push(change.with_name(text(key)).with_value(Some(text(&value))));
     }
     for key in reset {
         let change = AlterableConfig::default().with_config_operation(DELETE);
@@ -230,10 +232,19 @@ pub fn is_dynamic(config: &DescribeConfigsResourceResult) -> bool {
     source(config.config_source).1
 }
 
-fn rows(configs: &[DescribeConfigsResourceResult], all: bool) -> Rows {
+/// The value with its unit, in a form that `dohle configs set` accepts.
+pub fn readable_value(config: &DescribeConfigsResourceResult) -> Option<String> {
+    let value = config.value.as_deref()?;
+    Some(readable(config.name.as_str(), value).unwrap_or_else(|| value.to_owned()))
+}
+
+fn rows(configs: &[DescribeConfigsResourceResult], all: bool, output: OutputArgs) -> Rows {
     let mut rows = Rows::new(&["option", "value", "set_by", "read_only"]);
     for config in configs.iter().filter(|config| all || is_dynamic(config)) {
-        let value = config.value.as_ref().map(|value| value.as_str());
+        let value = match output.json {
+            true => config.value.as_deref().map(str::to_owned),
+            false => readable_value(config),
+        };
         rows.push(vec![
             json!(config.name.as_str()),
             match config.is_sensitive {
@@ -287,7 +298,8 @@ option  value     set by      read only
 a       v         the topic   -
 c       (hidden)  the broker  -
 ";
-        assert_eq!(rows(&configs, false).table(), expected);
-        assert!(rows(&configs, true).table().contains("default"));
+        let output = OutputArgs::default();
+        assert_eq!(rows(&configs, false, output).table(), expected);
+        assert!(rows(&configs, true, output).table().contains("default"));
     }
 }

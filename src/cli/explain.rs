@@ -70,7 +70,7 @@ enum What {
     /// List active producers and consumers with their client id, user, address, library and throughput
     Clients {
         /// Show only clients that produce to or consume from this topic
-        #[arg(long)]
+        #[arg(long, short = 't')]
         topic: Option<String>,
         /// Also show clients that are connected but idle
         #[arg(long)]

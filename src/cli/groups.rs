@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use dohle_base::types::TopicPartition;
-use dohle_client::log_position::Moment;
+use dohle_client::log_position::{self, Moment};
 use dohle_client::{Client, Group, GroupMember, Range, Reads, When};
 use regex::Regex;
 use serde_json::{Value, json};
@@ -42,17 +42,23 @@ enum Action {
     Reset {
         /// The group id
         group: String,
-        /// The new position: start, end, an offset, -N (N records before the end), a duration ago (15m), or a timestamp
+        /// The new position: start, end, an offset, -N (N records before the end), a duration ago (15m), a time of day (9:00), or a timestamp
         #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
         to: Moment,
         /// Reset only this topic. May be repeated [default: all partitions with committed offsets]
-        #[arg(long)]
+        #[arg(long, short = 't')]
         topic: Vec<String>,
         /// Reset only this partition. May be repeated
-        #[arg(long, value_name = "NUMBER", value_delimiter = ',', requires = "topic")]
+        #[arg(
+            long,
+            short = 'p',
+            value_name = "NUMBER",
+            value_delimiter = ',',
+            requires = "topic"
+        )]
         partition: Vec<i32>,
         /// Apply the reset. Without this flag, the new offsets are only shown
-        #[arg(long)]
+        #[arg(long, short = 'y')]
         yes: bool,
         #[command(flatten)]
         output: OutputArgs,
@@ -303,6 +309,10 @@ async fn reset(
     }
     rows.print(output);
     if !yes {
+        if let Moment::Time(ms) = what.to {
+            let time = log_position::show(ms);
+            super::complain(&format!("the new offsets are those of {time}"));
+        }
         super::complain("dry run; add --yes to apply the new offsets");
     }
     Ok(())

@@ -13,6 +13,7 @@ mod acl_bindings;
 mod acls;
 mod as_owner;
 mod balance;
+mod brokers;
 mod client_command;
 mod cluster;
 mod command_line;
@@ -26,6 +27,7 @@ mod kafka;
 mod link;
 mod log;
 mod log_damage;
+mod name_completion;
 mod output;
 mod produce;
 mod progress;
@@ -172,6 +174,9 @@ enum Command {
 /// Runs the command. Each error is one line on standard error.
 pub fn run() -> ExitCode {
     if let Some(status) = kafka::run(std::env::args_os()) {
+        return status;
+    }
+    if let Some(status) = name_completion::run(std::env::args_os()) {
         return status;
     }
     let (cli, invocation) = command_line::parse(std::env::args_os())

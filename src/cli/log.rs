@@ -47,7 +47,7 @@ enum Action {
         #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
         before: Moment,
         /// Trim only this partition. May be repeated
-        #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
+        #[arg(long, short = 'p', value_name = "NUMBER", value_delimiter = ',')]
         partition: Vec<i32>,
         #[command(flatten)]
         output: OutputArgs,
@@ -244,6 +244,36 @@ pub async fn delete_before(
         }
     }
     Ok(begins)
+}
+
+/// `dohle topics truncate`. Without `yes`, it only shows each partition's range of offsets.
+pub async fn truncate(
+    client: &Client,
+    topic: &str,
+    yes: bool,
+    output: OutputArgs,
+) -> Result<(), Failure> {
+    let range = Range {
+        from: if yes { Moment::End } else { Moment::Start },
+        to: Some(Moment::End),
+        partitions: Vec::new(),
+        committed: false,
+    };
+    if yes {
+        return trim(client, topic, &range, output).await;
+    }
+    let mut rows = Rows::new(&["topic", "partition", "start", "end"]);
+    for (partition, position) in client.positions(&[topic], &range).await? {
+        rows.push(vec![
+            json!(topic),
+            json!(partition.partition.0),
+            json!(position.next),
+            json!(position.until),
+        ]);
+    }
+    rows.print(output);
+    crate::complain("dry run; add --yes to delete all of these records");
+    Ok(())
 }
 
 async fn trim(

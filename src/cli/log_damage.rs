@@ -26,10 +26,10 @@ const REPAIRED_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Debug, Args)]
 pub(crate) struct Verify {
     /// Verify only this topic
-    #[arg(long)]
+    #[arg(long, short = 't')]
     topic: Option<String>,
     /// Verify only this partition of the topic
-    #[arg(long, value_name = "NUMBER", requires = "topic")]
+    #[arg(long, short = 'p', value_name = "NUMBER", requires = "topic")]
     partition: Option<i32>,
     /// Read log.dirs directly. Fails if a broker is using it
     #[arg(long)]
@@ -46,10 +46,10 @@ pub(crate) struct Verify {
 #[derive(Debug, Args)]
 pub(crate) struct Skip {
     /// The topic of the damaged partition
-    #[arg(long)]
+    #[arg(long, short = 't')]
     topic: String,
     /// The damaged partition
-    #[arg(long, value_name = "NUMBER")]
+    #[arg(long, short = 'p', value_name = "NUMBER")]
     partition: i32,
     /// Skip only the damaged ranges within these offsets
     #[arg(long, value_name = "FIRST-LAST")]

@@ -13,7 +13,7 @@ pub struct OutputArgs {
     pub json: bool,
 }
 
-/// Rows under the names of their columns. An underscore is a blank to people.
+/// Rows with named columns. A table shows a number with a unit if the column's name contains `bytes` or ends with `_ms`.
 #[derive(Debug, Default, PartialEq)]
 pub struct Rows {
     columns: Vec<&'static str>,
@@ -53,14 +53,54 @@ impl Rows {
     }
 
     pub fn table(&self) -> String {
-        let head = self.columns.iter().map(|name| name.replace('_', " "));
+        let head = self
+            .columns
+            .iter()
+            .map(|name| name.trim_end_matches("_ms").replace('_', " "));
         let mut lines = vec![head.collect::<Vec<_>>()];
-        lines.extend(self.rows.iter().map(|row| row.iter().map(cell).collect()));
+        for row in &self.rows {
+            let cells = self
+                .columns
+                .iter()
+                .zip(row)
+                .map(|(name, value)| match value.as_u64() {
+                    Some(count) if name.contains("bytes") => short_size(count),
+                    Some(ms) if name.ends_with("_ms") => short_duration(ms),
+                    _ => cell(value),
+                });
+            lines.push(cells.collect());
+        }
         table(&lines)
     }
 }
 
-/// Nothing is a dash.
+/// For example `1.5MiB`. There is no space, so that a script can still split a row into columns.
+fn short_size(bytes: u64) -> String {
+    const UNITS: [(u64, &str); 4] = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    match UNITS.iter().find(|(bits, _)| bytes >> bits > 0) {
+        Some((bits, unit)) => format!("{:.1}{unit}", bytes as f64 / (1_u64 << bits) as f64),
+        None => bytes.to_string(),
+    }
+}
+
+/// In the largest unit that is exact, for example `90s`.
+fn short_duration(ms: u64) -> String {
+    const UNITS: [(u64, &str); 4] = [
+        (86_400_000, "d"),
+        (3_600_000, "h"),
+        (60_000, "min"),
+        (1000, "s"),
+    ];
+    match UNITS
+        .iter()
+        .find(|(unit, _)| ms > 0 && ms.is_multiple_of(*unit))
+    {
+        Some((unit, name)) => format!("{}{name}", ms / unit),
+        None => format!("{ms}ms"),
+    }
+}
+
+/// A missing or empty value is shown as a dash.
 fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
@@ -100,6 +140,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_tables_have_units() {
+        let mut rows = Rows::new(&["free_bytes", "timeout_ms"]);
+        rows.push(vec![json!(1536), json!(60_000)]);
+        assert_eq!(rows.table(), "free bytes  timeout\n1.5KiB      1min\n");
+        assert_eq!(rows.json(), "{\"free_bytes\":1536,\"timeout_ms\":60000}\n");
+    }
 
     #[test]
     fn rows_are_a_table_or_json() {

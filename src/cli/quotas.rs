@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use dohle_client::config_units::{readable, to_kafka_value};
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use dohle_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest, StrBytes};
@@ -24,10 +25,10 @@ pub struct Quotas {
 #[group(required = true, multiple = true)]
 struct Entity {
     /// The user name, or "default" for all users without a quota of their own
-    #[arg(long)]
+    #[arg(long, short = 'u')]
     user: Option<String>,
     /// The client id
-    #[arg(long)]
+    #[arg(long, short = 'c')]
     client: Option<String>,
     /// The client IP address
     #[arg(long, conflicts_with_all = ["user", "client"])]
@@ -88,19 +89,11 @@ impl FromStr for Quota {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, value) = text.split_once('=').ok_or("expected QUOTA=VALUE")?;
-        let units = [("KiB", 10), ("MiB", 20), ("GiB", 30)];
-        let unit = units.iter().find(|(unit, _)| value.ends_with(unit));
-        let (number, factor) = match unit {
-            Some((unit, bits)) => (value.trim_end_matches(unit), 1_u64 << bits),
-            None => (value, 1),
-        };
-        let number: f64 = number.trim().parse().map_err(|_| {
-            format!("{value} is not a number with an optional KiB, MiB or GiB suffix")
-        })?;
-        Ok(Self {
-            name: parse_name(name)?,
-            value: number * factor as f64,
-        })
+        let name = parse_name(name)?;
+        let number = to_kafka_value(name, value)?;
+        let number = number.trim().parse::<f64>();
+        let value = number.map_err(|_| format!("{value} is not a number"))?;
+        Ok(Self { name, value })
     }
 }
 
@@ -152,12 +145,18 @@ async fn list(client: &Client, output: OutputArgs) -> Result<(), Failure> {
         for value in &entry.values {
             let mut names = NAMES.iter();
             let known = names.find(|(_, kafkas)| *kafkas == value.key.as_str());
+            let with_unit = readable(value.key.as_str(), &value.value.to_string());
+            let shown = match with_unit {
+                _ if output.json => json!(value.value),
+                Some(size) => json!(format!("{size}/s")),
+                None => json!(value.value.to_string()),
+            };
             rows.push(vec![
                 name("user"),
                 name("client-id"),
                 name("ip"),
                 json!(known.map_or(value.key.as_str(), |(ours, _)| ours)),
-                json!(value.value),
+                shown,
             ]);
         }
     }

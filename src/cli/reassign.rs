@@ -42,10 +42,10 @@ enum Action {
         #[arg(long, value_name = "ID,ID,…", value_delimiter = ',', required = true)]
         to: Vec<i32>,
         /// The replication factor [default: the number of brokers in --to]
-        #[arg(long, value_name = "COUNT")]
+        #[arg(long, short = 'r', value_name = "COUNT")]
         replicas: Option<usize>,
         /// Move only this partition. May be repeated
-        #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
+        #[arg(long, short = 'p', value_name = "NUMBER", value_delimiter = ',')]
         partition: Vec<i32>,
     },
     /// Cancel a topic's reassignments in progress, keeping the original replicas
@@ -53,7 +53,7 @@ enum Action {
         /// The topic name
         topic: String,
         /// Cancel only this partition. May be repeated
-        #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
+        #[arg(long, short = 'p', value_name = "NUMBER", value_delimiter = ',')]
         partition: Vec<i32>,
     },
 }

@@ -41,6 +41,7 @@ const DESTRUCTIVE: &[&str] = &[
     "reassign move",
     "topics alter",
     "topics delete",
+    "topics truncate",
     "users delete",
     "users set",
 ];

@@ -1,4 +1,4 @@
-//! `dohle topics`: lists, describes, creates, deletes and alters topics.
+//! `dohle topics`: lists, describes, creates, truncates, deletes and alters topics.
 
 use std::collections::BTreeMap;
 
@@ -63,13 +63,18 @@ enum Action {
         #[arg(required = true)]
         topics: Vec<String>,
         /// The number of partitions [default: the brokers' num.partitions]
-        #[arg(long, value_name = "COUNT")]
+        #[arg(long, short = 'p', value_name = "COUNT")]
         partitions: Option<i32>,
         /// The replication factor [default: the brokers' default.replication.factor]
-        #[arg(long, value_name = "COUNT", visible_alias = "replication-factor")]
+        #[arg(
+            long,
+            short = 'r',
+            value_name = "COUNT",
+            visible_alias = "replication-factor"
+        )]
         replicas: Option<i16>,
-        /// A topic option, for example retention.ms=3600000. May be repeated
-        #[arg(long, value_name = "KEY=VALUE")]
+        /// A topic option, for example retention.ms=7d. May be repeated
+        #[arg(long, short = 'c', value_name = "KEY=VALUE")]
         config: Vec<String>,
         /// Skip topics that already exist
         #[arg(long)]
@@ -86,15 +91,26 @@ enum Action {
         #[arg(long)]
         if_exists: bool,
     },
+    /// Delete all records of a topic, and keep the topic and its options
+    #[command(visible_alias = "empty")]
+    Truncate {
+        /// The topic name
+        topic: String,
+        /// Delete the records. Without this flag, their offsets are only shown
+        #[arg(long, short = 'y')]
+        yes: bool,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
     /// Add partitions, or change options
     Alter {
         /// The topic name
         topic: String,
         /// The new total number of partitions. Adding partitions changes which partition a key maps to
-        #[arg(long, value_name = "COUNT")]
+        #[arg(long, short = 'p', value_name = "COUNT")]
         partitions: Option<i32>,
         /// An option to set. May be repeated
-        #[arg(long, value_name = "KEY=VALUE")]
+        #[arg(long, short = 'c', value_name = "KEY=VALUE")]
         config: Vec<String>,
         /// An option to reset to its default. May be repeated
         #[arg(long, value_name = "KEY")]
@@ -128,6 +144,9 @@ pub fn run(topics: Topics, cluster: &Cluster) -> Result<(), String> {
         Action::Delete { topics, if_exists } => {
             cluster.run(async |client| delete(client, &topics, if_exists).await)
         }
+        Action::Truncate { topic, yes, output } => {
+            cluster.run(async |client| crate::log::truncate(client, &topic, yes, output).await)
+        }
         Action::Alter {
             topic,
             partitions,
@@ -157,7 +176,7 @@ fn creatable(configs: &[String]) -> Result<Vec<CreatableTopicConfig>, String> {
     let config = |config: &String| {
         let (key, value) = configs::pair(config)?;
         let config = CreatableTopicConfig::default().with_name(text(key));
-        Ok(config.with_value(Some(text(value))))
+        Ok(config.with_value(Some(text(&value))))
     };
     configs.iter().map(config).collect()
 }
@@ -280,7 +299,7 @@ fn head(topic: &MetadataResponseTopic, configs: &[DescribeConfigsResourceResult]
     let set = configs.iter();
     let set = set.filter(|config| config.config_source == OF_TOPIC);
     let set = set.map(|config| {
-        let value = config.value.as_ref().map_or("", |value| value.as_str());
+        let value = configs::readable_value(config).unwrap_or_default();
         format!("  {}={value}", config.name.as_str())
     });
     let set: String = set.collect();

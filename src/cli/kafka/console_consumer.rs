@@ -114,7 +114,7 @@ fn include(given: &Given) -> Result<Option<Regex>, Ended> {
 }
 
 /// It may be named by an option and by a property, if both say the same.
-fn group(given: &Given, properties: &Properties) -> Result<Option<String>, Ended> {
+pub fn group(given: &Given, properties: &Properties) -> Result<Option<String>, Ended> {
     let named = [
         given.text("group"),
         properties.get("group.id").map(String::as_str),
@@ -280,7 +280,7 @@ async fn show(
 
 /// What is shown of a record: Kafka's properties of the same names.
 #[derive(Debug)]
-struct Format {
+pub struct Format {
     timestamp: bool,
     partition: bool,
     offset: bool,
@@ -343,7 +343,7 @@ impl Type {
 }
 
 impl Format {
-    fn of(given: &Given) -> Result<Self, Ended> {
+    pub fn of(given: &Given) -> Result<Self, Ended> {
         let is_silent = match given.text("formatter") {
             None => false,
             Some(class) if class.ends_with(".DefaultMessageFormatter") => false,
@@ -401,6 +401,16 @@ impl Format {
         &self,
         out: &mut impl io::Write,
         partition: i32,
+        record: (&BatchHeader, &Record<'_>),
+    ) -> io::Result<()> {
+        self.write_delivery(out, (partition, None), record)
+    }
+
+    /// Only a share group has a delivery count.
+    pub fn write_delivery(
+        &self,
+        out: &mut impl io::Write,
+        (partition, delivery_count): (i32, Option<i16>),
         (batch, record): (&BatchHeader, &Record<'_>),
     ) -> io::Result<()> {
         let or_null = |kind: Type, bytes: Option<&[u8]>| match bytes {
@@ -422,7 +432,10 @@ impl Format {
             parts.push(format!("Offset:{}", record.offset.0).into_bytes());
         }
         if self.delivery {
-            parts.push(b"Delivery:NOT_PRESENT".to_vec());
+            parts.push(match delivery_count {
+                Some(count) => format!("Delivery:{count}").into_bytes(),
+                None => b"Delivery:NOT_PRESENT".to_vec(),
+            });
         }
         if self.epoch {
             parts.push(b"Epoch:NOT_PRESENT".to_vec());

@@ -337,7 +337,7 @@ fn offsets(group: &Group, progress: &[Progress<'_>], is_verbose: bool) -> String
 }
 
 /// `a:0,1;b:2`.
-fn assignment(partitions: Option<&BTreeSet<TopicPartition>>) -> String {
+pub fn assignment(partitions: Option<&BTreeSet<TopicPartition>>) -> String {
     let mut topics: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for partition in partitions.into_iter().flatten() {
         let of_topic = topics.entry(&partition.topic).or_default();
@@ -505,7 +505,7 @@ async fn delete(client: &Client, groups: &[String]) {
 /// By topic and partition, which a topic has none of that is not there: why its offset stays.
 type Deleted = BTreeMap<(String, Option<i32>), Option<Refusal>>;
 
-async fn delete_offsets(client: &Client, given: &Given) -> Result<(), Ended> {
+pub async fn delete_offsets(client: &Client, given: &Given) -> Result<(), Ended> {
     given.once(&["group"])?;
     let name = given.text("group").unwrap_or_default();
     let (mut topics, mut deleted) = (Vec::new(), Deleted::new());

@@ -20,7 +20,7 @@ pub enum Takes {
 const OF_ALL: [(&str, Takes); 2] = [("help", Takes::Nothing), ("version", Takes::Nothing)];
 
 /// What was said.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Given {
     /// By name. An option without a value has an empty one.
     options: BTreeMap<String, Vec<String>>,
@@ -81,6 +81,25 @@ impl Given {
             }
         }
         Ok(given)
+    }
+
+    /// A copy in which the first option of each pair counts as the second.
+    pub fn with_synonyms(&self, synonyms: &[(&str, &str)]) -> Self {
+        let mut given = self.clone();
+        for &(synonym, name) in synonyms {
+            if let Some(values) = given.options.remove(synonym) {
+                let known = given.options.entry(name.to_owned()).or_default();
+                known.extend(values);
+            }
+        }
+        given
+    }
+
+    /// A copy in which the option has these values.
+    pub fn with_values(&self, name: &str, values: Vec<String>) -> Self {
+        let mut given = self.clone();
+        given.options.insert(name.to_owned(), values);
+        given
     }
 
     pub fn has(&self, name: &str) -> bool {

@@ -5,11 +5,14 @@
 
 mod acls;
 mod broker_api_versions;
+mod cluster;
 mod configs;
 mod console_consumer;
 mod console_producer;
+mod console_share_consumer;
 mod consumer_groups;
 mod consumer_perf;
+mod delegation_tokens;
 mod delete_records;
 mod dump_log;
 mod dumped_records;
@@ -26,9 +29,13 @@ mod reading;
 mod reassign;
 mod reassign_plan;
 mod reset_offsets;
+mod share_groups;
+mod share_member;
+mod streams_groups;
 mod table;
 mod topics;
 mod transactions;
+mod typed_groups;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -36,7 +43,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use dohle_base::config;
-use dohle_client::{Client, ClientError};
+use dohle_client::{Client, ClientError, Refusal};
 use regex::Regex;
 
 use super::connect::{self};
@@ -141,6 +148,11 @@ tools! {
     "kafka-broker-api-versions" broker_api_versions,
     "kafka-producer-perf-test" producer_perf,
     "kafka-consumer-perf-test" consumer_perf,
+    "kafka-cluster" cluster,
+    "kafka-delegation-tokens" delegation_tokens,
+    "kafka-share-groups" share_groups,
+    "kafka-console-share-consumer" console_share_consumer,
+    "kafka-streams-groups" streams_groups,
 }
 
 fn tool(program: &Path) -> Option<&'static Tool> {
@@ -258,6 +270,14 @@ fn client(given: &Given) -> Result<Client, Ended> {
     made.map_err(Ended::failed)
 }
 
+/// Fails if a response has an error code.
+fn check_response(code: i16, message: Option<&str>) -> Result<(), Ended> {
+    match Refusal::of(code, message) {
+        Some(refusal) => Err(Ended::failed(java::exception(&refusal))),
+        None => Ok(()),
+    }
+}
+
 /// Runs what a tool asks the cluster.
 fn ask(future: impl Future<Output = Result<(), Ended>>) -> Result<(), Ended> {
     // An error of the tool's own is no failure of the runtime.
@@ -295,6 +315,32 @@ pub fn install(dir: &Path) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_tool_in_the_manual_is_provided() {
+        // `dohle` itself replaces these scripts, and the container image has its own.
+        const BROKER_SCRIPTS: [&str; 2] = ["kafka-server-start", "kafka-storage"];
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let pages = std::fs::read_dir(root.join("docs")).unwrap();
+        let pages = pages.map(|entry| entry.unwrap().path());
+        let pages = pages.filter(|page| page.extension().is_some_and(|ending| ending == "md"));
+        let name = "(kafka-[a-z][a-z-]*)";
+        let mention = Regex::new(&format!(r"{name}\.sh|`{name}[` ]|{name} --")).unwrap();
+        let mut count = 0;
+        for page in pages.chain([root.join("README.md")]) {
+            let text = std::fs::read_to_string(&page).unwrap();
+            for found in mention.captures_iter(&text) {
+                let name = found.iter().skip(1).flatten().next().unwrap().as_str();
+                assert!(
+                    tool(Path::new(name)).is_some() || BROKER_SCRIPTS.contains(&name),
+                    "{} names {name}, which install-tools does not provide",
+                    page.display()
+                );
+                count += 1;
+            }
+        }
+        assert!(count >= TOOLS.len(), "only {count} mentions were found");
+    }
 
     #[test]
     fn a_tool_is_known_by_the_name_of_the_program() {

@@ -68,13 +68,13 @@ const SCENARIOS: [&str; 8] = [
 ];
 
 /// Where a group is to go on.
-enum Target {
+pub enum Target {
     At(Moment),
     Current,
     ShiftBy(i64),
 }
 
-fn target(given: &Given) -> Result<Target, Ended> {
+pub fn target(given: &Given) -> Result<Target, Ended> {
     let wrong = |option: &str| Ended::usage(format!("Invalid value for option {option}"));
     if let Some(shift) = given.number("shift-by")? {
         return Ok(Target::ShiftBy(shift));
@@ -104,6 +104,20 @@ fn target(given: &Given) -> Result<Target, Ended> {
 }
 
 pub async fn reset(client: &Client, groups: &[String], given: &Given) -> Result<(), Ended> {
+    let plan = apply(client, groups, given).await?;
+    print_text(&match given.has("export") {
+        true => exported(&plan),
+        false => planned(&plan),
+    });
+    Ok(())
+}
+
+/// Returns the new offsets, and commits them if `--execute` is set.
+pub async fn apply<'a>(
+    client: &Client,
+    groups: &'a [String],
+    given: &Given,
+) -> Result<Plan<'a>, Ended> {
     let is_planned = given.has("from-file");
     if given.has("execute") && given.has("dry-run") {
         return Err(Ended::usage(
@@ -165,11 +179,7 @@ pub async fn reset(client: &Client, groups: &[String], given: &Given) -> Result<
         }
         all.insert(name.as_str(), offsets);
     }
-    print_text(&match given.has("export") {
-        true => exported(&all),
-        false => planned(&all),
-    });
-    Ok(())
+    Ok(all)
 }
 
 /// An offset outside its log would make a consumer begin anew, or skip everything.
@@ -256,7 +266,7 @@ fn read_plan(
 }
 
 /// The offsets of a group after the reset.
-async fn wanted(
+pub async fn wanted(
     client: &Client,
     committed: &BTreeMap<TopicPartition, i64>,
     topics: &BTreeMap<String, Vec<i32>>,
@@ -314,9 +324,9 @@ async fn wanted(
     Ok(wanted)
 }
 
-type Plan<'a> = BTreeMap<&'a str, BTreeMap<TopicPartition, i64>>;
+pub type Plan<'a> = BTreeMap<&'a str, BTreeMap<TopicPartition, i64>>;
 
-fn planned(plan: &Plan<'_>) -> String {
+pub fn planned(plan: &Plan<'_>) -> String {
     let name = width(15, plan.keys().copied());
     let topics = plan.values().flat_map(BTreeMap::keys);
     let topic = width(15, topics.map(|partition| &*partition.topic));
@@ -334,7 +344,7 @@ fn planned(plan: &Plan<'_>) -> String {
 }
 
 /// Of one group without its name.
-fn exported(plan: &Plan<'_>) -> String {
+pub fn exported(plan: &Plan<'_>) -> String {
     let mut text = String::new();
     for (group, offsets) in plan {
         let group = if plan.len() > 1 {

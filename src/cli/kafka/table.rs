@@ -1,4 +1,4 @@
-//! Prints tables like the newer Kafka tools: tab-separated columns, each padded to its widest cell.
+//! Prints tables like Kafka's tools, with each column padded to its widest cell.
 
 pub fn tabs(head: &[&str], rows: &[Vec<String>]) -> String {
     let head: Vec<String> = head.iter().map(|name| (*name).to_owned()).collect();
@@ -17,6 +17,33 @@ pub fn tabs(head: &[&str], rows: &[Vec<String>]) -> String {
         cells + "\n"
     };
     lines.map(line).collect()
+}
+
+/// Space-separated columns, each with a name and a minimum width. A column of width 0 is not padded.
+pub fn spaces(columns: &[(&str, usize)], rows: &[Vec<String>]) -> String {
+    spaces_without(&[], columns, rows)
+}
+
+/// Like [`spaces`], without the columns that are named in `hidden`.
+pub fn spaces_without(hidden: &[&str], columns: &[(&str, usize)], rows: &[Vec<String>]) -> String {
+    let mut lines: Vec<Vec<String>> = vec![Vec::new(); rows.len() + 1];
+    for (index, &(name, minimum)) in columns.iter().enumerate() {
+        if hidden.contains(&name) {
+            continue;
+        }
+        let cells = rows
+            .iter()
+            .map(|row| row.get(index).map_or("", String::as_str));
+        let lengths = cells.clone().map(|cell| cell.chars().count());
+        let width = match minimum {
+            0 => 0,
+            _ => lengths.fold(minimum, usize::max),
+        };
+        for (line, cell) in lines.iter_mut().zip(std::iter::once(name).chain(cells)) {
+            line.push(format!("{cell:width$}"));
+        }
+    }
+    lines.iter().map(|line| line.join(" ") + "\n").collect()
 }
 
 #[cfg(test)]

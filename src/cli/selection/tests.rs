@@ -13,7 +13,7 @@ const COMMANDS: &[(Kind, &str)] = &[
          transactions describe x|log dirs|log sizes|log trim t --before end|explain|explain group g|explain partition t|\
          explain broker 1|explain disk|explain retention t|explain client c|explain clients|\
          schemas list|schemas get s|schemas register s f|schemas check s f|schemas diff s|schemas delete s|schemas import u|\
-         schemas take-over",
+         brokers|topics truncate t|schemas take-over",
     ),
     (
         Kind::RunningNode,
@@ -160,6 +160,8 @@ fn every_command_follows_a_selector_or_rejects_it() {
         ("--set http.listen=b:1 {}", &USUAL, [NO, "b:1", "=b:1", "=b:1", NO, NO]),
         ("{} --set http.listen=b:1", &USUAL, [NO, "b:1", "=b:1", "=b:1", NO, NO]),
         ("{} --bootstrap-server b:1", &USUAL, ["b:1", NO, NO, NO, NO, NO]),
+        ("{} -b b:1", &USUAL, ["b:1", NO, NO, NO, NO, NO]),
+        ("-b b:1 {}", &USUAL, [NO; 6]),
         ("{} --context staging", &USUAL, ["staging:1", NO, NO, NO, NO, NO]),
         ("{} --command-config staging", &USUAL, ["staging:1", NO, NO, NO, NO, NO]),
         ("--context staging {}", &USUAL, [NO; 6]),
@@ -174,6 +176,20 @@ fn every_command_follows_a_selector_or_rejects_it() {
                 "{line}: {outcome}"
             );
         }
+    }
+}
+
+#[test]
+fn aliases_resolve_to_the_full_command() {
+    for (line, command) in [
+        ("topic ls", "topics list"),
+        ("topic rm t", "topics delete"),
+        ("topics empty t -y", "topics truncate"),
+        ("group rm g", "groups delete"),
+        ("acl rm User:a read cluster", "acls remove"),
+        ("broker ls", "brokers"),
+    ] {
+        assert_eq!(invocation(line).unwrap().command, command);
     }
 }
 

@@ -1,0 +1,143 @@
+//! `kafka-cluster`: prints the cluster id, lists the endpoints of brokers or controllers, and unregisters a broker.
+
+use dohle_client::{Client, To};
+use dohle_protocol::messages::describe_cluster_response::DescribeClusterBroker;
+use dohle_protocol::messages::{BrokerId, DescribeClusterRequest, UnregisterBrokerRequest};
+
+use super::flags::{Given, Takes};
+use super::{Ended, ask, check_response, client, table};
+use crate::{print_text, println_line};
+
+pub const FLAGS: &[(&str, Takes)] = &[
+    ("bootstrap-server", Takes::Value),
+    ("b", Takes::Value),
+    ("bootstrap-controller", Takes::Value),
+    ("C", Takes::Value),
+    ("command-config", Takes::Value),
+    ("c", Takes::Value),
+    ("config", Takes::Value),
+    ("id", Takes::Value),
+    ("i", Takes::Value),
+    ("include-fenced-brokers", Takes::Nothing),
+];
+
+const CONTROLLER_ENDPOINTS: i8 = 2;
+
+pub fn run(given: &Given) -> Result<(), Ended> {
+    let given = given.with_synonyms(&[
+        ("b", "bootstrap-server"),
+        ("C", "bootstrap-controller"),
+        ("c", "command-config"),
+        ("i", "id"),
+    ]);
+    given.either("config", "command-config")?;
+    given.apart("bootstrap-server", &["bootstrap-controller"])?;
+    given.once(&["id"])?;
+    if given.has("config") {
+        println_line(
+            "Option --config has been deprecated and will be removed in a future version. Use --command-config instead.",
+        );
+    }
+    let given = given.with_synonyms(&[("config", "command-config")]);
+    let words: Vec<&str> = given.words.iter().map(String::as_str).collect();
+    match words.as_slice() {
+        ["cluster-id"] => ask(print_id(&client(&given)?)),
+        ["list-endpoints"] => ask(list_endpoints(&client(&given)?, &given)),
+        ["unregister"] => {
+            let id = given.number("id")?;
+            let id = id.ok_or_else(|| Ended::usage("argument --id/-i is required"))?;
+            ask(unregister(&client(&given)?, id))
+        }
+        _ => Err(Ended::usage(
+            "expected one command: cluster-id, unregister or list-endpoints",
+        )),
+    }
+}
+
+async fn print_id(client: &Client) -> Result<(), Ended> {
+    match client.metadata(Some(&[]), false).await?.cluster_id {
+        Some(id) => println_line(&format!("Cluster ID: {}", id.as_str())),
+        None => println_line("No cluster ID found. The Kafka version is probably too old."),
+    }
+    Ok(())
+}
+
+async fn unregister(client: &Client, id: i32) -> Result<(), Ended> {
+    let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(id));
+    match client.ask(To::Controller, &request).await {
+        Err(error) if error.is_unsupported() => {
+            println_line("The target cluster does not support the broker unregistration API.");
+        }
+        response => {
+            let response = response?;
+            check_response(response.error_code, response.error_message.as_deref())?;
+            println_line(&format!("Broker {id} is no longer registered."));
+        }
+    }
+    Ok(())
+}
+
+async fn list_endpoints(client: &Client, given: &Given) -> Result<(), Ended> {
+    let lists_controllers = given.has("bootstrap-controller");
+    let includes_fenced = given.has("include-fenced-brokers");
+    if lists_controllers && includes_fenced {
+        return Err(Ended::failed(
+            "The option --include-fenced-brokers is only supported with --bootstrap-server option",
+        ));
+    }
+    let mut request =
+        DescribeClusterRequest::default().with_include_fenced_brokers(includes_fenced);
+    if lists_controllers {
+        request.endpoint_type = CONTROLLER_ENDPOINTS;
+    }
+    let mut response = client.ask(To::Any, &request).await?;
+    check_response(response.error_code, response.error_message.as_deref())?;
+    response.brokers.sort_by_key(|node| node.broker_id.0);
+    print_text(&endpoints(&response.brokers, lists_controllers));
+    Ok(())
+}
+
+fn endpoints(nodes: &[DescribeClusterBroker], are_controllers: bool) -> String {
+    let has_racks = nodes.iter().any(|node| node.rack.is_some());
+    let rack_width = if has_racks { 1 } else { 10 };
+    let mut columns = vec![("ID", 10), ("HOST", 1), ("PORT", 10), ("RACK", rack_width)];
+    if !are_controllers {
+        columns.push(("STATE", 10));
+    }
+    columns.push(("ENDPOINT_TYPE", 15));
+    let rows = nodes.iter().map(|node| {
+        let mut row = vec![
+            node.broker_id.0.to_string(),
+            node.host.to_string(),
+            node.port.to_string(),
+            node.rack.as_deref().unwrap_or("null").to_owned(),
+        ];
+        match (are_controllers, node.is_fenced) {
+            (true, _) => row.push("controller".to_owned()),
+            (false, true) => row.extend(["fenced", "broker"].map(str::to_owned)),
+            (false, false) => row.extend(["unfenced", "broker"].map(str::to_owned)),
+        }
+        row
+    });
+    table::spaces(&columns, &rows.collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use dohle_protocol::messages::StrBytes;
+
+    use super::*;
+
+    #[test]
+    fn endpoints_have_kafkas_columns() {
+        let node = DescribeClusterBroker::default()
+            .with_broker_id(BrokerId(1))
+            .with_host(StrBytes::from_static_str("localhost"))
+            .with_port(9092);
+        assert_eq!(
+            endpoints(&[node], false),
+            "ID         HOST      PORT       RACK       STATE      ENDPOINT_TYPE  \n\
+             1          localhost 9092       null       unfenced   broker         \n"
+        );
+    }
+}

@@ -1,0 +1,443 @@
+//! `kafka-streams-groups`: lists, describes and deletes streams groups, and resets or deletes their offsets.
+
+use std::collections::BTreeSet;
+
+use dohle_base::error::ErrorCode;
+use dohle_client::{Client, Group, To, When};
+use dohle_protocol::messages::streams_group_describe_response::{
+    Assignment, DescribedGroup, Subtopology,
+};
+use dohle_protocol::messages::{
+    DeleteTopicsRequest, GroupId, StrBytes, StreamsGroupDescribeRequest, TopicName,
+};
+
+use super::flags::{Given, Takes};
+use super::reset_offsets::{self, Plan};
+use super::typed_groups::{self, GroupType, or_dash};
+use super::{Ended, ask, check_response, client, complain_plainly, consumer_groups, joined, table};
+use crate::groups::{ends, progress};
+use crate::{print_text, println_line};
+
+const ALL_INPUTS: &str = "all-input-topics";
+const DELETE_INTERNAL: &str = "delete-internal-topic";
+const DELETE_ALL_INTERNAL: &str = "delete-all-internal-topics";
+const DELETE_TIMEOUT_MS: i32 = 30_000;
+
+pub const FLAGS: &[(&str, Takes)] = &[
+    ("bootstrap-server", Takes::Value),
+    ("command-config", Takes::Value),
+    ("timeout", Takes::Value),
+    ("list", Takes::Nothing),
+    ("describe", Takes::Nothing),
+    ("delete", Takes::Nothing),
+    ("reset-offsets", Takes::Nothing),
+    ("delete-offsets", Takes::Nothing),
+    ("group", Takes::Value),
+    ("all-groups", Takes::Nothing),
+    ("input-topic", Takes::Value),
+    (ALL_INPUTS, Takes::Nothing),
+    (DELETE_INTERNAL, Takes::Value),
+    (DELETE_ALL_INTERNAL, Takes::Nothing),
+    ("members", Takes::Nothing),
+    ("offsets", Takes::Nothing),
+    ("state", Takes::Perhaps),
+    ("verbose", Takes::Nothing),
+    ("dry-run", Takes::Nothing),
+    ("execute", Takes::Nothing),
+    ("export", Takes::Nothing),
+    ("to-offset", Takes::Value),
+    ("to-datetime", Takes::Value),
+    ("by-duration", Takes::Value),
+    ("to-earliest", Takes::Nothing),
+    ("to-latest", Takes::Nothing),
+    ("to-current", Takes::Nothing),
+    ("shift-by", Takes::Value),
+    ("from-file", Takes::Value),
+];
+
+const STREAMS: GroupType = GroupType {
+    name: "streams",
+    states: &[
+        "Stable",
+        "Dead",
+        "Empty",
+        "Assigning",
+        "Reconciling",
+        "NotReady",
+    ],
+};
+
+pub fn run(given: &Given) -> Result<(), Ended> {
+    let action = typed_groups::action(given, &["input-topic", ALL_INPUTS])?;
+    for option in [DELETE_INTERNAL, DELETE_ALL_INTERNAL] {
+        given.apart(option, &["list", "describe", "delete-offsets", "dry-run"])?;
+    }
+    given.apart(DELETE_INTERNAL, &["delete", DELETE_ALL_INTERNAL])?;
+    let client = client(given)?;
+    let outcome = ask(async {
+        let ids = STREAMS.selected(&client, given).await?;
+        match action {
+            "list" => STREAMS.list(&client, given).await,
+            "delete" => delete(&client, &ids, given).await,
+            "reset-offsets" => reset(&client, &ids, given).await,
+            _ => {
+                for id in &ids {
+                    let found = StreamsGroup::find(&client, id).await?;
+                    if action == "describe" {
+                        describe(&client, &found, given).await?;
+                    } else {
+                        let given = given.with_values("topic", found.selected_inputs(given));
+                        consumer_groups::delete_offsets(&client, &given).await?;
+                    }
+                }
+                Ok(())
+            }
+        }
+    });
+    STREAMS.report(outcome, 1)
+}
+
+struct StreamsGroup {
+    /// The offsets, and the partitions of the active tasks.
+    group: Group,
+    description: DescribedGroup,
+}
+
+impl StreamsGroup {
+    async fn find(client: &Client, id: &str) -> Result<Self, Ended> {
+        let group = client.group(id).await?;
+        let request = StreamsGroupDescribeRequest {
+            group_ids: vec![GroupId(StrBytes::from_string(id.to_owned()))],
+            ..StreamsGroupDescribeRequest::default()
+        };
+        let response = client.ask(To::Broker(group.coordinator), &request).await?;
+        let Some(description) = response.groups.into_iter().next() else {
+            return Err(Ended::failed(format!(
+                "Streams group '{id}' does not exist."
+            )));
+        };
+        check_response(description.error_code, description.error_message.as_deref())?;
+        Ok(Self { group, description })
+    }
+
+    fn subtopologies(&self) -> &[Subtopology] {
+        let topology = self.description.topology.as_ref();
+        let parts = topology.and_then(|topology| topology.subtopologies.as_deref());
+        parts.unwrap_or_default()
+    }
+
+    fn is_input(&self, topic: &str) -> bool {
+        let parts = self.subtopologies().iter();
+        let mut sources = parts.flat_map(|part| &part.source_topics);
+        sources.any(|source| source.as_str() == topic)
+    }
+
+    /// The selected input topics, each as `topic` or `topic:partition`.
+    fn selected_inputs(&self, given: &Given) -> Vec<String> {
+        if !given.has(ALL_INPUTS) {
+            return given.all("input-topic").to_vec();
+        }
+        let inputs = self.group.committed.keys();
+        let inputs = inputs.filter(|key| self.is_input(&key.topic));
+        let inputs = inputs.map(|key| format!("{}:{}", key.topic, key.partition.0));
+        inputs.collect()
+    }
+
+    /// The internal topics that the options select for deletion.
+    fn selected_internal_topics(&self, given: &Given) -> Result<BTreeSet<String>, Ended> {
+        let id = &self.group.group;
+        let topics = self.subtopologies().iter().flat_map(|part| {
+            let changelogs = part.state_changelog_topics.iter();
+            changelogs.chain(&part.repartition_source_topics)
+        });
+        let mut topics: BTreeSet<String> = topics.map(|topic| topic.name.to_string()).collect();
+        // An input topic can also serve as a changelog, and must survive.
+        topics.retain(|topic| !self.is_input(topic) && has_internal_name(id, topic));
+        if given.has(DELETE_ALL_INTERNAL) {
+            return Ok(topics);
+        }
+        let named = given.all(DELETE_INTERNAL);
+        match named.iter().find(|topic| !topics.contains(*topic)) {
+            Some(topic) => Err(Ended::failed(format!(
+                "'{topic}' is not an internal topic of the group '{id}'."
+            ))),
+            None => Ok(named.iter().cloned().collect()),
+        }
+    }
+}
+
+/// Whether Kafka Streams generates this name for the application.
+fn has_internal_name(application: &str, topic: &str) -> bool {
+    const ENDINGS: [&str; 4] = [
+        "-changelog",
+        "-repartition",
+        "-subscription-registration-topic",
+        "-subscription-response-topic",
+    ];
+    let is_join = topic.contains("-KTABLE-FK-JOIN-SUBSCRIPTION-") && topic.ends_with("-topic");
+    topic.starts_with(&format!("{application}-"))
+        && (is_join || ENDINGS.iter().any(|ending| topic.ends_with(ending)))
+}
+
+async fn delete_topics(client: &Client, topics: BTreeSet<String>) -> Result<(), Ended> {
+    if topics.is_empty() {
+        return Ok(());
+    }
+    let names = topics.into_iter().map(StrBytes::from_string).map(TopicName);
+    let request = DeleteTopicsRequest::default()
+        .with_topic_names(names.collect())
+        .with_timeout_ms(DELETE_TIMEOUT_MS);
+    for topic in client.ask(To::Controller, &request).await?.responses {
+        if topic.error_code != ErrorCode::UnknownTopicOrPartition.code() {
+            check_response(topic.error_code, topic.error_message.as_deref())?;
+        }
+    }
+    Ok(())
+}
+
+async fn delete(client: &Client, ids: &[String], given: &Given) -> Result<(), Ended> {
+    // The topology is deleted with the group, so it is read first.
+    let mut internal = Vec::new();
+    if given.has(DELETE_ALL_INTERNAL) {
+        for id in ids {
+            let found = StreamsGroup::find(client, id).await?;
+            internal.push((id, found.selected_internal_topics(given)?));
+        }
+    }
+    let deleted = STREAMS.delete(client, ids).await?;
+    for (id, topics) in internal {
+        if deleted.contains(id) && !topics.is_empty() {
+            delete_topics(client, topics).await?;
+            println_line(&format!(
+                "Deletion of associated internal topics of the streams groups ('{id}') was successful."
+            ));
+        }
+    }
+    match deleted.len() == ids.len() {
+        true => Ok(()),
+        false => Err(Ended::quietly(1)),
+    }
+}
+
+async fn reset(client: &Client, ids: &[String], given: &Given) -> Result<(), Ended> {
+    let scopes = ["input-topic", ALL_INPUTS, "from-file"];
+    if !scopes.iter().any(|scope| given.has(scope)) {
+        return Err(Ended::usage(
+            "One of the reset scopes should be defined: --all-input-topics, --input-topic.",
+        ));
+    }
+    let mut plan = Plan::new();
+    for id in ids {
+        let found = StreamsGroup::find(client, id).await?;
+        if !found.group.members.is_empty() {
+            return Err(Ended::failed(format!(
+                "Assignments can only be reset if the group '{id}' is inactive, but the current state is {}.",
+                found.group.state
+            )));
+        }
+        let internal = found.selected_internal_topics(given)?;
+        let inputs = found.selected_inputs(given);
+        if !inputs.is_empty() || given.has("from-file") {
+            let given = given.with_values("topic", inputs);
+            plan.extend(reset_offsets::apply(client, std::slice::from_ref(id), &given).await?);
+        }
+        if given.has("execute") {
+            delete_topics(client, internal).await?;
+        }
+    }
+    if given.has("export") {
+        print_text(&reset_offsets::exported(&plan));
+        return Ok(());
+    }
+    let mut rows = Vec::new();
+    for (id, offsets) in &plan {
+        rows.extend(offsets.iter().map(|(key, offset)| {
+            vec![
+                (*id).to_owned(),
+                key.topic.to_string(),
+                key.partition.0.to_string(),
+                offset.to_string(),
+            ]
+        }));
+    }
+    let columns = [
+        ("GROUP", 30),
+        ("TOPIC", 30),
+        ("PARTITION", 10),
+        ("NEW-OFFSET", 15),
+    ];
+    print_text(&format!("\n{}", table::spaces(&columns, &rows)));
+    Ok(())
+}
+
+async fn describe(client: &Client, found: &StreamsGroup, given: &Given) -> Result<(), Ended> {
+    let (group, is_verbose) = (&found.group, given.has("verbose"));
+    if group.members.is_empty() {
+        let id = &group.group;
+        complain_plainly(&format!("Streams group '{id}' has no active members."));
+    }
+    if given.has("state") {
+        let address = typed_groups::address(client, group.coordinator).await?;
+        print_text(&state(found, &address, is_verbose));
+    } else if !given.has("members") {
+        print_text(&offsets(client, group, is_verbose).await?);
+    } else if !group.members.is_empty() {
+        print_text(&members(&found.description, is_verbose));
+    }
+    Ok(())
+}
+
+fn state(found: &StreamsGroup, address: &str, is_verbose: bool) -> String {
+    let columns = [
+        ("GROUP", 15),
+        ("COORDINATOR (ID)", 25),
+        ("STATE", 25),
+        ("GROUP-EPOCH", 15),
+        ("TARGET-ASSIGNMENT-EPOCH", 25),
+        ("#MEMBERS", 0),
+    ];
+    let row = vec![
+        found.group.group.clone(),
+        format!("{address} ({})", found.group.coordinator),
+        found.group.state.clone(),
+        found.description.group_epoch.to_string(),
+        found.description.assignment_epoch.to_string(),
+        found.group.members.len().to_string(),
+    ];
+    let hidden: &[&str] = match is_verbose {
+        true => &[],
+        false => &["GROUP-EPOCH", "TARGET-ASSIGNMENT-EPOCH"],
+    };
+    table::spaces_without(hidden, &columns, &[row])
+}
+
+/// For example `ACTIVE: 0:[0,1]; STANDBY: 1:[2]; `.
+fn tasks(prefix: &str, assignment: &Assignment) -> String {
+    let mut text = String::new();
+    for (role, tasks) in [
+        ("ACTIVE", &assignment.active_tasks),
+        ("STANDBY", &assignment.standby_tasks),
+        ("WARMUP", &assignment.warmup_tasks),
+    ] {
+        if !tasks.is_empty() {
+            text += &format!("{prefix}{role}: ");
+        }
+        for ids in tasks {
+            let partitions = joined(&ids.partitions, ",");
+            text += &format!("{}:[{partitions}]; ", ids.subtopology_id.as_str());
+        }
+    }
+    text
+}
+
+fn members(group: &DescribedGroup, is_verbose: bool) -> String {
+    let columns = [
+        ("GROUP", 15),
+        ("TARGET-ASSIGNMENT-EPOCH", 25),
+        ("TOPOLOGY-EPOCH", 15),
+        ("MEMBER", 15),
+        ("MEMBER-PROTOCOL", 15),
+        ("MEMBER-EPOCH", 15),
+        ("PROCESS", 15),
+        ("CLIENT-ID", 15),
+        ("ASSIGNMENTS", 0),
+    ];
+    let topology_epoch = group.topology.as_ref().map(|one| i64::from(one.epoch));
+    let rows = group.members.iter().map(|member| {
+        let mut assignments = tasks("", &member.assignment);
+        if is_verbose {
+            assignments += &tasks("TARGET-", &member.target_assignment);
+        }
+        let protocol = if member.is_classic {
+            "classic"
+        } else {
+            "streams"
+        };
+        vec![
+            group.group_id.to_string(),
+            group.assignment_epoch.to_string(),
+            or_dash(topology_epoch),
+            member.member_id.to_string(),
+            protocol.to_owned(),
+            member.member_epoch.to_string(),
+            member.process_id.to_string(),
+            member.client_id.to_string(),
+            assignments,
+        ]
+    });
+    let hidden: &[&str] = match is_verbose {
+        true => &[],
+        false => &[
+            "TARGET-ASSIGNMENT-EPOCH",
+            "TOPOLOGY-EPOCH",
+            "MEMBER-PROTOCOL",
+            "MEMBER-EPOCH",
+        ],
+    };
+    table::spaces_without(hidden, &columns, &rows.collect::<Vec<_>>())
+}
+
+async fn offsets(client: &Client, group: &Group, is_verbose: bool) -> Result<String, Ended> {
+    let ends = ends(client, group).await?;
+    let leaders = client.leaders_of(ends.keys()).await?;
+    let starts = client.offsets(&leaders, When::Start, false).await?;
+    let rows = progress(group, &ends).into_iter().map(|row| {
+        let start = starts.get(&row.partition).and_then(|one| one.as_ref().ok());
+        // Kafka Streams reads a partition without a committed offset from its start.
+        let position = row.committed.or(start.map(|start| start.offset));
+        let epoch = group.leader_epochs.get(&row.partition).copied();
+        vec![
+            group.group.clone(),
+            row.partition.topic.to_string(),
+            row.partition.partition.0.to_string(),
+            or_dash(row.committed),
+            or_dash(epoch.map(i64::from)),
+            or_dash(row.end),
+            or_dash(row.end.zip(position).map(|(end, position)| end - position)),
+        ]
+    });
+    let rows: Vec<Vec<String>> = rows.collect();
+    let columns = [
+        ("GROUP", 15),
+        ("TOPIC", 15),
+        ("PARTITION", 10),
+        ("CURRENT-OFFSET", 15),
+        ("LEADER-EPOCH", 15),
+        ("LOG-END-OFFSET", 15),
+        ("OFFSET-LAG", if is_verbose { 15 } else { 0 }),
+    ];
+    let hidden: &[&str] = match is_verbose {
+        true => &[],
+        false => &["CURRENT-OFFSET", "LEADER-EPOCH", "LOG-END-OFFSET"],
+    };
+    Ok(table::spaces_without(hidden, &columns, &rows))
+}
+
+#[cfg(test)]
+mod tests {
+    use dohle_protocol::messages::streams_group_describe_response::TaskIds;
+
+    use super::*;
+
+    #[test]
+    fn only_generated_names_are_internal() {
+        assert!(has_internal_name("app", "app-counts-changelog"));
+        assert!(!has_internal_name("app", "other-counts-changelog"));
+        assert!(!has_internal_name("app", "app-orders"));
+    }
+
+    #[test]
+    fn tasks_are_listed_by_role() {
+        let ids = |partitions: &[i32]| TaskIds {
+            subtopology_id: StrBytes::from_static_str("0"),
+            partitions: partitions.to_vec(),
+            ..TaskIds::default()
+        };
+        let assignment = Assignment {
+            active_tasks: vec![ids(&[0, 1])],
+            warmup_tasks: vec![ids(&[2])],
+            ..Assignment::default()
+        };
+        assert_eq!(tasks("", &assignment), "ACTIVE: 0:[0,1]; WARMUP: 0:[2]; ");
+    }
+}

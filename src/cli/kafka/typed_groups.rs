@@ -1,0 +1,194 @@
+//! The parts that `kafka-share-groups` and `kafka-streams-groups` have in common. Each tool acts only on groups of its own type.
+
+use dohle_client::{Client, ListedGroup};
+
+use super::flags::Given;
+use super::{Ended, java, joined, table};
+use crate::{print_text, println_line};
+
+const ACTIONS: [&str; 5] = [
+    "list",
+    "describe",
+    "delete",
+    "reset-offsets",
+    "delete-offsets",
+];
+
+pub struct GroupType {
+    /// As in a ListGroups response.
+    pub name: &'static str,
+    pub states: &'static [&'static str],
+}
+
+/// Returns the action. `topic_options` are rejected where the action would ignore them, so that `--delete --topic` deletes no group.
+pub fn action(given: &Given, topic_options: &[&str]) -> Result<&'static str, Ended> {
+    let action = given.action(&ACTIONS)?;
+    given.needs(&["bootstrap-server"])?;
+    given.apart("group", &["all-groups", "list"])?;
+    for without_topics in ["list", "describe", "delete"] {
+        given.apart(without_topics, topic_options)?;
+    }
+    // These actions have no preview.
+    given.apart("dry-run", &["delete", "delete-offsets"])?;
+    let views = ["members", "offsets", "state"].into_iter();
+    let views = views.filter(|view| given.has(view)).count();
+    let has_state = given.text("state").is_some_and(|state| !state.is_empty());
+    let has_topics = topic_options.iter().any(|option| given.has(option));
+    let fault = match action {
+        "list" => return Ok(action),
+        _ if !given.has("group") && !given.has("all-groups") => {
+            "takes one of these options: [group], [all-groups]"
+        }
+        "describe" if views > 1 => {
+            "takes at most one of these options: [members], [offsets], [state]"
+        }
+        "describe" if has_state => "does not take a value for [state]",
+        "delete-offsets" if given.all("group").len() != 1 || !has_topics => {
+            "takes one group and at least one topic"
+        }
+        "reset-offsets" if given.has("execute") && given.has("dry-run") => {
+            "only accepts one of [execute] and [dry-run]"
+        }
+        "reset-offsets" if !given.has("execute") && !given.has("dry-run") => {
+            "takes the option: [execute] or [dry-run]"
+        }
+        _ => return Ok(action),
+    };
+    Err(Ended::usage(format!("Option [{action}] {fault}")))
+}
+
+/// The `host:port` of a coordinator.
+pub async fn address(client: &Client, broker: i32) -> Result<String, Ended> {
+    let brokers = client.metadata(Some(&[]), false).await?.brokers;
+    let found = brokers.iter().find(|one| one.node_id.0 == broker);
+    Ok(found.map_or(String::new(), |one| {
+        format!("{}:{}", one.host.as_str(), one.port)
+    }))
+}
+
+pub fn or_dash(number: Option<i64>) -> String {
+    number.map_or("-".to_owned(), |number| number.to_string())
+}
+
+impl GroupType {
+    async fn groups(&self, client: &Client) -> Result<Vec<ListedGroup>, Ended> {
+        let mut groups = client.groups().await?;
+        groups.retain(|group| group.kind.eq_ignore_ascii_case(self.name));
+        Ok(groups)
+    }
+
+    /// The ids that `--group` or `--all-groups` selects.
+    pub async fn selected(&self, client: &Client, given: &Given) -> Result<Vec<String>, Ended> {
+        if !given.has("all-groups") {
+            return Ok(given.all("group").to_vec());
+        }
+        let groups = self.groups(client).await?.into_iter();
+        Ok(groups.map(|group| group.group).collect())
+    }
+
+    pub async fn list(&self, client: &Client, given: &Given) -> Result<(), Ended> {
+        let list = given.text("state").unwrap_or_default();
+        let states = list.split(',').map(str::trim);
+        let states: Vec<&str> = states.filter(|state| !state.is_empty()).collect();
+        if !states.iter().all(|state| is_among(self.states, state)) {
+            let valid = self.states.join(", ");
+            return Err(Ended::usage(format!(
+                "Invalid state list '{list}'. Valid states are: {valid}"
+            )));
+        }
+        let mut groups = self.groups(client).await?;
+        groups.retain(|group| states.is_empty() || is_among(&states, &group.state));
+        if given.has("state") {
+            let rows = groups.into_iter().map(|one| vec![one.group, one.state]);
+            let rows: Vec<Vec<String>> = rows.collect();
+            print_text(&table::spaces(&[("GROUP", 15), ("STATE", 0)], &rows));
+        } else {
+            for group in &groups {
+                println_line(&group.group);
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes those of `ids` that have this type, prints the outcome, and returns the ids of the deleted groups.
+    pub async fn delete(&self, client: &Client, ids: &[String]) -> Result<Vec<String>, Ended> {
+        let (kind, groups) = (self.name, self.groups(client).await?);
+        let (mut deleted, mut failures) = (Vec::new(), Vec::new());
+        for id in ids {
+            let outcome = match groups.iter().any(|group| group.group == *id) {
+                true => (client.delete_group(id).await).map_err(|error| java::error(&error)),
+                false => Err(format!(
+                    "Group '{id}' does not exist or is not a {kind} group."
+                )),
+            };
+            match outcome {
+                Ok(()) => deleted.push(id.clone()),
+                Err(cause) => failures.push(format!(
+                    "\n* Group '{id}' could not be deleted due to: {cause}"
+                )),
+            }
+        }
+        let quoted = joined(deleted.iter().map(|id| format!("'{id}'")), ", ");
+        if failures.is_empty() {
+            println_line(&format!(
+                "Deletion of requested {kind} groups ({quoted}) was successful."
+            ));
+            return Ok(deleted);
+        }
+        let failures = failures.concat();
+        println_line(&format!(
+            "\nError: Deletion of some {kind} groups failed:{failures}"
+        ));
+        if !deleted.is_empty() {
+            println_line(&format!(
+                "\nThese {kind} groups were deleted successfully: {quoted}"
+            ));
+        }
+        Ok(deleted)
+    }
+
+    /// Prints a failure on standard output, as Kafka's group tools do, and exits with `status`.
+    pub fn report(&self, outcome: Result<(), Ended>, status: u8) -> Result<(), Ended> {
+        match outcome {
+            Err(ended) if !ended.is_usage && !ended.told.is_empty() => {
+                let (kind, cause) = (self.name, ended.told);
+                println_line(&format!(
+                    "\nError: Executing {kind} group command failed due to {cause}"
+                ));
+                Err(Ended::quietly(status))
+            }
+            outcome => outcome,
+        }
+    }
+}
+
+fn is_among(states: &[&str], state: &str) -> bool {
+    states.iter().any(|one| one.eq_ignore_ascii_case(state))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kafka::share_groups::FLAGS;
+
+    #[test]
+    fn ignored_and_missing_options_are_errors() {
+        let parse = |line: &str| {
+            let line = format!("--bootstrap-server a {line}");
+            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            action(&Given::parse(FLAGS, &words).unwrap(), &["topic"])
+        };
+        assert_eq!(parse("--delete --group g"), Ok("delete"));
+        for (line, cause) in [
+            ("--delete --group g --topic t", "can't be used with"),
+            ("--delete --group g --dry-run", "can't be used with"),
+            ("--describe", "[all-groups]"),
+            ("--describe --group g --members --state", "at most one"),
+            ("--delete-offsets --group g", "at least one topic"),
+            ("--reset-offsets --group g --topic t", "[execute] or"),
+        ] {
+            let error = parse(line).unwrap_err().told;
+            assert!(error.contains(cause), "{line}: {error}");
+        }
+    }
+}
