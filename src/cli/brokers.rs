@@ -28,7 +28,11 @@ async fn list(client: &Client, output: OutputArgs) -> Result<(), Failure> {
     let mut cluster = match client.ask(To::Any, &request).await {
         Ok(response) => response,
         // Kafka cannot list fenced brokers before 4.0.
-        Err(_) => (client.ask(To::Any, &DescribeClusterRequest::default())).await?,
+        Err(_) => {
+            client
+                .ask(To::Any, &DescribeClusterRequest::default())
+                .await?
+        }
     };
     if let Some(refusal) = Refusal::of(cluster.error_code, cluster.error_message.as_deref()) {
         return Err(refusal.about("listing the brokers").into());

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use dohle_base::types::TopicPartition;
+use dohle_client::lag::{self, PartitionLags};
 use dohle_client::log_position::{self, Moment};
 use dohle_client::{Client, Group, GroupMember, Range, Reads, When};
 use regex::Regex;
@@ -23,7 +24,7 @@ pub struct Groups {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List all groups, or those whose names contain a match for a regular expression
+    /// List all groups with their lag, or those whose names contain a match for a regular expression
     List {
         /// A regular expression to filter by
         pattern: Option<Regex>,
@@ -108,17 +109,28 @@ pub fn run(groups: Groups, cluster: &Cluster) -> Result<(), String> {
 }
 
 async fn list(client: &Client, pattern: Option<Regex>, output: OutputArgs) -> Result<(), Failure> {
-    let mut rows = Rows::new(&["group", "type", "protocol", "state", "coordinator"]);
-    for group in client.groups().await? {
-        if pattern.iter().all(|pattern| pattern.is_match(&group.group)) {
-            rows.push(vec![
-                json!(group.group),
-                json!(group.kind),
-                json!(group.protocol_type),
-                json!(group.state),
-                json!(group.coordinator),
-            ]);
+    let mut groups = client.groups().await?;
+    groups.retain(|group| pattern.iter().all(|pattern| pattern.is_match(&group.group)));
+    let lags = lag::of_groups(client, &groups).await;
+    let mut columns = vec!["group", "type", "protocol", "state", "coordinator", "lag"];
+    if output.json {
+        columns.push("lag_at_least");
+    }
+    let mut rows = Rows::new(&columns);
+    for group in &groups {
+        let total = lags.get(&group.group).map(lag::total).unwrap_or_default();
+        let mut row = vec![
+            json!(group.group),
+            json!(group.kind),
+            json!(group.protocol_type),
+            json!(group.state),
+            json!(group.coordinator),
+        ];
+        match output.json {
+            true => row.extend([json!(total.exact()), json!(total.at_least)]),
+            false => row.push(json!(total.to_string())),
         }
+        rows.push(row);
     }
     rows.print(output);
     Ok(())
@@ -127,20 +139,19 @@ async fn list(client: &Client, pattern: Option<Regex>, output: OutputArgs) -> Re
 async fn describe(client: &Client, groups: &[String], output: OutputArgs) -> Result<(), Failure> {
     let mut failed = Vec::new();
     for (at, name) in groups.iter().enumerate() {
-        let group = match client.any_group(name).await {
-            Ok((group, _)) => group,
+        let (group, reads) = match client.any_group(name).await {
+            Ok(found) => found,
             Err(error) => {
                 failed.push(error.to_string());
                 continue;
             }
         };
-        let ends = ends(client, &group).await?;
-        let progress = progress(&group, &ends);
+        let lags = lag::of_group(client, &group, reads).await;
         if !output.json {
             let gap = if at > 0 { "\n" } else { "" };
-            print_text(&format!("{gap}{}\n", head(&group, &progress)));
+            print_text(&format!("{gap}{}\n", head(&group, &lags)));
         }
-        rows(&group, &progress).print(output);
+        rows(&group, &lags).print(output);
     }
     all_well(&failed)
 }
@@ -153,12 +164,6 @@ pub struct Progress<'a> {
     /// `None`: no leader answers.
     pub end: Option<i64>,
     pub member: Option<&'a GroupMember>,
-}
-
-impl Progress<'_> {
-    pub fn lag(&self) -> Option<i64> {
-        Some((self.end? - self.committed?).max(0))
-    }
 }
 
 /// Where the partitions of a group end.
@@ -176,11 +181,16 @@ pub async fn ends(
     Ok(known.collect())
 }
 
-pub fn progress<'a>(group: &'a Group, ends: &BTreeMap<TopicPartition, i64>) -> Vec<Progress<'a>> {
-    let mut owners: BTreeMap<&TopicPartition, &GroupMember> = BTreeMap::new();
+fn owners(group: &Group) -> BTreeMap<&TopicPartition, &GroupMember> {
+    let mut owners = BTreeMap::new();
     for member in &group.members {
         owners.extend(member.owns.iter().map(|partition| (partition, member)));
     }
+    owners
+}
+
+pub fn progress<'a>(group: &'a Group, ends: &BTreeMap<TopicPartition, i64>) -> Vec<Progress<'a>> {
+    let owners = owners(group);
     let all: BTreeSet<&TopicPartition> = group
         .committed
         .keys()
@@ -195,14 +205,8 @@ pub fn progress<'a>(group: &'a Group, ends: &BTreeMap<TopicPartition, i64>) -> V
     progress.collect()
 }
 
-fn head(group: &Group, progress: &[Progress<'_>]) -> String {
-    let lag: i64 = progress.iter().filter_map(Progress::lag).sum();
-    let is_known = progress.iter().all(|row| row.end.is_some());
-    let lag = if is_known {
-        lag.to_string()
-    } else {
-        format!("{lag} or more")
-    };
+fn head(group: &Group, lags: &PartitionLags) -> String {
+    let lag = lag::total(lags);
     let members = group.members.len();
     let plural = if members == 1 { "" } else { "s" };
     let idle = group.members.iter().filter(|member| member.owns.is_empty());
@@ -218,7 +222,7 @@ fn head(group: &Group, progress: &[Progress<'_>]) -> String {
     )
 }
 
-fn rows(group: &Group, progress: &[Progress<'_>]) -> Rows {
+fn rows(group: &Group, lags: &PartitionLags) -> Rows {
     let mut rows = Rows::new(&[
         "group",
         "topic",
@@ -233,17 +237,22 @@ fn rows(group: &Group, progress: &[Progress<'_>]) -> Rows {
     let of_member = |member: Option<&GroupMember>, field: fn(&GroupMember) -> &str| {
         member.map_or(Value::Null, |member| json!(field(member)))
     };
-    for row in progress {
+    let owners = owners(group);
+    // The offsets of a deleted topic have no lag, but are still shown.
+    let partitions: BTreeSet<&TopicPartition> = lags.keys().chain(group.committed.keys()).collect();
+    for partition in partitions {
+        let state = lags.get(partition).copied().unwrap_or_default();
+        let owner = owners.get(partition).copied();
         rows.push(vec![
             json!(group.group),
-            json!(&*row.partition.topic),
-            json!(row.partition.partition.0),
-            json!(row.committed),
-            json!(row.end),
-            json!(row.lag()),
-            of_member(row.member, |member| &member.client_id),
-            of_member(row.member, |member| member.host.trim_start_matches('/')),
-            of_member(row.member, |member| &member.id),
+            json!(&*partition.topic),
+            json!(partition.partition.0),
+            json!(group.committed.get(partition)),
+            json!(state.end),
+            json!(state.lag),
+            of_member(owner, |member| &member.client_id),
+            of_member(owner, |member| member.host.trim_start_matches('/')),
+            of_member(owner, |member| &member.id),
         ]);
     }
     rows
@@ -344,14 +353,22 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_shown_with_what_is_left() {
-        let ends = [(0, 8), (1, 3), (2, 7)];
-        let ends = ends.map(|(partition, end)| (TopicPartition::new("t", partition), end));
-        let (group, ends) = (group(), BTreeMap::from(ends));
-        let progress = progress(&group, &ends);
+    fn a_partition_without_a_commit_makes_the_lag_a_lower_bound() {
+        let group = group();
+        let lags = [(0, 8), (1, 3), (2, 7)].map(|(index, end)| {
+            let partition = TopicPartition::new("t", index);
+            let offset = group.committed.get(&partition).copied();
+            let state = lag::PartitionLag {
+                offset,
+                end: Some(end),
+                lag: lag::partition_lag(offset, Some(0), Some(end)),
+            };
+            (partition, state)
+        });
+        let lags = PartitionLags::from(lags);
         assert_eq!(
-            head(&group, &progress),
-            "g  stable, 2 members (1 with no partitions assigned), lag 3, coordinated by broker 1"
+            head(&group, &lags),
+            "g  stable, 2 members (1 with no partitions assigned), lag 3 or more, coordinated by broker 1"
         );
         let expected = "\
 group  topic  partition  committed  end  lag  client  host      member
@@ -359,6 +376,6 @@ g      t      0          5          8    3    c       10.0.0.1  m1
 g      t      1          -          3    -    c       10.0.0.1  m1
 g      t      2          7          7    0    -       -         -
 ";
-        assert_eq!(rows(&group, &progress).table(), expected);
+        assert_eq!(rows(&group, &lags).table(), expected);
     }
 }

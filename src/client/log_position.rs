@@ -2,9 +2,9 @@
 
 use std::str::FromStr;
 
-use jiff::civil::DateTime;
+use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Timestamp};
+use jiff::{SignedDuration, Timestamp, Zoned};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
@@ -39,8 +39,9 @@ impl FromStr for Moment {
         }
         let ago = ago(text).map(Self::Ago);
         let found = ago.or_else(|| time(text).map(Self::Time));
+        let found = found.or_else(|| time_of_day(text, &Zoned::now()).map(Self::Time));
         found.ok_or_else(|| {
-            "expected start, end, an offset, -N (the last N records), 15m (ago), or a time such as 2026-12-23T06:15 (optionally \
+            "expected start, end, an offset, -N (the last N records), 15m (ago), or a time such as 9:00 or 2026-12-23T06:15 (optionally \
              followed by a time zone: Z, +01:00)"
                 .to_owned()
         })
@@ -69,6 +70,22 @@ fn time(text: &str) -> Option<i64> {
     let time: DateTime = text.parse().ok()?;
     let time = TimeZone::system().to_timestamp(time).ok()?;
     Some(time.as_millisecond())
+}
+
+/// The most recent occurrence of `9:00` or `09:00:30`. A time in the future would make a group reset skip all records.
+fn time_of_day(text: &str, now: &Zoned) -> Option<i64> {
+    let is_plain = text
+        .bytes()
+        .all(|byte| byte.is_ascii_digit() || byte == b':');
+    let (hour, rest) = text.split_once(':').filter(|_| is_plain)?;
+    if !(1..=2).contains(&hour.len()) {
+        return None;
+    }
+    let time: Time = format!("{hour:0>2}:{rest}").parse().ok()?;
+    let on = |date: Date| now.time_zone().to_timestamp(date.to_datetime(time)).ok();
+    let today = on(now.date()).filter(|today| *today <= now.timestamp());
+    let latest = today.or_else(|| on(now.date().yesterday().ok()?))?;
+    Some(latest.as_millisecond())
 }
 
 /// As RFC 3339 has it, to the millisecond and in UTC; a dash where a record has none.
@@ -108,6 +125,19 @@ mod tests {
         }
         // In the zone of whoever asks.
         assert!(matches!("2026-12-23".parse(), Ok(Moment::Time(_))));
+    }
+
+    #[test]
+    fn a_time_of_day_is_never_in_the_future() {
+        let now: Timestamp = "2026-12-23T12:00Z".parse().unwrap();
+        let now = now.to_zoned(TimeZone::UTC);
+        let shown = |text: &str| time_of_day(text, &now).map(show);
+        assert_eq!(shown("9:00").unwrap(), "2026-12-23T09:00:00.000Z");
+        assert_eq!(shown("17:30:15").unwrap(), "2026-12-22T17:30:15.000Z");
+        for invalid in ["25:00", ":30", "9:00+01:00", "930:00"] {
+            assert_eq!(shown(invalid), None, "{invalid}");
+        }
+        assert!(matches!("9:00".parse(), Ok(Moment::Time(_))));
     }
 
     #[test]

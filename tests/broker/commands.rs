@@ -52,6 +52,116 @@ impl User {
     }
 }
 
+impl User {
+    /// The standard output of one of Kafka's tools.
+    fn tool(&self, name: &str, line: &str) -> String {
+        let servers = self.broker.bootstrap_servers();
+        let mut command = self.command(&format!("{line} --bootstrap-server {servers}"));
+        let output = command.arg0(name).output().unwrap();
+        assert!(output.status.success(), "{name} {line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn text(&self, line: &str) -> String {
+        String::from_utf8(self.stdout(line, b"")).unwrap()
+    }
+}
+
+#[test]
+fn units_are_for_people_and_numbers_for_programs() {
+    let user = User::new();
+    user.text("topic create t -p 2 -c retention.ms=30d");
+    assert!(user.text("configs describe topic/t").contains(" 30d "));
+    let json = user.text("configs describe topic/t --json");
+    assert!(json.contains(r#""2592000000""#), "{json}");
+    let kafka = user.tool("kafka-configs", "--describe --topic t");
+    assert!(kafka.contains("retention.ms=2592000000"), "{kafka}");
+}
+
+#[test]
+fn the_group_list_does_not_count_an_unknown_lag_as_zero() {
+    let user = User::new();
+    user.text("topics create t -p 2");
+    user.text("produce t --partition 0 a b");
+    user.text("produce t --partition 1 c");
+    user.text("groups reset all -t t --to start -y");
+    user.text("groups reset partial -t t -p 0 --to end -y");
+    let json = user.text("groups ls --json");
+    let lines: Vec<&str> = json.lines().collect();
+    assert!(lines[0].contains(r#""lag":3,"#), "{json}");
+    assert!(lines[1].contains(r#""lag":null,"#), "{json}");
+    assert!(user.text("groups ls partial").contains("unknown"));
+}
+
+#[test]
+fn bash_completes_names_from_the_selected_cluster() {
+    let user = User::new();
+    user.text("topics create orders other");
+    user.text("groups reset b:1 -t orders --to 0 -y");
+    user.text("groups reset b$(false) -t orders --to 0 -y");
+    let script = user.home.path().join("completion");
+    fs::write(&script, user.text("completions bash")).unwrap();
+    let complete = |line: &str, word: &str| {
+        let call =
+            r#". "$1"; COMP_LINE=$2 COMP_POINT=${#2}; _dohle "$0" "$3" ''; echo "${COMPREPLY[*]}""#;
+        let mut bash = Command::new("bash");
+        bash.args(["-c", call, env!("CARGO_BIN_EXE_dohle")]);
+        bash.arg(&script).args([line, word]);
+        // Only the flags on the line can select the test's cluster.
+        let output = bash
+            .env("DOHLE_CONTEXT", "missing")
+            .env("XDG_CONFIG_HOME", user.home.path())
+            .output()
+            .unwrap();
+        assert!(output.stderr.is_empty(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    };
+    let servers = user.broker.bootstrap_servers();
+    // Completion times out on an overloaded machine.
+    let offers = |line: &str, word: &str, expected: &str| {
+        assert!((0..10).any(|_| complete(line, word) == expected), "{line}");
+    };
+    offers(&format!("dohle topic rm -b {servers} or"), "or", "orders");
+    offers("dohle groups describe --context usual b", "b", "b:1");
+    offers("dohle groups describe --context usual b:", "", "1");
+    assert_eq!(complete("dohle topics describe or", "or"), "");
+}
+
+#[test]
+fn share_group_tools_consume_reset_and_delete() {
+    let user = User::new();
+    user.text("topics create jobs -p 1");
+    user.text("produce jobs a b c");
+    user.text("configs set group/workers share.auto.offset.reset=earliest");
+    let consume = |count: usize| {
+        let line =
+            format!("--topic jobs --group workers --timeout-ms 60000 --max-messages {count}");
+        user.tool("kafka-console-share-consumer", &line)
+    };
+    let groups = |line: &str| user.tool("kafka-share-groups", line);
+    assert_eq!(consume(2), "a\nb\n");
+    assert_eq!(consume(1), "c\n");
+    assert_eq!(groups("--list"), "workers\n");
+    assert_eq!(user.tool("kafka-streams-groups", "--list"), "");
+    let described = groups("--describe --group workers");
+    assert!(described.contains("START-OFFSET"), "{described}");
+    groups("--reset-offsets --group workers --topic jobs --to-earliest --execute");
+    assert_eq!(consume(1), "a\n");
+    user.text("groups reset readers -t jobs --to 0 -y");
+    assert!(groups("--delete --group readers").contains("not a share group"));
+    assert!(groups("--delete --group workers").contains("was successful"));
+}
+
+#[test]
+fn brokers_are_listed_by_both_commands() {
+    let user = User::new();
+    assert!(user.text("brokers").contains(" online "));
+    let id = user.tool("kafka-cluster", "cluster-id");
+    assert!(id.starts_with("Cluster ID: "), "{id}");
+    let endpoints = user.tool("kafka-cluster", "list-endpoints");
+    assert!(endpoints.contains(" unfenced "), "{endpoints}");
+}
+
 /// A command on a pseudoterminal.
 struct Terminal {
     screen: File,

@@ -196,13 +196,13 @@ fn records(admin: &Person) -> Result<()> {
         "a full disk is no success: {full:?}"
     );
 
-    admin.gets("configs set topic/orders retention.ms=60000", "")?;
+    admin.gets("configs set topic/orders retention.ms=60s", "")?;
     admin.hears(
         "topics alter orders --partitions 1 --config retention.ms=1",
         "INVALID_PARTITIONS",
     )?;
     let described = admin.gets("topics describe orders", "")?;
-    ensure!(described.contains("retention.ms=60000"), "{described}");
+    ensure!(described.contains("retention.ms=1min"), "{described}");
     admin.gets("groups reset readers --to end --topic orders --yes", "")?;
     let group = admin.gets("groups describe readers", "")?;
     ensure!(group.contains("lag 0"), "{group}");
