@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Timestamp, Zoned};
+use jiff::{SignedDuration, Timestamp, ZonedDateTime};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
@@ -39,7 +39,7 @@ impl FromStr for Moment {
         }
         let ago = ago(text).map(Self::Ago);
         let found = ago.or_else(|| time(text).map(Self::Time));
-        let found = found.or_else(|| time_of_day(text, &Zoned::now()).map(Self::Time));
+        let found = found.or_else(|| time_of_day(text, &ZonedDateTime::now()).map(Self::Time));
         found.ok_or_else(|| {
             "expected start, end, an offset, -N (the last N records), 15m (ago), or a time such as 9:00 or 2026-12-23T06:15 (optionally \
              followed by a time zone: Z, +01:00)"
@@ -73,7 +73,7 @@ fn time(text: &str) -> Option<i64> {
 }
 
 /// The most recent occurrence of `9:00` or `09:00:30`. A time in the future would make a group reset skip all records.
-fn time_of_day(text: &str, now: &Zoned) -> Option<i64> {
+fn time_of_day(text: &str, now: &ZonedDateTime) -> Option<i64> {
     let is_plain = text
         .bytes()
         .all(|byte| byte.is_ascii_digit() || byte == b':');
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn a_time_of_day_is_never_in_the_future() {
         let now: Timestamp = "2026-12-23T12:00Z".parse().unwrap();
-        let now = now.to_zoned(TimeZone::UTC);
+        let now = now.to_zoned_datetime(TimeZone::UTC);
         let shown = |text: &str| time_of_day(text, &now).map(show);
         assert_eq!(shown("9:00").unwrap(), "2026-12-23T09:00:00.000Z");
         assert_eq!(shown("17:30:15").unwrap(), "2026-12-22T17:30:15.000Z");

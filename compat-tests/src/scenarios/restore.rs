@@ -158,7 +158,7 @@ fn committed_offsets(broker: &Broker) -> Result<Vec<Value>> {
     })?;
     Ok(json_lines(&rows)?
         .iter()
-        .filter(|row| row["topic"].is_string())
+        .filter(|row| row["committed"].is_number())
         .map(|row| json!([row["topic"], row["committed"]]))
         .collect())
 }

@@ -104,7 +104,7 @@ fn hmac(given: &Given) -> Result<(&str, Bytes), Ended> {
 fn date(ms: i64) -> String {
     match Timestamp::from_millisecond(ms) {
         Ok(time) => {
-            let time = time.to_zoned(TimeZone::system());
+            let time = time.to_zoned_datetime(TimeZone::system());
             time.strftime("%Y-%m-%dT%H:%M").to_string()
         }
         Err(_) => ms.to_string(),
