@@ -367,7 +367,6 @@ async fn one(
 }
 
 fn template(viewer: &Viewer, found: &Group, here: i32, findings: Markup) -> Markup {
-    let past: Vec<f64> = found.lag_past.iter().map(|lag| *lag as f64).collect();
     let live = format!("/groups/{}", segment(&found.group));
     let body = html! {
         (crate::actions::group_buttons(viewer, &found.group))
@@ -379,7 +378,7 @@ fn template(viewer: &Viewer, found: &Group, here: i32, findings: Markup) -> Mark
                 (tile("coordinator", &found.coordinator.to_string(), Tone::Plain, "coordinator"))
             }
             (findings)
-            div.plots { (plot("Lag", Unit::Count, "lag_past", &past)) }
+            div.plots { (plot("Lag", Unit::Count, &[])) }
             @if found.coordinator != here {
                 p.quiet { "Broker " (found.coordinator) " coordinates this group and has its lag history for the last hour. This broker records the lag only while the group is being viewed." }
             }

@@ -35,6 +35,7 @@ mod tiers;
 mod topic_pages;
 mod topic_routes;
 mod topics;
+mod traffic;
 mod viewer;
 mod write_form;
 
@@ -77,6 +78,7 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(access::routes())
         .merge(clients::routes())
         .merge(findings::routes())
+        .merge(traffic::routes())
         .merge(actions::routes())
         .route_layer(middleware::from_fn_with_state(state.clone(), quota::meter))
         .route_layer(middleware::from_fn_with_state(state.clone(), viewer::admit))

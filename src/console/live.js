@@ -37,7 +37,6 @@ const refresh = async (part) => {
     if (value.textContent !== text) value.textContent = text;
     value.closest("[data-trouble]")?.classList.toggle("bad", found > 0);
   }
-  part.dispatchEvent(new CustomEvent("refreshed", { bubbles: true, detail: answer }));
 };
 
 for (const part of document.querySelectorAll("[data-live]")) {

@@ -1,4 +1,4 @@
-//! The Overview page: the state of the cluster, limited to what the viewer may see, and this broker's traffic.
+//! The Overview page: the state of the cluster, limited to what the viewer may see, and its traffic in the last hour.
 
 use axum::Extension;
 use axum::Router;
@@ -12,6 +12,7 @@ use crate::layout::{Section, Tone, grouped, page, tile, trouble_tile};
 use crate::plots::{Unit, plot};
 use crate::response::{PageError, html_response, json_response};
 use crate::state::ConsoleState;
+use crate::traffic::{self, History};
 use crate::viewer::Viewer;
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
@@ -90,7 +91,7 @@ async fn as_json(
     json_response(find(&state, &viewer).await)
 }
 
-/// What has gone through this broker in the last hour.
+/// This broker's own traffic in the last hour.
 async fn rates_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
@@ -106,26 +107,44 @@ fn rates(state: &ConsoleState, viewer: &Viewer) -> Result<Past, PageError> {
 async fn show(State(state): State<ConsoleState>, Extension(viewer): Extension<Viewer>) -> Response {
     let made = match find(&state, &viewer).await {
         Ok(found) => {
-            let here = state.node().map_or(0, |node| node.id.0);
             let findings = crate::findings::of_cluster(&state, &viewer).await;
-            Ok(template(
-                &viewer,
-                &found,
-                (here, rates(&state, &viewer).ok()),
-                findings,
-            ))
+            let plots = match viewer.may_describe_cluster() {
+                true => plots(
+                    traffic::history(&state, traffic::BRIEF_WAIT)
+                        .await
+                        .as_deref(),
+                ),
+                false => html! {},
+            };
+            Ok(template(&viewer, &found, plots, findings))
         }
         Err(why) => Err(why),
     };
     html_response(&viewer, Section::Overview, made)
 }
 
-fn template(
-    viewer: &Viewer,
-    found: &Overview,
-    (here, rates): (i32, Option<Past>),
-    findings: Markup,
-) -> Markup {
+fn plots(history: Option<&History>) -> Markup {
+    html! {
+        h2 { "Cluster traffic" }
+        div id="traffic" data-refresh { @match history {
+            None => { p.quiet data-pending { "Collecting the traffic of the brokers. Reload the page to see it." } }
+            Some(history) => {
+                (traffic::missing_notice(&history.missing_brokers))
+                div.plots {
+                    (plot("Records in", Unit::PerSecond, &history.records_in))
+                    (plot("Bytes in", Unit::BytesPerSecond, &history.bytes_in))
+                    (plot("Mean produce latency", Unit::Milliseconds, &history.produce_ms))
+                    (plot("Records out", Unit::PerSecond, &history.records_out))
+                    (plot("Bytes out", Unit::BytesPerSecond, &history.bytes_out))
+                    (plot("Requests", Unit::PerSecond, &history.requests))
+                    (plot("Replication bytes in", Unit::BytesPerSecond, &history.replicated))
+                }
+            }
+        } }
+    }
+}
+
+fn template(viewer: &Viewer, found: &Overview, plots: Markup, findings: Markup) -> Markup {
     let leader = found
         .leader
         .map_or_else(|| "none".to_owned(), |id| id.to_string());
@@ -147,17 +166,7 @@ fn template(
             (trouble_tile("under-replicated", found.under_replicated, "under_replicated"))
         }
         @if there == 0 { p.problem { "No broker is up." } }
-        @if let Some(past) = rates {
-            h2 { "Traffic on broker " (here) }
-            div.plots data-live="/rates" {
-                (plot("Records in", Unit::PerSecond, "records_in", &past.records_in))
-                (plot("Bytes in", Unit::BytesPerSecond, "bytes_in", &past.bytes_in))
-                (plot("Bytes to consumers", Unit::BytesPerSecond, "bytes_out", &past.bytes_out))
-                (plot("Requests", Unit::PerSecond, "requests", &past.requests))
-                (plot("Mean produce latency", Unit::Milliseconds, "produce_ms", &past.produce_ms))
-                (plot("Replication bytes in", Unit::BytesPerSecond, "replicated", &past.replicated))
-            }
-        }
+        (plots)
     };
     page(viewer, Section::Overview, "Overview", body)
 }

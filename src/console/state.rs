@@ -31,6 +31,7 @@ pub(crate) struct ConsoleState {
     pub(crate) readers: Arc<Semaphore>,
     /// Caches the schemas of the registry in `schema.registry.url`.
     pub(crate) decoder: Arc<Decoder>,
+    pub(crate) traffic: Arc<crate::traffic::Caches>,
     client: Arc<Mutex<Option<Kept>>>,
 }
 
@@ -59,6 +60,7 @@ impl ConsoleState {
             spreads,
             readers: Arc::new(Semaphore::new(READERS)),
             decoder: Arc::default(),
+            traffic: Arc::default(),
             client: Arc::default(),
         }
     }

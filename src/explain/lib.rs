@@ -21,6 +21,8 @@ pub mod retention;
 pub mod stalled_disk;
 #[doc(hidden)]
 pub mod tiers;
+#[doc(hidden)]
+pub mod traffic;
 
 use std::fmt;
 

@@ -11,7 +11,7 @@ use crate::RequestContext;
 use dohle_explain::damage;
 use dohle_explain::diagnostics::{Question, TAG};
 use dohle_explain::tiers::{self, Query, Subject};
-use dohle_explain::{low_space, stalled_disk};
+use dohle_explain::{low_space, stalled_disk, traffic};
 use dohle_runtime::monitoring::tiers::remote_usages;
 use dohle_runtime::storage::disk_monitor;
 use dohle_runtime::storage::repairs::status::damaged_replicas;
@@ -43,7 +43,19 @@ pub fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTreeMap<i3
     if let Some(query) = asked.get(&tiers::TAG) {
         fields.extend(tiered(ctx, query).map(|report| (tiers::TAG, report.into())));
     }
+    if let Some(query) = asked.get(&traffic::TAG) {
+        fields.extend(traffic_report(ctx, query).map(|report| (traffic::TAG, report.into())));
+    }
     fields
+}
+
+/// The report is not filtered by ACLs. The console that requests it filters it for each viewer.
+fn traffic_report(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
+    let query: traffic::Query = serde_json::from_slice(query).ok()?;
+    if !ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER) {
+        return None;
+    }
+    dohle_runtime::monitoring::traffic::respond(&ctx.node, &query)
 }
 
 /// Like DescribeLogDirs, sizes require Describe on the cluster. That permission is checked last, so that a cluster without tiered topics logs no denial.

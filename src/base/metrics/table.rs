@@ -118,6 +118,7 @@ metrics! {
     GROUPS: Gauge "dohle_groups" ["state"] "Groups coordinated by this broker, by state";
     GROUP_OFFSET: Gauge "dohle_group_committed_offset" ["group", "topic", "partition"] "The group's committed offset";
     GROUP_LAG: Gauge "dohle_group_lag" ["group", "topic", "partition"] "Records between the group's committed offset and the high watermark. For partitions led by another broker, the high watermark is refreshed every ten seconds. For a share group, the records that it has not finished processing";
+    GROUP_LAG_UNKNOWN: Gauge "dohle_group_lag_unknown_partitions" ["group", "topic"] "Partitions whose lag is unknown, because they have no reachable leader, or have records but no committed offset. Reported only while there are any";
     SHARE_SESSIONS: Gauge "dohle_share_sessions" [] "Share group members fetching from this broker, limited by group.share.max.share.sessions";
     SHARE_RECORDS_IN_FLIGHT: Gauge "dohle_share_records_in_flight" ["group", "topic", "partition"] "Number of records between a share group's first unfinished record and its last delivered record. When it reaches share.partition.max.record.locks, the group receives no new records";
     SHARE_DELIVERIES: Counter "dohle_share_deliveries_total" ["outcome"] "Record deliveries to share groups, by outcome: accepted, released, rejected, expired (the lock or the member timed out) or exhausted (released or expired on the last allowed attempt)";

@@ -1,9 +1,12 @@
-//! Current lag and one hour of lag history for the groups that this node coordinates.
+//! Current lag, rates and one hour of lag history for the groups that this node coordinates.
 //!
-//! End offsets of remote partitions are fetched from their leaders, once for all groups. The sampling interval adapts to the cost of a
-//! sample.
+//! Offsets of remote partitions are fetched from their leaders, once for all groups. The sampling interval adapts to the cost of a
+//! sample. A lag that cannot be determined is recorded as unknown, never as 0.
 
-use std::collections::{BTreeMap, VecDeque};
+mod history;
+mod progress;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,122 +16,124 @@ use tokio::sync::watch;
 
 use crate::long_work;
 use crate::node::Node;
+use crate::replicas::partition::Partition;
 use dohle_base::types::{Offset, PartitionId, TopicPartition};
 use dohle_client::{Client, When};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::topic_image::PartitionState;
+use dohle_controller::topics::SHARE_GROUP_STATE;
+use dohle_explain::lag::Lag;
+use dohle_explain::traffic::{GroupReport, LagSample};
+use dohle_group::command::ListGroups;
+use dohle_group::share::command::{ShareReply, ShareRequest};
+use history::{History, push_bounded};
+use progress::{Position, Progress, Row, TopicEnds};
 
-const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// Of the time between two looks no more than this share is spent on them.
-const SHARE: u32 = 50;
-/// An hour.
-const LOOKS_KEPT: usize = 360;
-const KEPT_FOR: Duration = Duration::from_secs(3600);
-/// Groups of other brokers that are remembered.
-const SEEN: usize = 100;
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const MIN_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval is at least this many times as long as the computation of a sample.
+const COST_FACTOR: u32 = 50;
+const NOTES_KEPT_MS: i64 = 3_600_000;
+/// The limit on groups of other coordinators for which `note` keeps samples.
+const MAX_NOTED_GROUPS: usize = 100;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+type Offsets = BTreeMap<TopicPartition, i64>;
+/// Partitions with their leader, by leader.
+type ByLeader = BTreeMap<i32, BTreeMap<TopicPartition, i32>>;
+/// By group and topic.
+type Progresses = BTreeMap<(Arc<str>, Arc<str>), Progress>;
 
 #[derive(Debug, Default)]
 pub struct GroupLag {
-    /// Of partitions that are not held here.
-    ends: RwLock<BTreeMap<TopicPartition, i64>>,
-    past: Mutex<Past>,
-    /// Of groups that another broker coordinates, as somebody has looked at them here.
-    seen: Mutex<BTreeMap<String, VecDeque<(i64, u64)>>>,
-}
-
-/// What each look has found.
-#[derive(Debug, Default)]
-struct Past {
-    /// In milliseconds since 1970, the last one at the end.
-    looks: VecDeque<i64>,
-    lags: BTreeMap<Arc<str>, LagHistory>,
-}
-
-/// The lag samples of one group, oldest first. The first value is stored with a count, so a constant lag needs no allocation.
-#[derive(Debug, Default)]
-struct LagHistory {
-    first: u64,
-    first_count: usize,
-    later: VecDeque<u64>,
-}
-
-impl LagHistory {
-    fn push(&mut self, lag: u64) {
-        if self.later.is_empty() && (self.first_count == 0 || self.first == lag) {
-            self.first = lag;
-            self.first_count = LOOKS_KEPT.min(self.first_count + 1);
-            return;
-        }
-        push(&mut self.later, lag);
-        self.first_count = self.first_count.min(LOOKS_KEPT - self.later.len());
-        if self.first_count == 0 && self.later.iter().all(|earlier| *earlier == lag) {
-            (self.first, self.first_count) = (lag, std::mem::take(&mut self.later).len());
-        }
-    }
-
-    fn newest_first(&self) -> impl Iterator<Item = u64> {
-        let first = std::iter::repeat_n(self.first, self.first_count);
-        self.later.iter().rev().copied().chain(first)
-    }
-}
-
-impl Past {
-    fn add(&mut self, at_ms: i64, found: BTreeMap<Arc<str>, u64>) {
-        self.lags.retain(|group, _| found.contains_key(group));
-        for (group, lag) in found {
-            self.lags.entry(group).or_default().push(lag);
-        }
-        push(&mut self.looks, at_ms);
-    }
-
-    fn of(&self, group: &str) -> Vec<(i64, u64)> {
-        let lags = self.lags.get(group).into_iter();
-        let latest = self
-            .looks
-            .iter()
-            .rev()
-            .zip(lags.flat_map(LagHistory::newest_first));
-        let mut points: Vec<(i64, u64)> = latest.map(|(at, lag)| (*at, lag)).collect();
-        points.reverse();
-        points
-    }
-}
-
-fn push<T>(looks: &mut VecDeque<T>, look: T) {
-    if looks.len() == LOOKS_KEPT {
-        looks.pop_front();
-    }
-    looks.push_back(look);
+    /// The end offsets of partitions without an in-sync replica on this node.
+    ends: RwLock<Offsets>,
+    history: Mutex<History>,
+    latest: Mutex<Arc<Progresses>>,
+    noted: Mutex<BTreeMap<String, VecDeque<(i64, u64)>>>,
 }
 
 impl GroupLag {
-    /// When it was, and how many records the group had to read, the earliest first.
+    /// The time and lag of each sample, oldest first. Samples with an unknown lag are omitted.
     pub fn past(&self, group: &str) -> Vec<(i64, u64)> {
-        let own = self.past.lock().of(group);
-        match own.is_empty() {
-            true => {
-                let seen = self.seen.lock();
-                let points = seen.get(group).into_iter().flatten();
-                points.copied().collect()
-            }
-            false => own,
+        let own = self.history.lock().of(group);
+        if own.is_empty() {
+            let noted = self.noted.lock();
+            return noted.get(group).into_iter().flatten().copied().collect();
+        }
+        let exact = own.into_iter().filter(|(_, sample)| sample.is_exact);
+        exact.map(|(at, sample)| (at, sample.at_least)).collect()
+    }
+
+    /// Records the lag of a group whose coordinator does not report a history.
+    pub fn note(&self, group: &str, at_ms: i64, lag: u64) {
+        let mut noted = self.noted.lock();
+        let oldest = at_ms - NOTES_KEPT_MS;
+        noted.retain(|_, points| points.back().is_some_and(|(at, _)| *at > oldest));
+        if noted.len() < MAX_NOTED_GROUPS || noted.contains_key(group) {
+            push_bounded(noted.entry(group.to_owned()).or_default(), (at_ms, lag));
         }
     }
 
-    /// What somebody has just seen of a group that is coordinated elsewhere.
-    pub fn note(&self, group: &str, at_ms: i64, lag: u64) {
-        let mut seen = self.seen.lock();
-        let oldest = at_ms - i64::try_from(KEPT_FOR.as_millis()).unwrap_or(i64::MAX);
-        seen.retain(|_, points| points.back().is_some_and(|(at, _)| *at > oldest));
-        if seen.len() < SEEN || seen.contains_key(group) {
-            push(seen.entry(group.to_owned()).or_default(), (at_ms, lag));
+    pub(crate) fn samples(&self, group: &str, now_ms: i64) -> Vec<LagSample> {
+        let samples = self.history.lock().of(group);
+        let samples = samples.into_iter().map(|(at_ms, sample)| LagSample {
+            age_ms: now_ms - at_ms,
+            at_least: sample.at_least,
+            is_exact: sample.is_exact,
+        });
+        samples.collect()
+    }
+
+    pub(crate) fn reports(&self) -> Vec<GroupReport> {
+        let latest = Arc::clone(&self.latest.lock());
+        let mut reports: Vec<GroupReport> = Vec::new();
+        for ((group, topic), progress) in latest.iter() {
+            match reports.last_mut() {
+                Some(last) if last.group.as_str() == &**group => {
+                    last.topics.push(progress.report(topic))
+                }
+                _ => reports.push(GroupReport {
+                    group: group.to_string(),
+                    topics: vec![progress.report(topic)],
+                }),
+            }
         }
+        reports
+    }
+
+    /// Visits each group and topic that has partitions with an unknown lag, with their number.
+    pub(crate) fn for_each_unknown(&self, mut each: impl FnMut(&str, &str, u32)) {
+        let latest = Arc::clone(&self.latest.lock());
+        for ((group, topic), progress) in latest.iter() {
+            if progress.lag.unknown_partitions > 0 {
+                each(group, topic, progress.lag.unknown_partitions);
+            }
+        }
+    }
+
+    fn record(&self, at_ms: i64, mut progresses: Progresses, seconds: f64) {
+        let previous = Arc::clone(&self.latest.lock());
+        let mut lags: BTreeMap<Arc<str>, Lag> = BTreeMap::new();
+        for (key, progress) in &mut progresses {
+            if let Some(before) = previous.get(key) {
+                *progress = progress.with_rates(before, seconds);
+            }
+            lags.entry(Arc::clone(&key.0))
+                .or_default()
+                .merge(progress.lag);
+        }
+        *self.latest.lock() = Arc::new(progresses);
+        self.history.lock().add(at_ms, lags);
     }
 }
 
 impl Node {
-    /// Where consumers could read up to, here or as of the last look; `None` before it was asked for, and where nobody leads.
+    /// The high watermark, from the local replica or the last sample. `None` if the partition has no leader or was not sampled.
     pub fn end_of(&self, topic: &str, index: PartitionId) -> Option<Offset> {
-        if let Ok(partition) = self.partitions.by_name(topic, index) {
+        let image = self.metadata();
+        let state = image.partition(topic, index);
+        let state = state.filter(|state| image.is_active(state.leader))?;
+        if let Some(partition) = self.in_sync_replica(topic, index, state) {
             return Some(partition.offsets().high_watermark);
         }
         let ends = self.group_lag.ends.read();
@@ -136,140 +141,226 @@ impl Node {
         Some(Offset(*end))
     }
 
-    /// Records behind a committed offset.
+    /// The number of records after a committed offset.
     pub fn lag_of(&self, topic: &str, index: PartitionId, committed: Offset) -> Option<u64> {
         let end = self.end_of(topic, index)?;
         Some(u64::try_from(end.0 - committed.0).unwrap_or(0))
     }
-}
 
-/// The task's life.
-pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
-    let mut client = None;
-    let mut pause = Duration::from_secs(1);
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            // The sender gone means the same.
-            _ = shutdown.wait_for(|stopping| *stopping) => return,
-        }
-        let began = Instant::now();
-        let elsewhere = long_work::at_once(|| elsewhere(&node));
-        let cost = began.elapsed();
-        if elsewhere.is_empty() {
-            node.group_lag.ends.write().clear();
-        } else {
-            let asked = client.take().or_else(|| node.client().ok());
-            if let Some(asked) = asked {
-                let (ends, all_answered) = ask(&asked, elsewhere).await;
-                *node.group_lag.ends.write() = ends;
-                // A broker that was replaced knows this server by another key.
-                client = all_answered.then_some(asked);
-            }
-        }
-        // Waiting for a silent leader costs nothing.
-        let began = Instant::now();
-        long_work::at_once(|| {
-            let found = look(&node);
-            node.group_lag.past.lock().add(node.now().0, found);
-        });
-        pause = LOOK_EVERY.max((cost + began.elapsed()) * SHARE);
+    /// The high watermark of a replica that is out of sync would understate the lag.
+    fn in_sync_replica(
+        &self,
+        topic: &str,
+        index: PartitionId,
+        state: &PartitionState,
+    ) -> Option<Arc<Partition>> {
+        let partition = self.partitions.by_name(topic, index).ok();
+        partition.filter(|_| state.isr.contains(&self.id))
     }
 }
 
-/// What the groups read and this node does not hold, by leader.
-fn elsewhere(node: &Node) -> BTreeMap<i32, BTreeMap<TopicPartition, i32>> {
-    let image = node.metadata();
-    let mut by_leader: BTreeMap<i32, BTreeMap<TopicPartition, i32>> = BTreeMap::new();
-    let mut note = |topic: &Arc<str>, index: PartitionId| {
-        let state = image.partition(topic, index);
-        let leader = state
-            .map(|state| state.leader.0)
-            .filter(|leader| *leader >= 0);
-        if let Some(leader) = leader.filter(|_| node.partitions.by_name(topic, index).is_err()) {
-            let partition = TopicPartition::new(Arc::clone(topic), index.0);
-            by_leader
-                .entry(leader)
-                .or_default()
-                .insert(partition, leader);
-        }
+/// Samples the lag until the node shuts down.
+pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
+    tokio::select! {
+        () = sample_repeatedly(&node) => {}
+        // A dropped sender also means shutdown.
+        _ = shutdown.wait_for(|stopping| *stopping) => {}
+    }
+}
+
+async fn sample_repeatedly(node: &Node) {
+    let (mut client, mut share_groups) = (None, Vec::new());
+    let mut pause = Duration::from_secs(1);
+    let mut last_sample = Instant::now();
+    loop {
+        tokio::time::sleep(pause).await;
+        // The list is unavailable while a coordinator loads.
+        share_groups = list_share_groups(node).await.unwrap_or(share_groups);
+        let shared = share_rows(node, &share_groups).await;
+        let began = Instant::now();
+        let (for_starts, for_ends) = long_work::at_once(|| remote_partitions(node, &shared));
+        let cost = began.elapsed();
+        let starts = fetch_offsets(node, &mut client, &for_starts, When::Start).await;
+        let ends = fetch_offsets(node, &mut client, &for_ends, When::End).await;
+        *node.group_lag.ends.write() = ends;
+        // The wait for the leaders does not count as cost.
+        let began = Instant::now();
+        let seconds = began.duration_since(last_sample).as_secs_f64();
+        long_work::at_once(|| {
+            let progresses = progresses(node, &shared, &starts);
+            node.group_lag.record(node.now().0, progresses, seconds);
+        });
+        last_sample = began;
+        pause = MIN_INTERVAL.max((cost + began.elapsed()) * COST_FACTOR);
+    }
+}
+
+async fn list_share_groups(node: &Node) -> Option<Vec<Arc<str>>> {
+    if node.metadata().topic(SHARE_GROUP_STATE).is_none() {
+        return Some(Vec::new());
+    }
+    let filter = ListGroups {
+        states: Vec::new(),
+        types: vec!["share".into()],
     };
-    node.groups
-        .for_each_offset(|_, topic, index, _| note(topic, index));
-    node.for_each_share_offset(|_, topic, index, _| note(topic, index));
+    let listed = tokio::time::timeout(REQUEST_TIMEOUT, node.groups.list(filter)).await;
+    let groups = listed.ok()?.ok()?;
+    Some(groups.into_iter().map(|group| group.group_id).collect())
+}
+
+/// The positions of share groups, which the share coordinators hold. Those that are not reported in time are missing.
+async fn share_rows(node: &Node, groups: &[Arc<str>]) -> Vec<Row> {
+    let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
+    let mut rows = Vec::new();
+    for group in groups {
+        let request = ShareRequest::StateTopics(Arc::clone(group));
+        let reply = tokio::time::timeout(REQUEST_TIMEOUT, node.share_group(group, request)).await;
+        let topics = match reply {
+            Ok(ShareReply::StateTopics(topics)) => topics,
+            Ok(_) => continue,
+            Err(_) => break,
+        };
+        let mut places = Vec::new();
+        for (topic, partitions) in topics {
+            places.extend(partitions.into_iter().map(|index| (topic, index)));
+        }
+        let found = tokio::time::timeout_at(deadline, node.share_progress(group, places.clone()));
+        let found = found.await.unwrap_or_default();
+        let image = node.metadata();
+        for place in places {
+            let position = match found.get(&place) {
+                Some(Ok(at)) if at.start_offset >= 0 => {
+                    Position::Shared(at.start_offset, u64::try_from(at.lag).ok())
+                }
+                _ => Position::Missing,
+            };
+            rows.extend(image.topic_by_id(place.0).map(|topic| Row {
+                group: Arc::clone(group),
+                topic: Arc::clone(&topic.name),
+                partition: place.1,
+                position,
+            }));
+        }
+    }
+    rows
+}
+
+/// Visits the rows of each group and topic.
+fn for_each_topic(node: &Node, shared: &[Row], mut each: impl FnMut(&Row, &[Row])) {
+    let mut rows = shared.to_vec();
+    node.groups.for_each_offset(|group, topic, index, offset| {
+        rows.push(Row {
+            group: Arc::clone(group),
+            topic: Arc::clone(topic),
+            partition: index.0,
+            position: Position::Committed(offset.0),
+        });
+    });
+    rows.sort_by(|a, b| (&a.group, &a.topic).cmp(&(&b.group, &b.topic)));
+    for chunk in rows.chunk_by(|a, b| a.group == b.group && a.topic == b.topic) {
+        if let Some(first) = chunk.first() {
+            each(first, chunk);
+        }
+    }
+}
+
+/// The partitions whose start offsets, and those whose end offsets, must be fetched from other brokers.
+fn remote_partitions(node: &Node, shared: &[Row]) -> (ByLeader, ByLeader) {
+    let image = node.metadata();
+    let (mut partly_read, mut read) = (BTreeSet::new(), BTreeSet::new());
+    for_each_topic(node, shared, |first, rows| {
+        let count = image
+            .topic(&first.topic)
+            .map_or(0, |topic| topic.partition_count());
+        let positioned = rows.iter().filter(|row| row.position != Position::Missing);
+        if positioned.count() < count {
+            partly_read.insert(Arc::clone(&first.topic));
+        }
+        read.insert(Arc::clone(&first.topic));
+    });
+    // For the lag metric, which a share coordinator reports.
+    node.for_each_share_offset(|_, topic, _, _| {
+        read.insert(Arc::clone(topic));
+    });
+    (
+        by_leader(node, &image, &partly_read),
+        by_leader(node, &image, &read),
+    )
+}
+
+fn by_leader(node: &Node, image: &MetadataImage, topics: &BTreeSet<Arc<str>>) -> ByLeader {
+    let mut by_leader = ByLeader::new();
+    for topic in topics.iter().filter_map(|name| image.topic(name)) {
+        for (index, state) in topic.partitions() {
+            let is_local = node.in_sync_replica(&topic.name, index, state).is_some();
+            if !is_local && image.is_active(state.leader) {
+                let partition = TopicPartition::new(Arc::clone(&topic.name), index.0);
+                let led = by_leader.entry(state.leader.0).or_default();
+                led.insert(partition, state.leader.0);
+            }
+        }
+    }
     by_leader
 }
 
-/// False: one of the leaders has not answered.
-async fn ask(
-    client: &Client,
-    by_leader: BTreeMap<i32, BTreeMap<TopicPartition, i32>>,
-) -> (BTreeMap<TopicPartition, i64>, bool) {
-    let asked = by_leader.values().map(|partitions| {
-        let offsets = client.offsets(partitions, When::End, false);
-        tokio::time::timeout(ANSWER_WITHIN, offsets)
-    });
-    let (mut ends, mut all_answered) = (BTreeMap::new(), true);
-    for answer in join_all(asked).await {
-        let Ok(Ok(found)) = answer else {
-            all_answered = false;
+/// Omits the partitions whose leader does not respond. `kept` holds the client between samples.
+async fn fetch_offsets(
+    node: &Node,
+    kept: &mut Option<Client>,
+    by_leader: &ByLeader,
+    when: When,
+) -> Offsets {
+    let mut offsets = Offsets::new();
+    if by_leader.is_empty() {
+        return offsets;
+    }
+    let Some(client) = kept.take().or_else(|| node.client().ok()) else {
+        return offsets;
+    };
+    let mut requests = Vec::new();
+    for partitions in by_leader.values() {
+        let request = client.offsets(partitions, when, false);
+        requests.push(tokio::time::timeout(REQUEST_TIMEOUT, request));
+    }
+    let responses = join_all(requests).await;
+    let mut all_responded = true;
+    for response in responses {
+        let Ok(Ok(found)) = response else {
+            all_responded = false;
             continue;
         };
-        let known = found.into_iter();
-        ends.extend(known.filter_map(|(partition, end)| Some((partition, end.ok()?.offset))));
+        let found = found.into_iter();
+        offsets.extend(found.filter_map(|(partition, at)| Some((partition, at.ok()?.offset))));
     }
-    (ends, all_answered)
+    // A restarted broker has a new key, which only a new client knows.
+    *kept = all_responded.then_some(client);
+    offsets
 }
 
-fn look(node: &Node) -> BTreeMap<Arc<str>, u64> {
-    let mut found: BTreeMap<Arc<str>, u64> = BTreeMap::new();
-    node.groups.for_each_offset(|group, topic, index, offset| {
-        let lag = node.lag_of(topic, index, offset).unwrap_or(0);
-        match found.get_mut(group) {
-            Some(sum) => *sum += lag,
-            None => drop(found.insert(Arc::clone(group), lag)),
-        }
-    });
-    found
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_constant_lag_needs_no_allocation() {
-        let (mut history, mut expected) = (LagHistory::default(), VecDeque::new());
-        for (lag, samples, is_constant) in [(5, 400, true), (6, 3, false), (0, LOOKS_KEPT, true)] {
-            for _ in 0..samples {
-                history.push(lag);
-                push(&mut expected, lag);
-                assert!(history.newest_first().eq(expected.iter().rev().copied()));
-            }
-            assert_eq!(history.later.capacity() == 0, is_constant);
-        }
-    }
-
-    #[test]
-    fn the_past_of_a_group_ends_now_and_is_no_longer_than_an_hour() {
-        let mut past = Past::default();
-        let found = |groups: &[(&str, u64)]| {
-            let groups = groups.iter().map(|(group, lag)| (Arc::from(*group), *lag));
-            groups.collect::<BTreeMap<Arc<str>, u64>>()
+fn progresses(node: &Node, shared: &[Row], starts: &Offsets) -> Progresses {
+    let image = node.metadata();
+    let mut ends: BTreeMap<Arc<str>, TopicEnds> = BTreeMap::new();
+    let mut progresses = Progresses::new();
+    for_each_topic(node, shared, |first, rows| {
+        // Offsets can outlast their topic.
+        let Some(topic) = image.topic(&first.topic) else {
+            return;
         };
-        past.add(10, found(&[("old", 5)]));
-        past.add(20, found(&[("old", 3), ("new", 7)]));
-        assert_eq!(past.of("old"), [(10, 5), (20, 3)]);
-        assert_eq!(past.of("new"), [(20, 7)]);
-        assert_eq!(past.of("unknown"), []);
-        for at in 0..400 {
-            past.add(100 + at, found(&[("new", 1)]));
-        }
-        assert_eq!(past.of("old"), [], "it is gone");
-        let points = past.of("new");
-        assert_eq!(
-            (points.len(), points[0], points[359]),
-            (360, (140, 1), (499, 1))
-        );
-    }
+        let ends = ends.entry(Arc::clone(&topic.name)).or_insert_with(|| {
+            let mut ends = TopicEnds::default();
+            for (index, state) in topic.partitions() {
+                let start = match node.in_sync_replica(&topic.name, index, state) {
+                    Some(partition) => Some(partition.offsets().log_start.0),
+                    None => starts
+                        .get(&TopicPartition::new(Arc::clone(&topic.name), index.0))
+                        .copied(),
+                };
+                ends.push(start, node.end_of(&topic.name, index).map(|end| end.0));
+            }
+            ends
+        });
+        let key = (Arc::clone(&first.group), Arc::clone(&first.topic));
+        progresses.insert(key, Progress::of(rows, ends));
+    });
+    progresses
 }

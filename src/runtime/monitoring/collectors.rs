@@ -260,6 +260,9 @@ fn groups(node: &Node, samples: &mut Samples) {
     if !node.config().metrics_group_offsets_enable {
         return;
     }
+    node.group_lag.for_each_unknown(|group, topic, count| {
+        samples.push(table::GROUP_LAG_UNKNOWN, &[group, topic], f64::from(count));
+    });
     let mut committing = std::collections::BTreeSet::new();
     node.groups.for_each_offset(|group, topic, index, offset| {
         committing.insert(Arc::clone(group));

@@ -6,3 +6,6 @@ pub mod rates;
 pub mod readiness;
 #[doc(hidden)]
 pub mod tiers;
+mod topic_rates;
+#[doc(hidden)]
+pub mod traffic;

@@ -1,16 +1,17 @@
 //! This node's throughput over the last hour, for charts that need no external monitoring system. Kept in memory only.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::watch;
 
+use super::topic_rates::{Sample, Samples};
 use crate::node::Node;
 use dohle_explain::diagnostics::Stages;
+use dohle_explain::traffic::{Interval, Throughput};
 use dohle_replication::quota::Side;
 
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -25,6 +26,7 @@ struct Look {
     at_ms: i64,
     records_in: f64,
     bytes_in: f64,
+    records_out: f64,
     bytes_out: f64,
     replicated: f64,
     requests: f64,
@@ -48,11 +50,14 @@ pub struct Past {
 }
 
 #[derive(Debug, Default)]
-pub struct Rates(Mutex<VecDeque<Look>>);
+pub struct Rates {
+    looks: Mutex<VecDeque<Look>>,
+    topics: Mutex<Samples>,
+}
 
 impl Rates {
     fn add(&self, look: Look) {
-        let mut looks = self.0.lock();
+        let mut looks = self.looks.lock();
         if looks.len() == LOOKS_KEPT {
             looks.pop_front();
         }
@@ -60,7 +65,7 @@ impl Rates {
     }
 
     pub fn past(&self) -> Past {
-        let looks = self.0.lock();
+        let looks = self.looks.lock();
         let mut past = Past {
             until: looks.back().map_or(0, |look| look.at_ms),
             every_seconds: LOOK_EVERY.as_secs(),
@@ -68,7 +73,6 @@ impl Rates {
         };
         for (before, now) in looks.iter().zip(looks.iter().skip(1)) {
             let seconds = ((now.at_ms - before.at_ms) as f64 / 1000.0).max(0.001);
-            // A topic that is deleted takes its sums along.
             let rate = |of: fn(&Look) -> f64| ((of(now) - of(before)) / seconds).max(0.0);
             past.records_in.push(rate(|look| look.records_in));
             past.bytes_in.push(rate(|look| look.bytes_in));
@@ -81,11 +85,42 @@ impl Rates {
         }
         past
     }
+
+    pub(super) fn intervals(&self, now_ms: i64) -> Vec<Interval> {
+        let looks = self.looks.lock();
+        let intervals = looks.iter().zip(looks.iter().skip(1)).map(|(start, end)| {
+            let seconds = ((end.at_ms - start.at_ms) as f64 / 1000.0).max(0.001);
+            let rate = |of: fn(&Look) -> f64| ((of(end) - of(start)) / seconds).max(0.0);
+            Interval {
+                start_age_ms: now_ms - start.at_ms,
+                end_age_ms: now_ms - end.at_ms,
+                throughput: Throughput {
+                    records_in: rate(|look| look.records_in),
+                    bytes_in: rate(|look| look.bytes_in),
+                    records_out: rate(|look| look.records_out),
+                    bytes_out: rate(|look| look.bytes_out),
+                },
+                replicated_bytes: rate(|look| look.replicated),
+                requests: rate(|look| look.requests),
+                produce_requests: rate(|look| look.produces),
+                produce_ms: rate(|look| look.produce_seconds) * 1000.0,
+            }
+        });
+        intervals.collect()
+    }
+}
+
+/// The throughput of the last 10 to 20 seconds. Idle topics are omitted.
+pub(super) fn of_topics(node: &Node) -> BTreeMap<Arc<str>, Throughput> {
+    let baseline = node.rates.topics.lock().baseline();
+    baseline.map_or_else(BTreeMap::new, |baseline| {
+        baseline.rates_until(&Sample::take(node))
+    })
 }
 
 /// Where the time of produce requests went since the last look but one.
 pub fn recent_produces(node: &Node) -> Stages {
-    let looks = node.rates.0.lock();
+    let looks = node.rates.looks.lock();
     let before = looks.iter().nth_back(1).map(|look| look.produce_stages);
     produce_stages(node).since(before.unwrap_or_default())
 }
@@ -107,27 +142,31 @@ fn produce_stages(node: &Node) -> Stages {
 
 fn look(node: &Node) -> Look {
     let (produces, produce_seconds) = node.metrics.staged(PRODUCE);
-    let mut look = Look {
+    let sample = Sample::take(node);
+    let totals = node.rates.topics.lock().add(sample);
+    let [records_in, bytes_in, records_out, bytes_out] = totals.map(|total| total as f64);
+    Look {
         at_ms: node.now().0,
+        records_in,
+        bytes_in,
+        records_out,
+        bytes_out,
         replicated: node.replication_quotas.replicated_bytes(Side::Follower) as f64,
         requests: node.metrics.all_staged() as f64,
         produces: produces as f64,
         produce_seconds,
         produce_stages: produce_stages(node),
-        ..Look::default()
-    };
-    for (_, counters) in node.partitions.counters() {
-        look.records_in += counters.messages_in.load(Ordering::Relaxed) as f64;
-        look.bytes_in += counters.bytes_in.load(Ordering::Relaxed) as f64;
-        look.bytes_out += counters.bytes_out.load(Ordering::Relaxed) as f64;
     }
-    look
 }
 
-/// The task's life.
+/// Samples the counters until the node shuts down.
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     loop {
-        node.rates.add(look(&node));
+        let topic_count = node.metadata().topic_count();
+        node.rates
+            .add(crate::long_work::for_partitions(topic_count, || {
+                look(&node)
+            }));
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY) => {}
             // The sender gone means the same.
@@ -147,8 +186,7 @@ mod tests {
         for (at_ms, records_in, produces, produce_seconds) in [
             (0, 0.0, 0.0, 0.0),
             (10_000, 50.0, 5.0, 0.01),
-            // A topic was deleted, and nobody has produced.
-            (20_000, 20.0, 5.0, 0.01),
+            (20_000, 50.0, 5.0, 0.01),
         ] {
             rates.add(Look {
                 at_ms,
