@@ -17,6 +17,8 @@ pub enum ClientCommand {
     Produce(produce::Produce),
     /// Read records from topics
     Consume(consume::Consume),
+    /// Show live rates by topic, client and group
+    Top(crate::top::Top),
     /// List, register, check, compare, delete and import schemas
     #[command(visible_alias = "schema")]
     Schemas(schemas::Schemas),
@@ -53,6 +55,7 @@ pub fn run(command: ClientCommand, cluster: &Cluster) -> Result<(), String> {
         ClientCommand::Topics(topics) => topics::run(topics, cluster),
         ClientCommand::Produce(produce) => produce::run(produce, cluster),
         ClientCommand::Consume(consume) => consume::run(consume, cluster),
+        ClientCommand::Top(top) => crate::top::run(top, cluster),
         ClientCommand::Schemas(schemas) => schemas::run(schemas, cluster),
         ClientCommand::Groups(groups) => groups::run(groups, cluster),
         ClientCommand::Configs(configs) => configs::run(configs, cluster),

@@ -1,337 +1,242 @@
-//! `dohle consume`: prints the records of topics from any offset or time, with optional filters.
+//! `dohle consume`: prints the records of topics from any offset or time, alone or as a member of a group.
+//!
+//! Output is written on a blocking thread, so that heartbeats and Ctrl-C still work while a pipe is full.
 
-use std::io::{self, Write};
+mod args;
+mod layout;
+mod subscription;
+mod template;
+
+use std::io::{self, Write as _};
 use std::ops::ControlFlow;
+use std::time::Duration;
 
-use clap::Args;
-use dohle_base::types::TopicPartition;
-use dohle_client::log_position::{self, Moment};
-use dohle_client::{Client, Fetched, Range, Read, Reader, each_record, record_json};
-use dohle_protocol::record::Record;
-use regex::bytes::Regex;
+use dohle_client::{Client, Fetched, Outcome, each_marked_record};
+use tokio::time::{sleep, timeout};
 
-use super::complain;
+pub use args::Consume;
+
 use crate::connect::Failure;
 use crate::progress::{Progress, records};
-use crate::record_schemas::{Decoded, Decoding};
-use crate::registry_connection::RegistryArgs;
+use crate::record_schemas::Decoding;
 use crate::selection::Cluster;
-use crate::terminal::{DataOutput, Notation, note_lost_output, plain};
+use crate::signals::StopSignals;
+use crate::terminal::{DataOutput, Notation, complain, note_lost_output, wait_until_read};
+use args::{Plan, Style};
+use layout::{Entry, Layout};
+use subscription::Subscription;
 
-#[derive(Debug, Args)]
-pub struct Consume {
-    /// The topics to read
-    #[arg(required = true)]
-    topics: Vec<String>,
-    /// Where to start: start, end, an offset, -N (the last N records of each partition), a duration ago (15m), or a timestamp
-    #[arg(
-        long,
-        value_name = "WHERE",
-        default_value = "start",
-        allow_hyphen_values = true
-    )]
-    from: Moment,
-    /// Where to stop; accepts the same values as --from
-    #[arg(
-        long,
-        value_name = "WHERE",
-        default_value = "end",
-        allow_hyphen_values = true
-    )]
-    to: Moment,
-    /// Keep running and print new records as they arrive
-    #[arg(long, short, conflicts_with = "to")]
-    follow: bool,
-    /// Read only this partition. May be repeated
-    #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
-    partition: Vec<i32>,
-    /// Stop after this many records
-    #[arg(long, short = 'n', value_name = "COUNT")]
-    limit: Option<u64>,
-    /// Show only records whose key contains a match for this regular expression
-    #[arg(long, value_name = "REGEX")]
-    key: Option<Regex>,
-    /// Show only records whose value contains a match for this regular expression
-    #[arg(long, value_name = "REGEX")]
-    value: Option<Regex>,
-    /// Show only records that have this header. With =REGEX, the header's value must contain a match
-    #[arg(long, value_name = "NAME[=REGEX]", value_parser = parse_header)]
-    header: Vec<WantedHeader>,
-    /// Omit records of open and aborted transactions (read_committed)
-    #[arg(long)]
-    committed: bool,
-    /// Print only the unformatted values, one per line
-    #[arg(long, conflicts_with = "json")]
-    raw: bool,
-    /// Print one JSON object per line, in the format that `dohle produce --json` reads
-    #[arg(long)]
-    json: bool,
-    /// Do not decode keys and values that carry a schema id
-    #[arg(long)]
-    no_decode: bool,
-    /// With --raw, print values that carry a schema id as JSON
-    #[arg(long, conflicts_with = "no_decode")]
-    decode: bool,
-    #[command(flatten)]
-    registry: RegistryArgs,
-}
+const CHUNK_BYTES: usize = 64 << 10;
+/// A group member writes this many records one at a time, so that `| head` commits only the records that it reads.
+const SINGLE_RECORDS: u64 = 1000;
+/// How long the reader of a pipe may take to read a chunk, and how long Ctrl-C waits for a write.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Clone)]
-struct WantedHeader {
-    name: String,
-    value: Option<Regex>,
-}
-
-fn parse_header(text: &str) -> Result<WantedHeader, regex::Error> {
-    let (name, value) = match text.split_once('=') {
-        Some((name, value)) => (name, Some(Regex::new(value)?)),
-        None => (text, None),
-    };
-    Ok(WantedHeader {
-        name: name.to_owned(),
-        value,
+pub fn run(consume: Consume, cluster: &Cluster) -> Result<(), String> {
+    let plan = consume.plan()?;
+    cluster.run(async |client| {
+        let subscription = Subscription::new(client, &plan).await?;
+        let is_member = plan.group.is_some();
+        let mut session = Session {
+            subscription,
+            // Without a group there is nothing to commit, so a signal may end the process at once.
+            signals: is_member.then(StopSignals::listen).transpose()?,
+            notation: match plan.style {
+                Style::Json => Notation::Json,
+                _ => Notation::Text,
+            },
+            waits_for_reader: is_member,
+            is_stopping: false,
+        };
+        let mut renderer = Renderer::new(&consume, &plan, cluster);
+        let printed = session.print(client, &mut renderer).await;
+        if renderer.aborted > 0 && !matches!(plan.style, Style::Table | Style::Json) {
+            complain(&format!(
+                "the output includes records of aborted transactions ({}); add --committed to omit them",
+                renderer.aborted
+            ));
+        }
+        let closed = tokio::select! {
+            closed = session.subscription.close() => closed,
+            () = interrupted(&mut session.signals) => {
+                Err("interrupted during the last commit; some records may be read again".into())
+            }
+        };
+        printed.and(closed)
     })
 }
 
-pub fn run(consume: Consume, cluster: &Cluster) -> Result<(), String> {
-    cluster.run(async |client| show(client, &consume, cluster).await)
-}
-
-impl Consume {
-    fn notation(&self) -> Notation {
-        match self.json {
-            true => Notation::Json,
-            false => Notation::Text,
-        }
-    }
-
-    /// A filter matches either the bytes or the decoded JSON.
-    fn wants(&self, record: &Record<'_>, decoded: &Decoded) -> bool {
-        let fits = |wanted: &Option<Regex>, found: Option<&[u8]>| {
-            let mut wanted = wanted.iter();
-            wanted.all(|wanted| found.is_some_and(|found| wanted.is_match(found)))
-        };
-        let key = decoded.key.as_deref().map(str::as_bytes);
-        let value = decoded.value.as_deref().map(str::as_bytes);
-        let mut headers = self.header.iter();
-        (fits(&self.key, record.key) || fits(&self.key, key))
-            && (fits(&self.value, record.value) || fits(&self.value, value))
-            && headers.all(|wanted| {
-                let mut found = record.headers;
-                found.any(|header| {
-                    header.key == wanted.name.as_bytes() && fits(&wanted.value, header.value)
-                })
-            })
+async fn interrupted(signals: &mut Option<StopSignals>) {
+    match signals {
+        Some(signals) => signals.next().await,
+        None => std::future::pending().await,
     }
 }
 
-async fn show(client: &Client, consume: &Consume, cluster: &Cluster) -> Result<(), Failure> {
-    let names: Vec<&str> = consume.topics.iter().map(String::as_str).collect();
-    let range = Range {
-        from: consume.from,
-        to: (!consume.follow).then_some(consume.to),
-        partitions: consume.partition.clone(),
-        committed: consume.committed,
-    };
-    let positions = client.positions(&names, &range).await?;
-    if let Moment::Offset(offset) = consume.from
-        && positions.values().all(|position| position.next < offset)
-    {
-        complain(&format!(
-            "no partition has reached offset {offset}; for a timestamp in milliseconds, write @{offset}"
-        ));
-    }
-    let wanted = positions
-        .values()
-        .map(|position| position.until.saturating_sub(position.next));
-    let wanted = wanted.fold(0, i64::saturating_add).max(1);
-    let mut seen = 0;
-    let mut progress = Progress::new();
-    let mut reader = Reader::new(client, positions, consume.committed);
-    let mut output = Output::new(consume, cluster);
-    while !reader.is_done() && output.remaining > 0 {
-        for read in reader.next().await? {
-            let fetched = match read {
-                Read::Records(fetched) => fetched,
-                Read::Gone {
-                    partition,
-                    from,
-                    begins,
-                } => {
-                    complain(&format!(
-                        "{partition}: skipping offsets {from} to {}, which have been deleted",
-                        begins - 1
-                    ));
-                    continue;
-                }
+/// The output for whole records, and the offset that follows them.
+struct Chunk {
+    bytes: Vec<u8>,
+    next: i64,
+}
+
+struct Session<'a> {
+    subscription: Subscription<'a>,
+    signals: Option<StopSignals>,
+    notation: Notation,
+    /// A chunk counts as printed only when the reader of the pipe has read it.
+    waits_for_reader: bool,
+    is_stopping: bool,
+}
+
+impl Session<'_> {
+    async fn print(&mut self, client: &Client, renderer: &mut Renderer<'_>) -> Result<(), Failure> {
+        let (mut progress, mut scanned) = (Progress::new(), 0_i64);
+        while !self.subscription.is_done() && renderer.remaining > 0 {
+            let response = tokio::select! {
+                biased;
+                () = interrupted(&mut self.signals) => return Ok(()),
+                response = self.subscription.fetch() => response?,
             };
-            let (next, written) = output.records(client, &fetched).await?;
-            if output.lines.has_unflushed() {
-                progress.clear();
-            }
-            seen += next - fetched.from;
-            if let Err(error) = written.and_then(|()| output.lines.flush()) {
-                note_lost_output(&error);
-                return Ok(());
-            }
-            reader.seen(&fetched.partition, next);
-            if !consume.follow {
-                progress.tell(|took| {
-                    let percent = seen.saturating_mul(100) / wanted;
-                    format!("{percent} %: {}", records(seen.unsigned_abs(), took))
-                });
-            }
-            if output.remaining == 0 {
-                break;
+            for fetched in response {
+                let mut next = fetched.from;
+                for chunk in renderer.chunks(client, &fetched).await? {
+                    if !chunk.bytes.is_empty() {
+                        progress.clear();
+                        if !self.write(chunk.bytes).await? {
+                            return Ok(());
+                        }
+                    }
+                    next = chunk.next;
+                    self.subscription.advance(&fetched.partition, next);
+                    if self.is_stopping {
+                        return Ok(());
+                    }
+                    self.subscription.maintain().await?;
+                }
+                if renderer.remaining == 0 {
+                    break;
+                }
+                scanned += next - fetched.from;
+                if renderer.plan.range.to.is_some() {
+                    progress.tell(|elapsed| {
+                        let total = scanned.saturating_add(self.subscription.remaining());
+                        let percent = scanned.saturating_mul(100) / total.max(1);
+                        format!("{percent} %: {}", records(scanned.unsigned_abs(), elapsed))
+                    });
+                }
             }
         }
+        Ok(())
     }
-    Ok(())
+
+    /// Returns whether all bytes were printed.
+    async fn write(&mut self, bytes: Vec<u8>) -> Result<bool, Failure> {
+        let (notation, waits) = (self.notation, self.waits_for_reader);
+        let mut task = tokio::task::spawn_blocking(move || -> io::Result<bool> {
+            let mut out = DataOutput::new(notation);
+            out.write_all(&bytes)?;
+            out.flush()?;
+            Ok(waits && wait_until_read(WRITE_TIMEOUT)?)
+        });
+        let written = loop {
+            tokio::select! {
+                written = &mut task => break written,
+                () = sleep(WRITE_TIMEOUT) => self.subscription.maintain().await?,
+                () = interrupted(&mut self.signals) => {
+                    self.is_stopping = true;
+                    match timeout(WRITE_TIMEOUT, &mut task).await {
+                        Ok(written) => break written,
+                        Err(_) => return Ok(false),
+                    }
+                }
+            }
+        };
+        match written.map_err(io::Error::other)? {
+            // A reader that waits for this process to exit before it reads must not be waited for again.
+            Ok(was_read) => self.waits_for_reader = was_read,
+            Err(error) => {
+                note_lost_output(&error);
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
 }
 
-struct Output<'a> {
-    lines: DataOutput,
-    /// Columns grow with what is shown in them, up to a limit, and never shrink.
-    widths: [usize; 4],
-    consume: &'a Consume,
+/// Decodes, filters and formats fetched records.
+struct Renderer<'a> {
+    options: &'a Consume,
+    plan: &'a Plan,
+    layout: Layout<'a>,
     decoding: Decoding<'a>,
     /// The number of records until `--limit` is reached.
     remaining: u64,
+    /// The number of further records that get a chunk of their own.
+    single_records: u64,
+    /// The number of aborted records in the output.
+    aborted: u64,
 }
 
-const WIDEST: usize = 40;
-
-impl<'a> Output<'a> {
-    fn new(consume: &'a Consume, cluster: &'a Cluster) -> Self {
-        let decodes = consume.decode || !(consume.raw || consume.no_decode);
+impl<'a> Renderer<'a> {
+    fn new(options: &'a Consume, plan: &'a Plan, cluster: &'a Cluster) -> Self {
+        let needs_json = options.decode
+            || !options.filter.is_empty()
+            || matches!(plan.style, Style::Table | Style::Json);
         Self {
-            lines: DataOutput::new(consume.notation()),
-            widths: [0; 4],
-            consume,
-            decoding: Decoding::new(&consume.registry, cluster, decodes),
-            remaining: consume.limit.unwrap_or(u64::MAX),
+            options,
+            plan,
+            layout: Layout::new(options, plan),
+            decoding: Decoding::new(&options.registry, cluster, needs_json && !options.no_decode),
+            remaining: options.limit.unwrap_or(u64::MAX),
+            single_records: plan.group.as_ref().map_or(0, |_| SINGLE_RECORDS),
+            aborted: 0,
         }
     }
 
-    /// Returns the next offset to fetch, and the outcome of writing.
-    async fn records(
-        &mut self,
-        client: &Client,
-        fetched: &Fetched,
-    ) -> Result<(i64, io::Result<()>), String> {
-        let (mut first, mut written) = (i64::MIN, Ok(()));
+    /// Returns at least one chunk. The last one may be empty.
+    async fn chunks(&mut self, client: &Client, fetched: &Fetched) -> Result<Vec<Chunk>, String> {
+        let (mut chunks, mut bytes, mut first) = (Vec::new(), Vec::new(), i64::MIN);
+        let partition = &fetched.partition;
         // The first record with a schema id interrupts the pass, at most once per command.
         loop {
             let mut must_locate = false;
-            let next = each_record(fetched, |_, record| {
-                if record.offset.0 < first {
+            let next = each_marked_record(fetched, |record, outcome| {
+                let is_aborted = outcome == Outcome::Aborted;
+                if record.offset.0 < first || (is_aborted && self.plan.range.committed) {
                     return ControlFlow::Continue(());
                 }
                 if self.decoding.must_locate(record) {
                     (first, must_locate) = (record.offset.0, true);
                     return ControlFlow::Break(());
                 }
-                let decoded = self.decoding.decode(&fetched.partition.topic, record);
-                if !self.consume.wants(record, &decoded) {
+                let decoded = self.decoding.decode(&partition.topic, record);
+                let entry = Entry::new(self.options, partition, (record, outcome), decoded);
+                if !entry.matches(self.options) {
                     return ControlFlow::Continue(());
                 }
-                written = self.record(&fetched.partition, record, &decoded);
+                self.layout.render(&entry, &mut bytes);
+                if self.single_records > 0 || bytes.len() >= CHUNK_BYTES {
+                    self.single_records = self.single_records.saturating_sub(1);
+                    chunks.push(Chunk {
+                        bytes: std::mem::take(&mut bytes),
+                        next: record.offset.0 + 1,
+                    });
+                }
+                self.aborted += u64::from(is_aborted);
                 self.remaining -= 1;
-                match written.is_err() || self.remaining == 0 {
-                    true => ControlFlow::Break(()),
-                    false => ControlFlow::Continue(()),
+                match self.remaining {
+                    0 => ControlFlow::Break(()),
+                    _ => ControlFlow::Continue(()),
                 }
             });
             let next = next.map_err(|error| {
-                format!(
-                    "{}: the broker returned corrupt records: {error}",
-                    fetched.partition
-                )
+                format!("{partition}: the broker returned corrupt records: {error}")
             })?;
             if !must_locate {
-                return Ok((next, written));
+                chunks.push(Chunk { bytes, next });
+                return Ok(chunks);
             }
             self.decoding.locate(client).await;
         }
-    }
-
-    fn record(
-        &mut self,
-        partition: &TopicPartition,
-        record: &Record<'_>,
-        decoded: &Decoded,
-    ) -> io::Result<()> {
-        let key = decoded.key.as_deref().map(str::as_bytes).or(record.key);
-        let value = decoded.value.as_deref().map(str::as_bytes).or(record.value);
-        if self.consume.raw {
-            self.lines.write_all(value.unwrap_or_default())?;
-            return self.lines.write_all(b"\n");
-        }
-        if self.consume.json {
-            // The bytes remain, so that `dohle produce --json` writes the same record.
-            let mut line = record_json::write(&partition.topic, partition.partition.0, record);
-            for (name, json) in [("key", &decoded.key), ("value", &decoded.value)] {
-                if let Some(json) = json {
-                    line.pop();
-                    line += &format!(",\"{name}_decoded\":{json}}}");
-                }
-            }
-            return writeln!(self.lines, "{line}");
-        }
-        let place = match self.consume.topics.len() {
-            1 => partition.partition.0.to_string(),
-            _ => partition.to_string(),
-        };
-        let columns = [
-            place,
-            record.offset.0.to_string(),
-            log_position::show(record.timestamp.0),
-            shown(key),
-        ];
-        let mut value = shown(value);
-        for header in record.headers {
-            value += &format!("  {}={}", shown(Some(header.key)), shown(header.value));
-        }
-        if self.widths == [0; 4] {
-            self.widen(&columns);
-            let head = ["partition", "offset", "time", "key"].map(str::to_owned);
-            self.line(&head, "value")?;
-        }
-        self.line(&columns, &value)
-    }
-
-    fn widen(&mut self, columns: &[String; 4]) {
-        for (column, width) in columns.iter().zip(&mut self.widths) {
-            *width = column.chars().count().clamp(*width, WIDEST);
-        }
-    }
-
-    fn line(&mut self, columns: &[String; 4], value: &str) -> io::Result<()> {
-        self.widen(columns);
-        for (column, width) in columns.iter().zip(&self.widths) {
-            write!(self.lines, "{column:width$}  ", width = *width)?;
-        }
-        writeln!(self.lines, "{value}")
-    }
-}
-
-/// Text as it is; a dash for null; other bytes escaped.
-fn shown(bytes: Option<&[u8]>) -> String {
-    match bytes.map(|bytes| (std::str::from_utf8(bytes), bytes)) {
-        None => "-".to_owned(),
-        Some((Ok(text), _)) => plain(text),
-        Some((Err(_), bytes)) => bytes.escape_ascii().to_string(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bytes_are_shown_and_do_nothing() {
-        assert_eq!(shown(None), "-");
-        assert_eq!(shown(Some("ä\n".as_bytes())), "ä\\n");
-        assert_eq!(shown(Some(&[0, 0xff])), "\\x00\\xff");
     }
 }

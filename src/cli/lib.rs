@@ -43,6 +43,7 @@ mod signals;
 mod standalone;
 mod status;
 mod terminal;
+mod top;
 mod topics;
 mod transactions;
 mod users;

@@ -1,26 +1,27 @@
 //! `dohle produce`: writes records from the command line or standard input to a topic.
 
+mod input;
+mod writer;
+
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, Read as _};
+use std::io::{self, IsTerminal as _};
 
 use clap::{Args, ValueEnum};
+use dohle_client::record_format::Format;
 use dohle_client::record_json::{self, OwnedRecord};
-use dohle_client::{Acks, Client, NewRecord, Placed, Producer, ProducerOptions};
+use dohle_client::{Acks, Client, Placed, Producer, ProducerOptions};
 use dohle_protocol::compression::Compression;
-use tokio::sync::mpsc;
 
-use super::println_line;
+pub use writer::write_lines;
+
 use crate::connect::Failure;
 use crate::progress::{Progress, records};
 use crate::record_schemas::{Encoding, EncodingArgs};
 use crate::selection::Cluster;
+use crate::terminal::{complain, println_line};
 
-/// Windows programs write this at the start of a UTF-8 file.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-/// Limits the memory that input without newlines can take.
-const LONGEST_LINE: u64 = 256 << 20;
-/// Lines that are handed over together.
-const AT_ONCE: usize = 1000;
+/// Fewer records may be typed, even if they come through a pipe, as in `cat | dohle produce`.
+const MIN_RECORDS_FOR_PROGRESS: u64 = 1000;
 
 #[derive(Debug, Args)]
 pub struct Produce {
@@ -29,19 +30,28 @@ pub struct Produce {
     /// The record values. If omitted, each line of standard input is one record
     values: Vec<String>,
     /// The key to set on every record
-    #[arg(long, conflicts_with_all = ["separator", "json"])]
+    #[arg(long, short, conflicts_with_all = ["separator", "json"])]
     key: Option<String>,
     /// A header to add to every record. May be repeated
-    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_header)]
+    #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = parse_header)]
     header: Vec<(String, String)>,
     /// The separator between the key and the value in each line
-    #[arg(long, value_name = "TEXT", conflicts_with = "json")]
+    #[arg(long, short = 'K', value_name = "TEXT", conflicts_with = "json")]
     separator: Option<String>,
+    /// Write empty keys and values as null. A null value is a tombstone
+    #[arg(long, short = 'Z', conflicts_with = "json")]
+    empty_as_null: bool,
     /// Read one JSON object per line, as printed by `dohle consume --json`: {"key": …, "value": …, "headers": …}
     #[arg(long)]
     json: bool,
+    /// Convert the keys from text to this format: json, hex, base64, int, long, double, uuid or uuid-bytes
+    #[arg(long, value_name = "NAME", conflicts_with = "key_schema")]
+    key_format: Option<Format>,
+    /// Convert the values from text; accepts the same names as --key-format
+    #[arg(long, value_name = "NAME", conflicts_with = "value_schema")]
+    value_format: Option<Format>,
     /// Write to this partition [default: chosen by key]
-    #[arg(long, value_name = "NUMBER")]
+    #[arg(long, short, value_name = "NUMBER")]
     partition: Option<i32>,
     /// With --json, write each record to the partition in its `partition` field
     #[arg(long, requires = "json", conflicts_with = "partition")]
@@ -50,7 +60,7 @@ pub struct Produce {
     #[arg(long, value_enum, default_value = "all")]
     acks: WantedAcks,
     /// The compression codec
-    #[arg(long, value_enum, default_value = "none")]
+    #[arg(long, short = 'z', value_enum, default_value = "none")]
     compression: Codec,
     /// Create the topic if it does not exist and the brokers allow automatic topic creation
     #[arg(long)]
@@ -111,39 +121,46 @@ impl Produce {
 
     fn check_values(&self, encoding: &Encoding) -> Result<(), String> {
         for (number, value) in (1..).zip(&self.values) {
-            let record = self.parse(number, value.as_bytes(), encoding)?;
-            if record.is_none() && !self.json {
-                return Err(format!(
-                    "record {number}: the value is empty; expected JSON"
-                ));
-            }
+            let cause = match self.parse(number, value.as_bytes(), encoding) {
+                Ok(None) if !self.json => "the value is empty; expected JSON".to_owned(),
+                Ok(_) => continue,
+                Err(cause) => cause,
+            };
+            return Err(format!("record {number}: {cause}\nno records were written"));
         }
         Ok(())
     }
 
-    /// `None` for a blank line between JSON objects.
+    /// Returns `None` for a blank line, unless that line is a valid record.
     fn parse(
         &self,
         number: u64,
         mut line: &[u8],
         encoding: &Encoding,
     ) -> Result<Option<OwnedRecord>, String> {
-        if self.json || self.encoding.encodes_values() {
-            // Concatenated files have a mark on later lines too.
-            line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
-            if line.trim_ascii().is_empty() {
-                return Ok(None);
-            }
+        let is_input = self.values.is_empty();
+        if is_input && number == 1 {
+            input::check_first_line(line)?;
+            line = input::without_byte_order_mark(line);
         }
-        let record = self.record(line).and_then(|record| encoding.apply(record));
-        record
-            .map(Some)
-            .map_err(|why| format!("record {number}: {why}"))
+        let is_json = self.json || self.encoding.encodes_values();
+        if is_json {
+            // Concatenated files have a mark on later lines too.
+            line = input::without_byte_order_mark(line);
+        }
+        let separator = self.separator.as_ref().filter(|_| is_input);
+        let lacks_separator = |separator: &String| split(line, separator.as_bytes()).is_none();
+        if input::is_blank(line) && (is_json || separator.is_some_and(lacks_separator)) {
+            return Ok(None);
+        }
+        encoding.apply(self.record(line)?).map(Some)
     }
 
     fn record(&self, line: &[u8]) -> Result<OwnedRecord, String> {
         let mut record = match (self.json, &self.separator) {
-            (true, _) => record_json::read(line)?,
+            (true, _) => {
+                record_json::read(line).map_err(|cause| input::json_fault(line).unwrap_or(cause))?
+            }
             (false, Some(separator)) => {
                 let (key, value) = split(line, separator.as_bytes()).ok_or_else(|| {
                     format!("missing separator {separator:?} between key and value")
@@ -160,6 +177,12 @@ impl Produce {
                 ..OwnedRecord::default()
             },
         };
+        if self.empty_as_null {
+            record.key.take_if(|key| key.is_empty());
+            record.value.take_if(|value| value.is_empty());
+        }
+        convert("key", self.key_format, &mut record.key)?;
+        convert("value", self.value_format, &mut record.value)?;
         let headers = self.header.iter();
         record
             .headers
@@ -173,14 +196,24 @@ impl Produce {
     }
 }
 
-/// Before and behind the first separator.
+/// Replaces the text of a key or value with its bytes in `format`. Null stays null.
+fn convert(name: &str, format: Option<Format>, data: &mut Option<Vec<u8>>) -> Result<(), String> {
+    if let (Some(format), Some(data)) = (format, data) {
+        let text = std::str::from_utf8(data).map_err(|_| "expected UTF-8 text".to_owned());
+        let bytes = text.and_then(|text| format.encode(text));
+        *data = bytes.map_err(|cause| format!("invalid {name}: {cause}"))?;
+    }
+    Ok(())
+}
+
+/// Splits a line at the first separator.
 pub fn split<'a>(line: &'a [u8], separator: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
     let mut places = line.windows(separator.len().max(1));
     let at = places.position(|window| window == separator)?;
     Some((line.get(..at)?, line.get(at + separator.len()..)?))
 }
 
-/// Where the records went, by partition: how many, and from which offset on.
+/// The first offset and the number of the written records, by partition.
 #[derive(Default)]
 struct Summary(BTreeMap<i32, (i64, i64)>);
 
@@ -211,7 +244,7 @@ impl Summary {
 }
 
 pub fn waits(why: &dohle_client::ClientError) {
-    super::complain(&format!("{why}; retrying for up to two minutes"));
+    complain(&format!("{why}; retrying for up to two minutes"));
 }
 
 async fn write(client: &Client, produce: &Produce, encoding: &Encoding) -> Result<(), Failure> {
@@ -221,133 +254,26 @@ async fn write(client: &Client, produce: &Produce, encoding: &Encoding) -> Resul
     let mut summary = Summary::default();
     let parse = |number, line: &[u8]| produce.parse(number, line, encoding);
     let mut progress = Progress::new();
-    let placed = |placed| {
+    let is_typed = io::stdin().is_terminal();
+    let on_written = |placed| {
         summary.add(placed);
-        progress.tell(|took| records(summary.count(), took));
+        if !is_typed && summary.count() >= MIN_RECORDS_FOR_PROGRESS {
+            progress.tell(|elapsed| records(summary.count(), elapsed));
+        }
     };
-    let written = write_lines(&mut producer, &produce.values, parse, placed).await;
+    let outcome = write_lines(&mut producer, &produce.values, parse, on_written).await;
     drop(progress);
-    // Of what was written before something went wrong, too.
     summary.print(&produce.topic);
-    written
-}
-
-/// Writes what `parse` makes of each value, or of each line of the input, by its number; `None` is passed over.
-pub async fn write_lines(
-    producer: &mut Producer<'_>,
-    values: &[String],
-    parse: impl Fn(u64, &[u8]) -> Result<Option<OwnedRecord>, String>,
-    mut placed: impl FnMut(Vec<Placed>),
-) -> Result<(), Failure> {
-    let mut number = 0;
-    let mut lines = lines(values);
-    while let Some(chunk) = lines.recv().await {
-        for line in chunk? {
-            number += 1;
-            let record = match parse(number, &line) {
-                Ok(Some(record)) => record,
-                Ok(None) => continue,
-                Err(why) => {
-                    // What came before it is not lost.
-                    flush(producer, &mut placed).await?;
-                    return Err(why.into());
-                }
-            };
-            let is_enough = producer.add(&NewRecord {
-                key: record.key.as_deref(),
-                value: record.value.as_deref(),
-                headers: &record.headers(),
-                timestamp: record.timestamp,
-                partition: record.partition,
-            })?;
-            if is_enough {
-                flush(producer, &mut placed).await?;
-            }
-        }
-        // Nobody who types waits for more.
-        if lines.is_empty() {
-            flush(producer, &mut placed).await?;
-        }
-    }
-    flush(producer, &mut placed).await?;
-    Ok(())
-}
-
-async fn flush(
-    producer: &mut Producer<'_>,
-    placed: &mut impl FnMut(Vec<Placed>),
-) -> Result<(), Failure> {
-    let mut written = Vec::new();
-    let flushed = producer.flush(&mut written).await;
-    placed(written);
-    Ok(flushed?)
-}
-
-type Chunk = Result<Vec<Vec<u8>>, String>;
-
-/// What is to be written: these, or else the lines of the input, as they come.
-fn lines(values: &[String]) -> mpsc::Receiver<Chunk> {
-    let (sender, lines) = mpsc::channel(4);
-    if !values.is_empty() {
-        let values = values.iter().map(|value| value.clone().into_bytes());
-        // There is room for it.
-        let _ = sender.try_send(Ok(values.collect()));
-        return lines;
-    }
-    std::thread::spawn(move || {
-        let mut input = BufReader::with_capacity(64 << 10, io::stdin().lock());
-        loop {
-            let read = read_chunk(&mut input);
-            let is_end = matches!(&read, Ok(lines) if lines.is_empty());
-            let has_failed = read.is_err();
-            if is_end || sender.blocking_send(read).is_err() || has_failed {
-                return;
-            }
-        }
-    });
-    lines
-}
-
-/// The lines that are there by now, one at least; none at the end.
-fn read_chunk(input: &mut BufReader<impl io::Read>) -> Chunk {
-    let mut lines = Vec::new();
-    while lines.len() < AT_ONCE && (lines.is_empty() || input.buffer().contains(&b'\n')) {
-        let mut line = Vec::new();
-        let read = input
-            .by_ref()
-            .take(LONGEST_LINE)
-            .read_until(b'\n', &mut line);
-        let read = read.map_err(|error| format!("cannot read standard input: {error}"))?;
-        if read == 0 {
-            break;
-        }
-        if line.pop_if(|last| *last == b'\n').is_some() {
-            line.pop_if(|last| *last == b'\r');
-        } else if read as u64 == LONGEST_LINE {
-            return Err("input line exceeds the limit of 256 MiB".to_owned());
-        }
-        lines.push(line);
-    }
-    Ok(lines)
+    let unit = match produce.values.is_empty() {
+        true => "line",
+        false => "record",
+    };
+    outcome.map_err(|stopped| Failure(stopped.report(unit, summary.count())))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lines_are_read_as_they_come() {
-        let mut input = BufReader::new(&b"a\r\nb\n\nlast"[..]);
-        let mut read = Vec::new();
-        loop {
-            let chunk = read_chunk(&mut input).unwrap();
-            if chunk.is_empty() {
-                break;
-            }
-            read.extend(chunk);
-        }
-        assert_eq!(read, [&b"a"[..], b"b", b"", b"last"]);
-    }
 
     #[test]
     fn a_line_is_split_at_the_first_separator() {

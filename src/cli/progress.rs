@@ -1,45 +1,58 @@
-//! Shows a progress line for long-running commands. Prints nothing unless standard error is a terminal.
+//! Shows a progress line for long-running commands, on standard error if that is a terminal.
+//!
+//! Updating the line erases it, so the line is drawn only while nothing else can be on it: the command is in the foreground, no pager
+//! or prompt is using the terminal, and the user has not typed anything.
 
 use std::time::{Duration, Instant};
 
-use crate::terminal::{replace_status_line, stderr_is_terminal};
+use crate::terminal::{eprint_text, is_status_line_free, replace_status_line, stderr_is_terminal};
 
-/// Short work says nothing, and long work no more often.
-const EVERY: Duration = Duration::from_millis(500);
+/// The delay before the first update, and between updates.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Progress {
-    is_shown: bool,
-    began: Instant,
-    told: Instant,
-    /// There is a line to be taken away.
-    stands: bool,
+    is_enabled: bool,
+    started: Instant,
+    updated: Instant,
+    is_drawn: bool,
 }
 
 impl Progress {
     pub fn new() -> Self {
         let now = Instant::now();
         Self {
-            is_shown: stderr_is_terminal(),
-            began: now,
-            told: now,
-            stands: false,
+            is_enabled: stderr_is_terminal(),
+            started: now,
+            updated: now,
+            is_drawn: false,
         }
     }
 
-    /// With how long it has taken so far.
+    /// Updates the line if an update is due. `line` receives the elapsed time.
     pub fn tell(&mut self, line: impl FnOnce(Duration) -> String) {
-        if self.is_shown && self.told.elapsed() >= EVERY {
-            self.told = Instant::now();
-            self.stands = true;
-            replace_status_line(&line(self.began.elapsed()));
+        if self.is_enabled && self.updated.elapsed() >= UPDATE_INTERVAL {
+            self.updated = Instant::now();
+            self.is_drawn = self.replace(&line(self.started.elapsed()));
         }
     }
 
-    /// Before something else is written.
+    /// Call this before printing anything else.
     pub fn clear(&mut self) {
-        if std::mem::take(&mut self.stands) {
-            replace_status_line("");
+        if self.is_drawn {
+            self.replace("");
+            self.is_drawn = false;
         }
+    }
+
+    /// If the line is in use, leaves it as it is, disables further updates and returns false.
+    fn replace(&mut self, line: &str) -> bool {
+        self.is_enabled = is_status_line_free();
+        if self.is_enabled {
+            replace_status_line(line);
+        } else if self.is_drawn {
+            eprint_text("\n");
+        }
+        self.is_enabled
     }
 }
 
@@ -50,8 +63,8 @@ impl Drop for Progress {
 }
 
 /// `1,204,000 records, 80,000 per second`.
-pub fn records(count: u64, took: Duration) -> String {
-    let rate = count as f64 / took.as_secs_f64().max(0.001);
+pub fn records(count: u64, elapsed: Duration) -> String {
+    let rate = count as f64 / elapsed.as_secs_f64().max(0.001);
     format!(
         "{} records, {} per second",
         grouped(count),
@@ -59,7 +72,8 @@ pub fn records(count: u64, took: Duration) -> String {
     )
 }
 
-fn grouped(number: u64) -> String {
+/// `1,204,000`.
+pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
     for (at, digit) in digits.chars().enumerate() {
@@ -76,9 +90,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_easy_to_read() {
-        let told = records(1_204_000, Duration::from_secs(10));
-        assert_eq!(told, "1,204,000 records, 120,400 per second");
+    fn digits_are_grouped() {
+        let line = records(1_204_000, Duration::from_secs(10));
+        assert_eq!(line, "1,204,000 records, 120,400 per second");
         assert_eq!(grouped(999), "999");
     }
 }

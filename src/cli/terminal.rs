@@ -6,12 +6,18 @@
 //! that are on the command line.
 
 pub mod password;
+pub mod screen;
 pub mod secrets;
 
 use std::borrow::Cow;
 use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::FileType;
+use rustix::termios::{self, LocalModes, OptionalActions};
 
 /// The first error that lost some of standard output.
 static LOST_OUTPUT: OnceLock<String> = OnceLock::new();
@@ -86,10 +92,6 @@ impl DataOutput {
             out: BufWriter::with_capacity(64 << 10, out),
         }
     }
-
-    pub fn has_unflushed(&self) -> bool {
-        !self.out.buffer().is_empty()
-    }
 }
 
 impl Write for DataOutput {
@@ -104,6 +106,32 @@ impl Write for DataOutput {
     fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
     }
+}
+
+/// Waits until the reader of standard output has emptied the pipe. Returns false after `timeout` or if the output is not a pipe, and
+/// `BrokenPipe` if the reader has exited without reading everything.
+pub fn wait_until_read(timeout: Duration) -> io::Result<bool> {
+    let out = io::stdout();
+    if FileType::from_raw_mode(rustix::fs::fstat(&out)?.st_mode) != FileType::Fifo {
+        return Ok(false);
+    }
+    let (started, mut is_closed) = (Instant::now(), false);
+    let pause = Timespec {
+        tv_sec: 0,
+        tv_nsec: 200_000,
+    };
+    while rustix::io::ioctl_fionread(&out)? > 0 {
+        if is_closed {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        if started.elapsed() >= timeout {
+            return Ok(false);
+        }
+        // With no events requested, `poll` reports only that the other end was closed.
+        let mut pipe = [PollFd::new(&out, PollFlags::empty())];
+        is_closed = poll(&mut pipe, Some(&pause)).is_ok_and(|ready| ready > 0);
+    }
+    Ok(true)
 }
 
 /// A closed pipe is not an error, because `| head` closes it on purpose. A full disk is one.
@@ -161,8 +189,45 @@ pub fn complain(error: &str) {
     }
 }
 
+/// Whether a full-screen display can be shown and controlled.
+pub fn is_interactive() -> bool {
+    let is_dumb = std::env::var_os("TERM").is_some_and(|name| name == "dumb");
+    io::stdin().is_terminal() && io::stdout().is_terminal() && !is_dumb
+}
+
+/// Writes to standard output without escaping. The caller must have escaped all text that users can choose.
+fn write_control_codes(text: &str) {
+    let mut out = io::stdout().lock();
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+}
+
 pub fn stderr_is_terminal() -> bool {
     io::stderr().is_terminal()
+}
+
+/// Whether the current line of the terminal can be erased: the command is in the foreground, no pager or password prompt has changed
+/// the terminal's mode, and no typed text is waiting.
+pub fn is_status_line_free() -> bool {
+    let terminal = io::stderr();
+    let group = termios::tcgetpgrp(&terminal);
+    if group.is_ok_and(|group| group != rustix::process::getpgrp()) {
+        return false;
+    }
+    let Ok(settings) = termios::tcgetattr(&terminal) else {
+        return false;
+    };
+    let has_input = || rustix::io::ioctl_fionread(&terminal).is_ok_and(|bytes| bytes > 0);
+    let usual_modes = LocalModes::ICANON | LocalModes::ECHO;
+    if !settings.local_modes.contains(usual_modes) || has_input() {
+        return false;
+    }
+    // The kernel counts an unfinished line only in noncanonical mode.
+    let mut noncanonical = settings.clone();
+    noncanonical.local_modes.remove(LocalModes::ICANON);
+    let _ = termios::tcsetattr(&terminal, OptionalActions::Now, &noncanonical);
+    let is_typing = has_input();
+    let _ = termios::tcsetattr(&terminal, OptionalActions::Now, &settings);
+    !is_typing
 }
 
 /// Overwrites the current line of standard error.

@@ -85,6 +85,7 @@ pub struct Producer<'a> {
     sequences: BTreeMap<i32, i32>,
     /// The partition that the last flush has failed for, if a broker has refused one.
     refused: Option<i32>,
+    refused_record: usize,
     waiting: BTreeMap<i32, VecDeque<BatchBuilder>>,
     /// Where records without a key go, until the next flush.
     without_key: i32,
@@ -123,6 +124,7 @@ impl<'a> Producer<'a> {
             taken_over: BTreeMap::new(),
             sequences: BTreeMap::new(),
             refused: None,
+            refused_record: 0,
             waiting: BTreeMap::new(),
             without_key: rand::random::<u16>().into(),
             transactions: None,
@@ -168,6 +170,12 @@ impl<'a> Producer<'a> {
     /// After a flush that has failed: the partition that its error is about, if it is about one.
     pub fn refused_partition(&self) -> Option<i32> {
         self.refused
+    }
+
+    /// The index of the rejected record among the unwritten records of `refused_partition`, or 0 if the broker named none.
+    #[doc(hidden)]
+    pub fn refused_record(&self) -> usize {
+        self.refused_record
     }
 
     /// Before the first record: all of them are written in transactions, each of which lasts until `commit`.
@@ -225,7 +233,9 @@ impl<'a> Producer<'a> {
         })
     }
 
-    fn partition_of(&self, record: &NewRecord<'_>) -> Result<i32, ClientError> {
+    /// The partition that `add` would choose for this record.
+    #[doc(hidden)]
+    pub fn partition_of(&self, record: &NewRecord<'_>) -> Result<i32, ClientError> {
         let count = i32::try_from(self.leaders.len()).unwrap_or(i32::MAX);
         let partition = match (record.partition, record.key) {
             (Some(partition), _) => partition,
@@ -346,7 +356,8 @@ impl<'a> Producer<'a> {
             }
         });
         let answers = join_all(sent.collect::<Vec<_>>()).await;
-        let mut again = None;
+        // Every response is processed even after an error, so that `placed` is complete.
+        let (mut again, mut failed) = (None, None);
         for (partitions, answer) in answers {
             match answer {
                 Ok(None) => {
@@ -354,13 +365,16 @@ impl<'a> Producer<'a> {
                         placed.extend(self.written(partition, -1));
                     }
                 }
-                Ok(Some(answer)) => again = self.take(answer, placed)?.or(again),
+                Ok(Some(answer)) => match self.take(answer, placed) {
+                    Ok(retriable) => again = retriable.or(again),
+                    Err(error) => failed = failed.or(Some(error)),
+                },
                 // It may be written or not: only who is idempotent can tell.
                 Err(error) if error.is_retriable() && self.id.is_some() => again = Some(error),
-                Err(error) => return Err(error),
+                Err(error) => failed = failed.or(Some(error)),
             }
         }
-        Ok(again)
+        failed.map_or(Ok(again), Err)
     }
 
     fn request(&self, partitions: &[i32]) -> ProduceRequest {
@@ -394,7 +408,7 @@ impl<'a> Producer<'a> {
         answer: ProduceResponse,
         placed: &mut Vec<Placed>,
     ) -> Result<Option<ClientError>, ClientError> {
-        let mut again = None;
+        let (mut again, mut failed) = (None, None);
         let topics = answer.responses.into_iter();
         for partition in topics.flat_map(|topic| topic.partition_responses) {
             let index = partition.index;
@@ -411,15 +425,19 @@ impl<'a> Producer<'a> {
                     ) && self.split(index) => {}
                 Some(refusal) => {
                     let error = why(refusal, &partition).about(format!("{}-{index}", self.topic));
-                    if !error.is_retriable() {
+                    if error.is_retriable() {
+                        again = Some(error);
+                    } else if self.refused.is_none() {
+                        let record = partition.record_errors.first();
+                        let record = record.and_then(|one| usize::try_from(one.batch_index).ok());
+                        self.refused_record = record.unwrap_or(0);
                         self.refused = Some(index);
-                        return Err(error);
+                        failed = Some(error);
                     }
-                    again = Some(error);
                 }
             }
         }
-        Ok(again)
+        failed.map_or(Ok(again), Err)
     }
 
     /// The first batch of a partition is done with.

@@ -156,7 +156,13 @@ pub fn read(line: &[u8]) -> Result<OwnedRecord, String> {
     let timestamp = number(&mut object, "timestamp")?;
     let partition = number(&mut object, "partition")?;
     let partition = partition.map(i32::try_from).transpose();
-    for ignored in ["topic", "offset", "key_decoded", "value_decoded"] {
+    for ignored in [
+        "topic",
+        "offset",
+        "key_decoded",
+        "value_decoded",
+        "transaction",
+    ] {
         object.remove(ignored);
     }
     known(&object)?;

@@ -2,6 +2,7 @@
 //! librdkafka.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
@@ -11,7 +12,7 @@ use super::{Run, Test};
 use crate::client::CLIENTS;
 use crate::kcat::{self, Member};
 use crate::wire::Blob;
-use crate::{paths, wait};
+use crate::{binary, paths, wait};
 
 const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 
@@ -26,6 +27,7 @@ pub fn listed() -> Vec<Test> {
         })
         .collect();
     tests.push(Test::new("kcat::lists_topics_and_offsets", lists).needs(&["kcat"]));
+    tests.push(Test::new("kcat::dohle_consume_prints_the_same", same_output).needs(&["kcat"]));
     tests.push(Test::new("kcat::groups_three_members", three_members).needs(&["kcat"]));
     tests.push(
         Test::new("kcat::reads_what_java_wrote", reads_java)
@@ -91,6 +93,62 @@ fn records(address: &str, codec: &str) -> Result<()> {
         last.iter().map(|record| record.offset).eq(98..100),
         "{last:?}"
     );
+    Ok(())
+}
+
+fn dohle(address: &str, args: &[&str]) -> Result<Vec<u8>> {
+    let output = Command::new(binary::dohle()?)
+        .args(args)
+        .args(["--bootstrap-server", address])
+        .output()?;
+    ensure!(output.status.success(), "dohle {args:?}: {output:?}");
+    Ok(output.stdout)
+}
+
+/// `dohle consume` accepts kcat's arguments and prints the same bytes.
+fn same_output(address: &str) -> Result<()> {
+    const ALL_TOKENS: &str = r"%t [%p] %o %T %K:%k %S:%s %R %h\n";
+    let topic = topic(address, "kcat-formats", 1)?;
+    let headers = json!([
+        {"name": "a", "value": "1"},
+        {"name": "a", "value": null},
+        {"name": "empty", "value": ""},
+    ]);
+    let records = [
+        json!({"key": "k", "value": "值\n%s", "headers": headers}),
+        json!({"key": null, "value": null}),
+        json!({"key": "", "value": ""}),
+        json!({"key_base64": "AAAAKg==", "value_base64": "AP8b"}),
+    ];
+    let now = std::time::UNIX_EPOCH.elapsed()?.as_secs() * 1000;
+    for (timestamp, mut record) in (now..).zip(records) {
+        record["timestamp"] = json!(timestamp);
+        dohle(address, &["produce", &topic, "--json", &record.to_string()])?;
+    }
+    let (start, stop) = (format!("s@{}", now + 1), format!("e@{}", now + 3));
+    let cases: [&[&str]; 7] = [
+        &["-f", ALL_TOKENS],
+        &["-f", ALL_TOKENS, "-Z"],
+        &[
+            "-f",
+            r"\t\r\n \x41 \x041 \65 \0101 \0x41 \q \\n 100%%s \%o\",
+        ],
+        &["-f", "%o,", "-o", "beginning", "-c", "2"],
+        &["-f", "%o,", "-o", "-3"],
+        &["-f", "%o,", "-o", "2", "-p", "0"],
+        &["-f", "%o,", "-o", &start, "-o", &stop],
+    ];
+    for case in cases {
+        let args = [&["-C", "-t", topic.as_str(), "-e", "-q"][..], case].concat();
+        let theirs = kcat::run(address, &args, b"")?;
+        let ours = dohle(address, &[&["consume"][..], args.as_slice()].concat())?;
+        ensure!(
+            !ours.is_empty() && ours == theirs,
+            "{case:?}: dohle printed {}, kcat printed {}",
+            ours.escape_ascii(),
+            theirs.escape_ascii()
+        );
+    }
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use dohle_protocol::compression::Compression;
 
 use super::flags::{Given, Takes};
 use super::{Ended, Properties, ask, client, properties};
+use crate::connect::Failure;
 use crate::println_line;
 use crate::produce::{split, waits, write_lines};
 
@@ -84,7 +85,8 @@ pub fn run(given: &Given) -> Result<(), Ended> {
     ask(async {
         let mut producer = Producer::new(&client, topic, options).await?.telling(waits);
         let parse = |number, line: &[u8]| reader.record(number, line);
-        Ok(write_lines(&mut producer, &[], parse, drop).await?)
+        let written = write_lines(&mut producer, &[], parse, drop).await;
+        Ok(written.map_err(|stopped| Failure(stopped.cause))?)
     })
 }
 

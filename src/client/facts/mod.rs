@@ -10,6 +10,7 @@ mod group;
 mod low_space;
 mod partition;
 mod retention;
+mod snapshot;
 mod stalled_disk;
 mod tiers;
 
@@ -31,6 +32,8 @@ pub use group::{LOOK_FOR, any_group, group};
 pub use low_space::with_low_space;
 pub use partition::{partitions, troubled};
 pub use retention::retention;
+#[doc(hidden)]
+pub use snapshot::{GroupSnapshot, Snapshot, snapshot};
 #[doc(hidden)]
 pub use stalled_disk::with_stalled_disks;
 #[doc(hidden)]

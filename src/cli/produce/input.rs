@@ -1,0 +1,203 @@
+//! Splits the input of a producer into lines, and recognizes files in the wrong encoding or layout.
+
+use std::io::{self, BufRead as _, BufReader, Read as _};
+
+use serde::de::IgnoredAny;
+use tokio::sync::mpsc;
+
+/// Windows programs write this at the start of a UTF-8 file.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+/// Limits the memory that input without newlines can take.
+const MAX_LINE_BYTES: u64 = 256 << 20;
+const MAX_CHUNK_LINES: usize = 1000;
+
+pub type Chunk = Result<Vec<Vec<u8>>, String>;
+
+/// Yields `values`, or if there are none, the lines of standard input as they arrive.
+pub fn lines(values: &[String]) -> mpsc::Receiver<Chunk> {
+    let (sender, lines) = mpsc::channel(4);
+    if !values.is_empty() {
+        let values = values.iter().map(|value| value.clone().into_bytes());
+        // The channel is empty, so this cannot fail.
+        let _ = sender.try_send(Ok(values.collect()));
+        return lines;
+    }
+    std::thread::spawn(move || {
+        let mut input = BufReader::with_capacity(64 << 10, io::stdin().lock());
+        loop {
+            let read = read_chunk(&mut input);
+            let is_end = matches!(&read, Ok(lines) if lines.is_empty());
+            let has_failed = read.is_err();
+            if is_end || sender.blocking_send(read).is_err() || has_failed {
+                return;
+            }
+        }
+    });
+    lines
+}
+
+/// Waits for one line, and adds the lines that are already buffered. Returns no lines at the end of the input.
+fn read_chunk(input: &mut BufReader<impl io::Read>) -> Chunk {
+    let mut lines = Vec::new();
+    while lines.len() < MAX_CHUNK_LINES && (lines.is_empty() || input.buffer().contains(&b'\n')) {
+        let mut line = Vec::new();
+        let read = input
+            .by_ref()
+            .take(MAX_LINE_BYTES)
+            .read_until(b'\n', &mut line);
+        let read = read.map_err(|error| format!("cannot read standard input: {error}"))?;
+        if read == 0 {
+            break;
+        }
+        if line.pop_if(|last| *last == b'\n').is_some() {
+            line.pop_if(|last| *last == b'\r');
+        } else if read as u64 == MAX_LINE_BYTES {
+            return Err("input line exceeds the limit of 256 MiB".to_owned());
+        }
+        lines.push(line);
+    }
+    Ok(lines)
+}
+
+pub fn without_byte_order_mark(mut line: &[u8]) -> &[u8] {
+    while let Some(rest) = line.strip_prefix(BYTE_ORDER_MARK) {
+        line = rest;
+    }
+    line
+}
+
+/// Includes no-break spaces, zero-width spaces and the end-of-file character of DOS.
+pub fn is_blank(line: &[u8]) -> bool {
+    let is_invisible = |c: char| c.is_whitespace() || matches!(c, '\u{200b}' | '\u{1a}');
+    std::str::from_utf8(line).is_ok_and(|text| text.chars().all(is_invisible))
+}
+
+fn wrong_encoding(name: &str) -> String {
+    format!("the input is {name}, not UTF-8; convert it with `iconv -f {name} -t UTF-8`")
+}
+
+/// Rejects UTF-16 and UTF-32 text that starts with a byte order mark. Splitting it at newline bytes would corrupt every record.
+pub fn check_first_line(line: &[u8]) -> Result<(), String> {
+    let (name, unit_bytes) = match line {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => ("UTF-32", 4),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => ("UTF-16", 2),
+        _ => return Ok(()),
+    };
+    // Binary values may start with the same bytes, but text also has mostly ASCII characters.
+    let is_ascii = |unit: &&[u8]| {
+        let mut bytes = unit.iter().filter(|byte| **byte != 0);
+        let first = bytes.next();
+        first.is_some_and(|byte| (b'\t'..=b'~').contains(byte)) && bytes.next().is_none()
+    };
+    let units = line.chunks_exact(unit_bytes).skip(1);
+    let ascii = units.clone().filter(is_ascii).count();
+    match ascii > 0 && ascii * 2 >= units.count() {
+        true => Err(wrong_encoding(name)),
+        false => Ok(()),
+    }
+}
+
+/// Explains why a line is not valid JSON. Returns `None` if it is valid.
+pub fn json_fault(line: &[u8]) -> Option<String> {
+    let text = match (line, std::str::from_utf8(line)) {
+        ([0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..], _) => {
+            return Some(wrong_encoding("UTF-32"));
+        }
+        ([0xff, 0xfe, ..] | [0xfe, 0xff, ..], _) => return Some(wrong_encoding("UTF-16")),
+        ([1..=0x7f, 0, 0, 0, ..], _) => return Some(wrong_encoding("UTF-32LE")),
+        ([0, 0, 0, 1..=0x7f, ..], _) => return Some(wrong_encoding("UTF-32BE")),
+        ([1..=0x7f, 0, 1..=0x7f, 0, ..], _) => return Some(wrong_encoding("UTF-16LE")),
+        ([0, 1..=0x7f, 0, ..], _) => return Some(wrong_encoding("UTF-16BE")),
+        ([0x1f, 0x8b, ..], _) => {
+            return Some("the input is compressed with gzip; pipe it through `zcat`".to_owned());
+        }
+        (_, Err(error)) => {
+            return Some(format!(
+                "byte {} is not valid UTF-8; convert the input, for example with `iconv -f WINDOWS-1252 -t UTF-8`",
+                error.valid_up_to() + 1
+            ));
+        }
+        (_, Ok(text)) => text.trim_end(),
+    };
+    let error = serde_json::from_str::<IgnoredAny>(text).err()?;
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
+    let has_several = values.next().is_some_and(|first| first.is_ok())
+        && values.next().is_some_and(|second| second.is_ok());
+    let hint = if text.trim_start().starts_with('[') {
+        "; expected one object per line, so convert an array with `jq -c '.[]'`"
+    } else if error.is_eof() || has_several {
+        "; expected one complete object per line, which `jq -c .` produces"
+    } else {
+        ""
+    };
+    // The parser's own line number is always 1, which would contradict the line number of the input.
+    let message = error.to_string();
+    let cause = message.split(" at line ").next().unwrap_or_default();
+    Some(format!(
+        "invalid JSON at column {}: {cause}{hint}",
+        error.column()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn utf16(text: &str, encode: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(encode).collect()
+    }
+
+    #[test]
+    fn lines_end_with_lf_crlf_or_the_input() {
+        let mut input = BufReader::new(&b"a\r\nb\n\nlast"[..]);
+        let mut read = Vec::new();
+        loop {
+            let chunk = read_chunk(&mut input).unwrap();
+            if chunk.is_empty() {
+                break;
+            }
+            read.extend(chunk);
+        }
+        assert_eq!(read, [&b"a"[..], b"b", b"", b"last"]);
+    }
+
+    #[test]
+    fn invisible_characters_are_blank() {
+        for line in ["", " \t\r", "\u{a0}", "\u{200b}", "\u{1a}"] {
+            assert!(is_blank(line.as_bytes()), "{line:?}");
+        }
+        assert!(!is_blank(b" 0") && !is_blank(b"\xff"));
+    }
+
+    #[test]
+    fn utf16_text_is_rejected_but_binary_data_is_not() {
+        for encode in [u16::to_le_bytes, u16::to_be_bytes] {
+            let error = check_first_line(&utf16("\u{feff}größe:1", encode)).unwrap_err();
+            assert!(error.contains("iconv -f UTF-16 "), "{error}");
+        }
+        for line in [&b"text"[..], b"\xff\xfe\x81\x92\x13\x44", b"\xff\xfe", b""] {
+            assert_eq!(check_first_line(line), Ok(()));
+        }
+    }
+
+    #[test]
+    fn invalid_json_is_explained() {
+        let table = [
+            (utf16("\u{feff}{}", u16::to_le_bytes), "is UTF-16,"),
+            (utf16("{}", u16::to_le_bytes), "is UTF-16LE,"),
+            (utf16("{}", u16::to_be_bytes), "is UTF-16BE,"),
+            (b"{\0\0\0}\0\0\0".to_vec(), "is UTF-32LE,"),
+            (b"\x1f\x8b\x08".to_vec(), "gzip"),
+            (b"{\"value\":\"\xe4\"}".to_vec(), "byte 11 is not valid"),
+            (b"{".to_vec(), "`jq -c .`"),
+            (b"{}\r{}\r".to_vec(), "`jq -c .`"),
+            (b"[".to_vec(), "convert an array"),
+            (b"{'value': 1}".to_vec(), "at column 2: key must be"),
+        ];
+        for (line, part) in table {
+            let fault = json_fault(&line).unwrap();
+            assert!(fault.contains(part) && !fault.contains("line 1"), "{fault}");
+        }
+        assert_eq!(json_fault(b"{\"value\": 1}"), None);
+    }
+}

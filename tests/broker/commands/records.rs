@@ -1,0 +1,274 @@
+//! `dohle consume`, `dohle produce` and `dohle top`.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use dohle::client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions, servers};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use super::{Terminal, User};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+fn text(user: &User, line: &str) -> String {
+    String::from_utf8(user.stdout(line, b"")).unwrap()
+}
+
+fn error(user: &User, line: &str, input: &[u8]) -> String {
+    let output = user.run(line, input);
+    assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+/// A running command whose output is read line by line.
+struct Follower {
+    child: Child,
+    lines: mpsc::Receiver<String>,
+}
+
+impl Follower {
+    fn start(user: &User, line: &str) -> Self {
+        let mut child = user.command(line).stdout(Stdio::piped()).spawn().unwrap();
+        let output = BufReader::new(child.stdout.take().unwrap());
+        let (sender, lines) = mpsc::channel();
+        thread::spawn(move || {
+            for line in output.lines().map_while(Result::ok) {
+                let _ = sender.send(line);
+            }
+        });
+        Self { child, lines }
+    }
+
+    fn line(&self) -> String {
+        self.lines.recv_timeout(DEADLINE).unwrap()
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+#[test]
+fn keys_and_values_are_converted_filtered_and_formatted() {
+    let user = User::new();
+    text(&user, "topics create t --partitions 2");
+    let input = "\u{feff}7:{\"status\":\"PAID\"}\r\n\r\n8:{\"status\":\"NEW\"}\r\n9:\r\n";
+    let line = "produce t -p 1 -K : -Z -H via=web -z lz4 --key-format long";
+    user.stdout(line, input.as_bytes());
+    let table = [
+        ("-p 0 --raw", ""),
+        ("-o -1 -F %p/%o/%K/%S/%h", "1/2/8/-1/via=web"),
+        ("-f %k, -e -c 2 --key-format long", "7,8,"),
+        ("--filter value.status==\"NEW\" -F %o", "1"),
+        (
+            "--filter key==7 --raw --pretty",
+            "{\n  \"status\": \"PAID\"\n}\n",
+        ),
+    ];
+    for (flags, expected) in table {
+        let found = text(&user, &format!("consume t {flags}"));
+        assert_eq!(found, expected, "{flags}");
+    }
+}
+
+#[test]
+fn a_failed_produce_reports_the_line_and_the_written_records() {
+    let user = User::new();
+    text(&user, "topics create t --config max.message.bytes=1000");
+    let good = "{\"value\":\"a\"}\n";
+    let large = format!("{{\"value\":\"{}\"}}\n", "x".repeat(2000));
+    let table = [
+        ("{\"value\":\n", "invalid JSON"),
+        (large.as_str(), "MESSAGE_TOO_LARGE"),
+        ("{\"value\":\"b\",\"partition\":9}\n", "no partition 9"),
+    ];
+    for (index, (bad, cause)) in table.into_iter().enumerate() {
+        let input = [good, "\n", good, bad, good].concat();
+        let found = error(
+            &user,
+            "produce t --json --keep-partitions",
+            input.as_bytes(),
+        );
+        for part in ["line 4: ", cause, "2 records were written"] {
+            assert!(found.contains(part), "{found}");
+        }
+        assert_eq!(text(&user, "consume t --raw"), "a\na\n".repeat(index + 1));
+    }
+    let utf16 = format!("\u{feff}{good}");
+    let utf16: Vec<u8> = utf16.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for line in ["produce t --json", "produce t"] {
+        let found = error(&user, line, &utf16);
+        assert!(found.contains("UTF-16") && found.contains("no records"));
+    }
+}
+
+#[test]
+fn a_group_commits_only_the_printed_records() {
+    let user = User::new();
+    text(&user, "topics create t");
+    text(&user, "produce t a b c d e");
+    assert_eq!(text(&user, "consume t -g g -n 2 --raw"), "a\nb\n");
+
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let closed = user.command("consume t -g g --raw").stdout(writer).status();
+    assert!(closed.unwrap().success());
+
+    let mut follower = Follower::start(&user, "consume t -g g -f --raw");
+    assert_eq!([(); 3].map(|()| follower.line()), ["c", "d", "e"]);
+    kill_process(Pid::from_child(&follower.child), Signal::INT).unwrap();
+    assert!(follower.child.wait().unwrap().success());
+
+    text(&user, "produce t f");
+    assert_eq!(text(&user, "consume t -g g --raw"), "f\n");
+    assert_eq!(text(&user, "consume t -g g --raw"), "");
+}
+
+#[test]
+fn follow_reads_new_partitions_from_their_start() {
+    let user = User::new();
+    for (topic, flags) in [("alone", "-o -1"), ("member", "-g g")] {
+        text(&user, &format!("topics create {topic}"));
+        text(&user, &format!("produce {topic} old"));
+        let follower = Follower::start(&user, &format!("consume {topic} {flags} -f %p:%s\\n"));
+        assert_eq!(follower.line(), "0:old");
+        text(&user, &format!("topics alter {topic} --partitions 2"));
+        text(&user, &format!("produce {topic} -p 1 a b"));
+        assert_eq!([follower.line(), follower.line()], ["1:a", "1:b"]);
+    }
+}
+
+/// Writes each value in a transaction of its own, and aborts the value `aborted`.
+async fn write_transactions(address: &str, values: &[&str]) {
+    let options = ClientOptions {
+        bootstrap: servers(address).unwrap(),
+        ..ClientOptions::default()
+    };
+    let client = Client::new(options, None);
+    for value in values {
+        let producer = Producer::new(&client, "t", ProducerOptions::default()).await;
+        let mut producer = producer.unwrap();
+        producer.in_transactions("id").await.unwrap();
+        let record = NewRecord {
+            value: Some(value.as_bytes()),
+            ..NewRecord::default()
+        };
+        producer.add(&record).unwrap();
+        producer.flush(&mut Vec::new()).await.unwrap();
+        if *value != "aborted" {
+            producer.commit().await.unwrap();
+        }
+        // This aborts an open transaction, and waits for the markers.
+        client.fence_producer("id").await.unwrap();
+    }
+}
+
+#[test]
+fn the_last_records_are_counted_and_aborted_ones_are_marked() {
+    let user = User::new();
+    text(&user, "topics create t");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let address = user.broker.bootstrap_servers();
+    runtime.block_on(write_transactions(&address, &["a", "b", "aborted", "c"]));
+    assert_eq!(text(&user, "consume t -o -2 --committed --raw"), "b\nc\n");
+    assert_eq!(text(&user, "consume t -o -2 -F %s,"), "b,c,");
+    assert_eq!(
+        text(&user, "consume t -o -2 -F %s, --aborted"),
+        "aborted,c,"
+    );
+    let table = text(&user, "consume t");
+    assert_eq!(table.matches("(aborted)").count(), 1, "{table}");
+    let warning = String::from_utf8(user.run("consume t --raw", b"").stderr).unwrap();
+    assert!(warning.contains("--committed"), "{warning}");
+}
+
+#[test]
+fn progress_is_shown_unless_the_user_has_typed_something() {
+    let user = User::new();
+    text(&user, "topics create t");
+    let fifo = user.home.path().join("fifo");
+    assert!(
+        Command::new("mkfifo")
+            .arg(&fifo)
+            .status()
+            .unwrap()
+            .success()
+    );
+    for has_typed in [false, true] {
+        let mut command = Command::new("sh");
+        command.args(["-c", r#"exec "$0" produce t --bootstrap-server "$1" <"$2""#]);
+        command.arg(env!("CARGO_BIN_EXE_dohle"));
+        command.arg(user.broker.bootstrap_servers()).arg(&fifo);
+        let mut terminal = Terminal::run(command);
+        let is_awaited = AtomicBool::new(!has_typed);
+        if has_typed {
+            terminal.screen.write_all(b"ls -l").unwrap();
+            terminal.read(Some("ls -l"));
+        }
+        let shown = thread::scope(|scope| {
+            scope.spawn(|| {
+                let mut input = File::options().write(true).open(&fifo).unwrap();
+                for round in 0..600 {
+                    if round >= 15 && !is_awaited.load(Ordering::Relaxed) {
+                        break;
+                    }
+                    input.write_all(&b"a\n".repeat(1000)).unwrap();
+                    thread::sleep(Duration::from_millis(100));
+                }
+            });
+            let shown = terminal.read(Some("per second"));
+            is_awaited.store(false, Ordering::Relaxed);
+            shown
+        });
+        assert_eq!(shown.contains("\x1b[K"), !has_typed, "{shown:?}");
+        assert_eq!(terminal.finish().0, Some(0));
+    }
+}
+
+#[test]
+fn top_reports_lag_and_rates_as_json() {
+    let user = User::new();
+    text(&user, "topics create t");
+    text(&user, "produce t a b c");
+    text(&user, "consume t -g g -n 1");
+    let report = text(&user, "top --json --interval 1");
+    let row = |kind: &str, name: &str| {
+        let mut rows = report.lines().map(|line| line.parse::<Value>().unwrap());
+        let row = rows.find(|row| row["type"] == kind && row[kind] == name);
+        row.unwrap_or_else(|| panic!("{report}"))
+    };
+    assert_eq!(row("topic", "t")["records_per_second"], 0.0);
+    assert_eq!(row("group", "g")["lag"], 2);
+    let piped = text(&user, "top groups --interval 1");
+    assert!(piped.starts_with("group") && !piped.contains('\x1b'));
+}
+
+#[test]
+fn top_restores_the_terminal() {
+    let user = User::new();
+    text(&user, "topics create orders");
+    for signal in [None, Some(Signal::INT), Some(Signal::TERM)] {
+        let mut command = user.command("top");
+        command.env("TERM", "xterm");
+        let mut terminal = Terminal::run(command);
+        terminal.read(Some("orders"));
+        assert!(!terminal.echoes());
+        match signal {
+            None => terminal.screen.write_all(b"gq").unwrap(),
+            Some(signal) => kill_process(Pid::from_child(&terminal.child), signal).unwrap(),
+        }
+        let (status, shown) = terminal.finish();
+        assert_eq!(status, Some(0));
+        assert!(shown.ends_with("\x1b[?25h\x1b[?1049l"), "{shown:?}");
+        assert!(terminal.echoes());
+    }
+}
