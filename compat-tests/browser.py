@@ -196,6 +196,50 @@ def fill(cluster):
     return group
 
 
+def browse_records(cluster, browser):
+    def click(selector):
+        browser.run(f"document.querySelector({json.dumps(selector)}).click()")
+
+    def press(keys):
+        actions = [{"type": kind, "value": key} for key in keys for kind in ("keyDown", "keyUp")]
+        browser.ask("POST", "/actions", {"actions": [{"type": "key", "id": "keys", "actions": actions}]})
+
+    browser.open("/console/topics/birds")
+    on_screen = "return [...document.querySelectorAll('.records tbody tr')].filter((row) => row.getBoundingClientRect().bottom <= 800).length"
+    check("at least 20 records fit on a screen", browser.run(on_screen) >= 20)
+
+    # A search covers the whole topic, or offers to continue.
+    browser.open("/console/topics/birds?filter=value.number==2998")
+    check("the search finds one of 3003", "1 found; searched 3,003 of 3,003 offsets. Done." in browser.text())
+    press("j")
+    until("the detail pane opens", lambda: '"number": 2998' in browser.text() and "Permanent link" in browser.text())
+    browser.picture("search")
+    browser.open("/console/topics/birds?value=jackdaw")
+    check("a partial search is reported", "The search is incomplete." in browser.text())
+    click("[data-continue]")
+    until("the search continues", lambda: "100 found" in browser.text())
+
+    # A spreadsheet gets text.
+    browser.open("/console/topics/birds?value=SUM")
+    click("[data-csv]")
+    download = f"{cluster.folder}/birds.csv"
+    until("the file is downloaded", lambda: os.path.exists(download))
+    with open(download, encoding="utf-8-sig", newline="") as file:
+        check("a formula is escaped", [row["value"] for row in csv.DictReader(file)] == ["'=SUM(A1)"])
+
+    # A live tail shows new records, and resumes where it was paused.
+    browser.open("/console/topics/orders")
+    click("[data-tail]")
+    cluster.dohle("produce", "orders", "first-arrival")
+    until("the record arrives", lambda: "first-arrival" in browser.text())
+    click("[data-tail]")
+    cluster.dohle("produce", "orders", "second-arrival")
+    check("the tail is paused", "Paused." in browser.text() and "second-arrival" not in browser.text())
+    click("[data-tail]")
+    until("the tail resumes", lambda: "second-arrival" in browser.text())
+    check("no record is repeated", browser.text().count("first-arrival") == 1)
+
+
 def walk(cluster, browser, group):
     pages = {"overview": ("/console", "under-replicated"), "topics": ("/console/topics", "birds"), "messages": ("/console/topics/birds", "jackdaw"),
              "partitions": ("/console/topics/birds/partitions", "Next offset"), "options": ("/console/topics/birds/options", "default"),
@@ -217,23 +261,7 @@ def walk(cluster, browser, group):
     check("Avro is read", '{"kind":"crested","weight":40}' in browser.text())
     check("Protobuf is read", '{"kind":"white","weight":41}' in browser.text())
 
-    # A search through everything, by the page's own script.
-    browser.open("/console/topics/birds?value=2998")
-    browser.run("document.querySelector('[data-search-all]').click()")
-    until("the search is done", lambda: "Done." in browser.text())
-    check("it has found one of 3003", "1 found; searched 3,003 of 3,003 records" in browser.text())
-    browser.picture("search")
-    browser.run("document.querySelector('input[name=value]').value = 'jackdaw'; document.querySelector('[data-search-all]').click()")
-    until("it says that it has stopped", lambda: "Stopped at the result limit" in browser.text())
-    browser.run("document.querySelector('[data-search-all]').click(); document.querySelector('.search-state button').click()")
-    until("it is cancelled", lambda: "Canceled." in browser.text())
-
-    # A spreadsheet gets text.
-    browser.run("document.querySelector('input[name=value]').value = 'SUM'; document.querySelector('button[formaction]').click()")
-    download = f"{cluster.folder}/birds.csv"
-    until("the file is there", lambda: os.path.exists(download))
-    with open(download, encoding="utf-8-sig", newline="") as file:
-        check("a formula is no formula", [row["value"] for row in csv.DictReader(file)] == ["'=SUM(A1)"])
+    browse_records(cluster, browser)
 
     # The keyboard leads to the field that finds something.
     browser.open("/console/topics")
@@ -246,6 +274,8 @@ def walk(cluster, browser, group):
     browser.run("document.querySelector('textarea[name=value]').value = 'from a browser'; document.querySelector('button.first').click()")
     until("it is written", lambda: "Written to partition" in browser.text())
     browser.picture("produce")
+    browser.ask("POST", "/refresh", {})
+    check("reloading does not write again", cluster.dohle("consume", "orders").count("from a browser") == 1)
     browser.run("document.querySelector('.note a').click()")
     until("it is shown", lambda: "from a browser" in browser.text())
 

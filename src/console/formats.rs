@@ -1,143 +1,96 @@
-//! Renders a record's key or value as text, JSON, a schema-decoded value, or hex.
+//! Renders users' data as harmless text: escapes for control characters, hex dumps and highlighted JSON.
 
 use maud::{Markup, html};
-use serde_json::value::RawValue;
 
-use crate::layout::grouped;
-use dohle_client::json_text::laid_out;
+/// Each token of highlighted JSON is an element, so longer texts are not highlighted.
+const MAX_HIGHLIGHTED_BYTES: usize = 256 << 10;
 
-/// What is shown before somebody opens it.
-const BRIEF: usize = 200;
-/// Of one value; the rest can be had as JSON.
-pub(crate) const MOST: usize = 256 << 10;
-
-/// What the viewer has chosen.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Format {
-    /// What it looks like.
-    #[default]
-    Auto,
-    Text,
-    Json,
-    Hex,
-}
-
-impl Format {
-    pub(crate) const ALL: [(Self, &str, &str); 4] = [
-        (Self::Auto, "auto", "Auto"),
-        (Self::Text, "text", "Text"),
-        (Self::Json, "json", "JSON"),
-        (Self::Hex, "hex", "Hex"),
-    ];
-
-    /// Nothing that is known is `Auto`.
-    pub(crate) fn named(name: &str) -> Self {
-        let mut all = Self::ALL.into_iter();
-        let found = all.find(|(_, known, _)| *known == name);
-        found.map_or(Self::Auto, |(format, ..)| format)
-    }
-}
-
-/// Offset, sixteen bytes and the texts in them, a line each.
-fn hex(bytes: &[u8]) -> String {
-    let lines = bytes.chunks(16).enumerate().map(|(at, chunk)| {
-        let codes: Vec<String> = chunk.iter().map(|byte| format!("{byte:02x}")).collect();
-        let shown = chunk.iter().map(|byte| match byte {
-            b' '..=b'~' => char::from(*byte),
-            _ => '.',
-        });
-        format!(
-            "{:06x}  {:<47}  {}",
-            at * 16,
-            codes.join(" "),
-            shown.collect::<String>()
-        )
-    });
-    lines.collect::<Vec<_>>().join("\n")
-}
-
-/// In one line, and at length.
-#[derive(Debug, PartialEq, Eq)]
-struct Content {
-    brief: String,
-    full: String,
-}
-
-impl Content {
-    fn of_json(text: &str) -> Self {
-        Self {
-            brief: laid_out(text, false),
-            full: laid_out(text, true),
-        }
-    }
-
-    fn of(bytes: &[u8], format: Format) -> Self {
-        let text = || std::str::from_utf8(bytes).ok();
-        let json = || {
-            let text = text().filter(|text| serde_json::from_str::<&RawValue>(text).is_ok())?;
-            Some(Self::of_json(text))
-        };
-        let as_text = |text: &str| Self {
-            brief: text.to_owned(),
-            full: text.to_owned(),
-        };
-        let found = match format {
-            Format::Hex => None,
-            Format::Text => Some(as_text(&String::from_utf8_lossy(bytes))),
-            Format::Json => json(),
-            Format::Auto => {
-                let structured = json().filter(|json| json.brief.starts_with(['{', '[']));
-                structured.or_else(|| text().map(as_text))
-            }
-        };
-        found.unwrap_or_else(|| Self {
-            brief: bytes.escape_ascii().to_string(),
-            full: hex(bytes),
-        })
-    }
-}
-
-/// Control characters are written as escapes, and so is what would turn the rest of a text around.
+/// Escapes control characters other than whitespace, and the characters that change the direction of text.
 pub(crate) fn visible(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
-    for letter in text.chars() {
-        let turns = matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        match turns || letter.is_control() && !letter.is_ascii_whitespace() {
-            true => shown.extend(letter.escape_unicode()),
-            false => shown.push(letter),
+    for character in text.chars() {
+        let affects_layout = matches!(
+            character,
+            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+        );
+        match affects_layout || character.is_control() && !character.is_ascii_whitespace() {
+            true => shown.extend(character.escape_unicode()),
+            false => shown.push(character),
         }
     }
     shown
 }
 
-/// A key or value. `decoded` is what a schema makes of it, or why it makes nothing of it.
-pub(crate) fn show(
-    bytes: Option<&[u8]>,
-    format: Format,
-    decoded: Option<&Result<String, String>>,
-) -> Markup {
-    let Some(bytes) = bytes else {
-        return html! { small { "null" } };
-    };
-    let len = bytes.len();
-    let shown = bytes.get(..len.min(MOST)).unwrap_or(bytes);
-    let (content, is_truncated) =
-        match decoded.filter(|_| matches!(format, Format::Auto | Format::Json)) {
-            Some(Ok(json)) => (Content::of_json(json), json.len() > MOST),
-            _ => (Content::of(shown, format), len > MOST),
-        };
-    let brief: String = content.brief.chars().take(BRIEF).collect();
-    let is_whole = brief.len() == content.brief.len();
-    let why = decoded.and_then(|decoded| decoded.as_ref().err());
-    html! {
-        @if is_whole && content.full == content.brief { code { (visible(&brief)) } } @else {
-            details {
-                summary { code { (visible(&brief)) @if !is_whole { "…" } } " " small { (grouped(len)) @if len == 1 { " byte" } @else { " bytes" } } }
-                pre { (visible(&content.full)) }
-                @if is_truncated { small { "Truncated: only the beginning is shown." } }
-            }
+/// Like `visible`, and also escapes line breaks and tabs.
+pub(crate) fn one_line(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in visible(text).chars() {
+        match character.is_control() {
+            true => shown.extend(character.escape_default()),
+            false => shown.push(character),
         }
-        @if let Some(why) = why { small.bad { (why) } }
+    }
+    shown
+}
+
+/// Returns up to about `max_bytes` of the text, and whether the rest was cut off.
+pub(crate) fn truncated(text: &str, max_bytes: usize) -> (&str, bool) {
+    let (start, rest) = text.split_at(text.ceil_char_boundary(max_bytes.min(text.len())));
+    (start, !rest.is_empty())
+}
+
+/// One line for every 16 bytes: the position, the bytes in hexadecimal, and the printable characters.
+pub(crate) fn hex_dump(bytes: &[u8]) -> String {
+    let lines = bytes.chunks(16).enumerate().map(|(line, chunk)| {
+        let codes: Vec<String> = chunk.iter().map(|byte| format!("{byte:02x}")).collect();
+        let characters = chunk.iter().map(|byte| match byte {
+            b' '..=b'~' => char::from(*byte),
+            _ => '.',
+        });
+        let characters: String = characters.collect();
+        format!("{:06x}  {:<47}  {characters}", line * 16, codes.join(" "))
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Splits JSON, which may be truncated, into tokens with their CSS classes.
+fn tokens(json: &str) -> Vec<(Option<&'static str>, &str)> {
+    let is_punctuation = |character: char| " \n{}[],:".contains(character);
+    let (mut tokens, mut rest) = (Vec::new(), json);
+    while let Some(first) = rest.chars().next() {
+        let end = if first == '"' {
+            let mut is_escaped = false;
+            let closing = rest.bytes().skip(1).position(|byte| {
+                let closes = byte == b'"' && !is_escaped;
+                is_escaped = byte == b'\\' && !is_escaped;
+                closes
+            });
+            closing.map(|index| index + 2)
+        } else {
+            rest.find(|next: char| is_punctuation(next) != is_punctuation(first))
+        };
+        let (token, following) = rest.split_at(end.unwrap_or(rest.len()));
+        let class = match first {
+            '"' if following.starts_with(':') => Some("json-name"),
+            '"' => Some("json-string"),
+            't' | 'f' | 'n' => Some("json-keyword"),
+            _ if is_punctuation(first) => None,
+            _ => Some("json-number"),
+        };
+        tokens.push((class, token));
+        rest = following;
+    }
+    tokens
+}
+
+pub(crate) fn highlighted(json: &str) -> Markup {
+    if json.len() > MAX_HIGHLIGHTED_BYTES {
+        return html! { (visible(json)) };
+    }
+    html! {
+        @for (class, token) in tokens(json) {
+            @if let Some(class) = class { span class=(class) { (visible(token)) } } @else { (token) }
+        }
     }
 }
 
@@ -146,75 +99,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_shown_as_what_they_are() {
-        let table: [(&[u8], Format, &str, &str); 7] = [
-            (b"jackdaw", Format::Auto, "jackdaw", "jackdaw"),
-            (b"17", Format::Auto, "17", "17"),
-            (
-                b"{\"a\": [1]}",
-                Format::Auto,
-                "{\"a\":[1]}",
-                "{\n  \"a\": [\n    1\n  ]\n}",
-            ),
-            (
-                b"{\"a\": [1]}",
-                Format::Text,
-                "{\"a\": [1]}",
-                "{\"a\": [1]}",
-            ),
-            (
-                &[0, 0xff],
-                Format::Auto,
-                "\\x00\\xff",
-                "000000  00 ff                                            ..",
-            ),
-            (
-                b"no JSON",
-                Format::Json,
-                "no JSON",
-                "000000  6e 6f 20 4a 53 4f 4e                             no JSON",
-            ),
-            (
-                b"a",
-                Format::Hex,
-                "a",
-                "000000  61                                               a",
-            ),
-        ];
-        for (bytes, format, brief, full) in table {
-            let content = Content::of(bytes, format);
-            assert_eq!(
-                (content.brief.as_str(), content.full.as_str()),
-                (brief, full)
-            );
-        }
+    fn control_and_direction_characters_are_escaped() {
+        assert_eq!(visible("a\n\u{202e}\0"), "a\n\\u{202e}\\u{0}");
+        assert_eq!(one_line("a\r\n\tö"), "a\\r\\n\\tö");
+        assert_eq!(truncated("öö", 1), ("ö", true));
+        assert!(hex_dump(b"a\xff").starts_with("000000  61 ff  "));
     }
 
     #[test]
-    fn digits_and_direction_stay_as_they_were_written() {
-        let page = show(Some("[1.10, \"\u{202e}\"]".as_bytes()), Format::Auto, None).into_string();
-        assert!(page.contains("[1.10,&quot;\\u{202e}&quot;]"), "{page}");
-    }
-
-    #[test]
-    fn what_users_write_stays_text() {
-        let hostile = "<script>alert(1)</script>\"'&".repeat(20);
-        for format in Format::ALL.map(|(format, ..)| format) {
-            let page = show(Some(hostile.as_bytes()), format, None).into_string();
-            assert!(
-                !page.contains("<script") && page.contains("&lt;script&gt;"),
-                "{page}"
-            );
-        }
-        let decoded = Ok(r#"{"<b>":"<i>"}"#.to_owned());
-        let page = show(Some(b"x"), Format::Auto, Some(&decoded)).into_string();
-        assert!(
-            page.contains("&lt;b&gt;") && !page.contains("<i>"),
-            "{page}"
-        );
-        assert_eq!(
-            show(None, Format::Auto, None).into_string(),
-            "<small>null</small>"
-        );
+    fn highlighting_keeps_the_text() {
+        let json = r#"{"a\"": [1.10, null, "<b>", "cut"#;
+        let all = tokens(json);
+        assert_eq!(all.iter().map(|token| token.1).collect::<String>(), json);
+        let classes: Vec<&str> = all.iter().filter_map(|token| token.0).collect();
+        let expected = ["name", "number", "keyword", "string", "string"];
+        assert_eq!(classes, expected.map(|name| format!("json-{name}")));
+        assert!(highlighted(json).into_string().contains("&lt;b&gt;"));
     }
 }

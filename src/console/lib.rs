@@ -19,13 +19,17 @@ mod formats;
 mod groups;
 mod layout;
 mod login;
-mod messages;
 mod overview;
+mod pager;
 mod plots;
 mod produce;
 mod quota;
+mod record;
+mod record_detail;
 mod record_list;
+mod record_query;
 mod record_routes;
+mod record_source;
 mod response;
 mod schemas;
 mod search;
@@ -72,6 +76,7 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(overview::routes())
         .merge(topic_routes::routes())
         .merge(record_routes::routes())
+        .merge(produce::routes())
         .merge(schemas::routes())
         .merge(groups::routes())
         .merge(brokers::routes())

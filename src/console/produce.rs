@@ -1,60 +1,257 @@
-//! Writes records to a topic, from the console's form or from JSON in the format of `dohle produce --json`.
+//! The routes that write records, from the console's form or from JSON in the format of `dohle produce --json`.
 
 use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use dohle_client::record_json::OwnedRecord;
-use dohle_client::{Client, ClientError, NewRecord, Placed, Producer, ProducerOptions};
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Json, Router};
+use bytes::Bytes;
+use serde_json::{Value, json};
 
-/// What a form has, or what is wrong with it. An empty key is none; a value is there, though it may be empty.
-pub(crate) fn of_form(form: &BTreeMap<String, String>) -> Result<OwnedRecord, String> {
-    let word = |name: &str| form.get(name).map_or("", String::as_str);
-    let partition = match word("partition").trim() {
-        "" => None,
-        partition => {
-            let number = partition.parse();
-            Some(number.map_err(|_| format!("partition {partition} is not a number"))?)
-        }
-    };
-    let lines = word("headers")
-        .lines()
-        .filter(|line| !line.trim().is_empty());
-    let headers = lines.map(|line| match line.split_once('=') {
-        Some((name, value)) => Ok((name.trim().into(), Some(value.into()))),
-        None => Err(format!("invalid header {line}: expected name=value")),
-    });
-    // Browsers send line ends as CR LF.
-    let value = word("value").replace("\r\n", "\n");
-    Ok(OwnedRecord {
-        key: Some(word("key"))
-            .filter(|key| !key.is_empty())
-            .map(Into::into),
-        value: Some(value.into_bytes()),
-        headers: headers.collect::<Result<_, _>>()?,
-        timestamp: None,
-        partition,
+use crate::decoding::Registry;
+use crate::layout::Section;
+use crate::record_query::{self, param};
+use crate::record_routes::read_one;
+use crate::response::{PageError, Params, html_response, json_response};
+use crate::state::ConsoleState;
+use crate::topic_pages::path;
+use crate::topic_routes::require_topic;
+use crate::viewer::Viewer;
+use crate::write_form::{self, Form, Notice};
+use dohle_client::record_format::Format;
+use dohle_client::record_json::{self, OwnedRecord};
+use dohle_client::{NewRecord, Placed, Producer, ProducerOptions, partition_of_key};
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route(
+            "/console/topics/{topic}/produce",
+            get(show_form).post(submit_form),
+        )
+        .route("/topics/{topic}/messages", post(submit_json))
+}
+
+fn require_write(state: &ConsoleState, viewer: &Viewer, topic: &str) -> Result<(), PageError> {
+    require_topic(state, viewer, topic)?;
+    match viewer.may_write(topic) {
+        true => Ok(()),
+        false => Err(PageError::Forbidden("Write")),
+    }
+}
+
+/// The outcome of writing a list of records.
+#[derive(Default)]
+struct Progress {
+    placed: Vec<Placed>,
+    /// The index of the record that an error applies to.
+    failed: Option<usize>,
+}
+
+/// Chooses partitions as the producer would. Doing it here allows a failed batch to be traced to its records.
+fn partitions(
+    state: &ConsoleState,
+    topic: &str,
+    records: &[OwnedRecord],
+) -> Result<Vec<i32>, PageError> {
+    let image = state.node()?.metadata();
+    let count = image
+        .topic(topic)
+        .map_or(1, |found| found.partitions().count());
+    let count = i32::try_from(count).unwrap_or(i32::MAX).max(1);
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    let without_key = i32::try_from(now.subsec_micros()).unwrap_or(0) % count;
+    let chosen = records
+        .iter()
+        .map(|record| match (record.partition, &record.key) {
+            (Some(partition), _) => partition,
+            (None, Some(key)) => partition_of_key(key, count),
+            (None, None) => without_key,
+        });
+    Ok(chosen.collect())
+}
+
+/// Each partition's records are written in order, so the written ones are a prefix of them.
+fn first_unwritten(partitions: &[i32], placed: &[Placed]) -> Option<usize> {
+    let mut written: BTreeMap<i32, i32> = BTreeMap::new();
+    for batch in placed {
+        *written.entry(batch.partition).or_default() += batch.count;
+    }
+    partitions.iter().position(|partition| {
+        let remaining = written.entry(*partition).or_default();
+        *remaining -= 1;
+        *remaining < 0
     })
 }
 
-/// Comes back when all in-sync replicas have it.
-pub(crate) async fn write(
-    client: &Client,
+/// Returns when all in-sync replicas have the records.
+async fn write(
+    state: &ConsoleState,
     topic: &str,
     records: &[OwnedRecord],
-) -> Result<Vec<Placed>, ClientError> {
-    let mut producer = Producer::new(client, topic, ProducerOptions::default()).await?;
-    let mut placed = Vec::new();
-    for record in records {
+    progress: &mut Progress,
+) -> Result<(), PageError> {
+    let partitions = partitions(state, topic, records)?;
+    let client = state.client()?;
+    let mut producer = Producer::new(&client, topic, ProducerOptions::default()).await?;
+    for (index, (record, partition)) in records.iter().zip(&partitions).enumerate() {
+        progress.failed = Some(index);
         let headers = record.headers();
         producer.add(&NewRecord {
             key: record.key.as_deref(),
             value: record.value.as_deref(),
             headers: &headers,
             timestamp: record.timestamp,
-            partition: record.partition,
+            partition: Some(*partition),
         })?;
     }
-    producer.flush(&mut placed).await?;
-    Ok(placed)
+    let result = producer.flush(&mut progress.placed).await;
+    progress.failed = first_unwritten(&partitions, &progress.placed);
+    Ok(result?)
+}
+
+async fn show_form(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    params: Params,
+) -> Response {
+    let form = match (
+        require_write(&state, &viewer, &topic),
+        param(&params, "copy"),
+    ) {
+        (Err(error), _) => Err(error),
+        (Ok(()), "") => Ok(Form::new()),
+        (Ok(()), position) => {
+            let formats = record_query::formats(&params);
+            let record = read_one(&state, &viewer, (&topic, position), formats).await;
+            record.map(|record| write_form::copy_of(&record))
+        }
+    };
+    let notice = match record_query::position(param(&params, "written")) {
+        Some((partition, offset)) => Notice::Written(partition, offset),
+        None => Notice::None,
+    };
+    let page = form.map(|form| write_form::page(&viewer, &topic, &form, notice));
+    html_response(&viewer, Section::Topics, page)
+}
+
+async fn record_of_form(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    topic: &str,
+    form: &Form,
+) -> Result<OwnedRecord, PageError> {
+    let mut original = None;
+    if write_form::uses_schema(form) {
+        let (position, formats) = (param(form, "copy"), (Format::Auto, Format::Auto));
+        let record = read_one(state, viewer, (topic, position), formats).await?;
+        original = Some((record.stored, Registry::open(state, viewer).await));
+    }
+    let (topic, form) = (topic.to_owned(), form.clone());
+    let parsed = tokio::task::spawn_blocking(move || {
+        write_form::parse(&form, |field, json| match &original {
+            Some((record, registry)) => registry.encode_like(&topic, (record, field), json),
+            None => Err("there is no original record to take the schema from".to_owned()),
+        })
+    });
+    let parsed = parsed.await.map_err(|_| PageError::Internal)?;
+    parsed.map_err(PageError::BadRequest)
+}
+
+async fn submit_form(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    body: Bytes,
+) -> Response {
+    if let Err(error) = require_write(&state, &viewer, &topic) {
+        return html_response(&viewer, Section::Topics, Err(error));
+    }
+    let form = crate::form::fields(&body);
+    let mut progress = Progress::default();
+    let result = match record_of_form(&state, &viewer, &topic, &form).await {
+        Ok(record) => write(&state, &topic, &[record], &mut progress).await,
+        Err(error) => Err(error),
+    };
+    if let Some(placed) = progress.placed.first() {
+        // After a redirect, reloading the page does not write the record again.
+        let query = format!(
+            "/produce?written={}-{}",
+            placed.partition, placed.first_offset
+        );
+        return Redirect::to(&path(&topic, &query)).into_response();
+    }
+    let (status, message) = result
+        .err()
+        .unwrap_or(PageError::Internal)
+        .status_and_message();
+    let page = write_form::page(&viewer, &topic, &form, Notice::Failed(message));
+    (status, page).into_response()
+}
+
+/// The lines that are not blank, numbered from 1 and without byte order marks. Concatenated files can have several.
+fn numbered_lines(body: &[u8]) -> Vec<(usize, &[u8])> {
+    let mut lines = Vec::new();
+    for (index, line) in body.split(|byte| *byte == b'\n').enumerate() {
+        let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+        if !line.trim_ascii().is_empty() {
+            lines.push((index + 1, line));
+        }
+    }
+    lines
+}
+
+async fn write_lines(
+    state: &ConsoleState,
+    topic: &str,
+    lines: &[(usize, &[u8])],
+    progress: &mut Progress,
+) -> Result<(), PageError> {
+    let mut records = Vec::new();
+    for (index, (_, line)) in lines.iter().enumerate() {
+        progress.failed = Some(index);
+        records.push(record_json::read(line).map_err(PageError::BadRequest)?);
+    }
+    progress.failed = None;
+    write(state, topic, &records, progress).await
+}
+
+async fn submit_json(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    body: Bytes,
+) -> Response {
+    if let Err(error) = require_write(&state, &viewer, &topic) {
+        return json_response::<()>(Err(error));
+    }
+    let lines = numbered_lines(&body);
+    let mut progress = Progress::default();
+    let result = write_lines(&state, &topic, &lines, &mut progress).await;
+    let placed = progress.placed.iter();
+    let written: Vec<Value> = placed
+        .map(|one| json!({"partition": one.partition, "offset": one.first_offset, "count": one.count}))
+        .collect();
+    let Err(error) = result else {
+        return Json(json!({"written": written})).into_response();
+    };
+    let (status, cause) = error.status_and_message();
+    let count: i32 = progress.placed.iter().map(|one| one.count).sum();
+    let line = progress
+        .failed
+        .and_then(|index| lines.get(index))
+        .map(|line| line.0);
+    let place = line.map_or(String::new(), |line| format!("line {line}: "));
+    let error = format!(
+        "{place}{cause}; {count} of {} records were written",
+        lines.len()
+    );
+    let body = json!({"error": error, "line": line, "written": written, "written_count": count});
+    (status, Json(body)).into_response()
 }
 
 #[cfg(test)]
@@ -62,35 +259,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_form_is_a_record_or_says_what_is_wrong() {
-        let form = |fields: &[(&str, &str)]| {
-            let fields = fields.iter();
-            let fields = fields.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-            of_form(&fields.collect())
-        };
-        let record = form(&[
-            ("value", "a\r\nb"),
-            ("headers", "x = 1=2\r\n\r\n"),
-            ("partition", " 3 "),
-        ]);
-        let record = record.unwrap();
-        assert_eq!((record.key, record.partition), (None, Some(3)));
-        assert_eq!(record.value.unwrap(), b"a\nb");
-        assert_eq!(record.headers, [(b"x".to_vec(), Some(b" 1=2".to_vec()))]);
-        let sent = crate::form::fields(b"key=a+b%26&value=%C3%B6%0d%0a%&x&=");
-        assert_eq!(
-            (sent["key"].as_str(), sent["value"].as_str()),
-            ("a b&", "\u{f6}\r\n%")
-        );
-        assert!(
-            form(&[("partition", "x")])
-                .unwrap_err()
-                .contains("not a number")
-        );
-        assert!(
-            form(&[("headers", "x")])
-                .unwrap_err()
-                .contains("expected name=value")
-        );
+    fn a_failure_is_traced_to_its_first_record() {
+        let placed = [(0, 2), (1, 1)].map(|(partition, count)| Placed {
+            partition,
+            first_offset: 0,
+            count,
+        });
+        assert_eq!(first_unwritten(&[0, 1, 1, 0], &placed), Some(2));
+        assert_eq!(first_unwritten(&[0, 1, 0], &placed), None);
     }
 }

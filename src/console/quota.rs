@@ -44,7 +44,9 @@ pub(crate) async fn meter(
 fn has_messages(path: &str) -> bool {
     let parts: Vec<&str> = path.split('/').skip(1).collect();
     match parts[..] {
-        ["console", "topics", _] => true,
+        ["console", "topics", _] | ["console", "topics", _, "records" | "tail" | "produce", ..] => {
+            true
+        }
         ["topics", _, what] => what == "search" || what.starts_with("messages"),
         _ => false,
     }

@@ -1,222 +1,242 @@
-//! The routes that read, search, export and write records.
+//! The routes that list, follow, search and export records.
+//!
+//! A live tail is a series of ordinary requests, each of which continues at the cursor of the previous one. The broker keeps no state for
+//! it, so logins, ACLs, quotas and new partitions take effect with the next request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Path, State};
-use axum::http::header;
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
-use axum::{Extension, Router};
-use bytes::Bytes;
+use axum::{Extension, Json, Router};
+use serde_json::json;
 
 use crate::layout::Section;
-use crate::messages::{Messages, Wanted};
+use crate::pager::Direction;
+use crate::record::ListedRecord;
+use crate::record_query::{self, RecordQuery, param};
+use crate::record_source::{Budget, Page, PageRequest, RecordSource, require_read};
 use crate::response::{PageError, Params, html_response, json_response};
-use crate::state::ConsoleState;
+use crate::state::{ConsoleState, MAX_TAILS};
 use crate::topic_routes::require_topic;
 use crate::viewer::Viewer;
-use crate::{decoding, form, messages, produce, record_list, search, spreadsheet, write_form};
-use dohle_client::record_json;
+use crate::{record_detail, record_list, search, spreadsheet};
+use dohle_client::record_format::Format;
+
+const PAGE_TIME: Duration = Duration::from_secs(3);
+/// An export may have to repeat a search that was continued several times.
+const EXPORT_TIME: Duration = Duration::from_secs(30);
+
+/// The broker waits this long before each response of a tail, while it holds one of the `MAX_TAILS` slots.
+const TAIL_INTERVAL: Duration = Duration::from_secs(1);
+const TAIL_COUNT: usize = 100;
+const TAIL_BUDGET: Budget = Budget {
+    time: Duration::from_secs(2),
+    fetched_bytes: 4 << 20,
+    first_offsets: 32,
+};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()
-        .route("/console/topics/{topic}", get(messages_page))
+        .route("/console/topics/{topic}", get(list_page))
         .route(
-            "/console/topics/{topic}/produce",
-            get(produce_page).post(produce_form),
+            "/console/topics/{topic}/records/{position}",
+            get(record_page),
         )
-        .route(
-            "/topics/{topic}/messages",
-            get(messages_json).post(produce_json),
-        )
-        .route("/topics/{topic}/messages.csv", get(messages_csv))
+        .route("/console/topics/{topic}/tail", get(tail))
+        .route("/topics/{topic}/messages", get(list_json))
+        .route("/topics/{topic}/messages.csv", get(list_csv))
         .route("/topics/{topic}/search", get(search_json))
 }
 
-/// What the viewer wants to read, if he may.
-fn wanted(
+fn open(
     state: &ConsoleState,
     viewer: &Viewer,
-    (topic, asked): (&str, &Params),
-) -> Result<Wanted, PageError> {
-    require_topic(state, viewer, topic)?;
-    if !viewer.may_read(topic) {
-        return Err(PageError::Forbidden("Read"));
-    }
-    let mut wanted = Wanted::parse(asked).map_err(PageError::BadRequest)?;
-    let image = state.node()?.metadata();
-    let partitions = image
-        .topic(topic)
-        .into_iter()
-        .flat_map(|found| found.partitions());
-    wanted.pass_over_leaderless(
-        partitions.map(|(index, state)| (index.0, image.is_active(state.leader))),
-    );
-    Ok(wanted)
+    topic: &str,
+    params: &BTreeMap<String, String>,
+) -> Result<Arc<RecordSource>, PageError> {
+    require_read(state, viewer, topic)?;
+    let query = RecordQuery::parse(params).map_err(PageError::BadRequest)?;
+    Ok(RecordSource::new(state, viewer, topic, query))
 }
 
+/// Returns the query, and its page with the records in display order.
 async fn read(
+    source: Result<Arc<RecordSource>, PageError>,
+    time: Duration,
+) -> Result<(RecordQuery, Page), PageError> {
+    let source = source?;
+    let request = PageRequest::new(&source.query);
+    let mut page = source.read(&request, time).await?;
+    if (request.direction == Direction::Newer) != source.query.from.is_some() {
+        page.records.reverse();
+    }
+    Ok((source.query.clone(), page))
+}
+
+/// Reads the record at `position`, which is `PARTITION-OFFSET`.
+pub(crate) async fn read_one(
     state: &ConsoleState,
     viewer: &Viewer,
-    (topic, asked): (&str, &Params),
-) -> Result<Messages, PageError> {
-    let wanted = wanted(state, viewer, (topic, asked))?;
-    let client = state.client()?;
-    // It is never closed.
-    let _place = state.readers.acquire().await;
-    Ok(messages::read(&client, topic, &wanted).await?)
-}
-
-async fn messages_page(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
-    Path(topic): Path<String>,
-    asked: Params,
-) -> Response {
-    if let Err(why) = require_topic(&state, &viewer, &topic) {
-        return html_response(&viewer, Section::Topics, Err(why));
-    }
-    // The form is shown to who has asked for what cannot be, too.
-    let read = match read(&state, &viewer, (&topic, &asked)).await {
-        Ok(read) => {
-            let decoded = decoding::decode_page(&state, &viewer, &topic, &read.messages).await;
-            Ok((read, decoded.unwrap_or_default()))
-        }
-        Err(why) => Err(why.status_and_message().1),
+    (topic, position): (&str, &str),
+    formats: (Format, Format),
+) -> Result<ListedRecord, PageError> {
+    require_read(state, viewer, topic)?;
+    let Some((partition, offset)) = record_query::position(position) else {
+        let message = format!("invalid record position {position}: expected PARTITION-OFFSET");
+        return Err(PageError::BadRequest(message));
     };
-    let page = record_list::page(&viewer, (&topic, &asked), read);
-    html_response(&viewer, Section::Topics, Ok(page))
-}
-
-/// One object a line, as `dohle consume --json` prints them.
-async fn messages_json(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
-    Path(topic): Path<String>,
-    asked: Params,
-) -> Response {
-    match read(&state, &viewer, (&topic, &asked)).await {
-        Ok(read) => {
-            let lines = read.messages.iter().map(|message| message.to_json(&topic));
-            let head = [(header::CONTENT_TYPE, "application/x-ndjson")];
-            (head, lines.collect::<String>()).into_response()
+    let query = RecordQuery::single((partition, offset), formats);
+    let source = RecordSource::new(state, viewer, topic, query);
+    let (_, mut page) = read(Ok(source), PAGE_TIME).await?;
+    let record = format!("the record at offset {offset} of {topic}-{partition}");
+    match page.records.pop() {
+        Some(found) => Ok(found),
+        None if page.is_interrupted => {
+            let message = format!("timed out while fetching {record}; reload the page");
+            Err(PageError::Cluster(dohle_client::ClientError::Other(
+                message,
+            )))
         }
-        Err(why) => json_response::<()>(Err(why)),
+        None => Err(PageError::NotFound(record)),
     }
 }
 
-async fn messages_csv(
+async fn list_page(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(topic): Path<String>,
-    asked: Params,
+    params: Params,
 ) -> Response {
-    match read(&state, &viewer, (&topic, &asked)).await {
-        Ok(read) => {
-            // The name of a topic has nothing in it that a header could take amiss.
-            let name = format!("attachment; filename=\"{topic}.csv\"");
-            let head = [
-                (header::CONTENT_TYPE, "text/csv; charset=utf-8".to_owned()),
-                (header::CONTENT_DISPOSITION, name),
-            ];
-            (head, spreadsheet::of(&read.messages)).into_response()
-        }
-        Err(why) => json_response::<()>(Err(why)),
+    if let Err(error) = require_topic(&state, &viewer, &topic) {
+        return html_response(&viewer, Section::Topics, Err(error));
     }
+    // Other errors appear below the form, so that the user can correct the input.
+    let result = read(open(&state, &viewer, &topic, &params), PAGE_TIME).await;
+    let result = result.map_err(|error| error.status_and_message().1);
+    record_list::page(&viewer, &topic, &params, result).into_response()
+}
+
+async fn record_page(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path((topic, position)): Path<(String, String)>,
+    params: Params,
+) -> Response {
+    let formats = record_query::formats(&params);
+    let record = read_one(&state, &viewer, (&topic, &position), formats).await;
+    let page = record.map(|record| record_detail::page(&viewer, &topic, &params, &record));
+    html_response(&viewer, Section::Topics, page)
+}
+
+/// Responds with the newest rows after the cursor, and the number of offsets that were skipped to keep up.
+async fn tail(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    params: Params,
+) -> Response {
+    let source = match open(&state, &viewer, &topic, &params) {
+        Ok(source) => source,
+        Err(error) => return json_response::<()>(Err(error)),
+    };
+    let Ok(_slot) = state.tails.try_acquire() else {
+        let error = format!("this broker serves at most {MAX_TAILS} live tails at a time");
+        return (StatusCode::TOO_MANY_REQUESTS, Json(json!({"error": error}))).into_response();
+    };
+    tokio::time::sleep(TAIL_INTERVAL).await;
+    let request = PageRequest {
+        direction: Direction::Older,
+        from: None,
+        after: source.query.after.clone(),
+        before: None,
+        count: TAIL_COUNT,
+    };
+    match source.read_within(&request, TAIL_BUDGET).await {
+        Ok(mut page) => {
+            if let Some(after) = &request.after {
+                for partition in &page.unavailable {
+                    page.newer.0.insert(*partition, after.offset(*partition));
+                }
+            }
+            record_list::tail(&topic, &params, &page).into_response()
+        }
+        Err(error) => json_response::<()>(Err(error)),
+    }
+}
+
+fn is_incomplete(page: &Page) -> bool {
+    page.is_interrupted || page.undecoded > 0 || !page.unavailable.is_empty()
+}
+
+fn flag_incomplete(mut response: Response, page: &Page) -> Response {
+    if is_incomplete(page) {
+        let value = HeaderValue::from_static("true");
+        response.headers_mut().insert("dohle-incomplete", value);
+    }
+    response
+}
+
+async fn list_json(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    params: Params,
+) -> Response {
+    let page = match read(open(&state, &viewer, &topic, &params), PAGE_TIME).await {
+        Ok((_, page)) => page,
+        Err(error) => return json_response::<()>(Err(error)),
+    };
+    let mut lines: String = page.records.iter().map(|one| one.to_json(&topic)).collect();
+    if param(&params, "cursors") == "true" {
+        let cursors = json!({
+            "before": page.older.to_string(), "after": page.newer.to_string(),
+            "has_older": page.has_older, "has_newer": page.has_newer,
+        });
+        lines += &format!("{cursors}\n");
+    }
+    let headers = [(header::CONTENT_TYPE, "application/x-ndjson")];
+    flag_incomplete((headers, lines).into_response(), &page)
+}
+
+async fn list_csv(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    params: Params,
+) -> Response {
+    let page = match read(open(&state, &viewer, &topic, &params), EXPORT_TIME).await {
+        Ok((_, page)) => page,
+        Err(error) => return json_response::<()>(Err(error)),
+    };
+    let suffix = if is_incomplete(&page) {
+        "-incomplete"
+    } else {
+        ""
+    };
+    // Topic names need no escaping in a header.
+    let disposition = format!("attachment; filename=\"{topic}{suffix}.csv\"");
+    let headers = [
+        (header::CONTENT_TYPE, "text/csv; charset=utf-8".to_owned()),
+        (header::CONTENT_DISPOSITION, disposition),
+    ];
+    flag_incomplete(
+        (headers, spreadsheet::csv(&page.records)).into_response(),
+        &page,
+    )
 }
 
 async fn search_json(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(topic): Path<String>,
-    asked: Params,
+    params: Params,
 ) -> Response {
-    let wanted = wanted(&state, &viewer, (&topic, &asked));
-    let found = wanted.and_then(|wanted| Ok((wanted, state.client()?)));
-    let place = Arc::clone(&state.readers).acquire_owned().await;
-    match (found, place) {
-        (Ok((wanted, client)), Ok(place)) => search::run(client, (topic, wanted), place),
-        (Err(why), _) => json_response::<()>(Err(why)),
-        (_, Err(_)) => json_response::<()>(Err(PageError::NotReady)),
+    match open(&state, &viewer, &topic, &params) {
+        Ok(source) => search::run(source),
+        Err(error) => json_response::<()>(Err(error)),
     }
-}
-
-fn may_write(state: &ConsoleState, viewer: &Viewer, topic: &str) -> Result<(), PageError> {
-    require_topic(state, viewer, topic)?;
-    match viewer.may_write(topic) {
-        true => Ok(()),
-        false => Err(PageError::Forbidden("Write")),
-    }
-}
-
-async fn produce_page(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
-    Path(topic): Path<String>,
-) -> Response {
-    let made = may_write(&state, &viewer, &topic);
-    let nothing = BTreeMap::new();
-    let made = made.map(|()| write_form::page(&viewer, (&topic, &nothing), None));
-    html_response(&viewer, Section::Topics, made)
-}
-
-/// Where the first record is.
-async fn write(
-    state: &ConsoleState,
-    (topic, records): (&str, &[record_json::OwnedRecord]),
-) -> Result<Vec<dohle_client::Placed>, PageError> {
-    let client = state.client()?;
-    Ok(produce::write(&client, topic, records).await?)
-}
-
-async fn produce_form(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
-    Path(topic): Path<String>,
-    body: Bytes,
-) -> Response {
-    let form = form::fields(&body);
-    if let Err(why) = may_write(&state, &viewer, &topic) {
-        return html_response(&viewer, Section::Topics, Err(why));
-    }
-    let outcome = match produce::of_form(&form) {
-        Ok(record) => match write(&state, (&topic, &[record])).await {
-            Ok(placed) => placed
-                .first()
-                .map(|one| Ok((one.partition, one.first_offset))),
-            Err(why) => Some(Err(why.status_and_message().1)),
-        },
-        Err(why) => Some(Err(why)),
-    };
-    let page = write_form::page(&viewer, (&topic, &form), outcome);
-    html_response(&viewer, Section::Topics, Ok(page))
-}
-
-/// Takes what `messages_json` gives.
-async fn produce_json(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
-    Path(topic): Path<String>,
-    body: Bytes,
-) -> Response {
-    let made = match may_write(&state, &viewer, &topic) {
-        Ok(()) => {
-            let lines = body.split(|byte| *byte == b'\n');
-            let lines = lines.filter(|line| !line.trim_ascii().is_empty());
-            let records: Result<Vec<_>, String> = lines.map(record_json::read).collect();
-            match records {
-                Ok(records) => write(&state, (&topic, &records)).await,
-                Err(why) => Err(PageError::BadRequest(why)),
-            }
-        }
-        Err(why) => Err(why),
-    };
-    let shown = made.map(|placed| {
-        let placed = placed.iter().map(|one| {
-            serde_json::json!({"partition": one.partition, "offset": one.first_offset, "count": one.count})
-        });
-        serde_json::json!({"written": placed.collect::<Vec<_>>()})
-    });
-    json_response(shown)
 }

@@ -1,133 +1,98 @@
-//! Searches all or part of a topic, streaming matches and progress to the client. The search stops when the client disconnects.
+//! Searches all or part of a topic, streaming matches and progress to the client. The search stops when the client disconnects or the user
+//! loses the permission to read.
 //!
 //! The response has one JSON object per line: records in the usual format, interleaved with `{"searched":…,"of":…,"found":…}`. The last line
 //! has `"done":true` or an `"error"`.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
-use bytes::Bytes;
 use futures_util::stream;
-use serde_json::json;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use serde_json::{Value, json};
 
-use crate::messages::{Message, Wanted};
-use dohle_client::{Client, ClientError, Read, Reader, each_record};
+use crate::pager::Direction;
+use crate::record_source::{Page, PageRequest, RecordSource};
 
-const TELL_EVERY: Duration = Duration::from_millis(250);
-const ANSWER_BYTES: i32 = 4 << 20;
-/// Pieces that nobody has taken yet.
-const AHEAD: usize = 4;
-
-/// Nobody listens any more.
-struct Gone;
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 struct Search {
-    topic: String,
-    wanted: Wanted,
-    to: mpsc::Sender<Bytes>,
-    lines: String,
-    told: Instant,
+    source: Arc<RecordSource>,
+    /// The remaining part of the search.
+    request: PageRequest,
     searched: i64,
-    of: i64,
     found: usize,
+    undecoded: usize,
+    unavailable: Vec<i32>,
+    is_done: bool,
 }
 
-/// `place` is given back when the search ends.
-pub(crate) fn run(
-    client: Arc<Client>,
-    (topic, wanted): (String, Wanted),
-    place: OwnedSemaphorePermit,
-) -> Response {
-    let (to, from) = mpsc::channel::<Bytes>(AHEAD);
+pub(crate) fn run(source: Arc<RecordSource>) -> Response {
     let search = Search {
-        topic,
-        wanted,
-        to,
-        lines: String::new(),
-        told: Instant::now(),
+        request: PageRequest {
+            direction: Direction::Newer,
+            ..PageRequest::new(&source.query)
+        },
+        source,
         searched: 0,
-        of: 0,
         found: 0,
+        undecoded: 0,
+        unavailable: Vec::new(),
+        is_done: false,
     };
-    tokio::spawn(async move {
-        search.run(&client).await;
-        drop(place);
+    let chunks = stream::unfold(search, |mut search: Search| async move {
+        if search.is_done {
+            return None;
+        }
+        let lines = search.step().await;
+        Some((Ok::<String, std::io::Error>(lines), search))
     });
-    let pieces = stream::unfold(from, |mut from| async {
-        let piece = from.recv().await?;
-        Some((Ok::<Bytes, std::io::Error>(piece), from))
-    });
-    let head = [(header::CONTENT_TYPE, "application/x-ndjson")];
-    (head, Body::from_stream(pieces)).into_response()
+    let headers = [(header::CONTENT_TYPE, "application/x-ndjson")];
+    (headers, Body::from_stream(chunks)).into_response()
 }
 
 impl Search {
-    async fn run(mut self, client: &Client) {
-        let end = match self.look(client).await {
-            Ok(Err(Gone)) => return,
-            Ok(Ok(())) => {
-                json!({"searched": self.searched, "of": self.of, "found": self.found, "done": true})
+    async fn step(&mut self) -> String {
+        let result = self.source.read(&self.request, PROGRESS_INTERVAL).await;
+        let error = match result {
+            Ok(page) if page.is_interrupted && page.covered == 0 => {
+                "timed out while fetching records".to_owned()
             }
-            Err(error) => json!({"error": error.to_string()}),
+            Ok(page) => {
+                let records = page.records.iter();
+                let lines: String = records.map(|one| one.to_json(&self.source.topic)).collect();
+                return format!("{lines}{}\n", self.advance(page));
+            }
+            Err(error) => error.status_and_message().1,
         };
-        self.lines += &format!("{end}\n");
-        // Who asked may have gone.
-        let _ = self.send().await;
+        self.is_done = true;
+        format!("{}\n", json!({"error": error}))
     }
 
-    async fn send(&mut self) -> Result<(), Gone> {
-        let lines = std::mem::take(&mut self.lines);
-        self.to.send(lines.into()).await.map_err(|_| Gone)
-    }
-
-    async fn look(&mut self, client: &Client) -> Result<Result<(), Gone>, ClientError> {
-        let positions = client
-            .positions(&[&self.topic], &self.wanted.whole_range())
-            .await?;
-        self.of = positions
-            .values()
-            .map(|one| (one.until - one.next).max(0))
-            .sum();
-        let mut reader = Reader::new(client, positions, false).with_max_bytes(ANSWER_BYTES);
-        while !reader.is_done() && self.found < self.wanted.count {
-            for read in reader.next().await? {
-                let Read::Records(fetched) = read else {
-                    continue;
-                };
-                let from = fetched.from;
-                let next = each_record(&fetched, |_, record| {
-                    if !self.wanted.fits(record) {
-                        return ControlFlow::Continue(());
-                    }
-                    let message = Message::of(fetched.partition.partition.0, record);
-                    self.lines += &message.to_json(&self.topic);
-                    self.found += 1;
-                    match self.found < self.wanted.count {
-                        true => ControlFlow::Continue(()),
-                        false => ControlFlow::Break(()),
-                    }
-                });
-                let next = next.map_err(|error| ClientError::Other(error.to_string()))?;
-                self.searched += (next - from).max(0);
-                reader.seen(&fetched.partition, next);
-            }
-            if self.told.elapsed() >= TELL_EVERY || !self.lines.is_empty() {
-                self.told = Instant::now();
-                let (searched, of, found) = (self.searched, self.of, self.found);
-                self.lines += &format!(
-                    "{}\n",
-                    json!({"searched": searched, "of": of, "found": found})
-                );
-                if self.send().await.is_err() {
-                    return Ok(Err(Gone));
-                }
-            }
+    /// Returns the progress line.
+    fn advance(&mut self, page: Page) -> Value {
+        self.searched += page.covered;
+        self.found += page.records.len();
+        self.undecoded += page.undecoded;
+        self.unavailable.extend(page.unavailable);
+        self.unavailable.sort_unstable();
+        self.unavailable.dedup();
+        self.request.count = self.request.count.saturating_sub(page.records.len());
+        self.is_done = self.request.count == 0 || page.remaining == 0;
+        let next = (page.remaining > 0).then(|| page.newer.to_string());
+        self.request.after = Some(page.newer);
+        // Records that are written during the search do not prolong it.
+        self.request.before.get_or_insert(page.end);
+        let (searched, of, found) = (self.searched, self.searched + page.remaining, self.found);
+        if !self.is_done {
+            return json!({"searched": searched, "of": of, "found": found});
         }
-        Ok(Ok(()))
+        let is_complete = next.is_none() && self.unavailable.is_empty() && self.undecoded == 0;
+        json!({
+            "searched": searched, "of": of, "found": found, "done": true, "complete": is_complete, "next": next,
+            "undecoded": self.undecoded, "skipped_partitions": self.unavailable,
+        })
     }
 }

@@ -17,6 +17,8 @@ use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 
 /// Whoever reads messages holds some of them in memory: further ones wait.
 const READERS: usize = 4;
+/// Further live tails are refused.
+pub(crate) const MAX_TAILS: usize = 8;
 /// Brokers close a connection on which nothing comes.
 const CLIENT_LASTS: Duration = Duration::from_secs(60);
 
@@ -29,6 +31,7 @@ pub(crate) struct ConsoleState {
     /// `auto.rebalance.enable` of this node's file.
     pub(crate) spreads: bool,
     pub(crate) readers: Arc<Semaphore>,
+    pub(crate) tails: Arc<Semaphore>,
     /// Caches the schemas of the registry in `schema.registry.url`.
     pub(crate) decoder: Arc<Decoder>,
     pub(crate) traffic: Arc<crate::traffic::Caches>,
@@ -59,6 +62,7 @@ impl ConsoleState {
             ensemble,
             spreads,
             readers: Arc::new(Semaphore::new(READERS)),
+            tails: Arc::new(Semaphore::new(MAX_TAILS)),
             decoder: Arc::default(),
             traffic: Arc::default(),
             client: Arc::default(),

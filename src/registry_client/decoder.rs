@@ -141,7 +141,8 @@ impl Decoder {
         decode(self.schema(source, subject, framed.id), framed)
     }
 
-    fn schema(&self, source: &dyn IdSource, subject: &str, id: SchemaId) -> Lookup {
+    /// Looks up a schema, in the cache first.
+    pub fn schema(&self, source: &dyn IdSource, subject: &str, id: SchemaId) -> Lookup {
         let key = (id, subject.to_owned());
         if let Some(lookup) = self.0.lock().get(&key, Instant::now()) {
             return lookup;

@@ -218,6 +218,19 @@ impl Schema {
         }
     }
 
+    /// Converts JSON to a payload that can replace `payload`: for Protobuf, it has the same message type and the same indexes.
+    pub fn encode_like(
+        &self,
+        json: &str,
+        payload: &[u8],
+        message_indexes: Option<&[u8]>,
+    ) -> Result<Vec<u8>, ValueError> {
+        match &self.0 {
+            Parsed::Protobuf(schema) => schema.encode_like(json, payload, message_indexes),
+            Parsed::Avro(_) | Parsed::Json(_) => self.encode(json, None),
+        }
+    }
+
     /// Converts JSON to a payload, and accepts everything that [`Self::decode`] returns.
     ///
     /// For Protobuf, `message` names the message (default: the first), and the payload starts with its indexes.

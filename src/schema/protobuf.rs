@@ -151,6 +151,18 @@ impl Schema {
         Ok([binary::write_indexes(&indexes), payload].concat())
     }
 
+    pub(crate) fn encode_like(
+        &self,
+        json: &str,
+        payload: &[u8],
+        message_indexes: Option<&[u8]>,
+    ) -> Result<Vec<u8>, ValueError> {
+        let (name, message) = self.select(payload, message_indexes)?;
+        let indexes = payload.strip_suffix(message).unwrap_or_default();
+        let encoded = self.codec()?.encode(&name, json)?;
+        Ok([indexes, encoded.as_slice()].concat())
+    }
+
     fn codec(&self) -> Result<&Codec, ValueError> {
         let codec = self.codec.get_or_init(|| Codec::new(&self.types));
         codec.as_ref().map_err(Clone::clone)

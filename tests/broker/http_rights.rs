@@ -66,6 +66,15 @@ pub(crate) async fn ask(broker: &Broker, request: &str, head: &str, body: &str) 
     (answer.split(' ').nth(1).unwrap().parse().unwrap(), answer)
 }
 
+/// The write form redirects, so that reloading the page does not write again.
+fn success(request: &str) -> u16 {
+    if request.ends_with("/produce") {
+        303
+    } else {
+        200
+    }
+}
+
 pub(crate) fn bob() -> String {
     format!("Authorization: {}\r\n", basic("bob", "p"))
 }
@@ -125,7 +134,11 @@ async fn each_route_opens_with_the_right_that_a_client_needs() {
         (
             Read,
             Topic,
-            &["GET /topics/t/messages", "GET /topics/t/search"],
+            &[
+                "GET /topics/t/messages",
+                "GET /topics/t/search",
+                "GET /console/topics/t/tail",
+            ],
         ),
         (
             Describe,
@@ -164,7 +177,7 @@ async fn each_route_opens_with_the_right_that_a_client_needs() {
                 ""
             };
             let (status, answer) = ask(&broker, request, &bob(), body).await;
-            assert_eq!(status, 200, "{request}: {answer}");
+            assert_eq!(status, success(request), "{request}: {answer}");
         }
         sees_quotas |= (operation, resource) == (DescribeConfigs, Cluster);
         for request in ["GET /access", "GET /console/access"] {
@@ -201,7 +214,8 @@ async fn with_a_token_set_no_stranger_writes() {
     for request in ["POST /topics/t/messages", "POST /console/topics/t/produce"] {
         assert_eq!(ask(&broker, request, "", "").await.0, 401, "{request}");
         let token = "Authorization: Bearer hush\r\n";
-        assert_eq!(ask(&broker, request, token, MESSAGE).await.0, 200);
+        let (status, _) = ask(&broker, request, token, MESSAGE).await;
+        assert_eq!(status, success(request));
     }
 }
 

@@ -9,6 +9,7 @@
 )]
 
 mod commands;
+mod console_records;
 mod embedded;
 mod group_acls;
 mod http_names;

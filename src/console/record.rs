@@ -1,0 +1,190 @@
+//! A record as it is stored, and as the console displays it.
+
+use serde_json::Value;
+
+use dohle_client::record_format::{Format, Shown};
+use dohle_client::{Outcome, record_json};
+use dohle_protocol::record::Record;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct StoredRecord {
+    pub(crate) partition: i32,
+    pub(crate) offset: i64,
+    pub(crate) timestamp: i64,
+    pub(crate) outcome: Outcome,
+    pub(crate) key: Option<Vec<u8>>,
+    pub(crate) value: Option<Vec<u8>>,
+    pub(crate) headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+}
+
+impl StoredRecord {
+    pub(crate) fn new(partition: i32, record: &Record<'_>, outcome: Outcome) -> Self {
+        let owned = |bytes: Option<&[u8]>| bytes.map(<[u8]>::to_vec);
+        Self {
+            partition,
+            offset: record.offset.0,
+            timestamp: record.timestamp.0,
+            outcome,
+            key: owned(record.key),
+            value: owned(record.value),
+            headers: record
+                .headers
+                .map(|header| (header.key.to_vec(), owned(header.value)))
+                .collect(),
+        }
+    }
+
+    pub(crate) fn headers(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        let headers = self.headers.iter();
+        headers.map(|(name, value)| (name.as_slice(), value.as_deref()))
+    }
+
+    /// The approximate size in memory.
+    pub(crate) fn size(&self) -> usize {
+        const HEADER_OVERHEAD: usize = 48;
+        let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+        let headers: usize = self
+            .headers()
+            .map(|(name, value)| HEADER_OVERHEAD + name.len() + len(value))
+            .sum();
+        len(self.key.as_deref()) + len(self.value.as_deref()) + headers
+    }
+
+    /// `None` if a `read_committed` consumer receives the record.
+    pub(crate) fn mark(&self) -> Option<&'static str> {
+        match self.outcome {
+            Outcome::Committed => None,
+            Outcome::Aborted => Some("aborted"),
+            Outcome::Pending => Some("pending"),
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn example(partition: i32, offset: i64, timestamp: i64) -> Self {
+        Self {
+            partition,
+            offset,
+            timestamp,
+            outcome: Outcome::Committed,
+            key: None,
+            value: None,
+            headers: Vec::new(),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encoding {
+    Schema,
+    Plain(Format),
+    /// The bytes do not have the requested format.
+    Binary,
+}
+
+/// A key or value as text. Control characters are not escaped yet.
+#[derive(Debug, Clone)]
+pub(crate) struct ShownField {
+    pub(crate) text: String,
+    pub(crate) encoding: Encoding,
+    /// The reason that a field with a schema id was not decoded.
+    pub(crate) error: Option<String>,
+}
+
+impl ShownField {
+    pub(crate) fn plain(shown: Shown<'_>) -> Self {
+        Self {
+            text: shown.text.into_owned(),
+            encoding: shown.format.map_or(Encoding::Binary, Encoding::Plain),
+            error: None,
+        }
+    }
+
+    pub(crate) fn is_json(&self) -> bool {
+        matches!(
+            self.encoding,
+            Encoding::Schema | Encoding::Plain(Format::Json)
+        )
+    }
+
+    pub(crate) fn encoding_name(&self) -> &'static str {
+        match self.encoding {
+            Encoding::Schema => "schema",
+            Encoding::Plain(format) => format.name(),
+            Encoding::Binary => "binary",
+        }
+    }
+
+    /// The field as JSON, if decoding has added information to the stored bytes.
+    fn decoded(&self) -> Option<String> {
+        match self.encoding {
+            Encoding::Schema | Encoding::Plain(Format::Int | Format::Long) => {
+                Some(self.text.clone())
+            }
+            Encoding::Plain(Format::Double | Format::UuidBytes) => {
+                Some(Value::from(self.text.as_str()).to_string())
+            }
+            _ => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct ShownFields {
+    pub(crate) key: Option<ShownField>,
+    pub(crate) value: Option<ShownField>,
+    pub(crate) headers: Vec<(String, Option<String>)>,
+}
+
+impl ShownFields {
+    /// Displays a record without decoding schemas.
+    pub(crate) fn plain(record: &StoredRecord, formats: (Format, Format)) -> Self {
+        let text = |bytes: &[u8]| Format::Auto.show(bytes).text.into_owned();
+        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        Self {
+            key: key.map(|bytes| ShownField::plain(formats.0.show_key(bytes))),
+            value: value.map(|bytes| ShownField::plain(formats.1.show(bytes))),
+            headers: record
+                .headers()
+                .map(|(name, value)| (text(name), value.map(text)))
+                .collect(),
+        }
+    }
+
+    pub(crate) fn error(&self) -> Option<&str> {
+        let mut fields = self.value.iter().chain(&self.key);
+        fields.find_map(|field| field.error.as_deref())
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct ListedRecord {
+    pub(crate) stored: StoredRecord,
+    pub(crate) shown: ShownFields,
+}
+
+impl ListedRecord {
+    /// One line in the format of `dohle consume --json`.
+    pub(crate) fn to_json(&self, topic: &str) -> String {
+        let stored = &self.stored;
+        let place = (topic, stored.partition, stored.offset, stored.timestamp);
+        let content = (stored.key.as_deref(), stored.value.as_deref());
+        let mut line = record_json::write_parts(place, content, stored.headers());
+        // Reopen the object to append the optional fields.
+        line.pop();
+        for (name, field) in [("key", &self.shown.key), ("value", &self.shown.value)] {
+            if let Some(json) = field.as_ref().and_then(ShownField::decoded) {
+                line += &format!(",\"{name}_decoded\":{json}");
+            }
+        }
+        if let Some(mark) = stored.mark() {
+            line += &format!(",\"transaction\":\"{mark}\"");
+        }
+        line + "}\n"
+    }
+
+    #[cfg(test)]
+    pub(crate) fn plain(stored: StoredRecord) -> Self {
+        let shown = ShownFields::plain(&stored, (Format::Auto, Format::Auto));
+        Self { stored, shown }
+    }
+}
