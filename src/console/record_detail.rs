@@ -6,6 +6,7 @@ use maud::{Markup, html};
 
 use crate::formats::{hex_dump, highlighted, one_line, truncated, visible};
 use crate::layout::{grouped, segment};
+use crate::read_only::offers_changes;
 use crate::record::{Encoding, ListedRecord, ShownField};
 use crate::record_list::{FORMAT_PARAMS, link, permanent_link};
 use crate::topic_pages::{Tab, of_topic, path};
@@ -38,7 +39,7 @@ pub(crate) fn page(
                 a href=(permanent_link(topic, params, partition, offset)) { "Permanent link" }
                 a href=(path(topic, &from_here)) { "List from here" }
                 a href={ "/topics/" (segment(topic)) "/messages" (from_here) "&count=1" } download={ (topic) "-" (position) ".json" } { "Download" }
-                @if viewer.may_write(topic) { a href=(copy) { "Edit and produce again" } }
+                @if viewer.may_write(topic) && offers_changes(viewer) { a href=(copy) { "Edit and produce again" } }
             }
             @if stored.outcome == Outcome::Aborted {
                 p.problem { "This record's transaction was aborted. Consumers that use read_committed skip it." }

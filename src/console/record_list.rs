@@ -19,6 +19,8 @@ use dohle_client::record_format::Format;
 
 /// The part of a key or value that a row contains.
 const ROW_BYTES: usize = 400;
+/// If no key is longer, the key column is narrow.
+const SHORT_KEY_BYTES: usize = 12;
 
 pub(crate) const FORMAT_PARAMS: &[&str] = &["as", "key_as"];
 /// The parameters that select and display records, as opposed to a position in the topic.
@@ -209,10 +211,12 @@ pub(crate) fn tail(topic: &str, params: &Params, page: &Page) -> Markup {
 }
 
 fn table(topic: &str, params: &Params, records: &[ListedRecord]) -> Markup {
+    let mut keys = records.iter().filter_map(|one| one.shown.key.as_ref());
+    let has_short_keys = !records.is_empty() && keys.all(|key| key.text.len() <= SHORT_KEY_BYTES);
     html! {
         table.records {
             thead { tr {
-                th.time { "Time" } th.partition { "Partition" } th.offset { "Offset" } th.key { "Key" } th.value { "Value" }
+                th.time { "Time" } th.partition { "Partition" } th.offset { "Offset" } th.key.short[has_short_keys] { "Key" } th.value { "Value" }
             } }
             tbody { @for record in records { (row(topic, params, record)) } }
         }
