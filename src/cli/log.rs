@@ -5,21 +5,15 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::TopicPartition;
+use dohle_client::delete_records::delete_before;
 use dohle_client::log_position::Moment;
-use dohle_client::{Client, ClientError, Range, Refusal, To};
-use dohle_protocol::messages::delete_records_request::{
-    DeleteRecordsPartition, DeleteRecordsTopic,
-};
-use dohle_protocol::messages::{DeleteRecordsRequest, StrBytes, TopicName};
+use dohle_client::{Client, Range, Refusal};
 use serde_json::json;
 
 use super::{NodeArgs, log_damage, wrong_target};
 use crate::connect::{Failure, all_well};
 use crate::output::{OutputArgs, Rows};
 use crate::selection::Cluster;
-
-const WITHIN_MS: i32 = 30_000;
 
 #[derive(Debug, Args)]
 pub struct Log {
@@ -196,54 +190,6 @@ fn sizes(dirs: &[Dir]) -> Rows {
         rows.push(vec![json!(topic), json!(count), json!(bytes)]);
     }
     rows
-}
-
-/// Where each partition begins now, or why nothing was deleted.
-pub type Begins = BTreeMap<TopicPartition, Result<i64, Refusal>>;
-
-/// Deletes what each partition has before its offset; -1 is its high watermark. By the leaders, who have to be known.
-pub async fn delete_before(
-    client: &Client,
-    offsets: &BTreeMap<TopicPartition, i64>,
-) -> Result<Begins, ClientError> {
-    let mut begins = Begins::new();
-    let mut by_leader: BTreeMap<i32, Vec<DeleteRecordsTopic>> = BTreeMap::new();
-    let leaders = client.leaders_of(offsets.keys()).await?;
-    for (partition, offset) in offsets {
-        let Some(leader) = leaders.get(partition).filter(|leader| **leader >= 0) else {
-            let code = match leaders.contains_key(partition) {
-                true => ErrorCode::LeaderNotAvailable,
-                false => ErrorCode::UnknownTopicOrPartition,
-            };
-            begins.insert(partition.clone(), Err(Refusal { code, told: None }));
-            continue;
-        };
-        let cut = DeleteRecordsPartition::default()
-            .with_partition_index(partition.partition.0)
-            .with_offset(*offset);
-        let topics = by_leader.entry(*leader).or_default();
-        match topics.last_mut() {
-            Some(last) if last.name.as_str() == &*partition.topic => last.partitions.push(cut),
-            _ => {
-                let name = TopicName(StrBytes::from_string(partition.topic.to_string()));
-                let topic = DeleteRecordsTopic::default().with_name(name);
-                topics.push(topic.with_partitions(vec![cut]));
-            }
-        }
-    }
-    for (leader, topics) in by_leader {
-        let request = DeleteRecordsRequest::default()
-            .with_topics(topics)
-            .with_timeout_ms(WITHIN_MS);
-        for topic in client.ask(To::Broker(leader), &request).await?.topics {
-            for result in topic.partitions {
-                let partition = TopicPartition::new(topic.name.as_str(), result.partition_index);
-                let refused = Refusal::of(result.error_code, None);
-                begins.insert(partition, refused.map_or(Ok(result.low_watermark), Err));
-            }
-        }
-    }
-    Ok(begins)
 }
 
 /// `dohle topics truncate`. Without `yes`, it only shows each partition's range of offsets.

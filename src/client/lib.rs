@@ -12,6 +12,8 @@ pub mod config_units;
 pub mod configs;
 pub mod connection;
 mod coordinator_retry;
+#[doc(hidden)]
+pub mod delete_records;
 mod error;
 pub mod facts;
 mod groups;

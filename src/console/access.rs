@@ -10,12 +10,13 @@ use axum::routing::get;
 use maud::{Markup, html};
 use serde::Serialize;
 
+use crate::actions;
 use crate::layout::{Section, Tone, badge, empty, finder, page};
 use crate::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::viewer::Viewer;
 use dohle_controller::security_image::SecurityImage;
-use dohle_security::acl::{PatternType, Permission};
+use dohle_security::acl::{Acl, PatternType, Permission};
 use dohle_security::quota::{EntityName, QuotaEntity};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
@@ -36,6 +37,8 @@ struct Rule {
     /// With a `*` behind what names only begin with.
     name: String,
     host: String,
+    #[serde(skip)]
+    acl: Acl,
 }
 
 #[derive(Debug, Serialize, PartialEq)]
@@ -48,6 +51,8 @@ struct User {
 struct Quota {
     client: String,
     limits: BTreeMap<&'static str, f64>,
+    #[serde(skip)]
+    entity: QuotaEntity,
 }
 
 #[derive(Debug, Serialize, PartialEq)]
@@ -87,6 +92,7 @@ fn rights(security: &SecurityImage, find: &str) -> Rights {
             PatternType::Prefixed => format!("{}*", acl.name),
         },
         host: acl.host.clone(),
+        acl: acl.clone(),
     });
     let fits = |text: &str| text.contains(find);
     let rules: BTreeSet<Rule> = rules
@@ -101,6 +107,7 @@ fn rights(security: &SecurityImage, find: &str) -> Rights {
     }
     let quotas = security.quotas().iter().map(|(entity, limits)| Quota {
         client: client(entity),
+        entity: entity.clone(),
         limits: limits
             .iter()
             .map(|(key, limit)| (key.name(), limit.value()))
@@ -153,32 +160,34 @@ async fn show(
 
 fn template(viewer: &Viewer, found: &Rights, (words, is_on): (&str, bool)) -> Markup {
     let body = html! {
-        (crate::actions::access_buttons(viewer))
+        (actions::access_buttons(viewer))
         @if !is_on { p.problem { "Authorization is disabled: authorizer.class.name is not set, so ACLs have no effect and all operations are allowed." } }
         (finder("User, topic or group", words))
         h2 { "ACLs" }
         @if found.acls.is_empty() { (empty("No ACLs found.", "Add one with: dohle acls allow User:NAME read topic/NAME")) } @else { div.wide { table {
-            thead { tr { th { "User" } th { "Permission" } th { "Operation" } th { "Resource type" } th { "Name" } th { "Host" } } }
+            thead { tr { th { "User" } th { "Permission" } th { "Operation" } th { "Resource type" } th { "Name" } th { "Host" } th aria-label="Actions" {} } }
             tbody { @for rule in &found.acls { tr {
                 td { (rule.principal) }
                 td { @if rule.allowed { (badge(Tone::Good, "allow")) } @else { (badge(Tone::Bad, "deny")) } }
                 td { (rule.operation.to_lowercase()) } td { (rule.resource.to_lowercase()) } td { code { (rule.name) } }
                 td { @if rule.host == "*" { span.quiet { "any" } } @else { code { (rule.host) } } }
+                td.row-buttons { (actions::acl_buttons(viewer, &rule.acl)) }
             } } }
         } } }
         @if found.is_cut { p.quiet { "Showing the first " (MOST) " ACLs." } }
         h2 { "SCRAM users" }
         @if found.users.is_empty() { (empty("No SCRAM users found.", "Add one with: dohle users set. SASL/PLAIN users are defined in each broker's configuration.")) } @else { div.wide { table {
-            thead { tr { th { "User" } th { "Mechanisms" } } }
-            tbody { @for user in &found.users { tr { td { (user.user) } td { (user.mechanisms.join(", ")) } } } }
+            thead { tr { th { "User" } th { "Mechanisms" } th aria-label="Actions" {} } }
+            tbody { @for user in &found.users { tr { td { (user.user) } td { (user.mechanisms.join(", ")) } td.row-buttons { (actions::user_buttons(viewer, &user.user)) } } } }
         } } }
         h2 { "Quotas" }
         @if found.quotas.is_none() { p.quiet { "Viewing quotas requires the DescribeConfigs permission on the cluster." } }
         @else if found.quotas.iter().all(Vec::is_empty) { (empty("No quotas found.", "Set one with: dohle quotas set")) } @else { div.wide { table {
-            thead { tr { th { "Client" } th { "Limits" } } }
+            thead { tr { th { "Client" } th { "Limits" } th aria-label="Actions" {} } }
             tbody { @for quota in found.quotas.iter().flatten() { tr {
                 td { (quota.client) }
                 td { @for (name, limit) in &quota.limits { div { code { (name) "=" (limit) } } } }
+                td.row-buttons { (actions::quota_buttons(viewer, &quota.entity)) }
             } } }
         } } }
     };

@@ -1,1 +1,53 @@
-// Conveniences for the action forms, which also work without scripts.
+// Conveniences for the action forms and the Links page, which also work without scripts.
+
+const RELOAD_MS = 3000;
+
+// The browser's current offset from UTC, such as "+01:00".
+const localZone = () => {
+  const minutes = -new Date().getTimezoneOffset();
+  const [hours, rest] = [Math.floor(Math.abs(minutes) / 60), Math.abs(minutes) % 60].map((part) => String(part).padStart(2, "0"));
+  return minutes === 0 ? "UTC" : `${minutes < 0 ? "-" : "+"}${hours}:${rest}`;
+};
+
+for (const form of document.querySelectorAll("form[data-preview]")) {
+  // A confirmation applies the preview, so it must not stay next to other inputs.
+  form.addEventListener("input", () => document.querySelector("section#preview")?.remove());
+
+  const { to, value, zone } = form.elements;
+  if (!zone) continue;
+  if (!document.querySelector("#preview, .problem") && !new URLSearchParams(location.search).has("zone")) zone.value = localZone();
+  const showRelevantFields = () => {
+    value.closest("label").hidden = to.value === "earliest" || to.value === "latest";
+    zone.closest("label").hidden = to.value !== "time";
+  };
+  to.addEventListener("change", showRelevantFields);
+  showRelevantFields();
+}
+
+// The notice stays visible, but a reload or a copied link does not show it again.
+if (location.hash === "#done") {
+  addEventListener("load", () => history.replaceState(null, "", location.href.replace(/#done$/, "")));
+}
+
+const reload = async (part) => {
+  if (document.hidden) return;
+  const response = await fetch(new URL(location.pathname, location.origin));
+  if (!response.ok) throw new Error(`status ${response.status}`);
+  const fresh = new DOMParser().parseFromString(await response.text(), "text/html").getElementById(part.id);
+  if (!fresh || fresh.innerHTML === part.innerHTML) return;
+  const positions = Array.from(part.querySelectorAll(".scroll"), (table) => [table.scrollLeft, table.scrollTop]);
+  part.replaceChildren(...fresh.childNodes);
+  part.querySelectorAll(".scroll").forEach((table, index) => table.scrollTo(...(positions[index] ?? [0, 0])));
+};
+
+const markStale = (part) => {
+  if (part.querySelector("[data-stale]")) return;
+  const notice = Object.assign(document.createElement("p"), { className: "problem", textContent: "This status is stale: the broker is not responding." });
+  notice.dataset.stale = "";
+  part.prepend(notice);
+};
+
+for (const part of document.querySelectorAll("[data-reload]")) {
+  const schedule = () => setTimeout(() => reload(part).catch(() => markStale(part)).finally(schedule), RELOAD_MS);
+  schedule();
+}

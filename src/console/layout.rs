@@ -12,16 +12,18 @@ pub(crate) enum Section {
     Schemas,
     Groups,
     Brokers,
+    Links,
     Clients,
     Access,
 }
 
-const SECTIONS: [(Section, &str, &str); 7] = [
+const SECTIONS: [(Section, &str, &str); 8] = [
     (Section::Overview, "Overview", "/console"),
     (Section::Topics, "Topics", "/console/topics"),
     (Section::Schemas, "Schemas", "/console/schemas"),
     (Section::Groups, "Groups", "/console/groups"),
     (Section::Brokers, "Brokers", "/console/brokers"),
+    (Section::Links, "Links", "/console/links"),
     (Section::Clients, "Clients", "/console/clients"),
     (Section::Access, "Access", "/console/access"),
 ];
@@ -51,6 +53,7 @@ pub(crate) fn page(viewer: &Viewer, here: Section, title: &str, body: Markup) ->
                     @if let Some(name) = viewer.name() { span.who title="Logged in as" { (name) } }
                     @if viewer.has_session() { form method="post" action="/console/logout" { button { "Log out" } } }
                 }
+                p.note id="done" role="status" { "The change was applied." }
                 main #main { h1 { (title) } (body) }
             }
         }

@@ -24,6 +24,7 @@ mod pager;
 mod plots;
 mod produce;
 mod quota;
+mod read_only;
 mod record;
 mod record_detail;
 mod record_list;
@@ -64,7 +65,7 @@ impl Service for Console {
     fn routes(&self, http: &HttpState) -> Routes {
         let ensemble = (Arc::clone(&http.ensemble), http.spreads);
         let state = ConsoleState::new(Arc::clone(&http.access), Arc::clone(&http.node), ensemble);
-        // `viewer` filters every page by the ACLs, and authorizes a change by those of the topic that it affects.
+        // `viewer` authenticates every request. The handlers filter pages and authorize changes by the ACLs.
         Routes::filtered(router(state))
             .authorize("/console/", Authorization::Handler)
             .authorize("/topics/", Authorization::Handler)
@@ -86,6 +87,7 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(traffic::routes())
         .merge(actions::routes())
         .route_layer(middleware::from_fn_with_state(state.clone(), quota::meter))
+        .route_layer(middleware::from_fn(read_only::enforce))
         .route_layer(middleware::from_fn_with_state(state.clone(), viewer::admit))
         .route_layer(middleware::from_fn_with_state(state.clone(), login::prompt))
         // The routes below need no login.

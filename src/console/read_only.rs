@@ -40,7 +40,9 @@ pub(crate) async fn enforce(
     let path = request.uri().path();
     let is_page = path.starts_with("/console/");
     let is_harmless = request.method().is_safe()
-        || HARMLESS_PREFIXES.iter().any(|prefix| path.starts_with(prefix));
+        || HARMLESS_PREFIXES
+            .iter()
+            .any(|prefix| path.starts_with(prefix));
     match (is_harmless, check(&viewer)) {
         (true, _) | (_, Ok(())) => next.run(request).await,
         (false, Err(error)) if is_page => html_response(&viewer, Section::Overview, Err(error)),

@@ -24,7 +24,11 @@ pub(crate) enum PageError {
     NotFound(String),
     /// The user lacks the named permission.
     Forbidden(&'static str),
+    /// The action is disabled for the given reason, whatever the ACLs allow.
+    Disabled(String),
     BadRequest(String),
+    /// The state of the cluster does not allow the change.
+    Conflict(String),
     Cluster(ClientError),
     /// A bug.
     Internal,
@@ -46,6 +50,8 @@ impl PageError {
                 format!("permission denied: you need {operation}"),
             ),
             Self::BadRequest(error) => (StatusCode::BAD_REQUEST, error),
+            Self::Disabled(reason) => (StatusCode::FORBIDDEN, reason),
+            Self::Conflict(reason) => (StatusCode::CONFLICT, reason),
             Self::Cluster(error) => (StatusCode::BAD_GATEWAY, error.to_string()),
             Self::Internal => (
                 StatusCode::INTERNAL_SERVER_ERROR,

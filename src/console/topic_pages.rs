@@ -64,7 +64,9 @@ pub(crate) fn of_topic(viewer: &Viewer, topic: &str, here: Tab, body: Markup) ->
         (actions::topic_buttons(viewer, topic))
         nav.tabs aria-label="About this topic" {
             @for (tab, name, end) in TABS {
-                a href=(path(topic, end)) aria-current=[(tab == here).then_some("page")] { (name) }
+                @if tab != Tab::Produce || (viewer.may_write(topic) && crate::read_only::offers_changes(viewer)) {
+                    a href=(path(topic, end)) aria-current=[(tab == here).then_some("page")] { (name) }
+                }
             }
             a href={ "/console/schemas?find=" (segment(topic)) "-" } { "Subjects" }
         }

@@ -1,5 +1,6 @@
 //! Authenticates console users and authorizes their requests with the same ACLs that apply to them as Kafka clients.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use axum::extract::{ConnectInfo, Request, State};
@@ -20,9 +21,14 @@ use dohle_security::http_login::Shown;
 use dohle_security::{Operation, Principal, ResourceType};
 
 #[derive(Clone)]
-pub(crate) struct Viewer(Caller, Option<HasSession>);
+pub(crate) struct Viewer(Caller, Option<HasSession>, ConsoleState);
 
 impl Viewer {
+    /// Lets templates decide which buttons to show.
+    pub(crate) fn state(&self) -> &ConsoleState {
+        &self.2
+    }
+
     pub(crate) fn caller(&self) -> &Caller {
         &self.0
     }
@@ -142,9 +148,11 @@ pub(crate) async fn admit(
             return (StatusCode::FORBIDDEN, told).into_response();
         }
     }
-    let caller = Caller::new(visitor, from.ip(), state.access);
+    let caller = Caller::new(visitor, from.ip(), Arc::clone(&state.access));
     let session = request.extensions().get::<HasSession>().copied();
-    request.extensions_mut().insert(Viewer(caller, session));
+    request
+        .extensions_mut()
+        .insert(Viewer(caller, session, state));
     next.run(request).await
 }
 

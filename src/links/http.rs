@@ -168,7 +168,7 @@ async fn while_authorized<T>(
 }
 
 /// Requires `Describe` on the topics and groups that a promotion or cancellation affects, whether or not the request names them.
-fn authorize(caller: &Caller, image: &MetadataImage, promote: &Promote) -> Result<(), Denied> {
+pub fn authorize(caller: &Caller, image: &MetadataImage, promote: &Promote) -> Result<(), Denied> {
     if !promote.is_of_everything() {
         return caller.require_describe(&promote.topics, &promote.groups);
     }

@@ -42,6 +42,8 @@ use tokio::time::sleep;
 pub use self::client::connect;
 use self::copying::Copying;
 use self::groups::Groups;
+pub use self::http::authorize as authorize_promotion;
+pub use self::visibility::filter as filter_status;
 use dohle_base::metrics::{Samples, table};
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError};

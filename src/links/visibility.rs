@@ -6,7 +6,7 @@
 use crate::status::{GroupStatus, LinkStatus, TopicStatus};
 use dohle_net::http_caller::{Caller, HIDDEN_DETAILS, HIDDEN_NAME};
 
-pub(crate) fn filter(links: Vec<LinkStatus>, caller: &Caller) -> Vec<LinkStatus> {
+pub fn filter(links: Vec<LinkStatus>, caller: &Caller) -> Vec<LinkStatus> {
     if caller.may_describe_all() {
         return links;
     }

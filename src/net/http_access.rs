@@ -350,6 +350,12 @@ impl Access {
         }
     }
 
+    /// Whether `authorize` accepts only a token, even from a user who may open the console.
+    #[doc(hidden)]
+    pub fn settings_need_token(&self) -> bool {
+        self.token.is_some() && !self.is_guarded
+    }
+
     /// Whether everybody may change something.
     pub fn is_open(&self) -> bool {
         self.token.is_none() && !self.is_guarded

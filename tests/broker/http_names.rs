@@ -24,7 +24,9 @@ const TOKEN: &str = "Authorization: Bearer hush\r\n";
 fn find_routes(dir: &Path, routes: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        if path.file_stem().is_some_and(|stem| stem == "tests") {
+        // The console's static files are routed from a table, and are the same for every caller.
+        let is_static = path.ends_with("console/assets.rs");
+        if is_static || path.file_stem().is_some_and(|stem| stem == "tests") {
             continue;
         } else if path.is_dir() {
             find_routes(&path, routes);
@@ -58,6 +60,15 @@ fn paths_of(route: &str) -> Vec<String> {
                 ],
             ),
             "{what}" => (parameter, &["disk"]),
+            "{action}" => (
+                parameter,
+                &[
+                    "empty-topic?name=t",
+                    "delete-topic?name=t",
+                    "delete-group?name=g",
+                    "promote-link?name=l",
+                ],
+            ),
             "{topic}" => (parameter, &["t"]),
             "{subject}" => (parameter, &["t-value"]),
             "{group}" => (parameter, &["g"]),

@@ -9,6 +9,7 @@
 )]
 
 mod commands;
+mod console_actions;
 mod console_records;
 mod embedded;
 mod group_acls;

@@ -13,6 +13,7 @@ option_table! {
     /// The options of a node's services. `BrokerConfig::services` returns their current values.
     #[non_exhaustive]
     pub struct SERVICE_OPTIONS as ServiceOptions {
+        console_read_only: bool = "console.read.only" "false" Any, None, ReadOnly, [] "Whether the console and its JSON API on this node reject all changes, including writing records. Kafka clients, the schema registry and the other routes of http.listen are not affected.";
         http_metrics_login_required: bool = "http.metrics.login.required" "false" Any, None, ReadOnly, [] "Whether /metrics requires http.token, or the login of a user who may describe the cluster. A user gets only the series of the topics and groups that the user may describe. If false, anyone who can reach http.listen can read all metrics, including the names of topics and groups.";
         http_oidc_client_id: Option<String> = "http.oidc.client.id" "" Any, None, ReadOnly, [] "The console's client id at the identity provider. Setting it enables single sign-on by OpenID Connect, with the issuer, keys and claims of the first listener that accepts OAUTHBEARER.";
         http_oidc_client_secret: Option<Password> = "http.oidc.client.secret" "" Any, None, ReadOnly, [] "The secret of http.oidc.client.id. Leave it unset for a public client.";

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use dohle_base::types::TopicPartition;
+use dohle_client::delete_records::delete_before;
 
 use super::flags::{Given, Takes};
 use super::{Ended, ask, client, java, json_file};
-use crate::log::delete_before;
 use crate::println_line;
 
 pub const FLAGS: &[(&str, Takes)] = &[

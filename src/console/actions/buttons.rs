@@ -1,25 +1,120 @@
-//! The action buttons that other pages show below their heading.
+//! The action buttons on other pages. A button is absent unless the viewer may use it.
 
 use maud::{Markup, html};
 
+use super::action::Action;
+use super::{permissions, quotas, topic_removal};
+use crate::layout::segment;
+use crate::read_only;
 use crate::viewer::Viewer;
+use dohle_base::types::NodeId;
+use dohle_security::acl::Acl;
+use dohle_security::quota::QuotaEntity;
 
-pub(crate) fn topic_list_buttons(_viewer: &Viewer) -> Markup {
-    html! {}
+/// A link to the form of `action`, with `name` and the `more` fields filled in.
+pub(super) fn button(
+    viewer: &Viewer,
+    action: Action,
+    label: &str,
+    name: &str,
+    more: &[(&str, &str)],
+) -> Markup {
+    if !read_only::offers_changes(viewer) || permissions::authorize(viewer, action, name).is_err() {
+        return html! {};
+    }
+    let mut href = action.path();
+    let mut separator = '?';
+    for (field, value) in [("name", name)].iter().chain(more) {
+        if !value.is_empty() {
+            href.push_str(&format!("{separator}{field}={}", segment(value)));
+            separator = '&';
+        }
+    }
+    let class = if action.is_removal() {
+        "button danger"
+    } else {
+        "button"
+    };
+    html! { a class=(class) href=(href) { (label) } }
 }
 
-pub(crate) fn topic_buttons(_viewer: &Viewer, _topic: &str) -> Markup {
-    html! {}
+/// The style sheet hides a bar without buttons.
+pub(super) fn bar(viewer: &Viewer, actions: &[Action], name: &str) -> Markup {
+    html! { div.buttons { @for &action in actions { (button(viewer, action, action.label(), name, &[])) } } }
 }
 
-pub(crate) fn group_buttons(_viewer: &Viewer, _group: &str) -> Markup {
-    html! {}
+pub(crate) fn topic_list_buttons(viewer: &Viewer) -> Markup {
+    bar(viewer, &[Action::CreateTopic], "")
 }
 
-pub(crate) fn broker_buttons(_viewer: &Viewer, _broker: i32) -> Markup {
-    html! {}
+pub(crate) fn topic_buttons(viewer: &Viewer, topic: &str) -> Markup {
+    let mut actions = vec![Action::ConfigureTopic, Action::AddPartitions];
+    if !topic_removal::is_set_to_compact_only(viewer, topic) {
+        actions.push(Action::EmptyTopic);
+    }
+    actions.push(Action::DeleteTopic);
+    bar(viewer, &actions, topic)
 }
 
-pub(crate) fn access_buttons(_viewer: &Viewer) -> Markup {
-    html! {}
+pub(crate) fn group_buttons(viewer: &Viewer, group: &str) -> Markup {
+    bar(viewer, &[Action::ResetOffsets, Action::DeleteGroup], group)
+}
+
+fn drain_action(viewer: &Viewer, broker: i32) -> Action {
+    let image = viewer.state().node().ok().map(|node| node.metadata());
+    let is_draining = image.is_some_and(|image| {
+        image
+            .broker(NodeId(broker))
+            .is_some_and(|found| found.draining)
+    });
+    if is_draining {
+        Action::CancelDrain
+    } else {
+        Action::DrainBroker
+    }
+}
+
+pub(crate) fn broker_buttons(viewer: &Viewer, broker: i32) -> Markup {
+    bar(viewer, &[drain_action(viewer, broker)], &broker.to_string())
+}
+
+pub(crate) fn access_buttons(viewer: &Viewer) -> Markup {
+    html! { div.buttons {
+        (button(viewer, Action::GrantAccess, Action::GrantAccess.label(), "", &[]))
+        (button(viewer, Action::AddAcl, Action::AddAcl.label(), "", &[]))
+        (button(viewer, Action::SetUser, "Add user", "", &[]))
+        (button(viewer, Action::SetQuota, Action::SetQuota.label(), "", &[]))
+    } }
+}
+
+pub(crate) fn acl_buttons(viewer: &Viewer, acl: &Acl) -> Markup {
+    let pattern = acl.pattern.code().to_string();
+    let permission = acl.permission.code().to_string();
+    let fields = [
+        ("permission", permission.as_str()),
+        ("operation", acl.operation.name()),
+        ("type", acl.resource.name()),
+        ("pattern", pattern.as_str()),
+        ("resource", acl.name.as_str()),
+        ("host", acl.host.as_str()),
+    ];
+    button(viewer, Action::DeleteAcl, "Delete", &acl.principal, &fields)
+}
+
+pub(crate) fn user_buttons(viewer: &Viewer, user: &str) -> Markup {
+    html! {
+        (button(viewer, Action::SetUser, "Change password", user, &[]))
+        (button(viewer, Action::DeleteUser, "Delete", user, &[]))
+    }
+}
+
+pub(crate) fn quota_buttons(viewer: &Viewer, entity: &QuotaEntity) -> Markup {
+    let Some([user, client, ip]) = quotas::entity_fields(entity) else {
+        return html! {};
+    };
+    let fields = [("client", client), ("ip", ip)];
+    html! {
+        (button(viewer, Action::SetQuota, "Edit", user, &fields))
+        (button(viewer, Action::DeleteQuota, "Delete", user, &fields))
+    }
 }

@@ -1,14 +1,141 @@
-//! Everything in the console that changes the cluster.
+//! Everything in the console that changes the cluster, except writing records.
+//!
+//! `GET /console/actions/ACTION?name=…` shows the form of an action, and the preview if the action is destructive. A POST request to the
+//! same path applies the action and redirects, so a reload repeats nothing.
+//!
+//! The console's client and the node's metadata handle are not subject to ACLs. Every change therefore goes through `apply::apply`, which
+//! checks `permissions`. A confirmation carries the version of the object that was previewed, and fails if the version has changed.
 
+mod acls;
+mod action;
+mod apply;
+mod brokers;
 mod buttons;
+mod fields;
+mod forms;
+mod groups;
+mod links;
+mod permissions;
+mod quotas;
+mod reset_target;
+mod topic_options;
+mod topic_removal;
+mod topics;
+mod users;
 
-use axum::Router;
+use axum::extract::{Path, Query};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::get;
+use axum::{Extension, Router};
+use bytes::Bytes;
+use maud::{Markup, html};
 
+use crate::layout::{self, Section};
+use crate::response::{PageError, Params, html_response};
 use crate::state::ConsoleState;
+use crate::viewer::Viewer;
+use action::Action;
 pub(crate) use buttons::{
-    access_buttons, broker_buttons, group_buttons, topic_buttons, topic_list_buttons,
+    access_buttons, acl_buttons, broker_buttons, group_buttons, quota_buttons, topic_buttons,
+    topic_list_buttons, user_buttons,
 };
+use fields::Fields;
+use forms::Form;
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()
+        .route("/console/actions/{action}", get(show).post(submit))
+        .route("/console/links", get(links::list))
+}
+
+fn unknown_action(viewer: &Viewer, slug: &str) -> Response {
+    let error = PageError::NotFound(format!("action {slug}"));
+    html_response(viewer, Section::Overview, Err(error))
+}
+
+async fn show(
+    Extension(viewer): Extension<Viewer>,
+    Path(slug): Path<String>,
+    Query(params): Params,
+) -> Response {
+    match Action::from_slug(&slug) {
+        Some(action) => respond(&viewer, action, &Fields::new(params), None).await,
+        None => unknown_action(&viewer, &slug),
+    }
+}
+
+async fn submit(
+    Extension(viewer): Extension<Viewer>,
+    Path(slug): Path<String>,
+    body: Bytes,
+) -> Response {
+    let Some(action) = Action::from_slug(&slug) else {
+        return unknown_action(&viewer, &slug);
+    };
+    let fields = Fields::new(crate::form::fields(&body));
+    // In a task of its own, a change completes and is logged even if the browser disconnects.
+    let task = tokio::spawn(apply::apply(viewer.clone(), action, fields.clone()));
+    match task.await.unwrap_or(Err(PageError::Internal)) {
+        Ok(()) => {
+            let path = action.path_after(&viewer, fields.name());
+            Redirect::to(&format!("{path}#done")).into_response()
+        }
+        Err(error) => respond(&viewer, action, &fields, Some(error)).await,
+    }
+}
+
+/// The action's page, below the error of a failed attempt if there was one.
+async fn respond(
+    viewer: &Viewer,
+    action: Action,
+    fields: &Fields,
+    failure: Option<PageError>,
+) -> Response {
+    let form = Form {
+        viewer,
+        action,
+        fields,
+    };
+    let (content, error) = match page(form).await {
+        Ok(content) => (content, failure),
+        Err(error) => (html! {}, failure.or(Some(error))),
+    };
+    let (status, message) = error.map(PageError::status_and_message).unzip();
+    let body = html! {
+        div.action {
+            @if let Some(message) = &message { p.problem role="alert" { (message) } }
+            (content)
+        }
+    };
+    let title = action.title(fields.name());
+    let document = layout::page(viewer, action.section(), &title, body);
+    (status.unwrap_or(StatusCode::OK), document).into_response()
+}
+
+async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+    // After a rejected name, the user needs the form to try another.
+    let name = match form.action {
+        Action::CreateTopic => "",
+        _ => form.name(),
+    };
+    permissions::authorize(form.viewer, form.action, name)?;
+    match form.action {
+        Action::CreateTopic => Ok(topics::create_page(form)),
+        Action::ConfigureTopic => topic_options::page(form).await,
+        Action::AddPartitions => topics::partitions_page(form),
+        Action::EmptyTopic | Action::DeleteTopic => topic_removal::page(form).await,
+        Action::ResetOffsets => groups::reset_page(form).await,
+        Action::DeleteGroup => groups::delete_page(form).await,
+        Action::GrantAccess => Ok(acls::grant_page(form)),
+        Action::AddAcl => Ok(acls::add_page(form)),
+        Action::DeleteAcl => acls::delete_page(form),
+        Action::SetUser => Ok(users::set_page(form)),
+        Action::DeleteUser => users::delete_page(form),
+        Action::SetQuota => quotas::set_page(form),
+        Action::DeleteQuota => quotas::delete_page(form),
+        Action::DrainBroker | Action::CancelDrain => brokers::page(form).await,
+        Action::CreateLink => Ok(links::create_page(form)),
+        Action::PromoteLink | Action::CancelPromotion => links::promotion_page(form).await,
+    }
 }

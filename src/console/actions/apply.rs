@@ -1,0 +1,238 @@
+//! Applies an action: authorizes it, turns its form into a `Change`, executes the change and logs the outcome.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::action::Action;
+use super::fields::Fields;
+use super::forms::Form;
+use super::{
+    acls, brokers, groups, links, permissions, quotas, topic_options, topic_removal, topics, users,
+};
+use crate::response::PageError;
+use crate::viewer::Viewer;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{NodeId, TopicPartition};
+use dohle_client::delete_records::delete_before;
+use dohle_client::{Client, ClientError, Reads};
+use dohle_controller::command::{ApiError, Command, Paid, Reply};
+use dohle_controller::security_changes::SecurityReply;
+use dohle_net::http_caller::HIDDEN_DETAILS;
+use dohle_runtime::Node;
+use dohle_runtime::ensemble::zab_peer::balance_status;
+use dohle_security::quota::QuotaKey;
+use dohle_security::token_bucket::Payer;
+
+const TIMEOUT: Duration = Duration::from_secs(45);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+/// The client id under which quotas apply to console users.
+const CLIENT_ID: &str = "console";
+
+/// A validated change that has not been executed yet.
+pub(super) struct Change {
+    pub(super) effect: Effect,
+    /// For the log. Never contains a secret.
+    pub(super) details: String,
+}
+
+pub(super) enum Effect {
+    /// Submitted in order, up to the first failure.
+    Metadata(Vec<Command>),
+    /// A command that counts against the user's `controller_mutation_rate`.
+    Partitions(Box<Command>),
+    /// Option names and values. `None` restores the default.
+    TopicOptions(Vec<(String, Option<String>)>),
+    /// The new start offsets.
+    DeleteRecords(BTreeMap<TopicPartition, i64>),
+    GroupOffsets(Reads, BTreeMap<TopicPartition, i64>),
+    DeleteGroup,
+    Draining(NodeId, bool),
+}
+
+/// The only way in which an action changes the cluster. Every attempt passes through here, whether it is denied, fails or succeeds.
+pub(super) async fn apply(viewer: Viewer, action: Action, fields: Fields) -> Result<(), PageError> {
+    let form = Form {
+        viewer: &viewer,
+        action,
+        fields: &fields,
+    };
+    let mut details = String::new();
+    let attempt = async {
+        permissions::authorize(&viewer, action, fields.name())?;
+        let change = prepare(form).await?;
+        details = change.details;
+        execute(form, change.effect).await
+    };
+    let outcome = tokio::time::timeout(TIMEOUT, attempt).await.unwrap_or_else(|_| {
+        let message = "the cluster did not respond in time; the change may still be applied, so check before you retry";
+        Err(PageError::Cluster(ClientError::Other(message.to_owned())))
+    });
+    log_outcome(form, &details, outcome.as_ref().err());
+    if let (true, Ok(ensemble)) = (outcome.is_ok(), viewer.state().ensemble()) {
+        // Another broker may have submitted the change, and the next page reads this node's metadata.
+        let _ = tokio::time::timeout(SYNC_TIMEOUT, ensemble.sync()).await;
+    }
+    outcome
+}
+
+fn log_outcome(form: Form<'_>, details: &str, error: Option<&PageError>) {
+    let (user, client) = (form.viewer.name(), form.viewer.caller().host());
+    let change = format!("{} {:?} {details}", form.action.slug(), form.name());
+    let change = change.trim_end();
+    match error {
+        None => {
+            dohle_base::info!(client = %client, user, %change, "console change applied");
+        }
+        Some(PageError::BadRequest(_)) => {}
+        Some(PageError::Forbidden(_) | PageError::Disabled(_) | PageError::NotFound(_)) => {
+            let refusals = &form.viewer.state().access.refusals;
+            if let Some(unlogged) = refusals.admit(&client.to_string(), Instant::now()) {
+                dohle_base::warn!(client = %client, user, %change, unlogged, "console change denied");
+            }
+        }
+        Some(_) => {
+            dohle_base::info!(client = %client, user, %change, "console change failed");
+        }
+    }
+}
+
+async fn prepare(form: Form<'_>) -> Result<Change, PageError> {
+    match form.action {
+        Action::CreateTopic => topics::prepare_create(form).await,
+        Action::ConfigureTopic => topic_options::prepare(form),
+        Action::AddPartitions => topics::prepare_partitions(form).await,
+        Action::EmptyTopic => topic_removal::prepare_empty(form),
+        Action::DeleteTopic => topic_removal::prepare_delete(form),
+        Action::ResetOffsets => groups::prepare_reset(form).await,
+        Action::DeleteGroup => groups::prepare_delete(form).await,
+        Action::GrantAccess => acls::prepare_grant(form.fields),
+        Action::AddAcl => acls::prepare_add(form.fields),
+        Action::DeleteAcl => acls::prepare_delete(form),
+        Action::SetUser => users::prepare_set(form).await,
+        Action::DeleteUser => users::prepare_delete(form),
+        Action::SetQuota | Action::DeleteQuota => quotas::prepare(form),
+        Action::DrainBroker | Action::CancelDrain => brokers::prepare(form).await,
+        Action::CreateLink => links::prepare_create(form).await,
+        Action::PromoteLink | Action::CancelPromotion => links::prepare_promotion(form).await,
+    }
+}
+
+async fn execute(form: Form<'_>, effect: Effect) -> Result<(), PageError> {
+    let (state, name) = (form.viewer.state(), form.name());
+    let (node, client) = (state.node()?, state.client()?);
+    match effect {
+        Effect::Metadata(commands) => {
+            for command in commands {
+                let may_name_topics = matches!(command, Command::Link(_));
+                match submit(node, command).await {
+                    Ok(()) => {}
+                    Err(error) if may_name_topics => {
+                        return Err(conceal(form.viewer, message_of(error)));
+                    }
+                    Err(error) => return Err(PageError::Conflict(message_of(error))),
+                }
+            }
+            Ok(())
+        }
+        Effect::Partitions(command) => {
+            let outcome = submit(node, charged(form.viewer, node, command)).await;
+            outcome.map_err(|error| PageError::Conflict(message_of(error)))
+        }
+        Effect::TopicOptions(options) => topic_options::alter(&client, name, &options, false).await,
+        Effect::DeleteRecords(offsets) => delete_records(&client, &offsets).await,
+        Effect::GroupOffsets(Reads::Partitions, offsets) => {
+            client.commit(name, &offsets).await.map_err(rejected)
+        }
+        Effect::GroupOffsets(Reads::Records, offsets) => client
+            .set_share_offsets(name, &offsets)
+            .await
+            .map_err(rejected),
+        Effect::DeleteGroup => client.delete_group(name).await.map_err(rejected),
+        Effect::Draining(broker, is_draining) => {
+            let ensemble = state.ensemble()?;
+            let outcome = balance_status::drain(ensemble, broker, is_draining).await;
+            outcome.map_err(|error| conceal(form.viewer, message_of(error)))
+        }
+    }
+}
+
+fn charged(viewer: &Viewer, node: &Node, command: Box<Command>) -> Command {
+    let user = viewer.user().map_or("ANONYMOUS", |user| user.name());
+    let image = node.metadata();
+    let quotas = image.security().quotas();
+    let quota = quotas.of_client(QuotaKey::ControllerMutationRate, user, CLIENT_ID);
+    if viewer.user().is_none() || quota.is_none() {
+        return *command;
+    }
+    let by = Payer {
+        user: user.to_owned(),
+        client_id: CLIENT_ID.to_owned(),
+        is_refused: true,
+    };
+    Command::Paid(Paid { by, command })
+}
+
+async fn submit(node: &Node, command: Command) -> Result<(), ApiError> {
+    let reply = match node.submit_while_led(command).await? {
+        Reply::Paid(paid) => *paid.reply,
+        reply => reply,
+    };
+    match reply {
+        Reply::Done(result) => result,
+        Reply::CreateTopics(results) => results.into_iter().try_for_each(|result| result.map(drop)),
+        Reply::DeleteTopics(results)
+        | Reply::CreatePartitions(results)
+        | Reply::Security(
+            SecurityReply::CreateAcls(results) | SecurityReply::AlterQuotas(results),
+        ) => results.into_iter().collect(),
+        Reply::Security(SecurityReply::AlterScram(results)) => {
+            results.into_iter().try_for_each(|(_, result)| result)
+        }
+        Reply::Security(SecurityReply::DeleteAcls(_)) => Ok(()),
+        _ => Err(ErrorCode::UnknownServerError.into()),
+    }
+}
+
+async fn delete_records(
+    client: &Client,
+    offsets: &BTreeMap<TopicPartition, i64>,
+) -> Result<(), PageError> {
+    let results = delete_before(client, offsets).await?;
+    let failed = results.values().filter(|result| result.is_err()).count();
+    for (partition, result) in &results {
+        if let Err(refusal) = result {
+            return Err(PageError::Conflict(format!(
+                "{failed} of {} partitions could not be emptied. {partition}: {refusal}",
+                results.len()
+            )));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn message_of(error: ApiError) -> String {
+    let code = error.error;
+    error.message.unwrap_or_else(|| code.to_string())
+}
+
+/// A broker's rejection is not a gateway error.
+pub(super) fn rejected(error: ClientError) -> PageError {
+    match error {
+        ClientError::Refused { .. } => PageError::Conflict(error.to_string()),
+        other => PageError::Cluster(other),
+    }
+}
+
+/// The error for a `reason` that can name any topic or group.
+pub(super) fn conceal(viewer: &Viewer, reason: String) -> PageError {
+    if viewer.caller().may_describe_all() {
+        return PageError::Conflict(reason);
+    }
+    dohle_base::info!(
+        reason = reason.as_str(),
+        "console change rejected by the cluster"
+    );
+    PageError::Conflict(format!(
+        "the change is not possible, and the broker has logged the cause; {HIDDEN_DETAILS}"
+    ))
+}

@@ -1,0 +1,100 @@
+//! The fields of an action's form, from a query string or a request body.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::str::FromStr;
+
+use crate::response::PageError;
+
+/// The field with the version of the previewed object.
+pub(super) const VERSION: &str = "version";
+/// The field with the previewed offsets.
+pub(super) const OFFSETS: &str = "offsets";
+/// The field in which the user types the object's name.
+pub(super) const CONFIRM: &str = "confirm";
+
+/// Does not implement `Debug`, because a field can be a password.
+#[derive(Clone, Default)]
+pub(super) struct Fields(BTreeMap<String, String>);
+
+impl Fields {
+    pub(super) fn new(fields: BTreeMap<String, String>) -> Self {
+        Self(fields)
+    }
+
+    pub(super) fn get(&self, field: &str) -> Option<&str> {
+        self.0.get(field).map(String::as_str)
+    }
+
+    /// Empty if the field is missing.
+    pub(super) fn exact(&self, field: &str) -> &str {
+        self.get(field).unwrap_or_default()
+    }
+
+    pub(super) fn trimmed(&self, field: &str) -> &str {
+        self.exact(field).trim()
+    }
+
+    /// The name of the object that the action applies to.
+    pub(super) fn name(&self) -> &str {
+        self.exact("name")
+    }
+
+    pub(super) fn pairs(&self) -> Vec<(&str, &str)> {
+        let pairs = self.0.iter();
+        pairs
+            .map(|(field, value)| (field.as_str(), value.as_str()))
+            .collect()
+    }
+
+    pub(super) fn required(&self, field: &str, label: &str) -> Result<&str, PageError> {
+        match self.trimmed(field) {
+            "" => Err(PageError::BadRequest(format!("enter the {label}"))),
+            text => Ok(text),
+        }
+    }
+
+    /// `None` if the field is empty.
+    pub(super) fn number<T: FromStr>(
+        &self,
+        field: &str,
+        label: &str,
+    ) -> Result<Option<T>, PageError> {
+        match self.trimmed(field) {
+            "" => Ok(None),
+            text => text.parse().map(Some).map_err(|_| {
+                PageError::BadRequest(format!("invalid {label} {text}: expected a whole number"))
+            }),
+        }
+    }
+
+    /// Fails unless the object still has the version that the user saw.
+    pub(super) fn require_version(&self, current: &str) -> Result<(), PageError> {
+        match self.exact(VERSION) == current {
+            true => Ok(()),
+            false => Err(stale_preview()),
+        }
+    }
+
+    pub(super) fn require_typed_name(&self) -> Result<(), PageError> {
+        match self.trimmed(CONFIRM) == self.name() {
+            true => Ok(()),
+            false => Err(PageError::BadRequest(format!(
+                "type {} to confirm",
+                self.name()
+            ))),
+        }
+    }
+}
+
+pub(super) fn stale_preview() -> PageError {
+    let message = "nothing was changed, because the cluster has changed since the preview; review the new preview and confirm again";
+    PageError::Conflict(message.to_owned())
+}
+
+/// Detects concurrent changes. A version is not a secret and grants no permission.
+pub(super) fn version_of(state: &impl Hash) -> String {
+    let mut hasher = DefaultHasher::new();
+    state.hash(&mut hasher);
+    format!("{:016x}", hasher.finish())
+}

@@ -1,0 +1,150 @@
+//! The components of action forms. Every input shows the submitted value, so an error loses nothing that the user typed.
+
+use std::sync::Arc;
+
+use maud::{Markup, html};
+
+use super::action::Action;
+use super::fields::{CONFIRM, Fields, OFFSETS, VERSION};
+use crate::read_only;
+use crate::response::PageError;
+use crate::viewer::Viewer;
+use dohle_client::Client;
+use dohle_controller::image::MetadataImage;
+
+/// One request for an action.
+#[derive(Clone, Copy)]
+pub(super) struct Form<'a> {
+    pub(super) viewer: &'a Viewer,
+    pub(super) action: Action,
+    pub(super) fields: &'a Fields,
+}
+
+impl<'a> Form<'a> {
+    pub(super) fn name(self) -> &'a str {
+        self.fields.name()
+    }
+
+    pub(super) fn image(self) -> Result<Arc<MetadataImage>, PageError> {
+        Ok(self.viewer.state().node()?.metadata())
+    }
+
+    pub(super) fn client(self) -> Result<Arc<Client>, PageError> {
+        self.viewer.state().client()
+    }
+
+    /// Whether the user has submitted the inputs of a `preview_form`.
+    pub(super) fn wants_preview(self) -> bool {
+        self.fields.get("preview").is_some()
+    }
+
+    pub(super) fn input(self, field: &str, label: &str, hint: &str) -> Markup {
+        self.input_with(field, label, hint, "")
+    }
+
+    /// `initial` is the value until the form is submitted.
+    pub(super) fn input_with(self, field: &str, label: &str, hint: &str, initial: &str) -> Markup {
+        let value = self.fields.get(field).unwrap_or(initial);
+        html! {
+            label {
+                (label)
+                input name=(field) value=(value) autocomplete="off" autocapitalize="off" spellcheck="false";
+                @if !hint.is_empty() { small { (hint) } }
+            }
+        }
+    }
+
+    /// `choices` are pairs of a value and its label.
+    pub(super) fn select(self, field: &str, label: &str, choices: &[(&str, &str)]) -> Markup {
+        let chosen = self.fields.exact(field);
+        html! {
+            label {
+                (label)
+                select name=(field) {
+                    @for &(value, text) in choices { option value=(value) selected[value == chosen] { (text) } }
+                }
+            }
+        }
+    }
+
+    pub(super) fn textarea(self, field: &str, label: &str, hint: &str) -> Markup {
+        html! {
+            label.whole {
+                (label)
+                textarea name=(field) rows="3" spellcheck="false" { (self.fields.exact(field)) }
+                small { (hint) }
+            }
+        }
+    }
+
+    pub(super) fn typed_name(self) -> Markup {
+        html! {
+            label.whole {
+                span { "Type " code { (self.name()) } " to confirm" }
+                input name=(CONFIRM) required autocomplete="off" autocapitalize="off" spellcheck="false";
+            }
+        }
+    }
+
+    fn cancel_link(self) -> Markup {
+        html! { a href=(self.action.path_before(self.name())) { "Cancel" } }
+    }
+
+    /// A form that applies the action.
+    pub(super) fn post_form(self, content: Markup) -> Markup {
+        let class = if self.action.is_removal() {
+            "danger"
+        } else {
+            "first"
+        };
+        html! {
+            form.card method="post" action=(self.action.path()) {
+                (content)
+                div.submit {
+                    @if read_only::offers_changes(self.viewer) {
+                        button class=(class) { (self.action.label()) }
+                    } @else {
+                        span.quiet { "Changes on this node require http.token, which a browser cannot send." }
+                    }
+                    (self.cancel_link())
+                }
+            }
+        }
+    }
+
+    /// A form that reloads the page with a preview.
+    pub(super) fn preview_form(self, inputs: Markup) -> Markup {
+        html! {
+            form.card method="get" action={ (self.action.path()) "#preview" } data-preview {
+                input type="hidden" name="name" value=(self.name());
+                input type="hidden" name="preview" value="true";
+                (inputs)
+                div.submit { button { "Preview" } (self.cancel_link()) }
+            }
+        }
+    }
+
+    /// Shows `preview`, and posts the fields that it was made from. `pins` are the `VERSION` or `OFFSETS` that the user sees.
+    pub(super) fn confirmation(self, pins: &[(&str, &str)], preview: Markup) -> Markup {
+        let mut hidden = self.fields.pairs();
+        hidden.retain(|(field, _)| ![VERSION, OFFSETS, CONFIRM].contains(field));
+        let content = html! {
+            @for (field, value) in &hidden { input type="hidden" name=(field) value=(value); }
+            @for (field, value) in pins { input type="hidden" name=(field) value=(value); }
+            div.whole { (preview) }
+        };
+        html! { section id="preview" aria-label="Preview" { (self.post_form(content)) } }
+    }
+}
+
+/// The preview, or the reason why the inputs above it have none.
+pub(super) fn preview_or_error(preview: Result<Markup, PageError>) -> Markup {
+    preview.unwrap_or_else(|error| {
+        let (_, message) = error.status_and_message();
+        html! { p.problem id="preview" role="alert" { (message) } }
+    })
+}
+
+pub(super) fn warning(text: &str) -> Markup {
+    html! { p.warning { (text) } }
+}

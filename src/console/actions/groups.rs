@@ -1,0 +1,365 @@
+//! Resets the offsets of consumer, streams and share groups, and deletes groups.
+//!
+//! A confirmed reset commits the offsets of its preview, even if the same position would resolve to other offsets by then.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maud::{Markup, html};
+
+use super::apply::{Change, Effect};
+use super::fields::{OFFSETS, VERSION, stale_preview, version_of};
+use super::forms::{Form, preview_or_error, warning};
+use super::reset_target::Target;
+use super::topic_removal::{Leaders, leaders_of, offset_in, offset_ranges};
+use crate::layout::{Tone, grouped, tile};
+use crate::response::PageError;
+use dohle_base::types::TopicPartition;
+use dohle_client::facts::soon;
+use dohle_client::{FoundOffsets, Reads, When, log_position};
+use dohle_controller::image::MetadataImage;
+
+const TARGETS: [(&str, &str); 5] = [
+    ("earliest", "Earliest offset"),
+    ("latest", "Latest offset"),
+    ("time", "A time"),
+    ("offset", "An offset"),
+    ("shift", "Shift by a number of records"),
+];
+
+type Offsets = BTreeMap<TopicPartition, i64>;
+
+struct GroupState {
+    reads: Reads,
+    members: usize,
+    /// The committed offsets, or a share group's start offsets, in the topics that the viewer may describe.
+    offsets: Offsets,
+}
+
+impl GroupState {
+    async fn load(form: Form<'_>) -> Result<Self, PageError> {
+        let (name, client) = (form.name(), form.client()?);
+        let found = soon(client.any_group(name)).await;
+        let (group, reads) = found.map_err(|error| form.viewer.filter_error(error))?;
+        let (members, coordinator) = (group.members.len(), group.coordinator);
+        let mut offsets = match reads {
+            Reads::Partitions => group.committed,
+            Reads::Records => {
+                let found = soon(client.share_offsets(name, coordinator)).await;
+                found.map_err(|error| form.viewer.filter_error(error))?
+            }
+        };
+        offsets.retain(|partition, _| form.viewer.may_describe(&partition.topic));
+        Ok(Self {
+            reads,
+            members,
+            offsets,
+        })
+    }
+
+    fn require_inactive(&self, name: &str) -> Result<(), PageError> {
+        match self.members {
+            0 => Ok(()),
+            count => Err(PageError::Conflict(format!(
+                "group {name} has active members ({count}); stop them first"
+            ))),
+        }
+    }
+
+    /// Covers the group's offsets in `partitions`, and the ids of their topics.
+    fn version(&self, image: &MetadataImage, partitions: &Offsets) -> String {
+        let mut state = Vec::new();
+        for partition in partitions.keys() {
+            let id = image.topic_id(&partition.topic).map(|id| id.to_string());
+            state.push((partition, id, self.offsets.get(partition)));
+        }
+        version_of(&(self.reads == Reads::Records, state))
+    }
+}
+
+pub(super) async fn reset_page(form: Form<'_>) -> Result<Markup, PageError> {
+    let group = GroupState::load(form).await?;
+    let preview = match (form.wants_preview(), group.require_inactive(form.name())) {
+        (true, Ok(())) => preview_or_error(reset_preview(form, &group).await),
+        (false, Ok(())) => html! {},
+        (_, Err(error)) => preview_or_error(Err(error)),
+    };
+    let topics: BTreeSet<&str> = group
+        .offsets
+        .keys()
+        .map(|partition| &*partition.topic)
+        .collect();
+    let inputs = html! {
+        (form.select("to", "Reset to", &TARGETS))
+        (form.input("value", "Time, offset or shift", "For example 9:00, 2026-12-23 09:00, 15m, 1200 or -100"))
+        (form.input_with("zone", "Time zone", "UTC, or an offset such as +01:00", "UTC"))
+        label {
+            "Topic"
+            input name="topic" value=(form.fields.exact("topic")) list="group-topics" autocomplete="off";
+            small { "Default: all topics in which the group has offsets" }
+        }
+        datalist id="group-topics" { @for topic in &topics { option value=(topic) {} } }
+        (form.input("partitions", "Partitions", "For example 0,3. Default: all"))
+    };
+    Ok(html! { (form.preview_form(inputs)) (preview) })
+}
+
+/// Requires the topic permissions of OffsetCommit and AlterShareGroupOffsets.
+fn readable_partitions(
+    form: Form<'_>,
+    image: &MetadataImage,
+    topic: &str,
+) -> Result<Leaders, PageError> {
+    let found = image
+        .topic(topic)
+        .filter(|_| form.viewer.may_describe(topic));
+    let found = found.ok_or_else(|| PageError::NotFound(format!("topic {topic}")))?;
+    match form.viewer.may_read(topic) {
+        true => Ok(leaders_of(found)),
+        false => Err(PageError::Forbidden(
+            "Read on each topic whose offsets are reset",
+        )),
+    }
+}
+
+/// The leaders of the partitions in `offsets`. Fails unless the viewer may read all of them.
+fn readable_leaders(
+    form: Form<'_>,
+    image: &MetadataImage,
+    offsets: &Offsets,
+) -> Result<Leaders, PageError> {
+    let topics: BTreeSet<&str> = offsets.keys().map(|partition| &*partition.topic).collect();
+    let mut leaders = Leaders::new();
+    for topic in topics {
+        leaders.extend(readable_partitions(form, image, topic)?);
+    }
+    leaders.retain(|partition, _| offsets.contains_key(partition));
+    Ok(leaders)
+}
+
+fn selected_partitions(
+    form: Form<'_>,
+    image: &MetadataImage,
+    group: &GroupState,
+) -> Result<Leaders, PageError> {
+    let (topic, numbers) = (
+        form.fields.trimmed("topic"),
+        form.fields.trimmed("partitions"),
+    );
+    let invalid = |message: &str| Err(PageError::BadRequest(message.to_owned()));
+    if topic.is_empty() {
+        let mut offsets = group.offsets.clone();
+        offsets.retain(|partition, _| image.topic(&partition.topic).is_some());
+        return match (numbers.is_empty(), offsets.is_empty()) {
+            (false, _) => invalid("enter the topic that the partitions belong to"),
+            (true, true) => {
+                invalid("the group has no offsets in a topic that you may describe; enter a topic")
+            }
+            (true, false) => readable_leaders(form, image, &offsets),
+        };
+    }
+    let all = readable_partitions(form, image, topic)?;
+    let mut selected = Leaders::new();
+    for number in numbers
+        .split([',', ' '])
+        .filter(|number| !number.is_empty())
+    {
+        let partition = number
+            .parse::<i32>()
+            .ok()
+            .map(|index| TopicPartition::new(topic, index));
+        match partition.and_then(|partition| all.get_key_value(&partition)) {
+            Some((partition, leader)) => selected.insert(partition.clone(), *leader),
+            None => return invalid(&format!("topic {topic} has no partition {number}")),
+        };
+    }
+    Ok(if selected.is_empty() { all } else { selected })
+}
+
+struct Row {
+    partition: TopicPartition,
+    old: Option<i64>,
+    new: i64,
+    start: i64,
+    end: i64,
+}
+
+impl Row {
+    /// Positive if records are skipped. Records that are already deleted do not count.
+    fn distance(&self) -> Option<i64> {
+        Some(self.new - self.old?.clamp(self.start, self.end.max(self.start)))
+    }
+}
+
+async fn reset_preview(form: Form<'_>, group: &GroupState) -> Result<Markup, PageError> {
+    let (fields, image, client) = (form.fields, form.image()?, form.client()?);
+    let now_ms = form.viewer.state().node()?.now().0;
+    let target = Target::parse(
+        fields.trimmed("to"),
+        fields.trimmed("value"),
+        fields.trimmed("zone"),
+        now_ms,
+    );
+    let target = target.map_err(PageError::BadRequest)?;
+    let leaders = selected_partitions(form, &image, group)?;
+    let by_time = match target {
+        Target::Time(ms) => soon(client.offsets(&leaders, When::Time(ms), false)).await?,
+        _ => FoundOffsets::new(),
+    };
+    let ranges = offset_ranges(&client, &leaders).await;
+    let mut rows = Vec::new();
+    for partition in leaders.into_keys() {
+        let old = group.offsets.get(&partition).copied();
+        if old.is_none() && matches!(target, Target::Shift(_)) {
+            let message =
+                format!("cannot shift {partition}: the group has no offset in that partition");
+            return Err(PageError::BadRequest(message));
+        }
+        let unavailable = || {
+            PageError::Conflict(format!(
+                "the leader of {partition} did not report its offsets; retry, or select other partitions"
+            ))
+        };
+        let (start, end) = ranges.get(&partition).copied().ok_or_else(unavailable)?;
+        let new = target.resolve(old, (start, end), offset_in(&by_time, &partition));
+        let new = new.ok_or_else(unavailable)?;
+        rows.push(Row {
+            partition,
+            old,
+            new,
+            start,
+            end,
+        });
+    }
+    let offsets: Offsets = rows
+        .iter()
+        .map(|row| (row.partition.clone(), row.new))
+        .collect();
+    let (version, encoded) = (group.version(&image, &offsets), encode(&offsets));
+    let content = html! {
+        @if let Target::Time(ms) = target {
+            p { "Each partition resumes at its first record at or after " strong { (log_position::show(ms)) } ", or at its end if it has none." }
+        }
+        (reset_table(&rows))
+        @if group.reads == Reads::Records {
+            (warning("A share group also forgets its acknowledgements and delivery counts in these partitions."))
+        }
+    };
+    Ok(form.confirmation(
+        &[(VERSION, version.as_str()), (OFFSETS, encoded.as_str())],
+        content,
+    ))
+}
+
+fn reset_table(rows: &[Row]) -> Markup {
+    let total = |sign: i64| -> i64 {
+        rows.iter()
+            .filter_map(Row::distance)
+            .map(|distance| (distance * sign).max(0))
+            .sum()
+    };
+    let (replayed, skipped) = (total(-1), total(1));
+    let lag: i64 = rows.iter().map(|row| row.end - row.new).sum();
+    let tone = if skipped > 0 { Tone::Warn } else { Tone::Plain };
+    let effect = |row: &Row| match row.distance() {
+        None => "first offset".to_owned(),
+        Some(0) => "no change".to_owned(),
+        Some(distance) if distance < 0 => format!("replays {}", grouped(-distance)),
+        Some(distance) => format!("skips {}", grouped(distance)),
+    };
+    html! {
+        dl.tiles {
+            (tile("records replayed", &grouped(replayed), Tone::Plain, ""))
+            (tile("records skipped", &grouped(skipped), tone, ""))
+            (tile("lag after the reset", &grouped(lag), Tone::Plain, ""))
+        }
+        div.wide.scroll { table {
+            thead { tr {
+                th { "Topic" } th.number { "Partition" } th.number { "Old offset" } th.number { "New offset" } th { "Effect" }
+            } }
+            tbody { @for row in rows { tr {
+                td { (&*row.partition.topic) }
+                td.number { (row.partition.partition.0) }
+                td.number { @if let Some(old) = row.old { (old) } @else { "none" } }
+                td.number { strong { (row.new) } }
+                td.lines { (effect(row)) }
+            } } }
+        } }
+        p.quiet { "Record counts are upper bounds: compaction and transaction markers leave gaps between offsets." }
+    }
+}
+
+/// Topic names contain neither colons nor spaces.
+fn encode(offsets: &Offsets) -> String {
+    let entries = offsets.iter().map(|(partition, offset)| {
+        format!("{}:{}:{offset}", partition.topic, partition.partition.0)
+    });
+    entries.collect::<Vec<_>>().join(" ")
+}
+
+fn decode(text: &str) -> Option<Offsets> {
+    let mut offsets = Offsets::new();
+    for entry in text.split_whitespace() {
+        let (topic, rest) = entry.split_once(':')?;
+        let (index, offset) = rest.split_once(':')?;
+        offsets.insert(
+            TopicPartition::new(topic, index.parse().ok()?),
+            offset.parse().ok()?,
+        );
+    }
+    (!offsets.is_empty()).then_some(offsets)
+}
+
+pub(super) async fn prepare_reset(form: Form<'_>) -> Result<Change, PageError> {
+    let offsets = decode(form.fields.exact(OFFSETS)).ok_or_else(stale_preview)?;
+    let (image, client) = (form.image()?, form.client()?);
+    let leaders = readable_leaders(form, &image, &offsets)?;
+    let ranges = offset_ranges(&client, &leaders).await;
+    // Retention may have deleted the new position. A consumer would then fall back to auto.offset.reset.
+    for (partition, offset) in &offsets {
+        let range = ranges.get(partition);
+        if !range.is_some_and(|(start, end)| (*start..=*end).contains(offset)) {
+            return Err(stale_preview());
+        }
+    }
+    let group = GroupState::load(form).await?;
+    group.require_inactive(form.name())?;
+    form.fields
+        .require_version(&group.version(&image, &offsets))?;
+    Ok(Change {
+        details: format!("partitions={}", offsets.len()),
+        effect: Effect::GroupOffsets(group.reads, offsets),
+    })
+}
+
+pub(super) async fn delete_page(form: Form<'_>) -> Result<Markup, PageError> {
+    let group = GroupState::load(form).await?;
+    group.require_inactive(form.name())?;
+    let mut topics: BTreeMap<&str, usize> = BTreeMap::new();
+    for partition in group.offsets.keys() {
+        *topics.entry(&*partition.topic).or_default() += 1;
+    }
+    let content = html! {
+        p { "The group and all of its offsets are deleted. No records are deleted." }
+        @if !topics.is_empty() { div.wide.scroll { table {
+            thead { tr { th { "Topic" } th.number { "Partitions with offsets" } } }
+            tbody { @for (topic, count) in &topics { tr { td { (topic) } td.number { (count) } } } }
+        } } }
+        @if !form.viewer.caller().may_describe_all() { p.quiet { "Topics that you may not describe are not listed." } }
+        (warning("If the application starts again, its offset reset policy decides where it begins, so it may skip or repeat records."))
+    };
+    let image = form.image()?;
+    let version = group.version(&image, &group.offsets);
+    Ok(form.confirmation(&[(VERSION, version.as_str())], content))
+}
+
+pub(super) async fn prepare_delete(form: Form<'_>) -> Result<Change, PageError> {
+    let group = GroupState::load(form).await?;
+    group.require_inactive(form.name())?;
+    let image = form.image()?;
+    form.fields
+        .require_version(&group.version(&image, &group.offsets))?;
+    Ok(Change {
+        effect: Effect::DeleteGroup,
+        details: String::new(),
+    })
+}

@@ -1,0 +1,155 @@
+//! Decides whether a viewer may perform an action. The ACL checks are those of the corresponding Kafka API or HTTP route.
+//!
+//! Buttons, forms and `apply` all use `authorize`. The checks that depend on a form's content are with the action: `Read` on the topics of
+//! an offset reset, and `Describe` on the topics and groups of a promotion.
+
+use super::action::Action;
+use crate::read_only;
+use crate::response::PageError;
+use crate::viewer::Viewer;
+use dohle_controller::topics::is_internal;
+use dohle_runtime::Node;
+use dohle_security::authorizer::{CLUSTER, Requester};
+use dohle_security::{Operation, ResourceType};
+
+fn require(is_allowed: bool, permission: &'static str) -> Result<(), PageError> {
+    is_allowed
+        .then_some(())
+        .ok_or(PageError::Forbidden(permission))
+}
+
+fn disable_if(is_disabled: bool, reason: &str) -> Result<(), PageError> {
+    match is_disabled {
+        true => Err(PageError::Disabled(reason.to_owned())),
+        false => Ok(()),
+    }
+}
+
+fn may_on_cluster(viewer: &Viewer, operation: Operation) -> bool {
+    viewer.may(operation, ResourceType::Cluster, CLUSTER)
+}
+
+/// For `CreateTopic`, an empty `name` asks whether the viewer may create any topic.
+pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(), PageError> {
+    read_only::check(viewer)?;
+    let node = viewer.state().node()?;
+    let alter_cluster = || {
+        require(
+            may_on_cluster(viewer, Operation::Alter),
+            "Alter on the cluster",
+        )
+    };
+    match action {
+        Action::CreateTopic => authorize_creation(viewer, node, name),
+        Action::ConfigureTopic
+        | Action::AddPartitions
+        | Action::EmptyTopic
+        | Action::DeleteTopic => authorize_topic(viewer, node, action, name),
+        Action::ResetOffsets => authorize_group(viewer, Operation::Read, name, "Read on the group"),
+        Action::DeleteGroup => {
+            authorize_group(viewer, Operation::Delete, name, "Delete on the group")
+        }
+        Action::GrantAccess | Action::AddAcl | Action::DeleteAcl => {
+            alter_cluster()?;
+            let reason =
+                "ACLs are disabled on this cluster: set authorizer.class.name on every node";
+            disable_if(!node.authorizer.is_on(), reason)
+        }
+        Action::SetUser => {
+            alter_cluster()?;
+            let is_local = viewer.caller().host().to_canonical().is_loopback();
+            let reason = "passwords are accepted only over TLS or from the broker's own machine: set http.tls=true";
+            disable_if(!is_local && !node.config().http_tls, reason)
+        }
+        Action::DeleteUser => alter_cluster(),
+        Action::SetQuota | Action::DeleteQuota => {
+            let may_alter = may_on_cluster(viewer, Operation::AlterConfigs);
+            require(may_alter, "AlterConfigs on the cluster")?;
+            // The forms show the current limits.
+            let may_describe = may_on_cluster(viewer, Operation::DescribeConfigs);
+            require(may_describe, "DescribeConfigs on the cluster")
+        }
+        Action::DrainBroker
+        | Action::CancelDrain
+        | Action::CreateLink
+        | Action::PromoteLink
+        | Action::CancelPromotion => {
+            alter_cluster()?;
+            let lacks_token =
+                viewer.user().is_some() && viewer.state().access.settings_need_token();
+            disable_if(
+                lacks_token,
+                "on this node, draining and cluster links require http.token",
+            )
+        }
+    }
+}
+
+fn authorize_creation(viewer: &Viewer, node: &Node, topic: &str) -> Result<(), PageError> {
+    let may_create = match viewer.user() {
+        Some(principal) if topic.is_empty() => {
+            let host = viewer.caller().host();
+            let requester = Requester { principal, host };
+            let image = node.metadata();
+            let acls = image.security().acls();
+            node.authorizer
+                .allows_any(acls, requester, Operation::Create, ResourceType::Topic)
+        }
+        _ => viewer.may(Operation::Create, ResourceType::Topic, topic),
+    };
+    let may_create = may_create || may_on_cluster(viewer, Operation::Create);
+    require(may_create, "Create on the topic or on the cluster")?;
+    disable_if(
+        is_internal(topic),
+        "the brokers create internal topics when they need them",
+    )
+}
+
+fn authorize_topic(
+    viewer: &Viewer,
+    node: &Node,
+    action: Action,
+    name: &str,
+) -> Result<(), PageError> {
+    let image = node.metadata();
+    let topic = image.topic(name).filter(|_| viewer.may_describe(name));
+    let topic = topic.ok_or_else(|| PageError::NotFound(format!("topic {name}")))?;
+    let may = |operation| viewer.may(operation, ResourceType::Topic, name);
+    match action {
+        Action::ConfigureTopic => {
+            require(may(Operation::AlterConfigs), "AlterConfigs on the topic")?;
+            // The form shows the current options.
+            return require(
+                may(Operation::DescribeConfigs),
+                "DescribeConfigs on the topic",
+            );
+        }
+        Action::AddPartitions => require(may(Operation::Alter), "Alter on the topic")?,
+        Action::DeleteTopic => {
+            let may_delete = may(Operation::Delete) || may_on_cluster(viewer, Operation::Delete);
+            require(may_delete, "Delete on the topic")?;
+            let reason = "topic deletion is disabled by delete.topic.enable=false";
+            disable_if(!node.config().delete_topic_enable, reason)?;
+        }
+        _ => require(may(Operation::Delete), "Delete on the topic")?,
+    }
+    let reason = "the console cannot delete, empty or add partitions to an internal topic";
+    disable_if(is_internal(name), reason)?;
+    let reason = "a mirror topic follows its source cluster; promote the topic first";
+    disable_if(topic.is_mirrored() && action != Action::DeleteTopic, reason)
+}
+
+fn authorize_group(
+    viewer: &Viewer,
+    operation: Operation,
+    group: &str,
+    permission: &'static str,
+) -> Result<(), PageError> {
+    if !viewer.may_describe_group(group) {
+        return Err(PageError::NotFound(format!("group {group}")));
+    }
+    require(
+        viewer.may(operation, ResourceType::Group, group),
+        permission,
+    )
+}

@@ -1,0 +1,312 @@
+//! Empties and deletes topics, after a preview of the records, groups and producers that are affected.
+//!
+//! A figure that cannot be determined is shown as unknown, never as zero.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use maud::{Markup, html};
+
+use super::action::Action;
+use super::apply::{Change, Effect};
+use super::fields::{OFFSETS, VERSION, stale_preview};
+use super::forms::{Form, warning};
+use super::{topic_options, topics};
+use crate::layout::{Tone, bytes, grouped, segment, tile};
+use crate::response::PageError;
+use crate::viewer::Viewer;
+use dohle_base::types::TopicPartition;
+use dohle_client::facts::{self, soon};
+use dohle_client::{Client, FoundOffsets, ListedGroup, When};
+use dohle_controller::command::Command;
+use dohle_controller::records::ConfigResourceType;
+use dohle_controller::topic_image::TopicImage;
+use dohle_explain::tiers::Usage;
+use dohle_runtime::monitoring::tiers::is_tiered;
+
+/// The number of groups whose offsets a preview reads, and how many it reads concurrently.
+const MAX_GROUPS: usize = 512;
+const CONCURRENT_GROUPS: usize = 16;
+const MAX_LISTED: usize = 20;
+
+/// The leader of each partition; negative if it has none.
+pub(super) type Leaders = BTreeMap<TopicPartition, i32>;
+
+pub(super) fn leaders_of(topic: &TopicImage) -> Leaders {
+    let partitions = topic.partitions();
+    partitions
+        .map(|(index, state)| (TopicPartition::new(&*topic.name, index.0), state.leader.0))
+        .collect()
+}
+
+/// The start and end offsets of the partitions whose leaders respond.
+pub(super) async fn offset_ranges(
+    client: &Client,
+    leaders: &Leaders,
+) -> BTreeMap<TopicPartition, (i64, i64)> {
+    let starts = soon(client.offsets(leaders, When::Start, false))
+        .await
+        .unwrap_or_default();
+    let ends = soon(client.offsets(leaders, When::End, false))
+        .await
+        .unwrap_or_default();
+    let mut ranges = BTreeMap::new();
+    for partition in leaders.keys() {
+        if let Some(range) = offset_in(&starts, partition).zip(offset_in(&ends, partition)) {
+            ranges.insert(partition.clone(), range);
+        }
+    }
+    ranges
+}
+
+pub(super) fn offset_in(offsets: &FoundOffsets, partition: &TopicPartition) -> Option<i64> {
+    Some(offsets.get(partition)?.as_ref().ok()?.offset)
+}
+
+/// DeleteRecords rejects topics with such a `cleanup.policy`.
+fn is_compact_only(policy: &str) -> bool {
+    policy.contains("compact") && !policy.contains("delete")
+}
+
+/// Considers only the topic's own options, which needs no request.
+pub(super) fn is_set_to_compact_only(viewer: &Viewer, topic: &str) -> bool {
+    viewer.state().node().is_ok_and(|node| {
+        let image = node.metadata();
+        let policy = image
+            .configs(ConfigResourceType::Topic, topic)
+            .get("cleanup.policy");
+        policy.is_some_and(|policy| is_compact_only(policy.as_str()))
+    })
+}
+
+/// The size of the leaders' logs.
+async fn local_bytes(client: &Client, topic: &str, leaders: &Leaders) -> Option<i64> {
+    let brokers: BTreeSet<i32> = leaders.values().copied().collect();
+    let mut sizes = BTreeMap::new();
+    for broker in brokers {
+        for dir in soon(client.log_dirs(broker)).await.ok()? {
+            for logs in dir.topics.iter().filter(|logs| logs.name.as_str() == topic) {
+                for log in &logs.partitions {
+                    let partition = TopicPartition::new(topic, log.partition_index);
+                    if leaders.get(&partition) == Some(&broker) && !log.is_future_key {
+                        sizes.insert(partition, log.partition_size);
+                    }
+                }
+            }
+        }
+    }
+    (sizes.len() == leaders.len()).then(|| sizes.values().sum())
+}
+
+async fn has_offsets(client: &Client, group: &ListedGroup, topic: &str) -> Option<bool> {
+    let (name, coordinator) = (group.group.as_str(), group.coordinator);
+    let partitions: Vec<TopicPartition> = if group.kind.eq_ignore_ascii_case("share") {
+        let offsets = soon(client.share_offsets(name, coordinator)).await.ok()?;
+        offsets.into_keys().collect()
+    } else {
+        let offsets = soon(client.committed(name, coordinator)).await.ok()?;
+        offsets.into_keys().collect()
+    };
+    Some(
+        partitions
+            .iter()
+            .any(|partition| &*partition.topic == topic),
+    )
+}
+
+/// The visible groups with offsets in the topic, and whether all groups could be checked.
+async fn consumer_groups(viewer: &Viewer, client: &Client, topic: &str) -> (Vec<String>, bool) {
+    let Ok(mut groups) = soon(client.groups()).await else {
+        return (Vec::new(), false);
+    };
+    groups.retain(|group| viewer.may_describe_group(&group.group));
+    let mut is_complete = groups.len() <= MAX_GROUPS;
+    groups.truncate(MAX_GROUPS);
+    let mut names = Vec::new();
+    for batch in groups.chunks(CONCURRENT_GROUPS) {
+        let mut lookups = Vec::new();
+        for group in batch {
+            lookups.push(has_offsets(client, group, topic));
+        }
+        let results = join_all(lookups).await;
+        for (group, result) in batch.iter().zip(&results) {
+            if *result == Some(true) {
+                names.push(group.group.clone());
+            }
+        }
+        // Each further batch would wait for the same unresponsive coordinator.
+        if results.contains(&None) {
+            is_complete = false;
+            break;
+        }
+    }
+    (names, is_complete)
+}
+
+/// The clients that have written to the topic recently. `None` unless all brokers respond.
+async fn producers(client: &Client, topic: &str) -> Option<Vec<String>> {
+    let mut found = Vec::new();
+    let reports = soon(facts::client_reports(client)).await.ok()?;
+    let is_complete = reports.silent_brokers.is_empty();
+    for activity in reports.clients.filter(|_| is_complete)? {
+        let mut used = activity.topics.iter();
+        if used.any(|used| used.topic == topic && used.written_bytes_per_second > 0) {
+            found.push(format!(
+                "{} ({}, {})",
+                activity.client_id, activity.user, activity.address
+            ));
+        }
+    }
+    Some(found)
+}
+
+/// Sizes and clients require `Describe` on the cluster.
+async fn cluster_facts(
+    form: Form<'_>,
+    client: &Client,
+    leaders: &Leaders,
+) -> Result<(Markup, Markup), PageError> {
+    let name = form.name();
+    if !form.viewer.may_describe_cluster() {
+        let note = html! { p.quiet { "Sizes and producers are shown only to users with Describe on the cluster." } };
+        return Ok((html! {}, note));
+    }
+    let size = |count: Option<f64>| count.map_or_else(|| "unknown".to_owned(), bytes);
+    let local = local_bytes(client, name, leaders)
+        .await
+        .map(|count| count as f64);
+    let image = form.image()?;
+    let mut remote = None;
+    if is_tiered(&image, name) {
+        let usages = facts::tier_usages(client, Some(BTreeSet::from([name.to_owned()]))).await;
+        remote = Some(
+            usages
+                .get(name)
+                .map(|usage| Usage::total(usage).remote_bytes as f64),
+        );
+    }
+    let writers = producers(client, name).await;
+    let tiles = html! {
+        (tile("on disk, per replica", &size(local), Tone::Plain, ""))
+        @if let Some(remote) = remote { (tile("in the remote tier", &size(remote), Tone::Plain, "")) }
+    };
+    let list = html! {
+        h2 { "Producers" }
+        @match &writers {
+            None => { p { "Unknown: not all brokers reported their clients." } }
+            Some(writers) => {
+                @if writers.is_empty() { p.quiet { "No connected client has written in the last ten seconds." } }
+                ul { @for writer in writers.iter().take(MAX_LISTED) { li { (writer) } } }
+                (remainder(writers.len()))
+            }
+        }
+    };
+    Ok((tiles, list))
+}
+
+fn remainder(count: usize) -> Markup {
+    html! { @if count > MAX_LISTED { p.quiet { "And " (count - MAX_LISTED) " more." } } }
+}
+
+fn group_list(viewer: &Viewer, groups: &[String], is_complete: bool) -> Markup {
+    html! {
+        h2 { "Groups with offsets in this topic" }
+        @if groups.is_empty() && is_complete { p.quiet { "None found." } }
+        ul { @for group in groups.iter().take(MAX_LISTED) {
+            li { a href={ "/console/groups/" (segment(group)) } { (group) } }
+        } }
+        (remainder(groups.len()))
+        @if !is_complete { p { "Not all groups could be checked, so more may be affected." } }
+        @if !viewer.caller().may_describe_all() { p.quiet { "Groups that you may not describe are not listed." } }
+    }
+}
+
+pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+    let (name, topic, client) = (form.name(), topics::find(form)?, form.client()?);
+    let is_deletion = form.action == Action::DeleteTopic;
+    let leaders = leaders_of(&topic);
+    let ranges = offset_ranges(&client, &leaders).await;
+    let unknown = leaders.len() - ranges.len();
+    if !is_deletion {
+        let options = topic_options::effective(&client, name).await?;
+        if options
+            .get("cleanup.policy")
+            .is_some_and(|policy| is_compact_only(policy))
+        {
+            let message = format!(
+                "topic {name} cannot be emptied: its cleanup.policy does not include delete"
+            );
+            return Err(PageError::Conflict(message));
+        }
+        if unknown > 0 {
+            let message = format!(
+                "topic {name} cannot be emptied now: {unknown} of its partitions have no available leader"
+            );
+            return Err(PageError::Conflict(message));
+        }
+    }
+    let (size_tiles, producer_list) = cluster_facts(form, &client, &leaders).await?;
+    let (groups, is_complete) = consumer_groups(form.viewer, &client, name).await;
+    let records = match unknown {
+        0 => grouped(ranges.values().map(|(start, end)| end - start).sum::<i64>()),
+        _ => "unknown".to_owned(),
+    };
+    let consequence = match is_deletion {
+        true => {
+            "The topic, its records and the offsets that groups have committed for it are deleted permanently. A client may create the topic again if auto.create.topics.enable is set."
+        }
+        false => {
+            "These records are deleted permanently, and groups skip those that they have not read. Records written after this preview are kept, and so are the topic's options."
+        }
+    };
+    let content = html! {
+        dl.tiles {
+            (tile("records lost (upper bound)", &records, Tone::Bad, ""))
+            (size_tiles)
+            (tile("partitions", &grouped(leaders.len()), Tone::Plain, ""))
+        }
+        (group_list(form.viewer, &groups, is_complete))
+        (producer_list)
+        (warning(consequence))
+        @if topic.is_mirrored() { (warning("This is a mirror topic of a cluster link. The source cluster's topic is not deleted.")) }
+        (form.typed_name())
+    };
+    let ends: Vec<String> = ranges.values().map(|(_, end)| end.to_string()).collect();
+    let (version, ends) = (topics::version(&topic), ends.join(" "));
+    Ok(form.confirmation(
+        &[(VERSION, version.as_str()), (OFFSETS, ends.as_str())],
+        content,
+    ))
+}
+
+pub(super) fn prepare_empty(form: Form<'_>) -> Result<Change, PageError> {
+    let topic = topics::find(form)?;
+    form.fields.require_version(&topics::version(&topic))?;
+    form.fields.require_typed_name()?;
+    // The preview lists the end offsets in partition order.
+    let mut offsets = BTreeMap::new();
+    for (index, end) in (0..).zip(form.fields.exact(OFFSETS).split_whitespace()) {
+        let end = end.parse::<i64>().ok().filter(|end| *end >= 0);
+        offsets.insert(
+            TopicPartition::new(form.name(), index),
+            end.ok_or_else(stale_preview)?,
+        );
+    }
+    if offsets.len() != topic.partition_count() {
+        return Err(stale_preview());
+    }
+    Ok(Change {
+        effect: Effect::DeleteRecords(offsets),
+        details: format!("id={}", topic.id),
+    })
+}
+
+pub(super) fn prepare_delete(form: Form<'_>) -> Result<Change, PageError> {
+    let topic = topics::find(form)?;
+    form.fields.require_version(&topics::version(&topic))?;
+    form.fields.require_typed_name()?;
+    Ok(Change {
+        effect: Effect::Partitions(Box::new(Command::DeleteTopics(vec![topic.id]))),
+        details: format!("id={}", topic.id),
+    })
+}

@@ -1,0 +1,117 @@
+//! Sets and deletes SCRAM credentials. A password is never written to a page, a URL or the log.
+
+use std::num::NonZeroU32;
+
+use maud::{Markup, html};
+
+use super::apply::{Change, Effect};
+use super::fields::{VERSION, version_of};
+use super::forms::{Form, warning};
+use crate::response::PageError;
+use dohle_controller::command::Command;
+use dohle_controller::security_changes::{ScramChange, SecurityCommand};
+use dohle_security::scram::{MIN_ITERATIONS, ScramCredential, ScramMechanism};
+
+/// The controller accepts only one change per user in a command.
+fn command(user: &str, mechanism: ScramMechanism, credential: Option<ScramCredential>) -> Command {
+    Command::Security(SecurityCommand::AlterScram(vec![ScramChange {
+        user: user.to_owned(),
+        mechanism: mechanism.code(),
+        credential,
+    }]))
+}
+
+pub(super) fn set_page(form: Form<'_>) -> Markup {
+    form.post_form(html! {
+        p.whole.quiet { "Sets the password for SCRAM-SHA-256 and SCRAM-SHA-512. If the user exists, the old password stops working for new connections." }
+        div.whole { (form.input("name", "User name", "")) }
+        label { "Password" input type="password" name="password" required autocomplete="new-password"; }
+        label { "Repeat the password" input type="password" name="repeated" required autocomplete="new-password"; }
+    })
+}
+
+fn credential(mechanism: ScramMechanism, password: &str, iterations: i32) -> ScramCredential {
+    let salt: [u8; 24] = rand::random();
+    let rounds = NonZeroU32::new(iterations.unsigned_abs()).unwrap_or(NonZeroU32::MIN);
+    let salted = mechanism.salted_password(password, &salt, rounds);
+    ScramCredential::new(mechanism, &salted, salt.to_vec(), iterations)
+}
+
+pub(super) async fn prepare_set(form: Form<'_>) -> Result<Change, PageError> {
+    let invalid = |message: &str| PageError::BadRequest(message.to_owned());
+    let user = form.fields.required("name", "user name")?.to_owned();
+    let password = form.fields.exact("password").to_owned();
+    if user != form.name() {
+        return Err(invalid("the user name must not begin or end with a space"));
+    }
+    if password.is_empty() {
+        return Err(invalid("enter the password"));
+    }
+    if password != form.fields.exact("repeated") {
+        return Err(invalid("the passwords do not match"));
+    }
+    let image = form.image()?;
+    let hashing = tokio::task::spawn_blocking(move || {
+        // Both mechanisms are set, so that the old password remains valid for neither.
+        ScramMechanism::ALL.map(|mechanism| {
+            let old = image.security().scram(&user, mechanism);
+            let iterations = old.map_or(MIN_ITERATIONS, |old| old.iterations);
+            command(
+                &user,
+                mechanism,
+                Some(credential(mechanism, &password, iterations)),
+            )
+        })
+    });
+    let commands = hashing.await.map_err(|_| PageError::Internal)?;
+    Ok(Change {
+        effect: Effect::Metadata(commands.into()),
+        details: String::new(),
+    })
+}
+
+/// The user's mechanisms, and a version that changes with the password.
+fn existing(form: Form<'_>) -> Result<(Vec<ScramMechanism>, String), PageError> {
+    let image = form.image()?;
+    let (mut mechanisms, mut salts) = (Vec::new(), Vec::new());
+    for mechanism in ScramMechanism::ALL {
+        if let Some(found) = image.security().scram(form.name(), mechanism) {
+            mechanisms.push(mechanism);
+            salts.push(found.salt.clone());
+        }
+    }
+    match mechanisms.is_empty() {
+        true => Err(PageError::NotFound(format!("SCRAM user {}", form.name()))),
+        false => Ok((mechanisms, version_of(&salts))),
+    }
+}
+
+pub(super) fn delete_page(form: Form<'_>) -> Result<Markup, PageError> {
+    let (mechanisms, version) = existing(form)?;
+    let names: Vec<&str> = mechanisms
+        .iter()
+        .map(|mechanism| mechanism.name())
+        .collect();
+    let is_own = form
+        .viewer
+        .user()
+        .is_some_and(|user| user.name() == form.name());
+    let content = html! {
+        p { "The " (names.join(" and ")) " credentials of " strong { (form.name()) } " are deleted. The user's ACLs and quotas remain." }
+        (warning("Clients can no longer log in with this password. Open connections continue until they have to authenticate again."))
+        @if is_own { (warning("You are logged in as this user.")) }
+    };
+    Ok(form.confirmation(&[(VERSION, version.as_str())], content))
+}
+
+pub(super) fn prepare_delete(form: Form<'_>) -> Result<Change, PageError> {
+    let (mechanisms, version) = existing(form)?;
+    form.fields.require_version(&version)?;
+    let commands = mechanisms
+        .into_iter()
+        .map(|mechanism| command(form.name(), mechanism, None));
+    Ok(Change {
+        effect: Effect::Metadata(commands.collect()),
+        details: String::new(),
+    })
+}

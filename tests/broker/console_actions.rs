@@ -1,0 +1,360 @@
+//! The console's actions work as a browser uses them, and only with the permissions that a Kafka client would need.
+
+use std::time::{Duration, Instant};
+
+use dohle::Embedded;
+use dohle::broker::Broker;
+use dohle::controller::command::Command;
+use dohle::controller::security_changes::SecurityCommand;
+use dohle::security::acl::{Acl, AclFilter, PatternFilter, PatternType, Permission};
+use dohle::security::{Operation, ResourceType};
+use dohle::types::TopicPartition;
+
+use crate::TestNode;
+use crate::http_names::create;
+use crate::http_rights::{AUTHORIZER, LOGINS, ask, bob};
+
+const TOKEN: &str = "Authorization: Bearer hush\r\n";
+/// The name of a group, a user and a principal, and the same name in a URL.
+const HOSTILE: &str = "<img src=x>\"&";
+const HOSTILE_ENCODED: &str = "%3Cimg%20src%3Dx%3E%22%26";
+const PASSWORD: &str = "correct-horse";
+
+type Right = (Operation, ResourceType);
+const ALTER_CLUSTER: &[Right] = &[(Operation::Alter, ResourceType::Cluster)];
+const CONFIGURE_CLUSTER: &[Right] = &[(Operation::AlterConfigs, ResourceType::Cluster)];
+const DELETE_TOPIC: &[Right] = &[(Operation::Delete, ResourceType::Topic)];
+
+/// The action with its query, the fields that the user types, the required ACLs, a JSON route, and a text that the route returns
+/// afterward. A leading `!` negates the text. `{x}` stands for the hostile name, and `{source}` for a source cluster.
+type Step = (
+    &'static str,
+    &'static str,
+    &'static [Right],
+    &'static str,
+    &'static str,
+);
+
+#[rustfmt::skip]
+const STEPS: &[Step] = &[
+    ("create-topic", "name=new&partitions=2&option.retention.ms=7d", &[(Operation::Create, ResourceType::Topic)], "/topics/new/options", "\"604800000\",\"source\":\"topic\""),
+    ("configure-topic?name=new&preview=true&option.retention.bytes=10GiB", "", &[(Operation::AlterConfigs, ResourceType::Topic)], "/topics/new/options", "10737418240"),
+    ("add-partitions?name=new&preview=true&partitions=3", "", &[(Operation::Alter, ResourceType::Topic)], "/topics/new", "\"partition\":2"),
+    ("reset-offsets?name={x}&preview=true&to=shift&value=-2", "", &[(Operation::Read, ResourceType::Group), (Operation::Read, ResourceType::Topic)], "/groups/{x}", "\"committed\":1"),
+    ("delete-group?name={x}", "", &[(Operation::Delete, ResourceType::Group)], "/groups", "!img"),
+    ("empty-topic?name=t", "confirm=t", DELETE_TOPIC, "/topics/t", "\"start\":3"),
+    ("delete-topic?name=new", "confirm=new", DELETE_TOPIC, "/topics", "!\"new\""),
+    ("grant-access", "name={x}&access=both&topic=orders.*&group=billing", ALTER_CLUSTER, "/access", "\"orders.*\""),
+    ("add-acl", "name={x}&permission=2&operation=READ&type=TOPIC&resource=salaries&host=*", ALTER_CLUSTER, "/access", "salaries"),
+    ("delete-acl?name=User:{x}&permission=2&operation=READ&type=TOPIC&pattern=3&resource=salaries&host=*", "", ALTER_CLUSTER, "/access", "!salaries"),
+    ("set-user?name={x}", "name={x}&password=correct-horse&repeated=correct-horse", ALTER_CLUSTER, "/access", "SCRAM-SHA-512"),
+    ("delete-user?name={x}", "", ALTER_CLUSTER, "/access", "!SCRAM"),
+    ("set-quota?name={x}", "name={x}&producer_byte_rate=10MiB", CONFIGURE_CLUSTER, "/access", "10485760"),
+    ("delete-quota?name={x}", "", CONFIGURE_CLUSTER, "/access", "!10485760"),
+    ("drain-broker?name=3", "", ALTER_CLUSTER, "/brokers", "\"draining\""),
+    ("cancel-drain?name=3", "", ALTER_CLUSTER, "/brokers", "!\"draining\""),
+    ("create-link", "name=l&from={source}&topics=mirror&access=false", ALTER_CLUSTER, "/links", "\"state\":\"mirrored\""),
+    ("cancel-promotion?name=l", "", ALTER_CLUSTER, "/links", "\"state\":\"mirrored\""),
+    ("promote-link?name=l", "", ALTER_CLUSTER, "/links", "\"state\":\"own\""),
+];
+
+fn encode(text: &str) -> String {
+    text.bytes().map(|byte| format!("%{byte:02X}")).collect()
+}
+
+/// The hidden fields of the page's POST form, as a request body.
+fn hidden_fields(page: &str) -> String {
+    let form = page.split("method=\"post\"").nth(1);
+    let form = form.unwrap_or_else(|| panic!("no form: {page}"));
+    let form = form.split("</form>").next().unwrap();
+    let mut body = String::new();
+    for input in form.split("<input type=\"hidden\" name=\"").skip(1) {
+        let parts: Vec<&str> = input.split('"').collect();
+        let value = parts[2].replace("&lt;", "<").replace("&gt;", ">");
+        let value = value.replace("&quot;", "\"").replace("&amp;", "&");
+        body.push_str(&format!("{}={}&", parts[0], encode(&value)));
+    }
+    body
+}
+
+async fn request(broker: &Broker, line: &str, head: &str, body: &str) -> (u16, String) {
+    let (status, response) = ask(broker, line, head, body).await;
+    assert!(!response.contains("<img src=x"), "{line}: {response}");
+    assert!(!response.contains(PASSWORD), "{line}: {response}");
+    (status, response)
+}
+
+/// Opens an action's page, and returns the request line and body that submit it.
+async fn open(broker: &Broker, action: &str, head: &str, typed: &str) -> (String, String) {
+    let (status, page) = request(broker, &format!("GET /console/actions/{action}"), head, "").await;
+    assert_eq!(status, 200, "{action}: {page}");
+    let slug = action.split('?').next().unwrap();
+    (
+        format!("POST /console/actions/{slug}"),
+        hidden_fields(&page) + typed,
+    )
+}
+
+async fn await_state(broker: &Broker, path: &str, expected: &str) {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        let (status, response) = ask(broker, &format!("GET {path}"), TOKEN, "").await;
+        let matches = match expected.strip_prefix('!') {
+            Some(absent) => !response.contains(absent),
+            None => response.contains(expected),
+        };
+        if status == 200 && matches {
+            return;
+        }
+        assert!(
+            Instant::now() < deadline,
+            "{path}: expected {expected}: {response}"
+        );
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Replaces bob's ACLs with `rights`, and with `Describe` on everything.
+async fn set_rights(broker: &Broker, rights: &[Right]) {
+    let filter = AclFilter {
+        resource: None,
+        pattern: PatternFilter::Any,
+        name: None,
+        principal: Some("User:bob".to_owned()),
+        host: None,
+        operation: None,
+        permission: None,
+    };
+    let kinds = [
+        ResourceType::Topic,
+        ResourceType::Group,
+        ResourceType::Cluster,
+    ];
+    let describe = kinds.map(|kind| (Operation::Describe, kind));
+    let acls = describe
+        .iter()
+        .chain(rights)
+        .map(|&(operation, resource)| Acl {
+            resource,
+            pattern: PatternType::Literal,
+            name: if resource == ResourceType::Cluster {
+                "kafka-cluster"
+            } else {
+                "*"
+            }
+            .to_owned(),
+            principal: "User:bob".to_owned(),
+            host: "*".to_owned(),
+            operation,
+            permission: Permission::Allow,
+        });
+    let commands = [
+        SecurityCommand::DeleteAcls(vec![filter]),
+        SecurityCommand::CreateAcls(acls.collect()),
+    ];
+    for command in commands {
+        broker
+            .node
+            .submit(Command::Security(command))
+            .await
+            .unwrap();
+    }
+}
+
+async fn write_records(broker: &Broker, count: usize) {
+    let records = "{\"value\":\"v\"}\n".repeat(count);
+    let (status, response) = ask(broker, "POST /topics/t/messages", TOKEN, &records).await;
+    assert_eq!(status, 200, "{response}");
+}
+
+async fn commit(broker: &Broker, group: &str, offset: i64) {
+    let offsets = [(TopicPartition::new("t", 0), offset)].into();
+    let client = broker.node.client().unwrap();
+    client.commit(group, &offsets).await.unwrap();
+}
+
+fn start_node(more: &[(&str, &str)]) -> TestNode {
+    let common = [
+        ("http.listen", "127.0.0.1:0"),
+        ("offsets.topic.num.partitions", "1"),
+    ];
+    TestNode::start(&[&common[..], more].concat())
+}
+
+fn start_cluster_with_acls() -> Embedded {
+    let more = [
+        AUTHORIZER,
+        "http.listen=127.0.0.1:0",
+        "http.token=hush",
+        "default.replication.factor=1",
+        "offsets.topic.num.partitions=1",
+        "offsets.topic.replication.factor=1",
+        "connection.failed.authentication.delay.ms=0",
+    ];
+    let mut builder = Embedded::builder().brokers(3);
+    for option in LOGINS.iter().chain(&more) {
+        let (name, value) = option.split_once('=').unwrap();
+        builder = builder.set(name, value);
+    }
+    builder.start().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_action_works_and_is_refused_without_its_permissions() {
+    let cluster = start_cluster_with_acls();
+    let broker = cluster.broker(1).unwrap();
+    let read_only = start_node(&[("console.read.only", "true")]);
+    let source = Embedded::builder().start().unwrap();
+    create(source.broker(1).unwrap(), &["mirror"]).await;
+    create(broker, &["t"]).await;
+    write_records(broker, 3).await;
+    commit(broker, HOSTILE, 3).await;
+
+    let fill = |text: &str| {
+        text.replace("{x}", HOSTILE_ENCODED)
+            .replace("{source}", &source.bootstrap_servers())
+    };
+    let other_origin = format!("{}Origin: http://other.example\r\n", bob());
+    for &(action, typed, rights, path, expected) in STEPS {
+        set_rights(broker, rights).await;
+        let (line, body) = open(broker, &fill(action), &bob(), &fill(typed)).await;
+        assert_eq!(request(broker, &line, "", &body).await.0, 401, "{action}");
+        assert_eq!(
+            request(broker, &line, &other_origin, &body).await.0,
+            403,
+            "{action}"
+        );
+        let (status, response) = request(&read_only, &line, "", &body).await;
+        assert!(
+            status == 403 && response.contains("console.read.only"),
+            "{action}: {response}"
+        );
+        for missing in rights {
+            let others: Vec<Right> = rights
+                .iter()
+                .copied()
+                .filter(|right| right != missing)
+                .collect();
+            set_rights(broker, &others).await;
+            let (status, response) = request(broker, &line, &bob(), &body).await;
+            assert_eq!(status, 403, "{action} without {missing:?}: {response}");
+        }
+        set_rights(broker, rights).await;
+        let (status, response) = request(broker, &line, &bob(), &body).await;
+        assert_eq!(status, 303, "{action}: {response}");
+        await_state(broker, &fill(path), expected).await;
+        assert_eq!(
+            request(broker, "GET /console/access", TOKEN, "").await.0,
+            200
+        );
+    }
+
+    set_rights(broker, &[]).await;
+    for path in ["topics", "topics/t/partitions", "access", "links"] {
+        let line = format!("GET /console/{path}");
+        for (head, has_buttons) in [(TOKEN, true), (bob().as_str(), false)] {
+            let (_, page) = request(broker, &line, head, "").await;
+            assert_eq!(
+                page.contains("/console/actions/"),
+                has_buttons,
+                "{path}: {page}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_confirmation_applies_its_preview_or_nothing() {
+    let broker = start_node(&[]);
+    create(&broker, &["t"]).await;
+    write_records(&broker, 3).await;
+    commit(&broker, "g", 1).await;
+
+    let reset = "reset-offsets?name=g&preview=true&to=latest";
+    let (line, stale) = open(&broker, reset, "", "").await;
+    commit(&broker, "g", 2).await;
+    assert_eq!(request(&broker, &line, "", &stale).await.0, 409);
+
+    // Records that arrive after a preview are neither skipped nor deleted.
+    let confirmations = [
+        open(&broker, reset, "", "").await,
+        open(&broker, "empty-topic?name=t", "", "confirm=t").await,
+    ];
+    write_records(&broker, 2).await;
+    for (line, body) in &confirmations {
+        assert_eq!(request(&broker, line, "", body).await.0, 303, "{line}");
+    }
+    await_state(&broker, "/groups/g", "\"committed\":3").await;
+    await_state(&broker, "/topics/t", "\"start\":3").await;
+
+    let (line, unconfirmed) = open(&broker, "delete-topic?name=t", "", "").await;
+    assert_eq!(request(&broker, &line, "", &unconfirmed).await.0, 400);
+    let confirmed = unconfirmed + "confirm=t";
+    assert_eq!(request(&broker, &line, "", &confirmed).await.0, 303);
+    create(&broker, &["t"]).await;
+    assert_eq!(request(&broker, &line, "", &confirmed).await.0, 409);
+    assert!(broker.node.metadata().topic("t").is_some());
+
+    let internal = "GET /console/actions/delete-topic?name=__consumer_offsets";
+    assert_eq!(request(&broker, internal, "", "").await.0, 403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_error_keeps_the_input_except_for_passwords() {
+    let broker = start_node(&[]);
+    for (action, body, kept) in [
+        (
+            "create-topic",
+            "name=t&option.retention.ms=7parsecs",
+            "value=\"7parsecs\"",
+        ),
+        (
+            "set-user",
+            "name=ann&password=correct-horse&repeated=other",
+            "value=\"ann\"",
+        ),
+    ] {
+        let line = format!("POST /console/actions/{action}");
+        let (status, page) = request(&broker, &line, "", body).await;
+        assert!(status == 400 && page.contains(kept), "{page}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn options_disable_changes_and_their_buttons() {
+    for (option, line, status) in [
+        (
+            ("http.token", "hush"),
+            "POST /console/actions/delete-topic",
+            401,
+        ),
+        (
+            ("delete.topic.enable", "false"),
+            "POST /console/actions/delete-topic",
+            403,
+        ),
+        (
+            ("console.read.only", "true"),
+            "POST /console/topics/t/produce",
+            403,
+        ),
+        (
+            ("console.read.only", "true"),
+            "POST /topics/t/messages",
+            403,
+        ),
+    ] {
+        let broker = start_node(&[option]);
+        create(&broker, &["t"]).await;
+        assert_eq!(
+            request(&broker, line, "", "name=t").await.0,
+            status,
+            "{option:?}"
+        );
+        let (status, page) = request(&broker, "GET /console/topics/t/partitions", "", "").await;
+        assert!(
+            status == 200 && !page.contains("delete-topic"),
+            "{option:?}: {page}"
+        );
+    }
+}
