@@ -13,8 +13,8 @@ use crate::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::viewer::Viewer;
 use dohle_client::facts;
-use dohle_explain::client;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity};
+use dohle_explain::{Finding, client};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()
@@ -30,14 +30,15 @@ fn traffic(topic: &TopicActivity) -> u64 {
     topic.written_bytes_per_second + topic.read_bytes_per_second
 }
 
-/// The busiest first; with a `topic` only those that write or read there.
+/// Returns the clients, busiest first, and a finding if some are missing. A `topic` selects the clients that produce to it or consume from it.
 pub(crate) async fn find(
     state: &ConsoleState,
     viewer: &Viewer,
     topic: &str,
-) -> Result<Vec<ClientActivity>, PageError> {
+) -> Result<(Vec<ClientActivity>, Option<Finding>), PageError> {
     viewer.needs_cluster()?;
-    let mut found = facts::clients(&*state.client()?).await?.unwrap_or_default();
+    let reports = facts::client_reports(&*state.client()?).await?;
+    let mut found = reports.clients.unwrap_or_default();
     for one in &mut found {
         let is_wanted = |name: &str| topic.is_empty() || name == topic;
         one.topics
@@ -47,7 +48,7 @@ pub(crate) async fn find(
     }
     found.retain(|one| topic.is_empty() || !one.topics.is_empty());
     found.sort_by_cached_key(|one| std::cmp::Reverse(one.topics.iter().map(traffic).sum::<u64>()));
-    Ok(found)
+    Ok((found, client::incomplete(&reports.silent_brokers)))
 }
 
 fn topic(asked: &Params) -> &str {
@@ -59,7 +60,8 @@ async fn as_json(
     Extension(viewer): Extension<Viewer>,
     asked: Params,
 ) -> Response {
-    json_response(find(&state, &viewer, topic(&asked)).await)
+    let found = find(&state, &viewer, topic(&asked)).await;
+    json_response(found.map(|(clients, _)| clients))
 }
 
 async fn show(
@@ -68,12 +70,12 @@ async fn show(
     asked: Params,
 ) -> Response {
     let found = find(&state, &viewer, topic(&asked)).await;
-    let made = found.map(|found| {
+    let made = found.map(|(found, incomplete)| {
         page(
             &viewer,
             Section::Clients,
             "Clients",
-            template(&found, topic(&asked)),
+            html! { (findings::shown(incomplete.as_slice())) (template(&found, topic(&asked))) },
         )
     });
     html_response(&viewer, Section::Clients, made)

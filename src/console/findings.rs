@@ -227,12 +227,10 @@ async fn explain(
             ))
         }
         ["client", name] => {
-            let mut found = clients::find(state, viewer, "").await?;
+            let (mut found, incomplete) = clients::find(state, viewer, "").await?;
             found.retain(|one| one.client_id == *name);
-            Ok(Answer::of(
-                client::explain(name, &found),
-                client::well(name),
-            ))
+            let findings = incomplete.into_iter().chain(client::explain(name, &found));
+            Ok(Answer::of(findings.collect(), client::well(name)))
         }
         ["partition" | "topic", asked] => of_partitions(state, viewer, asked).await,
         ["group", name] => of_group(state, viewer, name).await,

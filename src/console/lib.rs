@@ -37,6 +37,8 @@ mod search;
 mod spreadsheet;
 mod state;
 mod tiers;
+mod topic_activity;
+mod topic_list;
 mod topic_pages;
 mod topic_routes;
 mod topics;
@@ -75,7 +77,9 @@ impl Service for Console {
 fn router(state: ConsoleState) -> Router<HttpState> {
     Router::new()
         .merge(overview::routes())
+        .merge(topic_list::routes())
         .merge(topic_routes::routes())
+        .merge(topic_activity::routes())
         .merge(record_routes::routes())
         .merge(produce::routes())
         .merge(schemas::routes())

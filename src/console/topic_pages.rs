@@ -1,44 +1,12 @@
-//! The topic pages: the list of topics, the tabs of one topic, and its partitions and options.
+//! The tabs of one topic, and its partitions and options.
 
 use maud::{Markup, html};
 
 use crate::configs::Opt;
-use crate::layout::{
-    Section, Tone, badge, empty, finder, grouped, more, or_dash, page, segment, tile, trouble,
-};
-use crate::topics::{Partition, Topic, TopicList};
+use crate::layout::{Section, Tone, badge, grouped, or_dash, page, segment, tile};
+use crate::topics::{Partition, Topic};
 use crate::viewer::Viewer;
 use crate::{actions, findings, tiers};
-
-pub(crate) fn all(viewer: &Viewer, listed: &TopicList, find: &str) -> Markup {
-    let has_tiers = listed.topics.iter().any(|row| row.tiers.is_some());
-    let body = html! {
-        (actions::topic_list_buttons(viewer))
-        (finder("Name contains", find))
-        @if listed.topics.is_empty() {
-            @if find.is_empty() {
-                (empty("No topics exist, or you are not authorized to see them.", "Create one with: dohle topics create NAME"))
-            } @else {
-                (empty("No matching topics.", "The search is case-sensitive."))
-            }
-        } @else { div.wide { table {
-            thead { tr {
-                th { "Topic" } th.number { "Partitions" } th.number { "Replicas" }
-                th.number { "Under-replicated" } th.number { "Without a leader" }
-                @if has_tiers { (tiers::headings()) }
-            } }
-            tbody { @for row in &listed.topics { tr {
-                td { a href=(path(&row.topic, "")) { (row.topic) }
-                    @if row.internal { " " (badge(Tone::Plain, "internal")) } }
-                td.number { (grouped(row.partitions)) } td.number { (row.replicas) }
-                td.number { (trouble(row.under_replicated)) } td.number { (trouble(row.without_leader)) }
-                @if has_tiers { (tiers::cells(row.tiers)) }
-            } } }
-        } } }
-        (more(find, listed.next.as_ref()))
-    };
-    page(viewer, Section::Topics, "Topics", body)
-}
 
 pub(crate) fn path(topic: &str, tab: &str) -> String {
     format!("/console/topics/{}{tab}", segment(topic))
@@ -48,13 +16,15 @@ pub(crate) fn path(topic: &str, tab: &str) -> String {
 pub(crate) enum Tab {
     Messages,
     Partitions,
+    Activity,
     Options,
     Produce,
 }
 
-const TABS: [(Tab, &str, &str); 4] = [
+const TABS: [(Tab, &str, &str); 5] = [
     (Tab::Messages, "Records", ""),
     (Tab::Partitions, "Partitions", "/partitions"),
+    (Tab::Activity, "Producers and groups", "/activity"),
     (Tab::Options, "Options", "/options"),
     (Tab::Produce, "Write a record", "/produce"),
 ];
@@ -80,12 +50,12 @@ pub(crate) fn ids(nodes: &[i32]) -> String {
     nodes.join(", ")
 }
 
-/// What it has, as far as leaders have answered.
-fn records(partitions: &[Partition]) -> i64 {
-    let counts = partitions
+/// The number of offsets in the topic; `None` if a leader did not respond.
+fn records(partitions: &[Partition]) -> Option<i64> {
+    partitions
         .iter()
-        .filter_map(|one| Some(one.end? - one.start?));
-    counts.sum()
+        .map(|one| Some(one.end? - one.start?))
+        .sum()
 }
 
 pub(crate) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
@@ -102,7 +72,7 @@ pub(crate) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
         (findings::part(&["partition", topic], "Check these partitions for problems", &[]))
         dl.tiles {
             (tile("partitions", &grouped(all.len()), Tone::Plain, ""))
-            (tile("records (upper bound)", &grouped(records(all)), Tone::Plain, ""))
+            (tile("records (upper bound)", &or_dash(records(all)), Tone::Plain, ""))
             (tile("under-replicated", &grouped(behind), Tone::of_trouble(behind), ""))
             (tile("without a leader", &grouped(leaderless), Tone::of_trouble(leaderless), ""))
         }

@@ -1,4 +1,4 @@
-//! The routes for the list of topics, and for one topic's partitions and options.
+//! The routes for one topic's partitions and options.
 
 use axum::extract::{Path, State};
 use axum::response::Response;
@@ -6,7 +6,7 @@ use axum::routing::get;
 use axum::{Extension, Router};
 
 use crate::layout::Section;
-use crate::response::{PageError, Params, html_response, json_response};
+use crate::response::{PageError, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::viewer::Viewer;
 use crate::{configs, tiers, topic_pages, topics};
@@ -14,44 +14,10 @@ use dohle_client::To;
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()
-        .route("/console/topics", get(all_topics))
-        .route("/topics", get(all_topics_json))
         .route("/console/topics/{topic}/partitions", get(partitions_page))
         .route("/topics/{topic}", get(one_topic_json))
         .route("/console/topics/{topic}/options", get(options_page))
         .route("/topics/{topic}/options", get(options_json))
-}
-
-async fn list(
-    state: &ConsoleState,
-    viewer: &Viewer,
-    asked: &Params,
-) -> Result<topics::TopicList, PageError> {
-    let image = state.node()?.metadata();
-    let word = |name: &str| asked.get(name).map_or("", |word| word.trim());
-    let may_see = |topic: &str| viewer.may_describe(topic);
-    let mut listed = topics::list(&image, (word("find"), word("from")), may_see);
-    tiers::add_to_list(state, viewer, &mut listed).await?;
-    Ok(listed)
-}
-
-async fn all_topics(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
-    asked: Params,
-) -> Response {
-    let listed = list(&state, &viewer, &asked).await;
-    let find = asked.get("find").map_or("", |find| find.trim());
-    let made = listed.map(|listed| topic_pages::all(&viewer, &listed, find));
-    html_response(&viewer, Section::Topics, made)
-}
-
-async fn all_topics_json(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
-    asked: Params,
-) -> Response {
-    json_response(list(&state, &viewer, &asked).await)
 }
 
 /// Fails unless the topic exists and the viewer may describe it.

@@ -6,63 +6,8 @@ use serde::Serialize;
 
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_client::{Client, ClientError, FoundOffsets, When};
-use dohle_controller::image::MetadataImage;
-use dohle_controller::topic_image::{PartitionState, TopicImage};
-use dohle_controller::topics::is_internal;
+use dohle_controller::topic_image::TopicImage;
 use dohle_explain::tiers::Usage;
-
-/// Rows of one page.
-const PAGE: usize = 200;
-
-#[derive(Debug, Serialize, PartialEq, Eq)]
-pub(crate) struct TopicRow {
-    pub(crate) topic: String,
-    pub(crate) partitions: usize,
-    pub(crate) replicas: usize,
-    pub(crate) under_replicated: usize,
-    pub(crate) without_leader: usize,
-    pub(crate) internal: bool,
-    /// The totals of a tiered topic.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) tiers: Option<Usage>,
-}
-
-#[derive(Debug, Serialize, PartialEq, Eq)]
-pub(crate) struct TopicList {
-    pub(crate) topics: Vec<TopicRow>,
-    /// The name that the next page begins with.
-    pub(crate) next: Option<String>,
-}
-
-/// Topics whose names contain a text, from a name on.
-pub(crate) fn list(
-    image: &MetadataImage,
-    (find, from): (&str, &str),
-    may_see: impl Fn(&str) -> bool,
-) -> TopicList {
-    let found = image.topics_from(from);
-    let found = found.filter(|topic| topic.name.contains(find) && may_see(&topic.name));
-    let mut found = found.peekable();
-    let rows = found.by_ref().take(PAGE).map(|topic| {
-        let count = |is: fn(&MetadataImage, &PartitionState) -> bool| {
-            let partitions = topic.partitions();
-            partitions.filter(|(_, state)| is(image, state)).count()
-        };
-        TopicRow {
-            topic: topic.name.to_string(),
-            partitions: topic.partition_count(),
-            replicas: topic.replication_factor(),
-            under_replicated: count(|_, state| state.isr.len() < state.replicas.len()),
-            without_leader: count(|image, state| !image.is_active(state.leader)),
-            internal: is_internal(&topic.name),
-            tiers: None,
-        }
-    });
-    TopicList {
-        topics: rows.collect(),
-        next: found.next().map(|topic| topic.name.to_string()),
-    }
-}
 
 #[derive(Debug, Serialize, PartialEq, Eq)]
 pub(crate) struct Partition {

@@ -216,6 +216,8 @@ async fn every_route_hides_the_names_that_the_acls_hide() {
         "/topics",
         "/groups",
         "/groups/g",
+        "/traffic",
+        "/topics/t/activity",
         "/explain/disk",
     ];
     for path in revealing {

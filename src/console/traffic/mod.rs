@@ -117,7 +117,7 @@ pub(crate) fn missing_notice(missing: &[MissingBroker]) -> Markup {
     } } }
 }
 
-fn timed_out() -> PageError {
+pub(crate) fn timed_out() -> PageError {
     let message = "timed out collecting the traffic of the brokers; retry the request";
     PageError::Cluster(ClientError::Other(message.to_owned()))
 }

@@ -1,0 +1,159 @@
+//! The list of groups with their type and lag. `detail` is the page of one group, and `streams` adds a streams group's topology and tasks.
+
+mod detail;
+mod streams;
+
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Extension, Router};
+use maud::{Markup, html};
+use serde::Serialize;
+
+use crate::layout::{Section, Tone, badge, empty, finder, grouped, more, page, segment};
+use crate::response::{PageError, Params, html_response, json_response};
+use crate::state::ConsoleState;
+use crate::traffic::LagFields;
+use crate::viewer::Viewer;
+use dohle_client::facts::soon;
+use dohle_client::lag::{self, Lag};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::topics::CONSUMER_OFFSETS;
+
+const PAGE_SIZE: usize = 100;
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/groups", get(list_page))
+        .route("/groups", get(list_json))
+        .route("/console/groups/{group}", get(detail::show))
+        .route("/groups/{group}", get(detail::as_json))
+}
+
+#[derive(Debug, Serialize)]
+struct Row {
+    group: String,
+    state: String,
+    kind: String,
+    coordinator: i32,
+    #[serde(flatten)]
+    lag: LagFields,
+}
+
+#[derive(Debug, Serialize)]
+struct GroupList {
+    groups: Vec<Row>,
+    /// The first group of the next page.
+    next: Option<String>,
+    /// False if groups may be missing because they have no coordinator.
+    complete: bool,
+}
+
+fn has_all_coordinators(image: &MetadataImage) -> bool {
+    let topic = image.topic(CONSUMER_OFFSETS);
+    topic.is_none_or(|topic| {
+        topic
+            .partitions()
+            .all(|(_, state)| image.is_active(state.leader))
+    })
+}
+
+async fn list(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    params: &Params,
+) -> Result<GroupList, PageError> {
+    let param = |name: &str| params.get(name).map_or("", |value| value.trim());
+    let (find, from) = (param("find"), param("from"));
+    let client = state.client()?;
+    let mut groups = soon(client.groups()).await?;
+    groups.retain(|one| {
+        one.group.as_str() >= from
+            && one.group.contains(find)
+            && viewer.may_describe_group(&one.group)
+    });
+    let next = groups.get(PAGE_SIZE).map(|one| one.group.clone());
+    groups.truncate(PAGE_SIZE);
+    let lags = lag::of_groups(&client, &groups).await;
+    let rows = groups.into_iter().map(|group| {
+        let partitions = lags.get(&group.group).into_iter().flatten();
+        let visible = partitions.filter(|(partition, _)| viewer.may_describe(&partition.topic));
+        let total: Lag = visible.map(|(_, partition)| partition.lag).collect();
+        Row {
+            group: group.group,
+            state: group.state,
+            kind: group.kind,
+            coordinator: group.coordinator,
+            lag: total.into(),
+        }
+    });
+    Ok(GroupList {
+        groups: rows.collect(),
+        next,
+        complete: has_all_coordinators(&state.node()?.metadata()),
+    })
+}
+
+async fn list_json(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    params: Params,
+) -> Response {
+    json_response(list(&state, &viewer, &params).await)
+}
+
+async fn list_page(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    params: Params,
+) -> Response {
+    let find = params.get("find").map_or("", |find| find.trim());
+    let listed = list(&state, &viewer, &params).await;
+    let markup = listed.map(|listed| template(&viewer, &listed, find));
+    html_response(&viewer, Section::Groups, markup)
+}
+
+fn tone(state: &str) -> Tone {
+    match state {
+        "Stable" => Tone::Good,
+        "Dead" => Tone::Bad,
+        "Empty" => Tone::Plain,
+        _ => Tone::Warn,
+    }
+}
+
+pub(crate) fn path(group: &str) -> String {
+    format!("/console/groups/{}", segment(group))
+}
+
+/// `1,200`, `≥ 1,200` or `unknown`.
+pub(crate) fn lag_text(lag: LagFields) -> String {
+    match (lag.lag, lag.lag_at_least) {
+        (Some(lag), _) => grouped(lag),
+        (None, 0) => "unknown".to_owned(),
+        (None, at_least) => format!("≥ {}", grouped(at_least)),
+    }
+}
+
+fn template(viewer: &Viewer, listed: &GroupList, find: &str) -> Markup {
+    let body = html! {
+        (finder("Name contains", find))
+        @if !listed.complete {
+            p.incomplete { "Groups may be missing: a partition of the offsets topic has no leader." }
+        }
+        @if listed.groups.is_empty() {
+            (empty("No groups found.", "A group is created when its first consumer joins. Only groups that you are authorized to describe are listed."))
+        } @else { div.wide { table {
+            thead { tr { th { "Group" } th { "Type" } th { "State" } th.number { "Lag" } th.number { "Coordinator" } } }
+            tbody { @for row in &listed.groups { tr {
+                td { a href=(path(&row.group)) { (row.group) } }
+                td { (row.kind) }
+                td { (badge(tone(&row.state), &row.state)) }
+                td.number { (lag_text(row.lag)) }
+                td.number { (row.coordinator) }
+            } } }
+        } } }
+        (more(find, listed.next.as_ref()))
+    };
+    page(viewer, Section::Groups, "Groups", body)
+}
