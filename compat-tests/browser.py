@@ -243,6 +243,7 @@ def browse_records(cluster, browser):
 def walk(cluster, browser, group):
     pages = {"overview": ("/console", "under-replicated"), "topics": ("/console/topics", "birds"), "messages": ("/console/topics/birds", "jackdaw"),
              "partitions": ("/console/topics/birds/partitions", "Next offset"), "options": ("/console/topics/birds/options", "default"),
+             "activity": ("/console/topics/birds/activity", "Producers"), "topics-by-size": ("/console/topics?sort=size", "birds"),
              "groups": ("/console/groups", group), "brokers": ("/console/brokers", "leader"), "broker": ("/console/brokers/1", "node.id"),
              "clients": ("/console/clients", HOSTILE), "explain-disk": ("/console/explain/disk", "on broker"),
              "access": ("/console/access", "User:guest")}

@@ -2,7 +2,6 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
@@ -198,7 +197,7 @@ fn select(
         let figures = visible.as_ref().map(|visible| visible.figures(&topic.name));
         figures.unwrap_or_default()
     };
-    let matching = image.topics_from(&selection.from).map(Arc::as_ref);
+    let matching = image.topics_from(&selection.from).map(|topic| &**topic);
     let matching = matching.filter(|topic| {
         topic.name.contains(selection.find.as_str()) && viewer.may_describe(&topic.name)
     });

@@ -66,6 +66,7 @@ async fn a_partition_without_a_commit_makes_the_lag_unknown() {
     let broker = TestNode::start(&[
         ("http.listen", "127.0.0.1:0"),
         ("num.partitions", "3"),
+        ("log.retention.ms", "-1"),
         ("offsets.topic.num.partitions", "1"),
     ]);
     create(&broker, &["orders"]).await;
@@ -104,6 +105,7 @@ async fn any_broker_reports_the_cluster_and_names_a_missing_broker() {
         .brokers(3)
         .set("http.listen", "127.0.0.1:0")
         .set("default.replication.factor", 1)
+        .set("log.retention.ms", -1)
         .set("min.insync.replicas", 1)
         .set("offsets.topic.num.partitions", 1)
         .set("offsets.topic.replication.factor", 3)

@@ -60,7 +60,7 @@ fn convert(group: &DescribedGroup, may_describe: &dyn Fn(&str) -> bool) -> Strea
     let visible =
         |topic: &TopicName| may_describe(topic.as_str()).then(|| topic.as_str().to_owned());
     let names =
-        |topics: &[TopicName]| -> Vec<String> { topics.iter().filter_map(&visible).collect() };
+        |topics: &[TopicName]| -> Vec<String> { topics.iter().filter_map(visible).collect() };
     let internal = |topics: &[TopicInfo]| -> Vec<String> {
         topics
             .iter()

@@ -168,7 +168,7 @@ mod tests {
             (vec![1], 2, Reason::NoResponse, (Some(100), None, false)),
             (vec![0], 1, Reason::Down, (None, Some(5.0), true)),
         ] {
-            let reports = led.into_iter().map(&report).collect();
+            let reports = led.into_iter().map(report).collect();
             let missing = vec![MissingBroker { broker, reason }];
             let snapshot = Snapshot::merge(&image, reports, missing, 0);
             let topic = &snapshot.topics[name.as_str()];
