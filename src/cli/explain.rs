@@ -160,7 +160,10 @@ fn disks(asked: &Asked<'_>) -> Result<(), String> {
         let findings = disk::explain_tiered(&dirs, &topics, &tiered);
         let findings = facts::with_low_space(client, &[], &dirs, findings).await;
         let findings = tiers::explain(facts::tier_problems(client, None).await, findings);
-        Ok(Answer::of(findings, disk::well(&dirs)))
+        Ok(Answer::of(
+            findings,
+            facts::disk_summary(client, &dirs).await,
+        ))
     })
 }
 

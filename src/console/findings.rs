@@ -213,7 +213,10 @@ async fn explain(
             let findings = disk::explain_tiered(&dirs, &topics, &tiered);
             let findings = facts::with_low_space(&client, &[], &dirs, findings).await;
             let findings = with_tiers(viewer, facts::tier_problems(&client, None).await, findings);
-            Ok(Answer::of(findings, disk::well(&dirs)))
+            Ok(Answer::of(
+                findings,
+                facts::disk_summary(&client, &dirs).await,
+            ))
         }
         ["retention", topic] => {
             require_topic(state, viewer, topic)?;

@@ -92,6 +92,18 @@ pub fn disks(client: &Client) -> BoxFuture<'_, Result<Disks, ClientError>> {
     })
 }
 
+/// Like `disk::well`, but also names the live brokers that did not report their disks.
+pub async fn disk_summary(client: &Client, dirs: &[DirFacts]) -> String {
+    let mut summary = dohle_explain::disk::well(dirs);
+    for broker in soon(client.live_brokers()).await.unwrap_or_default() {
+        let id = broker.node_id.0;
+        if dirs.iter().all(|dir| dir.broker != id) {
+            summary += &format!("\n  broker {id} did not respond, so its disk usage is unknown");
+        }
+    }
+    summary
+}
+
 async fn topic(client: &Client, name: &str) -> Result<TopicFacts, ClientError> {
     let configs = topic_configs(client, name).await?;
     let retention_ms = number(&configs, "retention.ms", WEEK_MS);

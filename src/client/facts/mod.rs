@@ -26,6 +26,8 @@ pub use broker::{ask_brokers, broker, brokers};
 pub use damage::{damage_in_partitions, damage_on_brokers};
 #[doc(hidden)]
 pub use dead_letters::dead_letters;
+#[doc(hidden)]
+pub use disk::disk_summary;
 pub use disk::{disks, troubled_disks};
 pub use group::{LOOK_FOR, any_group, group};
 #[doc(hidden)]

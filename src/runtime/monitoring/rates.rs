@@ -163,10 +163,8 @@ fn look(node: &Node) -> Look {
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     loop {
         let topic_count = node.metadata().topic_count();
-        node.rates
-            .add(crate::long_work::for_partitions(topic_count, || {
-                look(&node)
-            }));
+        let sample = crate::long_work::for_partitions(topic_count, || look(&node));
+        node.rates.add(sample);
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY) => {}
             // The sender gone means the same.
