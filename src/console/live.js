@@ -5,16 +5,6 @@ const FINDINGS_EVERY_MS = 10000;
 
 export const grouped = (number) => number.toLocaleString("en-US", { maximumFractionDigits: 0 });
 
-export const bytes = (count) => {
-  const units = ["B", "kB", "MB", "GB", "TB"];
-  let at = 0;
-  while (count >= 999.5 && at < units.length - 1) {
-    count /= 1000;
-    at += 1;
-  }
-  return `${count.toFixed(at > 0 && count < 99.5 ? 1 : 0)} ${units[at]}`;
-};
-
 // A page may have been opened with a login in its address, which no request may have.
 export const route = (path) => new URL(path, location.origin);
 

@@ -164,7 +164,11 @@ async fn any_broker_reports_the_cluster_and_names_a_missing_broker() {
     await_text(viewer, "/console", "", "data-points").await;
 
     cluster.kill(leader).unwrap();
-    let viewer = cluster.broker(other).unwrap();
+    check_without_leader(cluster.broker(other).unwrap(), leader).await;
+}
+
+/// `leader` held the only replica of `solo`, and is down.
+async fn check_without_leader(viewer: &Broker, leader: i32) {
     let traffic = await_json(viewer, "/traffic", |traffic| {
         traffic["missing_brokers"][0]["broker"] == leader
     })
