@@ -16,7 +16,7 @@ COPY config/image/confluent-run /etc/confluent/docker/run
 RUN mkdir -p /data /var/lib/kafka/data /bitnami/kafka/data /etc/kafka/secrets /mnt/shared/config \
         /opt/bitnami/scripts/kafka /opt/kafka/bin \
     && for name in configure ensure bash-config; do printf '#!/bin/sh\n' >"/etc/confluent/docker/$name"; done \
-    && chmod 0777 /data /var/lib/kafka/data /bitnami/kafka/data /etc/confluent/docker /etc/confluent/docker/* \
+    && chmod 0777 /data /var/lib/kafka/data /bitnami/kafka /bitnami/kafka/data /etc/confluent/docker /etc/confluent/docker/* \
     && ln -s /etc/kafka/docker/run /etc/confluent/docker/launch \
     && ln -s /etc/kafka/docker/run /opt/bitnami/scripts/kafka/run.sh \
     && ln -s /etc/kafka/docker/run /opt/bitnami/scripts/kafka/entrypoint.sh \

@@ -68,6 +68,12 @@ pub fn examine(config: &BrokerConfig) -> Findings {
     if let Err(error) = dohle_net::http_client::check_urls(&config.schema_registry_url) {
         add(&mut found.faults, format!("schema.registry.url: {error}"));
     }
+    match crate::temporary_dirs::check(config) {
+        Ok(()) => found
+            .warnings
+            .extend(crate::temporary_dirs::warnings(config)),
+        Err(fault) => found.faults.push(fault),
+    }
     addresses(config, &mut found);
     let before = found.faults.len();
     directories(config, &mut found.faults);

@@ -28,6 +28,7 @@ use dohle_service::Stop;
 mod access_warnings;
 mod certificate_names;
 mod check;
+mod declared_topics;
 pub mod import;
 mod kill;
 mod listeners;
@@ -38,6 +39,8 @@ mod startup;
 pub mod stop;
 mod storage;
 pub mod supervisor;
+#[doc(hidden)]
+pub mod temporary_dirs;
 mod voters;
 
 pub use access_warnings::doubts;
@@ -207,6 +210,7 @@ async fn open_and_start(
     });
     let (context, bound) =
         startup::start_node(&config, &listeners, &services, &shown, shutdown.subscribe()).await?;
+    declared_topics::start(&context.node, &shown.readiness, shutdown.subscribe()).await;
     let stop_services = services.start(&context).map_err(BrokerError::Thread)?;
     // A process runs one node, so the cell is still empty.
     let _ = shown.node.set(Arc::clone(&context.node));

@@ -349,6 +349,7 @@ fn variables() -> Vec<(String, String)> {
 }
 
 fn serve(config: BrokerConfig) -> Result<(), String> {
+    broker::temporary_dirs::check(&config)?;
     let log_levels = dohle_base::logging::init(&config.log_level, config.log_format)
         .map_err(|error| format!("log.level: {error}"))?;
     let is_json = config.log_format == LogFormat::Json;

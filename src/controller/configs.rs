@@ -14,6 +14,7 @@ use crate::features;
 use crate::image::MetadataImage;
 use crate::partitions::replay_on_scratch;
 use crate::records::{ConfigRecord, ConfigResourceType, Record};
+use crate::topic_policy::Policy;
 use crate::topics;
 use dohle_base::config::{ConfigOverrides, ConfigText, tiered_topic};
 use dohle_base::error::ErrorCode;
@@ -207,6 +208,7 @@ fn change(
         )?;
     }
     check_existence(image, resource, schema)?;
+    Policy::of(schema).check_configs(image, resource, &overrides)?;
     Ok(records)
 }
 

@@ -1,5 +1,7 @@
 //! The controller's single entry point: dispatches each command to the module that decides it.
 
+use std::sync::Arc;
+
 use uuid::Uuid;
 
 use crate::command::{ApiError, Command, PaidReply, Reply};
@@ -7,11 +9,12 @@ use crate::delta::ConfigResource;
 use crate::image::MetadataImage;
 use crate::records::{ConfigResourceType, Record};
 use crate::tiers::{self, TierCommand};
+use crate::topic_policy::Policy;
 use crate::{
     alter_partition, brokers, configs, directories, elect_leaders, elections, features, links,
     partitions, producer_ids, reassignment, security_changes, topics,
 };
-use dohle_base::config::ConfigOverrides;
+use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
@@ -96,6 +99,12 @@ pub trait ConfigSchema {
     /// Whether the options name this node as a voter. A controller on a server of its own has configs too, and no registration.
     fn names_voter(&self, _node: NodeId) -> bool {
         false
+    }
+
+    /// The node's current options, which contain the topic policy. Without them, no policy applies.
+    #[doc(hidden)]
+    fn broker_config(&self) -> Option<Arc<BrokerConfig>> {
+        None
     }
 }
 
@@ -191,7 +200,9 @@ pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_
             one(Ok(records), Reply::Done)
         }
         Command::AlterReassignments(command) => {
-            let (records, results) = reassignment::alter(image, command, env.settings);
+            let policy = Policy::of(env.schema);
+            let (records, results) =
+                reassignment::alter_within(image, command, env.settings, &policy);
             Decision {
                 records,
                 reply: Reply::AlterReassignments(results),

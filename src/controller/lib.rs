@@ -12,6 +12,8 @@ pub mod cluster_events;
 pub mod command;
 pub mod configs;
 mod decide;
+#[doc(hidden)]
+pub mod declared_topics;
 pub mod delegation_tokens;
 pub mod delta;
 mod directories;
@@ -47,6 +49,7 @@ pub mod testing;
 #[doc(hidden)]
 pub mod tiers;
 pub mod topic_image;
+mod topic_policy;
 pub mod topics;
 
 pub use command::{Command, Reply};

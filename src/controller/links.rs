@@ -290,7 +290,8 @@ fn make(
         settings: env.settings,
         mutations: Mutations::new(env.mutations.buckets, env.mutations.now),
     };
-    let (mut records, _) = topics::create_one(image, &topic, &mut env)?;
+    let policy = crate::topic_policy::Policy::unrestricted();
+    let (mut records, _) = topics::create_one(image, &topic, &policy, &mut env)?;
     records.extend((id == wanted.source_id).then_some(Record::Link(LinkRecord::IdTaken(id))));
     Ok(records)
 }

@@ -10,6 +10,7 @@ use crate::image::MetadataImage;
 use crate::node_list::NodeList;
 use crate::placement::{self, PlacementError};
 use crate::records::{PartitionRecord, Record};
+use crate::topic_policy::Policy;
 use crate::topics::is_internal;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
@@ -30,6 +31,7 @@ pub fn create(
         );
         return (Vec::new(), vec![Err(refused); command.topics.len()]);
     }
+    let policy = Policy::of(env.schema);
     // Later topics are placed on top of the earlier ones.
     let mut image = image.clone();
     let mut records = Vec::new();
@@ -46,6 +48,7 @@ pub fn create(
                     ),
                 ));
             }
+            policy.check_new_partitions(&image, &topic.name, topic.count)?;
             let new = add_to_topic(&image, topic, env)?;
             replay_on_scratch(&mut image, &new);
             records.extend(new);

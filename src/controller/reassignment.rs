@@ -11,6 +11,7 @@ use crate::partition_change::{Election, PartitionChange, Rules};
 use crate::partitions::{check_manual_assignment, replay_on_scratch};
 use crate::records::Record;
 use crate::topic_image::PartitionState;
+use crate::topic_policy::Policy;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 
@@ -20,13 +21,23 @@ pub fn alter(
     command: &AlterReassignments,
     settings: &Settings,
 ) -> (Vec<Record>, Vec<Result<(), ApiError>>) {
-    // What is named twice is decided on top of what was decided first.
+    alter_within(image, command, settings, &Policy::unrestricted())
+}
+
+/// Like `alter`, but rejects replication factors that violate the topic policy.
+pub(crate) fn alter_within(
+    image: &MetadataImage,
+    command: &AlterReassignments,
+    settings: &Settings,
+    policy: &Policy,
+) -> (Vec<Record>, Vec<Result<(), ApiError>>) {
+    // A partition that is listed twice sees the result of its first entry.
     let mut image = image.clone();
     let mut records = Vec::new();
     let change_factor = command.allow_replication_factor_change;
     let throttled = command.throttled.unwrap_or(false);
     let results = command.partitions.iter().map(|wanted| {
-        let record = alter_one(&image, wanted, (change_factor, throttled), settings)?;
+        let record = alter_one(&image, wanted, (change_factor, throttled), settings, policy)?;
         replay_on_scratch(&mut image, record.as_slice());
         records.extend(record);
         Ok(())
@@ -40,6 +51,7 @@ fn alter_one(
     wanted: &Reassignment,
     (allow_replication_factor_change, throttled): (bool, bool),
     settings: &Settings,
+    policy: &Policy,
 ) -> Result<Option<Record>, ApiError> {
     let (name, partition) = (&wanted.topic, wanted.partition);
     let unknown = |why| ApiError::new(ErrorCode::UnknownTopicOrPartition, why);
@@ -56,6 +68,7 @@ fn alter_one(
             if !allow_replication_factor_change {
                 check_factor(state, replicas.len())?;
             }
+            policy.check_reassignment(name, state, replicas.len())?;
             change.election = Election::Online;
             change.throttled = throttled;
             begin(&mut change, replicas);

@@ -16,6 +16,7 @@ use crate::partitions::{
     no_active_replica, place_evenly, replay_on_scratch, with_isr,
 };
 use crate::records::{ConfigRecord, ConfigResourceType, Record, RemoveTopicRecord, TopicRecord};
+use crate::topic_policy::Policy;
 use dohle_base::config::ConfigOverrides;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
@@ -70,6 +71,7 @@ pub fn create(
         );
         return (Vec::new(), vec![Err(refused); command.topics.len()]);
     }
+    let policy = Policy::of(env.schema);
     // Later topics are placed on top of the earlier ones.
     let mut image = image.clone();
     let mut records = Vec::new();
@@ -78,7 +80,7 @@ pub fn create(
         .iter()
         .map(|topic| {
             check_collision(&image, &topic.name)?;
-            let (new, created) = create_one(&image, topic, env)?;
+            let (new, created) = create_one(&image, topic, &policy, env)?;
             replay_on_scratch(&mut image, &new);
             records.extend(new);
             Ok(created)
@@ -117,6 +119,7 @@ pub(crate) fn check_collision(image: &MetadataImage, name: &str) -> Result<(), A
 pub(crate) fn create_one(
     image: &MetadataImage,
     topic: &CreatableTopic,
+    policy: &Policy,
     env: &mut Environment<'_>,
 ) -> Result<(Vec<Record>, CreatedTopic), ApiError> {
     let name = topic.name.as_str();
@@ -141,11 +144,13 @@ pub(crate) fn create_one(
     } else {
         place_by_hand(image, topic)?
     };
+    let factor = placed.first().map_or(0, |(replicas, _)| replicas.len());
+    policy.check_new_topic(name, placed.len(), factor, &overrides)?;
     env.mutations.charge(image, placed.len())?;
     let created = CreatedTopic {
         id,
         num_partitions: placed.len() as i32,
-        replication_factor: placed.first().map_or(0, |(replicas, _)| replicas.len()) as i16,
+        replication_factor: factor as i16,
     };
 
     let mut records = Vec::with_capacity(1 + overrides.len() + placed.len());

@@ -326,11 +326,15 @@ impl Node {
         self.producer_ids.generate(self).await
     }
 
-    /// A topic as auto-creation makes it; an internal one with what it needs.
+    /// The settings for creating a topic automatically. Internal topics and those in `create.topics` have their own.
     pub fn creatable_topic(&self, name: &str) -> CreatableTopic {
         let live = || self.metadata().brokers().filter(|b| b.is_active()).count();
-        let internal = internal_topics::creatable(name, &self.config(), live);
-        internal.unwrap_or_else(|| CreatableTopic::with_defaults(name))
+        let config = self.config();
+        let declared = dohle_base::config::declared_topics::of(&config);
+        let declared = declared.iter().find(|topic| topic.name == name);
+        internal_topics::creatable(name, &config, live)
+            .or_else(|| declared.map(dohle_controller::declared_topics::creatable))
+            .unwrap_or_else(|| CreatableTopic::with_defaults(name))
     }
 
     /// The broker on the ZAB leader's node; -1 while nobody leads.

@@ -28,6 +28,7 @@ mod share_groups;
 mod single_sign_on;
 mod tier_commands;
 mod token_endpoint;
+mod topic_policy;
 mod wire;
 
 use dohle::Embedded;

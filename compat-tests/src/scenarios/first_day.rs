@@ -17,7 +17,7 @@ use crate::ensemble::Cluster;
 use crate::{binary, wait};
 
 pub fn listed() -> Vec<Test> {
-    let scenarios: [(&str, OnBroker); 7] = [
+    let scenarios: [(&str, OnBroker); 8] = [
         ("closing_its_terminal_stops_a_cluster", closed_terminal),
         ("standalone_keeps_the_owner_of_the_data", standalone),
         ("a_second_ctrl_c_ends_a_slow_stop", second_ctrl_c),
@@ -25,6 +25,7 @@ pub fn listed() -> Vec<Test> {
         ("a_waiting_server_obeys_sigterm", waiting_server),
         ("a_start_is_announced_at_any_log_level", announced),
         ("the_start_script_finds_its_options", start_script),
+        ("the_start_script_follows_bitnami", bitnami_conventions),
     ];
     let test = |(name, scenario)| Test::new(format!("first_day::{name}"), scenario).ours_only();
     scenarios.into_iter().map(test).collect()
@@ -210,5 +211,47 @@ fn start_script(_shared: &str) -> Result<()> {
         ensure!(help.contains(&format!("Usage: dohle {command}")), "{help}");
     }
     ensure!(script(dir, "run", &["echo", "hello"])? == "hello\n");
+    Ok(())
+}
+
+fn bitnami_conventions(_shared: &str) -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let dir = dir.path();
+    let write = |name: &str, mode: u32, text: &str| {
+        fs::write(dir.join(name), format!("#!/bin/sh\n{text}\n"))?;
+        fs::set_permissions(dir.join(name), fs::Permissions::from_mode(mode))
+    };
+    let run = |command: &str| {
+        let words = [
+            "KAFKA_INITSCRIPTS_DIR=./init",
+            "KAFKA_VOLUME_DIR=.",
+            command,
+        ];
+        script(dir, "run", &words)
+    };
+    // This stand-in for the broker prints its environment and exits.
+    write("dohle", 0o755, "echo broker $SHARED $KAFKA_OPTS")?;
+    fs::create_dir(dir.join("init"))?;
+    write("init/1.sh", 0o644, "export SHARED=shared; echo sourced")?;
+    write("init/2.sh", 0o755, "echo executed $SHARED")?;
+    write("init/3.txt", 0o755, "echo skipped")?;
+    ensure!(run("health")? == "broker\n");
+    ensure!(run("--version")? == "broker\n");
+
+    for (mode, text) in [(0o644, "false; true"), (0o755, "exit 1")] {
+        write("init/0.sh", mode, text)?;
+        ensure!(run("run").is_err(), "the broker started after {text}");
+    }
+    fs::remove_file(dir.join("init/0.sh"))?;
+    ensure!(run("run")? == "sourced\nexecuted shared\nbroker\n");
+    ensure!(run("run")? == "broker\n", "the init scripts ran twice");
+
+    let jaas = dir.join("kafka_jaas.conf");
+    fs::write(&jaas, "")?;
+    let expected = format!(
+        "broker -Djava.security.auth.login.config={}\n",
+        jaas.display()
+    );
+    ensure!(run("run")? == expected);
     Ok(())
 }

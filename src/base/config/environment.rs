@@ -23,7 +23,7 @@ const FILE: &str = ".file";
 const IN_FILE: &str = "_FILE";
 
 /// What Java and the scripts read, and no broker. `OPTS` and the users are read here, too.
-const FOR_SCRIPTS: [&str; 27] = [
+const FOR_SCRIPTS: [&str; 29] = [
     "VERSION",
     "HEAP_OPTS",
     "LOG4J_OPTS",
@@ -51,6 +51,8 @@ const FOR_SCRIPTS: [&str; 27] = [
     "CONTROLLER_PASSWORD",
     "SKIP_KRAFT_STORAGE_INIT",
     "MOUNTED_CONF_DIR",
+    "INITSCRIPTS_DIR",
+    "CREATE_TOPICS_SEPARATOR",
 ];
 
 /// Variables whose value is the name of a file below `SECRETS`.
@@ -161,6 +163,9 @@ pub(super) fn options(
     found.listen_where_advertised();
     let script = Script { variables, read };
     found.let_in(&script)?;
+    if let Some(separators) = script.get("KAFKA_CREATE_TOPICS_SEPARATOR") {
+        found.split_declared_topics(separators);
+    }
     let password = script.value(CONTROLLER_PASSWORD)?;
     let password = password.trim_end_matches(['\r', '\n']);
     found.controller_password = (!password.is_empty()).then(|| password.to_owned());
@@ -309,6 +314,15 @@ impl FromEnvironment {
         }
     }
 
+    /// As in the wurstmeister image, each character of `separators` separates topics.
+    fn split_declared_topics(&mut self, separators: &str) {
+        for (name, value) in &mut self.settings {
+            if name == super::declared_topics::OPTION {
+                *value = value.replace(|c: char| separators.contains(c), "\n");
+            }
+        }
+    }
+
     /// Users that are named otherwise than by options: in Bitnami's variables, and in a JAAS file.
     fn let_in(&mut self, script: &Script<'_>) -> Result<(), Unreadable> {
         const MECHANISMS: &str = "sasl.enabled.mechanisms";
@@ -319,14 +333,24 @@ impl FromEnvironment {
             users.extend(pairs.map_err(|why| (passwords.to_owned(), why))?);
         }
         let mechanisms = self.get(MECHANISMS).unwrap_or(image_users::MECHANISMS);
+        let file = script.get(JAVA_OPTIONS).and_then(jaas_file::named_by);
+        // Bitnami's image takes the PLAIN users from this file instead of its variables.
+        let is_bitnamis = file
+            .and_then(|file| file.strip_suffix("/kafka_jaas.conf"))
+            .is_some_and(|dir| {
+                dir.ends_with("/bitnami/kafka/config")
+                    || script.get("KAFKA_MOUNTED_CONF_DIR") == Some(dir)
+            });
         for (option, value) in image_users::settings(&users, mechanisms) {
-            self.push(option, value);
+            if !(is_bitnamis && option.ends_with("sasl.jaas.config")) {
+                self.push(option, value);
+            }
         }
-        if !users.is_empty() {
+        if !users.is_empty() || is_bitnamis {
             let mechanisms = image_users::MECHANISMS.to_owned();
             self.defaults.push((MECHANISMS.to_owned(), mechanisms));
         }
-        let Some(file) = script.get(JAVA_OPTIONS).and_then(jaas_file::named_by) else {
+        let Some(file) = file else {
             return Ok(());
         };
         let refused = |why: String| (JAVA_OPTIONS.to_owned(), why);
@@ -411,6 +435,29 @@ mod tests {
         }
         assert_eq!(found.settings.len(), expected.len(), "{found:?}");
         assert_eq!(found.unknown, [""; 0], "{variables}");
+    }
+
+    #[test]
+    fn declared_topics_may_have_a_custom_separator() {
+        let variables = "KAFKA_CREATE_TOPICS=a:1:1 b:2:1\nKAFKA_CREATE_TOPICS_SEPARATOR=$ '";
+        says(variables, &[("create.topics", "a:1:1\nb:2:1")]);
+    }
+
+    #[test]
+    fn bitnamis_jaas_file_replaces_the_plain_users_of_its_variables() {
+        let variables = [
+            (
+                "KAFKA_OPTS",
+                "-Djava.security.auth.login.config=/bitnami/kafka/config/kafka_jaas.conf",
+            ),
+            ("KAFKA_CLIENT_USERS", "bob"),
+            ("KAFKA_CLIENT_PASSWORDS", "other"),
+        ];
+        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let text = r#"KafkaServer { a.PlainLoginModule required user_alice="secret"; };"#;
+        let found = options(&variables, &|_: &Path| Ok(text.to_owned())).unwrap();
+        let users = found.get("sasl.jaas.config").unwrap();
+        assert!(users.contains("alice") && !users.contains("bob"), "{users}");
     }
 
     #[test]

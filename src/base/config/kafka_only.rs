@@ -227,7 +227,11 @@ pub(super) fn guard(option: &WithoutEffect, config: &BrokerConfig) -> Option<Str
         "sasl" => speaks(SecurityProtocol::has_sasl).then_some("a SASL listener"),
         _ => None,
     };
-    needed.map(|who| format!("not supported, and ignoring it would make {who} less strict"))
+    let advice = match option.name.ends_with(".policy.class.name") {
+        true => "; express its rules with the topic.policy.* options instead",
+        false => "",
+    };
+    needed.map(|who| format!("not supported, and ignoring it would make {who} less strict{advice}"))
 }
 
 /// A line for each reason: the options, and why they change nothing.

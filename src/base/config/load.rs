@@ -21,7 +21,7 @@ use super::{
 const KAFKAS_LISTENERS: &str = "PLAINTEXT://:9092";
 
 /// An unknown name that begins like this is always refused: it may be meant to keep someone out.
-const GUARDED: [&str; 9] = [
+const GUARDED: [&str; 10] = [
     "allow.",
     "authorizer.",
     "ensemble.",
@@ -31,6 +31,7 @@ const GUARDED: [&str; 9] = [
     "security.",
     "ssl.",
     "super.",
+    "topic.policy.",
 ];
 
 #[derive(Debug, thiserror::Error)]
@@ -346,6 +347,8 @@ fn together(config: &BrokerConfig) -> Vec<ConfigError> {
         faults.push(fault("group.min.session.timeout.ms", told));
     }
     faults.extend(super::group::unusable(config).map(|(key, told)| fault(key, told)));
+    let conflict = super::declared_topics::conflict(config);
+    faults.extend(conflict.map(|reason| fault(super::declared_topics::OPTION, reason)));
     if let Err(error) = crate::logging::LogLevels::detached(&config.log_level) {
         faults.push(fault("log.level", error.to_string()));
     }
@@ -423,7 +426,7 @@ mod tests {
             ),
             (
                 "create.topic.policy.class.name = \"acme.Policy\"",
-                "create.topic.policy.class.name: not supported, and ignoring it would make the cluster less strict",
+                "create.topic.policy.class.name: not supported, and ignoring it would make the cluster less strict; express its rules with the topic.policy.* options instead",
             ),
             (
                 "num.partitions = 0",

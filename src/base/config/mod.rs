@@ -5,6 +5,8 @@
 
 pub mod broker;
 mod broker_options;
+#[doc(hidden)]
+pub mod declared_topics;
 pub mod describe;
 mod ensemble;
 mod environment;
@@ -37,6 +39,8 @@ pub mod tiered_topic;
 mod toml_file;
 pub mod topic;
 mod topic_options;
+#[doc(hidden)]
+pub mod topic_policy;
 mod value;
 mod value_warnings;
 

@@ -5,9 +5,12 @@
 
 use std::path::PathBuf;
 
+use super::declared_topics::DeclaredTopics;
 use super::ensemble::Password;
 use super::options::Valid::{Any, AtLeast};
 use super::options::option_table;
+use super::topic_policy::{ConfigRules, Ranges};
+use super::value::TopicPattern;
 
 option_table! {
     /// The options of a node's services. `BrokerConfig::services` returns their current values.
@@ -57,5 +60,11 @@ option_table! {
         sasl_oauthbearer_groups_claim_delimiter: String = "sasl.oauthbearer.groups.claim.delimiter" "," Any, None, ReadOnly, [] "The separator between groups, if the groups claim is a string instead of an array. The word space stands for a space.";
         schema_registry_listen: String = "schema.registry.listen" "" Any, None, ReadOnly, [] "An additional host:port for the schema registry's API, such as :8081. It has the TLS settings and logins of http.listen, which always serves that API.";
         schema_registry_max_bytes: i64 = "schema.registry.max.bytes" "268435456" AtLeast(0), Bytes, ClusterWide, [] "The approximate memory that the schema registry's subjects may use on each broker. Registrations beyond this limit are rejected.";
+        create_topics: Option<DeclaredTopics> = "create.topics" "" Any, None, ReadOnly, [] "Comma-separated topics to create at startup if they are missing, as NAME:PARTITIONS:REPLICAS:CONFIG=VALUE. Only the name is required. Existing topics are never changed.";
+        topic_policy_name_pattern: Option<TopicPattern> = "topic.policy.name.pattern" "" Any, None, ReadOnly, [] "A regular expression that the whole name of a new topic must match. The active controller enforces the topic.policy options, so set them on every node.";
+        topic_policy_exempt_pattern: Option<TopicPattern> = "topic.policy.exempt.pattern" "" Any, None, ReadOnly, [] "A regular expression for the names of topics that are exempt from the topic policy. The broker's internal topics are always exempt.";
+        topic_policy_partitions: Option<Ranges> = "topic.policy.partitions" "" Any, None, ReadOnly, [] "The allowed partition counts of a topic, such as 1..50 or 3|6|12.";
+        topic_policy_replication_factor: Option<Ranges> = "topic.policy.replication.factor" "" Any, None, ReadOnly, [] "The allowed replication factors of a topic, such as 3 or 2..4.";
+        topic_policy_configs: Option<ConfigRules> = "topic.policy.configs" "" Any, None, ReadOnly, [] "Comma-separated rules for the effective configs of a topic, such as retention.ms=1h..30d,cleanup.policy=delete|compact. Unlimited retention (-1) is above every maximum.";
     }
 }

@@ -47,6 +47,7 @@ pub fn doubts(config: &BrokerConfig) -> Vec<String> {
                 .is_some(),
         ))
         .chain(even_voters(config))
+        .chain(super::topic_policy::default_violation(config))
         .collect()
 }
 

@@ -107,6 +107,7 @@ fn why_not_made(reply: Reply) -> ApiError {
     match refused {
         Some(error) if error.error == ErrorCode::KafkaStorageError => error,
         Some(error) if error.error == ErrorCode::InvalidTopicException => error,
+        Some(error) if error.error == ErrorCode::PolicyViolation => error,
         error => unavailable(error.and_then(|error| error.message)),
     }
 }

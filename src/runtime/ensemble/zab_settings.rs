@@ -51,6 +51,10 @@ impl ConfigSchema for LiveOptions {
     fn names_voter(&self, node: NodeId) -> bool {
         voters(&self.0.load()).contains(node)
     }
+
+    fn broker_config(&self) -> Option<Arc<BrokerConfig>> {
+        Some(self.0.load_full())
+    }
 }
 
 pub fn settings(config: &BrokerConfig) -> Settings {

@@ -4,7 +4,7 @@
 //! serves reads (`/health/reads`), and a restart would not help (`/health/live`). A node whose disk hangs or is far slower than its peers'
 //! is not ready either.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use serde_json::{Value, json};
@@ -30,6 +30,7 @@ pub enum Phase {
 #[derive(Debug, Default)]
 pub struct Readiness {
     phase: AtomicU8,
+    lacks_topics: AtomicBool,
     pub recovery: Arc<RecoveryProgress>,
     partitions: OnceLock<Weak<Partitions>>,
     metadata: OnceLock<MetadataHandle>,
@@ -54,6 +55,12 @@ impl Readiness {
         self.phase.store(phase as u8, Ordering::Release);
     }
 
+    /// Sets whether the node is unready because a topic in `create.topics` is missing.
+    #[doc(hidden)]
+    pub fn wait_for_topics(&self, is_waiting: bool) {
+        self.lacks_topics.store(is_waiting, Ordering::Release);
+    }
+
     /// From here on their state is told, too.
     pub fn show_log_dirs(&self, partitions: &Arc<Partitions>) {
         // A node has one table for its life.
@@ -69,6 +76,7 @@ impl Readiness {
         let contact = self.metadata.get().map(MetadataHandle::contact);
         match status(self.phase(), contact.unwrap_or_default()) {
             READY if self.has_degraded_disk() => "stalled disk",
+            READY if self.lacks_topics.load(Ordering::Acquire) => "waiting for declared topics",
             status => status,
         }
     }

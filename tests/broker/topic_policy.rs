@@ -1,0 +1,51 @@
+//! The topic policy and declared topics on real brokers.
+
+use std::time::{Duration, Instant};
+
+use dohle::Embedded;
+use dohle::controller::command::CreatableTopic;
+use dohle::error::ErrorCode;
+
+use crate::TestNode;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_broker_starts_with_its_declared_topics_and_enforces_the_policy() {
+    let broker = TestNode::start(&[
+        ("create.topics", "app-a:3:retention.ms=1d,app-b:1:1:compact"),
+        ("topic.policy.name.pattern", "app-.*"),
+    ]);
+    let image = broker.node.metadata();
+    assert_eq!(image.topic("app-a").unwrap().partition_count(), 3);
+    assert!(image.topic("app-b").is_some());
+    // Automatic creation follows the declaration, too.
+    assert_eq!(broker.node.creatable_topic("app-a").num_partitions, 3);
+
+    let rejected = broker
+        .node
+        .make_topic(CreatableTopic::with_defaults("other"))
+        .await;
+    assert_eq!(rejected.unwrap_err().error, ErrorCode::PolicyViolation);
+    broker
+        .node
+        .make_internal_topic("__consumer_offsets")
+        .await
+        .unwrap();
+}
+
+#[test]
+fn a_cluster_creates_a_declared_topic_once_enough_brokers_are_active() {
+    let builder = Embedded::builder().brokers(3);
+    let cluster = builder.set("create.topics", "orders:2:3").start().unwrap();
+    let node = &cluster.broker(1).unwrap().node;
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while node.metadata().topic("orders").is_none() {
+        assert!(Instant::now() < deadline, "the topic was not created");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let image = node.metadata();
+    let topic = image.topic("orders").unwrap();
+    assert_eq!(
+        (topic.partition_count(), topic.replication_factor()),
+        (2, 3)
+    );
+}
