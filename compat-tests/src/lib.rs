@@ -16,6 +16,7 @@ pub mod hostile_frames;
 pub mod kafka_log;
 pub mod kafka_release;
 pub mod kcat;
+pub mod kdc;
 pub mod kill_loop;
 pub mod manual;
 pub mod netns;

@@ -35,6 +35,8 @@ const SOON: Duration = Duration::from_millis(10);
 /// A certificate that ends sooner is warned of, once a day.
 const EXPIRES_SOON: Duration = Duration::from_secs(14 * 24 * 3600);
 const WARN_EVERY: Duration = Duration::from_secs(24 * 3600);
+/// The key of keytab errors in `Warned`. No certificate expires at this time.
+const KEYTAB_WARNING: i64 = i64::MIN;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SecurityError {
@@ -348,6 +350,11 @@ fn look_after(node: &Node, listeners: &Secured, warned: &mut Warned) {
                 dohle_base::error!(%listener, %error, "cannot reload PLAIN users for listener; keeping the previous users");
             }
             Err(_) => {}
+        }
+        if let Err(error) = security.refresh_keytab(&config, listener)
+            && warned.is_due(listener, Some(KEYTAB_WARNING), Instant::now())
+        {
+            dohle_base::error!(%listener, %error, "cannot reload Kerberos keytab; keeping the previous keys");
         }
         let Some((tls, _)) = &security.tls else {
             continue;

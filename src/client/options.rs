@@ -195,9 +195,15 @@ impl LoginParts {
             match class.rsplit('.').next() {
                 Some("ScramLoginModule") => "SCRAM-SHA-256",
                 Some("OAuthBearerLoginModule") => "OAUTHBEARER",
+                Some("Krb5LoginModule") => "GSSAPI",
                 _ => "PLAIN",
             }
         });
+        if mechanism == "GSSAPI" {
+            let why = "dohle's commands and cluster links cannot log in with GSSAPI (Kerberos); use SCRAM with a password or a \
+                       delegation token, or use Kafka's tools";
+            return Err(invalid("sasl.mechanism", why));
+        }
         if mechanism == "OAUTHBEARER" {
             return self.bearer();
         }
@@ -326,6 +332,7 @@ mod tests {
             ("security.protocol=SASL_SSL|sasl.password=hush".to_owned(), "sasl.username"),
             ("security.protocol=SASL_SSL|sasl.mechanism=GSSAPI|sasl.username=a|sasl.password=hush".to_owned(), "sasl.mechanism"),
             ("security.protocol=SASL_SSL|sasl.mechanism=OAUTHBEARER".to_owned(), "sasl.oauthbearer.token.endpoint.url"),
+            ("security.protocol=SASL_SSL|sasl.jaas.config=a.Krb5LoginModule required;".to_owned(), "sasl.mechanism"),
             ("request.timeout.ms=soon".to_owned(), "request.timeout.ms"),
             ("bootstrap.servers=".to_owned(), "bootstrap.servers"),
         ];

@@ -7,6 +7,8 @@ const LONGEST: usize = 200;
 #[derive(Debug, Default)]
 pub struct FailedLogin {
     pub(crate) why: &'static str,
+    /// Explains `why` with the names and numbers involved.
+    pub(crate) detail: Option<String>,
     pub(crate) user: Option<String>,
     pub(crate) mechanism: Option<String>,
     /// The name in the client's certificate, as `ssl.principal.mapping.rules` are given it.
@@ -30,7 +32,11 @@ impl fmt::Display for FailedLogin {
             (None, Some(certificate)) => write!(f, "the client with certificate {certificate}")?,
             (None, None) => f.write_str("the client")?,
         }
-        write!(f, " failed to authenticate: {}", self.why)
+        write!(f, " failed to authenticate: {}", self.why)?;
+        match &self.detail {
+            Some(detail) => write!(f, ": {detail}"),
+            None => Ok(()),
+        }
     }
 }
 

@@ -17,6 +17,7 @@ pub mod https;
 mod https_client;
 #[doc(hidden)]
 pub mod in_process;
+mod kerberos;
 mod kernel_tls;
 pub(crate) mod keystore;
 pub mod listener;
@@ -30,6 +31,7 @@ pub mod oauth_tokens;
 mod outbox;
 mod pipeline;
 pub mod same_site;
+mod sasl_exchange;
 pub mod server_certificates;
 mod server_key;
 #[doc(hidden)]

@@ -20,7 +20,9 @@ use super::tls::{self};
 use crate::connection::Closed;
 use crate::failed_login::FailedLogin;
 use crate::http_client::{ClientTls, has_scheme};
+use crate::kerberos::Kerberos;
 use crate::oauth_keys::Authority;
+use crate::sasl_exchange::SaslMechanism;
 use crate::tls::{HandshakeThread, ListenerUsers, Tls, TlsError, authorities};
 use dohle_base::config::{
     BrokerConfig, BrokerOptions, ClientAuth, PAGES, Password, SecurityProtocol,
@@ -50,7 +52,11 @@ pub type Secured = Vec<(String, Arc<ListenerSecurity>)>;
 /// How clients log in.
 #[derive(Debug)]
 pub struct Sasl {
+    /// All mechanisms in `sasl.enabled.mechanisms`.
+    pub(crate) enabled: Vec<SaslMechanism>,
+    /// The enabled mechanisms other than GSSAPI.
     pub(crate) mechanisms: Vec<Mechanism>,
+    kerberos: Option<Kerberos>,
     /// As the options have them now.
     pub(crate) plain_users: ArcSwap<PlainUsers>,
     /// Who judges the tokens of OAUTHBEARER, where that is enabled.
@@ -60,7 +66,7 @@ pub struct Sasl {
     /// How long who failed waits to hear it.
     pub(crate) failure_delay: Duration,
     /// How long a login holds, by mechanism.
-    pub(crate) max_reauth: Vec<(Mechanism, Duration)>,
+    pub(crate) max_reauth: Vec<(SaslMechanism, Duration)>,
 }
 
 pub struct ListenerSecurity {
@@ -279,11 +285,28 @@ impl ListenerSecurity {
         Ok(is_new)
     }
 
+    pub(crate) fn kerberos(&self) -> Option<&Kerberos> {
+        self.sasl.as_ref()?.kerberos.as_ref()
+    }
+
+    /// Reloads the keytab and the Kerberos options if they have changed. After an error, the previous ones stay in use.
+    #[doc(hidden)]
+    pub fn refresh_keytab(
+        &self,
+        config: &BrokerConfig,
+        name: &str,
+    ) -> Result<(), ListenerSecurityError> {
+        match self.kerberos() {
+            Some(kerberos) => kerberos.refresh(config, name).map(drop),
+            None => Ok(()),
+        }
+    }
+
     /// Whether the options name other mechanisms than clients log in by until the listener is opened again.
     pub fn has_other_mechanisms(&self, config: &BrokerConfig, name: &str) -> bool {
         let wanted = config.for_listener(name, None).sasl_enabled_mechanisms;
-        let wanted = wanted.iter().map(|name| Mechanism::named(name));
-        let has = |sasl: &Sasl| wanted.ne(sasl.mechanisms.iter().copied().map(Some));
+        let wanted = wanted.iter().map(|name| SaslMechanism::named(name));
+        let has = |sasl: &Sasl| wanted.ne(sasl.enabled.iter().copied().map(Some));
         self.sasl.as_ref().is_some_and(has)
     }
 
@@ -402,16 +425,22 @@ fn faults_of_logins(of: Of<'_>, options: &BrokerOptions) -> Vec<ListenerSecurity
 
 fn sasl(of: Of<'_>, options: &BrokerOptions) -> Result<Sasl, ListenerSecurityError> {
     const ENABLED: &str = "sasl.enabled.mechanisms";
-    let mut mechanisms = Vec::new();
+    let mut enabled = Vec::new();
     for name in &options.sasl_enabled_mechanisms {
-        let known = "use PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER";
-        let found = Mechanism::named(name);
+        let known = "use PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or GSSAPI";
+        let found = SaslMechanism::named(name);
         let refused = || of.fault(ENABLED, format!("{name} is not supported; {known}"));
-        mechanisms.push(found.ok_or_else(refused)?);
+        enabled.push(found.ok_or_else(refused)?);
     }
-    if mechanisms.is_empty() {
+    if enabled.is_empty() {
         return Err(of.fault(ENABLED, "a SASL listener requires at least one mechanism"));
     }
+    let names = options.sasl_enabled_mechanisms.iter();
+    let mechanisms: Vec<Mechanism> = names.filter_map(|name| Mechanism::named(name)).collect();
+    let kerberos = match enabled.contains(&SaslMechanism::Gssapi) {
+        true => Some(Kerberos::new(of.config, of.listener)?),
+        false => None,
+    };
     let plain_users = match mechanisms.contains(&Mechanism::Plain) {
         true => plain_users(of)?,
         false => PlainUsers::default(),
@@ -420,7 +449,7 @@ fn sasl(of: Of<'_>, options: &BrokerOptions) -> Result<Sasl, ListenerSecurityErr
         true => Some(Arc::new(authority(of)?)),
         false => None,
     };
-    let max_reauth = mechanisms.iter().map(|mechanism| {
+    let max_reauth = enabled.iter().map(|mechanism| {
         let name = Some(mechanism.name());
         let options = Of {
             mechanism: name,
@@ -431,7 +460,9 @@ fn sasl(of: Of<'_>, options: &BrokerOptions) -> Result<Sasl, ListenerSecurityErr
     });
     Ok(Sasl {
         max_reauth: max_reauth.collect(),
+        enabled,
         mechanisms,
+        kerberos,
         plain_users: ArcSwap::from_pointee(plain_users),
         bearers,
         max_receive_size: options.sasl_server_max_receive_size,

@@ -3,7 +3,7 @@
 //! The sequence is ApiVersions, SaslHandshake, then SASL tokens. After a v1 handshake the tokens arrive in SaslAuthenticate; after
 //! a v0 handshake they arrive as raw frames. No other request is accepted until authentication completes. A client may later
 //! re-authenticate on the same connection as the same user (KIP-368). Nodes of the cluster can authenticate on every listener, using
-//! a separate mechanism.
+//! a separate mechanism. Some GSSAPI clients skip the handshake and start with a raw token, which Kafka accepted before 4.0.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use super::failed_login::{self};
 use crate::connection::Closed;
 use crate::failed_login::FailedLogin;
 use crate::listener_security::{ListenerSecurity, Sasl};
+use crate::sasl_exchange::{Exchange, SaslMechanism};
 use dohle_api::{self as api, Api, Response, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
@@ -28,11 +29,10 @@ use dohle_protocol::messages::{ApiVersionsRequest, StrBytes};
 use dohle_runtime::{Node, wall_clock};
 use dohle_security::delegation_token::DelegationToken;
 use dohle_security::jaas::PlainUsers;
+use dohle_security::kerberos::INITIAL_TOKEN_TAG;
 use dohle_security::oauth::Bearers;
 use dohle_security::peer_login::{End, KnownKeys};
-use dohle_security::sasl::{
-    Accounts, Identity, Login as Exchange, Mechanism, Refusal, SHOWS_OLD_KEY, Step,
-};
+use dohle_security::sasl::{Accounts, Identity, Mechanism, Refusal, SHOWS_OLD_KEY, Step};
 use dohle_security::scram::{ScramCredential, ScramMechanism};
 use dohle_security::{Principal, peer_login};
 
@@ -59,7 +59,7 @@ struct Tokens {
 
 #[derive(Clone)]
 struct Inside {
-    mechanism: Mechanism,
+    mechanism: SaslMechanism,
     is: Principal,
     /// It showed a delegation token.
     by_token: bool,
@@ -163,6 +163,19 @@ fn delayed(response: Response, by: Duration) -> ServedRequest {
     })
 }
 
+fn principal_changed(old: &Principal, new: &Principal) -> Refusal {
+    Refusal {
+        why: "the principal changed during re-authentication",
+        told: Some(format!(
+            "Cannot change principals during re-authentication from {}.{}: {}.{}",
+            old.kind(),
+            old.name(),
+            new.kind(),
+            new.name()
+        )),
+    }
+}
+
 impl Login {
     pub(crate) fn new(security: Arc<ListenerSecurity>, binding: Vec<u8>) -> Self {
         let stage = match security.protocol.has_sasl() {
@@ -187,6 +200,10 @@ impl Login {
     /// By when it has to be over, counted from the beginning of the connection.
     pub(crate) fn due(&self) -> Option<Duration> {
         self.is_outside().then_some(self.security.login_within)
+    }
+
+    fn failed_transiently(&self) -> bool {
+        matches!(&self.stage, Stage::Tokens(tokens) if tokens.exchange.failed_transiently())
     }
 
     fn is_outside(&self) -> bool {
@@ -215,7 +232,12 @@ impl Login {
             }
             Stage::Inside(inside) => (Some(inside.mechanism), Some(inside.is.name())),
         };
+        let failure = match &self.stage {
+            Stage::Tokens(tokens) => tokens.exchange.failure.as_ref(),
+            _ => None,
+        };
         Closed::Login(Box::new(FailedLogin {
+            detail: failure.and_then(|failure| failure.detail.clone()),
             user: user.map(failed_login::shown),
             mechanism: mechanism.map(|mechanism| mechanism.name().to_owned()),
             ..FailedLogin::new(why)
@@ -229,6 +251,16 @@ impl Login {
         from: SocketAddr,
         frame: Bytes,
     ) -> Result<FrameOutcome, Closed> {
+        if matches!(self.stage, Stage::Outside)
+            && frame.first() == Some(&INITIAL_TOKEN_TAG)
+            && self.security.kerberos().is_some()
+        {
+            self.stage = Stage::Tokens(Tokens {
+                exchange: Exchange::new(SaslMechanism::Gssapi),
+                framed: false,
+                again: None,
+            });
+        }
         if matches!(&self.stage, Stage::Tokens(tokens) if !tokens.framed) {
             return self.on_bare_token(node, from, &frame);
         }
@@ -273,14 +305,14 @@ impl Login {
         let version = header.api_version;
         let (api, request) = api::read::<SaslHandshakeRequest>(SASL_HANDSHAKE, version, body)?;
         let enabled = match &self.security.sasl {
-            Some(sasl) => sasl.mechanisms.as_slice(),
+            Some(sasl) => sasl.enabled.as_slice(),
             None => &[],
         };
         let wanted = match request.mechanism.as_str() {
             name if version > 0 && Mechanism::of_servers(name).is_some() => {
-                Mechanism::of_servers(name)
+                Mechanism::of_servers(name).map(SaslMechanism::Other)
             }
-            name => Mechanism::named(name).filter(|wanted| enabled.contains(wanted)),
+            name => SaslMechanism::named(name).filter(|wanted| enabled.contains(wanted)),
         };
         if wanted.is_none() && matches!(self.stage, Stage::Open) {
             // Nobody logs in here: its API says so.
@@ -346,7 +378,7 @@ impl Login {
         let server_key = image
             .security()
             .server_key()
-            .filter(|_| mechanism == Mechanism::Server);
+            .filter(|_| mechanism == SaslMechanism::Other(Mechanism::Server));
         let sasl = self.security.sasl.as_ref();
         let accounts = KnownAccounts {
             me: node.id,
@@ -359,24 +391,15 @@ impl Login {
             sasl,
             plain_users: sasl.map_or_else(Arc::default, |sasl| sasl.plain_users.load_full()),
         };
-        let mut stepped = tokens.exchange.step(token, &accounts, &random);
+        let kerberos = self.security.kerberos();
+        let mut stepped = tokens.exchange.step(token, &accounts, kerberos, &random);
         if stepped == Err(SHOWS_OLD_KEY) {
             node.own_keys.note_unheard();
         }
         if let (Ok(Step { is: Some(is), .. }), Some(before)) = (&stepped, &tokens.again)
             && !is.principal.is_same_user(&before.is)
         {
-            let (old, new) = (&before.is, &is.principal);
-            stepped = Err(Refusal {
-                why: "the principal changed during re-authentication",
-                told: Some(format!(
-                    "Cannot change principals during re-authentication from {}.{}: {}.{}",
-                    old.kind(),
-                    old.name(),
-                    new.kind(),
-                    new.name()
-                )),
-            });
+            stepped = Err(principal_changed(&before.is, &is.principal));
         }
         if stepped.as_ref().is_ok_and(|step| step.doubled_nonce)
             && self.security.is_first_old_client(from.ip())
@@ -442,6 +465,10 @@ impl Login {
                     is = Some(who.principal);
                 }
             }
+            // Clients treat an authentication error as fatal, but reconnect after a closed connection.
+            Err(refusal) if self.failed_transiently() => {
+                return Err(self.kept_out(refusal.why));
+            }
             Err(refusal) => {
                 response.error_code = ErrorCode::SaslAuthenticationFailed.code();
                 let told = refusal.told.unwrap_or_else(|| self.told());
@@ -494,13 +521,18 @@ impl Login {
         }
         let api = api::find(SASL_AUTHENTICATE)
             .ok_or_else(|| self.kept_out("the SaslAuthenticate API is not available"))?;
+        // In raw framing, the last GSSAPI token gets no response, not even an empty one.
+        let is_silent = matches!(&self.stage, Stage::Inside(inside) if inside.mechanism == SaslMechanism::Gssapi);
         let mut answer = BytesMut::with_capacity(4 + step.answer.len());
         answer.put_u32(u32::try_from(step.answer.len()).unwrap_or(0));
         answer.put_slice(&step.answer);
         Ok(FrameOutcome::Answered(Answered {
             api,
             version: 0,
-            served: ready(answer.freeze().into()),
+            served: match is_silent {
+                true => Box::pin(std::future::ready(Ok(None))),
+                false => ready(answer.freeze().into()),
+            },
             is: step.is.map(|who| who.principal),
             refused: None,
         }))

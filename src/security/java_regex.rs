@@ -99,6 +99,19 @@ impl JavaRegex {
         Ok(replaced)
     }
 
+    /// Java's `replaceFirst`.
+    pub(crate) fn replace_first(&self, text: &str, replacement: &str) -> Result<String, Unusable> {
+        let found = self.part.captures_from_pos(text, 0);
+        let Some(found) = found.map_err(|_| Unusable)? else {
+            return Ok(text.to_owned());
+        };
+        let whole = found.get(0).ok_or(Unusable)?;
+        let mut replaced = text.get(..whole.start()).unwrap_or_default().to_owned();
+        self.expand(&found, replacement, &mut replaced)?;
+        replaced.push_str(text.get(whole.end()..).unwrap_or_default());
+        Ok(replaced)
+    }
+
     /// Whether something of what was found is in a replacement.
     pub(crate) fn is_used_by(&self, replacement: &str) -> Result<bool, Unusable> {
         let parts = self.parts(replacement)?;

@@ -13,6 +13,8 @@ pub mod http_login;
 pub mod jaas;
 pub mod java_regex;
 pub mod jwt;
+#[doc(hidden)]
+pub mod kerberos;
 pub mod key_schedule;
 pub mod names;
 pub mod oauth;

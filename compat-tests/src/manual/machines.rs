@@ -91,6 +91,8 @@ impl Machines {
             .args(program.get_args())
             .env("PATH", std::env::join_paths(path)?)
             .env("HOME", &home)
+            // Cargo's library path would give kcat a librdkafka without GSSAPI.
+            .env_remove("LD_LIBRARY_PATH")
             .current_dir(&home);
         Ok(command)
     }

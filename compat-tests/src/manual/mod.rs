@@ -20,7 +20,7 @@ use crate::scenarios::{Test, tools};
 use crate::{binary, netns, paths};
 
 /// What pages call that not every machine has.
-const PROGRAMS: &[&str] = &["curl", "kcat", "openssl", "keytool"];
+const PROGRAMS: &[&str] = &["curl", "kcat", "openssl", "keytool", "krb5kdc"];
 
 /// Cargo has built the program that is tried; `cargo run --release` starts it.
 const CARGO: &str = r#"#!/bin/sh

@@ -44,6 +44,7 @@ pub mod rolling;
 pub mod security;
 mod security_certificates;
 mod security_changes;
+mod security_kerberos;
 mod security_quotas;
 mod security_tokens;
 pub mod seek;
@@ -354,6 +355,7 @@ pub fn listed() -> Vec<Test> {
     tests.extend(security_changes::listed());
     tests.extend(security_certificates::listed());
     tests.extend(security_tokens::listed());
+    tests.extend(security_kerberos::listed());
     tests.extend(security_quotas::listed());
     tests.extend(registry::listed());
     tests.extend(replication::listed());

@@ -181,6 +181,19 @@ impl BrokerConfig {
         security::for_listener(&self.options, own, listener, mechanism)
     }
 
+    /// The service options, with the listener's own `sasl.kerberos.*` values applied.
+    #[doc(hidden)]
+    pub fn services_for_listener(&self, listener: &str) -> ServiceOptions {
+        let mut services = self.services.clone();
+        for (name, value) in self.own_of(listener) {
+            if name.starts_with("sasl.kerberos.") {
+                // The value was validated when it was set.
+                let _ = services.set(name, value);
+            }
+        }
+        services
+    }
+
     /// Options of single listeners, by their whole names: what is not a secret with its value.
     pub fn of_listeners(&self) -> impl Iterator<Item = (&str, Origin, Option<&str>)> {
         self.of_listeners.iter().map(|(name, (origin, value))| {

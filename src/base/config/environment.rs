@@ -166,6 +166,10 @@ pub(super) fn options(
     if let Some(separators) = script.get("KAFKA_CREATE_TOPICS_SEPARATOR") {
         found.split_declared_topics(separators);
     }
+    let java_options = script.get(JAVA_OPTIONS).unwrap_or_default();
+    found
+        .defaults
+        .extend(jaas_file::kerberos_settings(java_options));
     let password = script.value(CONTROLLER_PASSWORD)?;
     let password = password.trim_end_matches(['\r', '\n']);
     found.controller_password = (!password.is_empty()).then(|| password.to_owned());
@@ -297,7 +301,8 @@ fn is_known(option: &str) -> bool {
 
 /// A pod finds there where services are, one of the name `kafka` among them.
 fn is_of_kubernetes(name: &str, value: &str) -> bool {
-    value.starts_with("tcp://") || name.contains("SERVICE_") || name.starts_with("PORT_")
+    let is_service = name.contains("SERVICE_") && !name.ends_with("KERBEROS_SERVICE_NAME");
+    value.starts_with("tcp://") || is_service || name.starts_with("PORT_")
 }
 
 impl FromEnvironment {
@@ -624,6 +629,12 @@ mod tests {
             Some("own")
         );
         assert_eq!(of(file, "KafkaServer").unwrap_err().0, "KAFKA_OPTS");
+    }
+
+    #[test]
+    fn the_kerberos_service_name_is_not_a_kubernetes_variable() {
+        let found = found("KAFKA_SASL_KERBEROS_SERVICE_NAME=kafka");
+        assert_eq!(found.get("sasl.kerberos.service.name"), Some("kafka"));
     }
 
     #[test]

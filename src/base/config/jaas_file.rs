@@ -1,14 +1,23 @@
 //! Converts a JAAS file into settings. The file is named in `KAFKA_OPTS`: `-Djava.security.auth.login.config=/etc/kafka/kafka_server_jaas.conf`.
 //!
-//! The section `KafkaServer` applies to every listener, and a section such as `sasl_ssl.KafkaServer` to one. Only the PLAIN users are
-//! read: brokers authenticate to each other automatically, and the other sections are for clients.
+//! The section `KafkaServer` applies to every listener, and a section such as `sasl_ssl.KafkaServer` to one. Only the PLAIN users and the
+//! Kerberos module are read: brokers authenticate to each other automatically, and the other sections are for clients.
 
 use super::login_module::LoginModule;
 use super::stream_tokenizer::{StreamTokenizer, Token};
 
 const PROPERTY: &str = "-Djava.security.auth.login.config=";
 const SECTION: &str = "KafkaServer";
-const PLAIN: &str = ".PlainLoginModule";
+/// For each login module: the end of its class name, its mechanism, and the option that applies it to all listeners.
+const MODULES: [(&str, &str, &str); 2] = [
+    (".PlainLoginModule", "plain", "sasl.jaas.config"),
+    (".Krb5LoginModule", "gssapi", "sasl.kerberos.jaas.config"),
+];
+/// Java's Kerberos system properties, and the options that correspond to them.
+const KERBEROS_PROPERTIES: [(&str, &str); 2] = [
+    ("-Djava.security.krb5.conf=", "sasl.kerberos.krb5.conf"),
+    ("-Djava.security.krb5.realm=", "sasl.kerberos.default.realm"),
+];
 
 /// The file that options of Java name, if they do.
 pub(super) fn named_by(java_options: &str) -> Option<&str> {
@@ -17,6 +26,20 @@ pub(super) fn named_by(java_options: &str) -> Option<&str> {
     // Two equals signs say that no other file counts; a file may be written as a URL.
     let file = file.trim_start_matches('=').trim_matches(['"', '\'']);
     Some(file.strip_prefix("file:").unwrap_or(file))
+}
+
+/// The settings that correspond to the Kerberos system properties among Java's options.
+pub(super) fn kerberos_settings(java_options: &str) -> Vec<(String, String)> {
+    let settings = KERBEROS_PROPERTIES.iter().filter_map(|(property, option)| {
+        let mut words = java_options.split_whitespace();
+        let value =
+            words.find_map(|word| word.trim_matches(['"', '\'']).strip_prefix(*property))?;
+        Some((
+            (*option).to_owned(),
+            value.trim_matches(['"', '\'']).to_owned(),
+        ))
+    });
+    settings.collect()
 }
 
 /// Options and their values. An error never has a password in it.
@@ -28,12 +51,11 @@ pub(super) fn settings(text: &str) -> Result<Vec<(String, String)>, &'static str
             return Err("expected a JAAS section of the form Name { … };");
         };
         let modules = modules(&mut tokens)?;
-        let Some(option) = option(&name) else {
-            continue;
-        };
-        let mut modules = modules.into_iter();
-        if let Some(users) = modules.find(|module| module.class.ends_with(PLAIN)) {
-            found.push((option, users.written()));
+        for (class, mechanism, shared_option) in MODULES {
+            let module = modules.iter().find(|module| module.class.ends_with(class));
+            found.extend(
+                option(&name, mechanism, shared_option).zip(module.map(LoginModule::written)),
+            );
         }
     }
     Ok(found)
@@ -56,12 +78,14 @@ fn modules(tokens: &mut StreamTokenizer<'_>) -> Result<Vec<LoginModule>, &'stati
 }
 
 /// `None`: the section is for clients.
-fn option(section: &str) -> Option<String> {
+fn option(section: &str, mechanism: &str, shared_option: &str) -> Option<String> {
     if section == SECTION {
-        return Some("sasl.jaas.config".to_owned());
+        return Some(shared_option.to_owned());
     }
     let listener = section.strip_suffix(SECTION)?.strip_suffix('.')?;
-    Some(format!("listener.name.{listener}.plain.sasl.jaas.config"))
+    Some(format!(
+        "listener.name.{listener}.{mechanism}.sasl.jaas.config"
+    ))
 }
 
 #[cfg(test)]
@@ -82,6 +106,33 @@ mod tests {
         for (options, expected) in table {
             assert_eq!(named_by(options), expected, "{options}");
         }
+    }
+
+    #[test]
+    fn kerberos_modules_and_properties_become_settings() {
+        let kerberos = "a.Krb5LoginModule required useKeyTab=true keyTab=\"/k\" principal=\"*\";";
+        let text = format!(
+            "KafkaServer {{ {kerberos} a.PlainLoginModule required; }}; in.KafkaServer {{ {kerberos} }}; Client {{ {kerberos} }};"
+        );
+        let found = settings(&text).unwrap();
+        let names: Vec<&str> = found.iter().map(|(name, _)| name.as_str()).collect();
+        assert_eq!(
+            names,
+            [
+                "sasl.jaas.config",
+                "sasl.kerberos.jaas.config",
+                "listener.name.in.gssapi.sasl.jaas.config"
+            ]
+        );
+        assert_eq!(
+            LoginModule::parse(&found[1].1),
+            LoginModule::parse(kerberos)
+        );
+        let found = kerberos_settings("-Xmx1g -Djava.security.krb5.conf=/a");
+        assert_eq!(
+            found,
+            [("sasl.kerberos.krb5.conf".to_owned(), "/a".to_owned())]
+        );
     }
 
     #[test]

@@ -233,7 +233,11 @@ impl BrokerConfig {
 
 /// Whether a value set for one listener is one that the option takes.
 pub(super) fn check_own(name: &str, value: &str) -> Result<(), InvalidConfig> {
-    match own_option(name).and_then(|own| BrokerOptions::default().set(own.spec.name, value)) {
+    let set = |own: OwnOption<'_>| {
+        let outcome = BrokerOptions::default().set(own.spec.name, value);
+        outcome.or_else(|| super::ServiceOptions::default().set(own.spec.name, value))
+    };
+    match own_option(name).and_then(set) {
         Some(set) => set,
         None => Ok(()),
     }

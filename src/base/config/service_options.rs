@@ -1,7 +1,7 @@
 //! The broker options that were added after `BrokerOptions` was released. A new broker option is one row in this table.
 //!
 //! Programs can construct and destructure `BrokerOptions`, so a new field there would break them. This struct is non-exhaustive.
-//! Rows have the format of `broker_options`. They cannot be set for a single listener.
+//! Rows have the format of `broker_options`. Only the `sasl.kerberos.*` options can be set for a single listener.
 
 use std::path::PathBuf;
 
@@ -58,6 +58,11 @@ option_table! {
         follower_fetch_last_tiered_offset_enable: bool = "follower.fetch.last.tiered.offset.enable" "false" Any, None, ClusterWide, [] "Whether an empty replica of a tiered topic starts at the first offset that is not yet uploaded, instead of the leader's first local offset.";
         sasl_oauthbearer_groups_claim_name: Option<String> = "sasl.oauthbearer.groups.claim.name" "" Any, None, ReadOnly, [] "The claim of an OAuth token that lists the user's groups, which ACLs and super.users name as Group:NAME. Dots select a nested claim, as in realm_access.roles. Applies to all listeners. If unset, users have no groups.";
         sasl_oauthbearer_groups_claim_delimiter: String = "sasl.oauthbearer.groups.claim.delimiter" "," Any, None, ReadOnly, [] "The separator between groups, if the groups claim is a string instead of an array. The word space stands for a space.";
+        sasl_kerberos_service_name: Option<String> = "sasl.kerberos.service.name" "" Any, None, PerBroker, [] "The first component of the broker's Kerberos principal, usually kafka. If the JAAS principal is *, the broker accepts only tickets for this service.";
+        sasl_kerberos_principal_to_local_rules: Vec<String> = "sasl.kerberos.principal.to.local.rules" "DEFAULT" Any, None, PerBroker, [] "The rules that map Kerberos principals to user names. The first rule that applies decides. DEFAULT maps a principal of the default realm to its first component.";
+        sasl_kerberos_jaas_config: Option<Password> = "sasl.kerberos.jaas.config" "" Any, None, ReadOnly, [] "The Krb5LoginModule entry for GSSAPI listeners that have none in sasl.jaas.config. The KafkaServer section of a JAAS file sets this option.";
+        sasl_kerberos_default_realm: Option<String> = "sasl.kerberos.default.realm" "" Any, None, ReadOnly, [] "The realm that the mapping rule DEFAULT accepts. If unset, default_realm in krb5.conf applies, and otherwise the realm of the broker's principal.";
+        sasl_kerberos_krb5_conf: Option<PathBuf> = "sasl.kerberos.krb5.conf" "" Any, None, ReadOnly, [] "The krb5.conf file from which the broker reads default_realm and clockskew. If unset, /etc/krb5.conf is read if it exists.";
         schema_registry_listen: String = "schema.registry.listen" "" Any, None, ReadOnly, [] "An additional host:port for the schema registry's API, such as :8081. It has the TLS settings and logins of http.listen, which always serves that API.";
         schema_registry_max_bytes: i64 = "schema.registry.max.bytes" "268435456" AtLeast(0), Bytes, ClusterWide, [] "The approximate memory that the schema registry's subjects may use on each broker. Registrations beyond this limit are rejected.";
         create_topics: Option<DeclaredTopics> = "create.topics" "" Any, None, ReadOnly, [] "Comma-separated topics to create at startup if they are missing, as NAME:PARTITIONS:REPLICAS:CONFIG=VALUE. Only the name is required. Existing topics are never changed.";

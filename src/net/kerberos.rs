@@ -1,0 +1,447 @@
+//! Loads a listener's keytab and `krb5.conf`, reloads them when they change, and supplies the clock, randomness and replay cache for
+//! `dohle_security::kerberos`.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use ring::rand::{SecureRandom as _, SystemRandom};
+
+use crate::listener_security::ListenerSecurityError;
+use dohle_base::config::{BrokerConfig, LoginModule};
+use dohle_runtime::wall_clock;
+use dohle_security::kerberos::krb5_conf::{self, Directive};
+use dohle_security::kerberos::{
+    Acceptor, Failure, Inputs, MECHANISM, Random, ReplayCache, Service, ServiceSettings,
+    ShortNameRules,
+};
+use dohle_security::sasl::Step;
+
+const JAAS: &str = "sasl.jaas.config";
+const SHARED_JAAS: &str = "sasl.kerberos.jaas.config";
+const RULES: &str = "sasl.kerberos.principal.to.local.rules";
+const SERVICE_NAME: &str = "sasl.kerberos.service.name";
+const KRB5_CONF: &str = "sasl.kerberos.krb5.conf";
+
+const SYSTEM_KRB5_CONF: &str = "/etc/krb5.conf";
+const MAX_KRB5_CONF_FILES: usize = 100;
+const MAX_FILE_BYTES: u64 = 16 << 20;
+
+/// How often failed logins may cause the keytab to be read.
+const MIN_RELOAD_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Shared by all listeners, so that a request captured on one cannot be replayed on another.
+static REPLAY_CACHE: Mutex<ReplayCache> = Mutex::new(ReplayCache::new(1_000_000));
+
+/// The GSSAPI mechanism of one listener.
+pub(crate) struct Kerberos {
+    service: ArcSwap<Service>,
+    /// The inputs of `service`. The lock also serializes reloads.
+    loaded: Mutex<Loaded>,
+}
+
+struct Loaded {
+    options: Options,
+    keytab: Vec<u8>,
+    checked: Instant,
+}
+
+impl fmt::Debug for Kerberos {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Kerberos").finish_non_exhaustive()
+    }
+}
+
+impl Kerberos {
+    pub(crate) fn new(
+        config: &BrokerConfig,
+        listener: &str,
+    ) -> Result<Self, ListenerSecurityError> {
+        let options = Options::read(config, listener)?;
+        let keytab = options.read_keytab()?;
+        Ok(Self {
+            service: ArcSwap::from_pointee(options.service(&keytab)?),
+            loaded: Mutex::new(Loaded {
+                options,
+                keytab,
+                checked: Instant::now(),
+            }),
+        })
+    }
+
+    /// Returns whether the keytab or the options have changed. After an error, the previous ones stay in use.
+    pub(crate) fn refresh(
+        &self,
+        config: &BrokerConfig,
+        listener: &str,
+    ) -> Result<bool, ListenerSecurityError> {
+        let options = Options::read(config, listener)?;
+        self.reload(&mut self.loaded.lock(), options)
+    }
+
+    fn reload(&self, loaded: &mut Loaded, options: Options) -> Result<bool, ListenerSecurityError> {
+        let keytab = options.read_keytab()?;
+        if keytab == loaded.keytab && options == loaded.options {
+            return Ok(false);
+        }
+        self.service.store(options.service(&keytab)?.into());
+        dohle_base::info!(keytab = %options.keytab.display(), "reloaded Kerberos keytab");
+        (loaded.options, loaded.keytab) = (options, keytab);
+        Ok(true)
+    }
+
+    /// The KDC uses a new key at once, and Java clients do not retry a failed login, so waiting for the periodic refresh is too slow.
+    fn reload_after_failure(&self) {
+        let loaded = self.loaded.try_lock();
+        if let Some(mut loaded) =
+            loaded.filter(|loaded| loaded.checked.elapsed() >= MIN_RELOAD_INTERVAL)
+        {
+            let options = loaded.options.clone();
+            // The periodic refresh reports errors.
+            let _ = self.reload(&mut loaded, options);
+            loaded.checked = Instant::now();
+        }
+    }
+
+    pub(crate) fn step(
+        &self,
+        acceptor: &mut Acceptor,
+        token: &[u8],
+        random: &Random,
+    ) -> Result<Step, Failure> {
+        let step = |acceptor: &mut Acceptor| {
+            let service = self.service.load_full();
+            let inputs = Inputs {
+                service: &service,
+                remember: &|used| REPLAY_CACHE.lock().insert(used),
+                now: wall_clock().0 / 1000,
+                random,
+            };
+            acceptor.step(token, &inputs)
+        };
+        match step(acceptor) {
+            // Only the first token fails in this way, so the exchange can start again.
+            Err(failure) if failure.cause.suggests_stale_keytab() => {
+                self.reload_after_failure();
+                *acceptor = Acceptor::default();
+                step(acceptor)
+            }
+            outcome => outcome,
+        }
+    }
+}
+
+/// `None` if the system's random number generator fails.
+pub(crate) fn random() -> Option<Random> {
+    let (generator, mut random) = (SystemRandom::new(), Random::default());
+    generator.fill(&mut random.subkey).ok()?;
+    generator.fill(&mut random.confounder).ok()?;
+    Some(random)
+}
+
+#[derive(Clone, PartialEq)]
+struct Options {
+    keytab: PathBuf,
+    settings: ServiceSettings,
+    rules: Vec<String>,
+    /// The full names under which the login module and the rules are set, for errors.
+    jaas_option: String,
+    rules_option: String,
+}
+
+fn fault(option: &str, why: impl fmt::Display) -> ListenerSecurityError {
+    ListenerSecurityError::Option {
+        option: option.to_owned(),
+        why: why.to_string(),
+    }
+}
+
+impl Options {
+    fn read(config: &BrokerConfig, listener: &str) -> Result<Self, ListenerSecurityError> {
+        let full_name = |option| config.name_where_set(listener, None, option);
+        let services = config.services_for_listener(listener);
+        let (jaas_option, module) = login_module(config, listener)?;
+        let required = |name: &str, example: &str| {
+            let value = module.options.get(name).filter(|value| !value.is_empty());
+            value.ok_or_else(|| {
+                fault(
+                    &jaas_option,
+                    format!("GSSAPI requires {name}=\"{example}\""),
+                )
+            })
+        };
+        let keytab = required("keyTab", "/path/to/kafka.keytab")?;
+        let keytab = PathBuf::from(keytab.strip_prefix("FILE:").unwrap_or(keytab));
+        let principal = required("principal", "kafka/HOST@REALM")?.clone();
+        let service_name = match (
+            module.options.get("serviceName"),
+            services.sasl_kerberos_service_name,
+        ) {
+            (Some(in_jaas), Some(name)) if *in_jaas != name => {
+                let why = format!(
+                    "{name} conflicts with serviceName=\"{in_jaas}\" in {jaas_option}; remove one of them"
+                );
+                return Err(fault(&full_name(SERVICE_NAME), why));
+            }
+            (in_jaas, name) => name.or_else(|| in_jaas.cloned()),
+        };
+        let mut settings = ServiceSettings {
+            principal,
+            service_name,
+            default_realm: services.sasl_kerberos_default_realm,
+            clock_skew_seconds: None,
+        };
+        let system_file = || Some(PathBuf::from(SYSTEM_KRB5_CONF)).filter(|path| path.exists());
+        if let Some(path) = services.sasl_kerberos_krb5_conf.or_else(system_file) {
+            let mut remaining_files = MAX_KRB5_CONF_FILES;
+            apply_krb5_conf(&path, &mut settings, &mut remaining_files)
+                .map_err(|why| fault(&full_name(KRB5_CONF), why))?;
+        }
+        Ok(Self {
+            keytab,
+            settings,
+            rules: services.sasl_kerberos_principal_to_local_rules,
+            jaas_option,
+            rules_option: full_name(RULES),
+        })
+    }
+
+    fn keytab_fault(&self, why: impl fmt::Display) -> ListenerSecurityError {
+        fault(
+            &self.jaas_option,
+            format!("{}: {why}", self.keytab.display()),
+        )
+    }
+
+    fn read_keytab(&self) -> Result<Vec<u8>, ListenerSecurityError> {
+        read_file(&self.keytab)
+            .map_err(|error| self.keytab_fault(format!("cannot read the keytab: {error}")))
+    }
+
+    fn service(&self, keytab: &[u8]) -> Result<Service, ListenerSecurityError> {
+        let rules =
+            ShortNameRules::parse(&self.rules).map_err(|why| fault(&self.rules_option, why))?;
+        Service::new(keytab, &self.settings, rules).map_err(|why| self.keytab_fault(why))
+    }
+}
+
+/// Returns the listener's Kerberos login module, with the name of the option that holds it.
+fn login_module(
+    config: &BrokerConfig,
+    listener: &str,
+) -> Result<(String, LoginModule), ListenerSecurityError> {
+    let own_option = format!("listener.name.{}.gssapi.{JAAS}", listener.to_lowercase());
+    let candidates = [
+        (
+            config.name_where_set(listener, Some(MECHANISM), JAAS),
+            config
+                .for_listener(listener, Some(MECHANISM))
+                .sasl_jaas_config,
+        ),
+        (
+            config.name_where_set(listener, None, SHARED_JAAS),
+            config
+                .services_for_listener(listener)
+                .sasl_kerberos_jaas_config,
+        ),
+    ];
+    for (option, text) in candidates {
+        let Some(text) = text else {
+            continue;
+        };
+        // Any other `sasl.jaas.config` may be meant for another mechanism.
+        let is_for_kerberos = option == own_option || option.ends_with(SHARED_JAAS);
+        match LoginModule::parse(text.text()) {
+            Ok(module) if module.class.ends_with(".Krb5LoginModule") => {
+                return Ok((option, module));
+            }
+            Ok(_) if is_for_kerberos => {
+                return Err(fault(
+                    &option,
+                    "the value must begin with com.sun.security.auth.module.Krb5LoginModule",
+                ));
+            }
+            Err(why) if is_for_kerberos || text.text().contains("Krb5LoginModule") => {
+                return Err(fault(&option, why));
+            }
+            _ => {}
+        }
+    }
+    Err(fault(
+        &config.name_where_set(listener, None, "sasl.enabled.mechanisms"),
+        format!(
+            "GSSAPI requires a keytab; set {own_option}, or use PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER instead"
+        ),
+    ))
+}
+
+/// Fills in the settings that have no value yet, so the first occurrence of a setting applies.
+fn apply_krb5_conf(
+    path: &Path,
+    settings: &mut ServiceSettings,
+    remaining_files: &mut usize,
+) -> Result<(), String> {
+    let too_many = || {
+        format!(
+            "{}: more than {MAX_KRB5_CONF_FILES} files are included; check for a cycle",
+            path.display()
+        )
+    };
+    *remaining_files = remaining_files.checked_sub(1).ok_or_else(too_many)?;
+    let bytes = read_file(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    for directive in krb5_conf::parse(&String::from_utf8_lossy(&bytes)) {
+        match directive {
+            Directive::DefaultRealm(realm) => {
+                settings
+                    .default_realm
+                    .get_or_insert_with(|| realm.to_owned());
+            }
+            Directive::ClockSkewSeconds(seconds) => {
+                settings.clock_skew_seconds.get_or_insert(seconds);
+            }
+            Directive::Include(file) => {
+                apply_krb5_conf(Path::new(file), settings, remaining_files)?
+            }
+            Directive::IncludeDirectory(directory) => {
+                for file in included_files(directory) {
+                    apply_krb5_conf(&file, settings, remaining_files)?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A missing directory counts as empty: a container often mounts only the host's main file.
+fn included_files(directory: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let entries = entries.filter(|entry| {
+        entry
+            .file_name()
+            .to_str()
+            .is_some_and(krb5_conf::is_included)
+    });
+    let mut files: Vec<PathBuf> = entries
+        .map(|entry| entry.path())
+        .filter(|path| path.is_file())
+        .collect();
+    files.sort();
+    files
+}
+
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?
+        .take(MAX_FILE_BYTES)
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 == MAX_FILE_BYTES {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::config::Origin;
+
+    const OWN_JAAS: &str = "listener.name.in.gssapi.sasl.jaas.config";
+    const MODULE: &str = "com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true";
+
+    /// A keytab with one AES-128 key for `k@R`.
+    fn keytab(version: u8) -> Vec<u8> {
+        let head = b"\x05\x02\0\0\0\x25\0\x01\0\x01R\0\x01k\0\0\0\x01\0\0\0\0";
+        [&head[..], &[version, 0, 17, 0, 16], &[version; 16]].concat()
+    }
+
+    fn config(options: &[(&str, &str)]) -> BrokerConfig {
+        let mut config = BrokerConfig::default();
+        for (name, value) in [(KRB5_CONF, "/dev/null")].iter().chain(options) {
+            config.set_static(name, value, Origin::File).unwrap();
+        }
+        config
+    }
+
+    #[test]
+    fn errors_name_the_option_and_the_cause() {
+        let missing = format!("{MODULE} keyTab=\"/missing\" principal=\"k@R\" serviceName=k;");
+        let incomplete = format!("{MODULE};");
+        let plain = "a.PlainLoginModule required;";
+        let table = [
+            (
+                vec![(JAAS, plain)],
+                "sasl.enabled.mechanisms: GSSAPI requires a keytab",
+            ),
+            (
+                vec![(OWN_JAAS, plain)],
+                "gssapi.sasl.jaas.config: the value must begin",
+            ),
+            (
+                vec![(JAAS, incomplete.as_str())],
+                "sasl.jaas.config: GSSAPI requires keyTab",
+            ),
+            (
+                vec![(JAAS, plain), (SHARED_JAAS, missing.as_str())],
+                "sasl.kerberos.jaas.config: /missing: cannot read",
+            ),
+            (
+                vec![(OWN_JAAS, missing.as_str()), (SERVICE_NAME, "x")],
+                "service.name: x conflicts",
+            ),
+        ];
+        for (options, expected) in table {
+            let error = Kerberos::new(&config(&options), "IN")
+                .unwrap_err()
+                .to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_damaged_keytab_leaves_the_previous_keys_in_use() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let jaas = format!("{MODULE} keyTab=\"{}\" principal=k;", file.path().display());
+        let config = config(&[(OWN_JAAS, &jaas)]);
+        fs::write(file.path(), keytab(1)).unwrap();
+        let kerberos = Kerberos::new(&config, "IN").unwrap();
+        assert!(!kerberos.refresh(&config, "IN").unwrap());
+        fs::write(file.path(), &keytab(2)[..20]).unwrap();
+        assert!(kerberos.refresh(&config, "IN").is_err());
+        assert_eq!(kerberos.loaded.lock().keytab, keytab(1));
+        fs::write(file.path(), keytab(2)).unwrap();
+        assert!(kerberos.refresh(&config, "IN").unwrap());
+    }
+
+    #[test]
+    fn listener_options_and_included_files_apply() {
+        let dir = tempfile::tempdir().unwrap();
+        let (main, included) = (dir.path().join("krb5.main"), dir.path().join("realm.conf"));
+        fs::write(
+            &main,
+            format!(
+                "includedir {}\n[libdefaults]\ndefault_realm = B\nclockskew = 9",
+                dir.path().display()
+            ),
+        )
+        .unwrap();
+        fs::write(&included, "[libdefaults]\ndefault_realm = A").unwrap();
+        let jaas = format!("{MODULE} keyTab=k principal=k;");
+        let own_rules = format!("listener.name.in.{RULES}");
+        let config = config(&[
+            (JAAS, &jaas),
+            (KRB5_CONF, main.to_str().unwrap()),
+            (&own_rules, "RULE:[1:$1]"),
+        ]);
+        let options = Options::read(&config, "IN").unwrap();
+        assert_eq!(options.settings.default_realm.as_deref(), Some("A"));
+        assert_eq!(options.settings.clock_skew_seconds, Some(9));
+        assert_eq!(options.rules, ["RULE:[1:$1]"]);
+        assert_eq!(Options::read(&config, "OUT").unwrap().rules, ["DEFAULT"]);
+        fs::write(&included, format!("include {}", main.display())).unwrap();
+        assert!(Options::read(&config, "IN").is_err());
+    }
+}
