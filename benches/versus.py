@@ -10,6 +10,7 @@ import signal
 import sys
 from functools import partial
 
+import audit_work
 import beside
 import beside_upkeep
 import cluster_work
@@ -38,7 +39,8 @@ def main():
     replication_work.add_arguments(parser)
     options = parser.parse_args()
     brokers = Suite("kafka", Dohle, Kafka,
-                    lambda few: [row for part in (work, group_work, scaling, beside, beside_upkeep, operating, registry_work)
+                    lambda few: [row for part in (work, group_work, scaling, beside, beside_upkeep, operating, registry_work,
+                                                  audit_work)
                                  for row in part.rows(few)],
                     work.floor, prepare_brokers)
     replicas = Suite("kafka", partial(WarmDohle, plan=options), partial(WarmKafka, plan=options),

@@ -270,6 +270,28 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "stuck", data: "partitions"}
             exp_annotations: {summary: "The backup of the partitions on stuck is older than twice its interval: read the broker's log"}
+  - name: AuditLogFailing
+    interval: 1m
+    input_series:
+      - {series: 'dohle_audit_write_errors_total{instance="kafka-1:9404",destination="file"}', values: '0x5 60+60x20'}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: AuditLogFailing}
+      - eval_time: 15m
+        alertname: AuditLogFailing
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: "kafka-1:9404", destination: "file"}
+            exp_annotations: {summary: "kafka-1:9404 cannot write its audit log to the file: read its log"}
+  - name: AuditEventsDropped
+    interval: 1m
+    input_series:
+      - {series: 'dohle_audit_dropped_events_total{instance="kafka-1:9404",destination="topic"}', values: '0x5 7x20'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: AuditEventsDropped}
+      - eval_time: 10m
+        alertname: AuditEventsDropped
+        exp_alerts:
+          - exp_labels: {severity: page, instance: "kafka-1:9404", destination: "topic"}
+            exp_annotations: {summary: "kafka-1:9404 has dropped audit events for the topic: read its log"}
   - name: RemoteObjectDamaged
     interval: 1m
     input_series:

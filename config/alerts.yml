@@ -92,6 +92,15 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.instance }} is refusing connections because of the limit {{ $labels.limit }}"}
+      - alert: AuditLogFailing
+        expr: increase(dohle_audit_write_errors_total[2m]) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} cannot write its audit log to the {{ $labels.destination }}: read its log"}
+      - alert: AuditEventsDropped
+        expr: increase(dohle_audit_dropped_events_total[1h]) > 0
+        labels: {severity: page}
+        annotations: {summary: "{{ $labels.instance }} has dropped audit events for the {{ $labels.destination }}: read its log"}
       - alert: RemoteStorageFailing
         expr: dohle_remote_failing_partitions > 0 or sum without (operation) (increase(dohle_remote_errors_total[5m])) > 0
         for: 10m

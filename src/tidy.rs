@@ -17,6 +17,7 @@ const PURE_CRATES: &[&str] = &[
     "protocol",
     "explain",
     "security",
+    "audit_events",
     "zab",
     "controller",
     "replication",

@@ -76,6 +76,7 @@ impl RequestContext {
             self.node
                 .denials
                 .tell(&self.principal, self.client, operation, (resource, name));
+            crate::audit::denial(self, operation, (resource, name));
         }
         is_allowed
     }
@@ -91,6 +92,9 @@ impl RequestContext {
 
     /// The same where a no is no refusal: it only leaves something out, or something else is asked next.
     pub fn may(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
+        if self.is_forbidden(operation, resource, name) {
+            return false;
+        }
         if !self.node.authorizer.is_on() {
             return true;
         }
@@ -99,6 +103,17 @@ impl RequestContext {
         self.node
             .authorizer
             .allows(acls, self.asker(), operation, (resource, name))
+    }
+
+    /// Whether the protection of the audit topic forbids the operation. A handler that accepts a permission on the cluster instead of
+    /// one on the topic must check this first.
+    pub(crate) fn is_forbidden(
+        &self,
+        operation: Operation,
+        resource: ResourceType,
+        name: &str,
+    ) -> bool {
+        self.node.audit.forbids(operation, (resource, name)) && !self.principal.is_server()
     }
 
     /// Whether there is some resource of this type with which it may be done.

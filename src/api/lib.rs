@@ -1,9 +1,10 @@
 //! The single table of APIs: the advertised versions, the handlers, and request dispatch.
 //!
 //! `ApiVersions`, dispatch and metric labels are all derived from `APIS`. To add an API, add a file to the directory of its area and a row to the
-//! table. A handler is an async function; the code before its first wait runs in the order in which the connection's requests arrived.
+//! table, and declare in `audit_events/kafka.rs` how it is audited. A handler is an async function; the code before its first wait runs in the order in which the connection's requests arrived.
 
 mod access;
+mod audit;
 pub mod cluster;
 mod configs;
 mod context;

@@ -45,10 +45,10 @@ fn long_from(api: &str) -> usize {
 
 pub(crate) fn serve(api: &Api, ctx: RequestContext, body: Bytes) -> ServedRequest {
     if body.len() < long_from(api.name) {
-        return (api.serve)(ctx, body);
+        return crate::audit::serve(api, ctx, body);
     }
     let (payer, unsettled) = (ctx.clone(), ctx.unsettled.hold());
-    let mut served = (api.serve)(ctx, body);
+    let mut served = crate::audit::serve(api, ctx, body);
     let paid_for = poll_fn(move |cx| {
         let began = Instant::now();
         let polled = served.as_mut().poll(cx);

@@ -12,6 +12,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use dohle_api::APIS;
+use dohle_audit::AuditLog;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig};
 use dohle_base::logging::LogLevels;
 use dohle_base::metrics::Metrics;
@@ -189,7 +190,7 @@ async fn open_and_start(
     let _guard = UnfinishedStart(&shown);
     let listeners = ClientListeners::new(&config, open, pages.clone(), share_files(&config));
     let listeners = Arc::new(listeners);
-    let services = services::list(Arc::clone(&listeners));
+    let services = services::list(Arc::clone(&listeners), open_audit_log(&config, &shown)?);
     let (shutdown, _) = watch::channel(false);
     let schema_registry = registry.and_then(|socket| {
         let (address, stop) = (socket.local_addr().ok(), shutdown.subscribe());
@@ -223,6 +224,17 @@ async fn open_and_start(
         readiness: Arc::clone(&shown.readiness),
         shutdown,
         stop_services,
+    })
+}
+
+fn open_audit_log(config: &BrokerConfig, http: &HttpState) -> Result<AuditLog, BrokerError> {
+    AuditLog::open(config, &http.access.audit).map_err(|error| {
+        let path = config.services().audit_log_file.clone().unwrap_or_default();
+        BrokerError::Address {
+            key: "audit.log.file",
+            address: path.display().to_string(),
+            reason: format!("cannot be opened ({error}): choose a file in a directory that this user can write to"),
+        }
     })
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::listeners::ClientListeners;
 use crate::registration;
 use crate::storage::StorageThreads;
+use dohle_audit::AuditLog;
 use dohle_console::Console;
 use dohle_links::ClusterLinks;
 use dohle_registry::SchemaRegistry;
@@ -18,11 +19,13 @@ use dohle_service::{Context, Service, Services, Stop, Task};
 use dohle_tiered::TieredStorage;
 
 /// Services start from top to bottom, and stop from bottom to top.
-pub(crate) fn list(listeners: Arc<ClientListeners>) -> Services {
+pub(crate) fn list(listeners: Arc<ClientListeners>, audit_log: AuditLog) -> Services {
     Services::new(vec![
         // First, so that every other service can write and flush until it has stopped.
         Arc::new(StorageThreads::default()),
         Arc::new(Fetchers),
+        // Stops after every service that causes events.
+        Arc::new(audit_log),
         Arc::new(Task(directory_assignments::run)),
         Arc::new(Task(registration::keep)),
         Arc::new(Task(balancer::run)),

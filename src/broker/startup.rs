@@ -173,7 +173,7 @@ fn new_node(
 ) -> Arc<Node> {
     let me = NodeId(config.node_id);
     let secured = Arc::clone(listeners.secured());
-    Arc::new(Node::new(NodeParts {
+    let mut node = Node::new(NodeParts {
         id: me,
         config: Arc::clone(live),
         metadata,
@@ -191,7 +191,9 @@ fn new_node(
             checked.map_err(|error| error.to_string())
         }),
         links: Links::new(Arc::new(dohle_links::connect)),
-    }))
+    });
+    node.audit = http.access.audit.clone();
+    Arc::new(node)
 }
 
 fn enable_http_logins(

@@ -14,12 +14,15 @@ use maud::{DOCTYPE, Markup, html};
 
 use crate::state::ConsoleState;
 use dohle_net::http::Peer;
+use dohle_net::http_audit;
 use dohle_net::same_site::is_of_own_page;
 use dohle_net::single_sign_on::{Redirection, SingleSignOn, browser_request};
 use dohle_security::oidc::{LoginError, Prompt, return_path, with_query};
 
 const LOGIN: &str = "/console/login";
 const PASSWORD_LOGIN: &str = "/console/login/password";
+/// The name of single sign-on in the audit log.
+const MECHANISM: &str = "oidc";
 
 type Parameters = Query<BTreeMap<String, String>>;
 
@@ -124,6 +127,7 @@ async fn callback(
     };
     match sign_on.finish_login(&headers, query).await {
         Ok((principal, Redirection { location, cookies })) => {
+            http_audit::note_login(MECHANISM, Ok(&principal));
             dohle_base::info!(client = %peer.from, %principal, "console login succeeded");
             redirect(location, cookies)
         }
@@ -143,6 +147,7 @@ async fn choose_password(
 
 /// Shows a page instead of redirecting: the provider would log the user in again at once.
 async fn log_out(State(state): State<ConsoleState>, headers: HeaderMap) -> Response {
+    http_audit::declare_no_change();
     if !is_of_own_page(&headers) {
         return (StatusCode::FORBIDDEN, "cross-site request rejected\n").into_response();
     }
@@ -208,6 +213,7 @@ fn failure(
     client: SocketAddr,
     error: &LoginError,
 ) -> Response {
+    http_audit::note_login(MECHANISM, Err(error.to_string().as_str()));
     let refusals = &state.access.refusals;
     if let Some(unlogged) = refusals.admit(&format!("oidc {}", client.ip()), Instant::now()) {
         dohle_base::warn!(%client, %error, unlogged, "console login failed");

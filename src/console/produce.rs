@@ -23,6 +23,8 @@ use crate::write_form::{self, Form, Notice};
 use dohle_client::record_format::Format;
 use dohle_client::record_json::{self, OwnedRecord};
 use dohle_client::{NewRecord, Placed, Producer, ProducerOptions, partition_of_key};
+use dohle_net::http_audit;
+use dohle_security::Operation;
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()
@@ -34,6 +36,8 @@ pub(crate) fn routes() -> Router<ConsoleState> {
 }
 
 fn require_write(state: &ConsoleState, viewer: &Viewer, topic: &str) -> Result<(), PageError> {
+    // The audit log records a write as an access to the topic.
+    http_audit::declare_no_change();
     require_topic(state, viewer, topic)?;
     match viewer.may_write(topic) {
         true => Ok(()),
@@ -94,6 +98,7 @@ async fn write(
     records: &[OwnedRecord],
     progress: &mut Progress,
 ) -> Result<(), PageError> {
+    http_audit::note_topic_access(Operation::Write, topic);
     let partitions = partitions(state, topic, records)?;
     let client = state.client()?;
     let mut producer = Producer::new(&client, topic, ProducerOptions::default()).await?;

@@ -24,6 +24,8 @@ use dohle_client::{
     Client, ClientError, Fetched, FoundOffsets, MarkingReader, Outcome, Position, Read, When,
     each_marked_record,
 };
+use dohle_net::http_audit;
+use dohle_security::Operation;
 
 /// A page exceeds its budget by up to this much to finish one window, so that continuing makes progress.
 const FIRST_WINDOW_TIMEOUT: Duration = Duration::from_secs(10);
@@ -114,10 +116,12 @@ pub(crate) fn require_read(
     topic: &str,
 ) -> Result<(), PageError> {
     require_topic(state, viewer, topic)?;
-    match viewer.may_read(topic) {
-        true => Ok(()),
-        false => Err(PageError::Forbidden("Read")),
+    if !viewer.may_read(topic) {
+        http_audit::note_denial();
+        return Err(PageError::Forbidden("Read"));
     }
+    http_audit::note_topic_access(Operation::Read, topic);
+    Ok(())
 }
 
 impl RecordSource {

@@ -106,6 +106,7 @@ async fn check(
     Path(subject): Path<String>,
     body: Bytes,
 ) -> Response {
+    dohle_net::http_audit::declare_no_change();
     let subject = subject_of(&subject);
     let form = crate::form::fields(&body);
     let render = move |viewer: &Viewer, view: &View| check_page(viewer, view, &subject, &form);

@@ -198,7 +198,10 @@ async fn ask(node: &Node, link: &Link) -> Result<Asked, String> {
 fn left_behind(image: &MetadataImage, source: &Source) -> Option<String> {
     let names = image.topics().map(|topic| &*topic.name);
     let local = names.filter(|name| {
-        !is_internal(name) && image.links().topic(name).is_none() && source.id(name).is_none()
+        !is_internal(name)
+            && *name != dohle_security::audit_topic::AUDIT_TOPIC
+            && image.links().topic(name).is_none()
+            && source.id(name).is_none()
     });
     describe_left_behind(&local.collect::<Vec<&str>>())
 }

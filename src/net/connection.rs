@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use crate::failed_login::FailedLogin;
 use crate::login::{FrameOutcome, Login};
+use crate::login_audit;
 use crate::outbox::Outbox;
 use crate::pipeline::Pipeline;
 use crate::throttle::throttle;
@@ -20,6 +21,7 @@ use crate::transport::Transport;
 use dohle_api::{
     self as api, BrokerHosts, RefusedBatches, RequestContext, RequestError, Unsettled,
 };
+use dohle_audit_events::Actor;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Stages;
 use dohle_protocol::durable_offsets::{FlushReport, REPORT_KEY};
@@ -33,6 +35,7 @@ use dohle_runtime::{Node, monotonic_clock};
 use dohle_security::Principal;
 use dohle_security::quota::QuotaKey;
 
+const API_VERSIONS: i16 = 18;
 /// The room a quiet connection keeps for what comes next.
 const IDLE_BUFFER_BYTES: usize = 4 * 1024;
 /// What that grows to while what comes fills it, for a client that sends many small requests at once. It falls again
@@ -174,6 +177,8 @@ pub(crate) struct Connection {
     activity: Arc<Activity>,
     pace: Arc<Mutex<Pace>>,
     login: Login,
+    /// A login by certificate is audited only once it is clear that the client is no node: a node first presents its certificate too.
+    has_unaudited_certificate: bool,
     /// The client went beyond a quota: until then nothing more of it is started.
     rests_until: Option<Instant>,
     last_produce_response: Option<Instant>,
@@ -199,6 +204,7 @@ impl Connection {
             activity.set_socket(socket);
         }
         Self {
+            has_unaudited_certificate: node.audit.is_on() && principal != Principal::anonymous(),
             activity,
             node,
             outbox: Outbox::default(),
@@ -226,6 +232,10 @@ impl Connection {
     /// nothing new is started.
     pub(crate) async fn serve(mut self, mut shutdown: watch::Receiver<bool>) -> Closed {
         let (Ok(closed) | Err(closed)) = self.run(&mut shutdown).await;
+        self.audit_certificate();
+        // A client that resets its connection must not hide a failed login.
+        let cause = self.refused.as_ref().unwrap_or(&closed);
+        login_audit::closed(&self.node.audit, || self.actor(), cause);
         if matches!(
             closed,
             Closed::Shutdown | Closed::KeySpent | Closed::Isolated
@@ -233,6 +243,26 @@ impl Connection {
             self.linger().await;
         }
         closed
+    }
+
+    fn actor(&self) -> Actor {
+        let client_id = self.last_client_id.as_deref();
+        Actor::kafka(self.transport.peer, &self.listener, client_id)
+    }
+
+    fn audit_login(&self, mechanism: &str) {
+        login_audit::succeeded(
+            &self.node.audit,
+            || self.actor(),
+            &self.principal,
+            mechanism,
+        );
+    }
+
+    fn audit_certificate(&mut self) {
+        if std::mem::take(&mut self.has_unaudited_certificate) {
+            self.audit_login(login_audit::CERTIFICATE);
+        }
     }
 
     /// A closed socket responds to further requests with a reset. The producer would then lose the responses that it has not read, and send
@@ -400,6 +430,8 @@ impl Connection {
             FrameOutcome::Answered(answered) => {
                 if let Some(is) = answered.is {
                     self.principal = is;
+                    self.has_unaudited_certificate = false;
+                    self.audit_login(self.login.mechanism().unwrap_or_default());
                     let client_id = self.last_client_id.as_ref();
                     self.activity.is(client_id, &self.principal);
                 }
@@ -417,6 +449,9 @@ impl Connection {
         let (header, body) = RequestHeader::parse(frame)?;
         let version = header.api_version;
         let ctx = self.context(&header);
+        if header.api_key != API_VERSIONS {
+            self.audit_certificate();
+        }
         let limits_time = self.node.metadata().security().quotas().limits_time();
         self.pipeline.measure(limits_time);
         let (api, served) = api::start(header.api_key, ctx, body)?;

@@ -30,7 +30,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::failed_login;
-use super::{http_logs, http_metrics};
+use super::{http_audit, http_logs, http_metrics};
 use crate::http_access::{Access, Refused, Visitor};
 use crate::http_caller::{Caller, HIDDEN_DETAILS};
 use crate::http_limit::Limited;
@@ -126,9 +126,14 @@ pub async fn serve_routes(
     let (router, rules) = routes.into_parts(&state);
     let guard = middleware::from_fn_with_state((state.clone(), Arc::new(rules)), check_access);
     let sessions = middleware::from_fn_with_state(Arc::clone(&state.access), attach_session);
+    let audit = state.access.audit.clone();
     let pages = router
         .layer(guard)
         .layer(sessions)
+        .layer(middleware::from_fn_with_state(
+            audit.clone(),
+            http_audit::record,
+        ))
         .with_state(state)
         .into_make_service_with_connect_info::<Peer>();
     let stopping = async move {
@@ -142,7 +147,7 @@ pub async fn serve_routes(
                 .await
         }
         Some(tls) => {
-            let socket = HttpsListener::new(socket, tls)?;
+            let socket = HttpsListener::new(socket, tls, audit)?;
             axum::serve(Limited::new(socket), pages)
                 .with_graceful_shutdown(stopping)
                 .await
@@ -184,6 +189,10 @@ async fn check_access(
     let shown = Shown::parse(shown.map(|value| value.as_bytes()));
     let guesses = shown != Shown::Nothing;
     if peer.lacks_certificate && !state.access.is_token(&shown) {
+        http_audit::note_login(
+            crate::login_audit::CERTIFICATE,
+            Err(Refused::NeedsCertificate.why()),
+        );
         return state
             .access
             .refuse(Refused::NeedsCertificate, guesses)

@@ -27,6 +27,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use tokio::sync::Semaphore;
 
+use crate::http_audit;
 use crate::listener_security::{Sasl, Secured};
 use crate::single_sign_on::{self, Registration};
 use dohle_base::config::{BrokerConfig, ClientAuth, Listener, PAGES, Password};
@@ -34,6 +35,7 @@ use dohle_base::disk::private;
 use dohle_controller::records;
 use dohle_log::ZAB_DIR;
 use dohle_runtime::authorizer;
+use dohle_runtime::clients::audit::Audit;
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 use dohle_runtime::monitoring::log_limit::Repeated;
 use dohle_security::acl::{AclSet, PatternType};
@@ -108,6 +110,9 @@ struct Known {
 pub struct Access {
     /// Of lines about who was refused.
     pub refusals: Repeated,
+    /// The node's audit log. It starts here because HTTP is served before the `Node` exists.
+    #[doc(hidden)]
+    pub audit: Audit,
     /// `http.metrics.login.required`
     pub(crate) metrics_require_login: bool,
     /// The options by which a command recognizes this node.
@@ -151,6 +156,7 @@ impl Access {
     pub fn new(config: &BrokerConfig) -> Self {
         Self {
             refusals: Repeated::default(),
+            audit: Audit::new(config),
             metrics_require_login: config.services().http_metrics_login_required,
             identity: crate::node_identity::of(config),
             registration: Registration::new(config),
@@ -215,6 +221,9 @@ impl Access {
         };
         let known = self.known.get().ok_or(Refused::TooSoon)?;
         let is_allowed = known.users.allow(user, from, operation);
+        if !is_allowed {
+            http_audit::note_refusal(operation, ResourceType::Cluster.name(), CLUSTER);
+        }
         is_allowed.then_some(visitor).ok_or(Refused::MayNot)
     }
 
@@ -293,6 +302,20 @@ impl Access {
 
     /// `knows_users`: a login is as good as a token.
     async fn log_in(
+        &self,
+        shown: Shown,
+        from: IpAddr,
+        knows_users: bool,
+    ) -> Result<Visitor, Refused> {
+        let outcome = self.check_credentials(shown, from, knows_users).await;
+        match &outcome {
+            Ok(visitor) => http_audit::note_visitor(visitor),
+            Err(refused) => http_audit::note_failed_login(refused.why()),
+        }
+        outcome
+    }
+
+    async fn check_credentials(
         &self,
         shown: Shown,
         from: IpAddr,

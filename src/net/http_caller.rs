@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Response};
 
 use crate::http::{HttpState, Peer};
 use crate::http_access::{Access, Refused, Visitor};
+use crate::http_audit;
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::http_login::Shown;
 use dohle_security::{Operation, ResourceType};
@@ -98,6 +99,7 @@ impl<'a> Credentials<'a> {
 
 impl Caller {
     pub fn new(visitor: Visitor, host: IpAddr, access: Arc<Access>) -> Self {
+        http_audit::note_visitor(&visitor);
         Self {
             visitor: Some(visitor),
             host,
@@ -149,7 +151,12 @@ impl Caller {
     }
 
     pub fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
-        self.check(|user| self.access.allows(user, operation, (kind, name)))
+        let is_allowed = !self.access.audit.forbids(operation, (kind, name))
+            && self.check(|user| self.access.allows(user, operation, (kind, name)));
+        if !is_allowed {
+            http_audit::note_refusal(operation, kind.name(), name);
+        }
+        is_allowed
     }
 
     pub fn may_describe_topic(&self, topic: &str) -> bool {

@@ -13,6 +13,9 @@ use tokio_rustls::server::TlsStream;
 use crate::http::Peer;
 pub use crate::https_client::{Dialled, dial, dial_to_read, dial_without_key};
 use crate::listener_security::ListenerSecurity;
+use crate::login_audit;
+use dohle_audit_events::{Actor, Via};
+use dohle_runtime::clients::audit::Audit;
 
 /// Handshakes beside each other. Whoever comes then waits in the socket's backlog.
 const AT_ONCE: usize = 64;
@@ -26,10 +29,14 @@ pub(crate) struct HttpsListener {
 }
 
 impl HttpsListener {
-    pub(crate) fn new(socket: TcpListener, security: Arc<ListenerSecurity>) -> io::Result<Self> {
+    pub(crate) fn new(
+        socket: TcpListener,
+        security: Arc<ListenerSecurity>,
+        audit: Audit,
+    ) -> io::Result<Self> {
         let address = socket.local_addr()?;
         let (sender, shaken) = mpsc::channel(AT_ONCE);
-        tokio::spawn(shake_hands(socket, security, sender));
+        tokio::spawn(shake_hands(socket, security, audit, sender));
         Ok(Self { address, shaken })
     }
 }
@@ -38,6 +45,7 @@ impl HttpsListener {
 async fn shake_hands(
     socket: TcpListener,
     security: Arc<ListenerSecurity>,
+    audit: Audit,
     shaken: mpsc::Sender<Handshaken>,
 ) {
     let places = Arc::new(Semaphore::new(AT_ONCE));
@@ -50,7 +58,7 @@ async fn shake_hands(
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let (security, shaken) = (Arc::clone(&security), shaken.clone());
+        let (security, shaken, audit) = (Arc::clone(&security), shaken.clone(), audit.clone());
         tokio::spawn(async move {
             match security.shake_hands(stream, false).await {
                 // The pages are gone when nobody takes it.
@@ -64,7 +72,10 @@ async fn shake_hands(
                     };
                     drop(shaken.send((stream, peer)).await);
                 }
-                Err(error) => dohle_base::debug!(client = %from, %error, "HTTPS handshake failed"),
+                Err(error) => {
+                    login_audit::handshake_failed(&audit, || Actor::new(Via::Http, from), &error);
+                    dohle_base::debug!(client = %from, %error, "HTTPS handshake failed");
+                }
             }
             drop(place);
         });

@@ -6,6 +6,8 @@ mod failed_login;
 pub mod http;
 pub mod http_access;
 #[doc(hidden)]
+pub mod http_audit;
+#[doc(hidden)]
 pub mod http_caller;
 #[doc(hidden)]
 pub mod http_client;
@@ -23,6 +25,7 @@ pub(crate) mod keystore;
 pub mod listener;
 pub mod listener_security;
 mod login;
+mod login_audit;
 #[doc(hidden)]
 pub mod node_identity;
 pub mod oauth_keys;

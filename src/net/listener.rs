@@ -347,7 +347,11 @@ impl Listener {
                         .serve(shutdown)
                         .await
                 }
-                Err(closed) => closed,
+                Err(closed) => {
+                    let actor = || dohle_audit_events::Actor::kafka(peer, &listener, None);
+                    crate::login_audit::closed(&node.audit, actor, &closed);
+                    closed
+                }
             };
             report(
                 &node,

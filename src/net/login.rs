@@ -206,6 +206,14 @@ impl Login {
         matches!(&self.stage, Stage::Tokens(tokens) if tokens.exchange.failed_transiently())
     }
 
+    /// The SASL mechanism with which the client has authenticated.
+    pub(crate) fn mechanism(&self) -> Option<&str> {
+        match &self.stage {
+            Stage::Inside(inside) => Some(inside.mechanism.name()),
+            Stage::Open | Stage::Outside | Stage::Tokens(_) => None,
+        }
+    }
+
     fn is_outside(&self) -> bool {
         match &self.stage {
             Stage::Outside => true,

@@ -61,6 +61,7 @@ impl Rights {
             };
             let resource = match subject {
                 Some(subject) if !self.may(operation, &subject) => {
+                    dohle_net::http_audit::note_refusal(operation, "SUBJECT", &subject);
                     format!("the subject's topic, or on the topic resource 'subject:{subject}'")
                 }
                 None if !self.caller.may(operation, ResourceType::Cluster, CLUSTER) => {

@@ -18,8 +18,10 @@ use crate::access::Rights;
 use crate::peer::{self, PATIENCE};
 use crate::replica::Snapshot;
 use crate::{Registry, blocking, owner, starting};
+use dohle_audit_events::Via;
 use dohle_net::http::{HttpState, is_registry_client};
 use dohle_net::http_access::Visitor;
+use dohle_net::http_audit;
 use dohle_net::http_caller::{Caller, Denied};
 use dohle_net::http_routes::{Authorization, Routes};
 use dohle_net::same_site::{is_of_own_page, is_own_name};
@@ -79,6 +81,7 @@ async fn handle_if_registry(http: State<HttpState>, request: axum::extract::Requ
 }
 
 async fn handle(State(http): State<HttpState>, request: axum::extract::Request) -> Response {
+    http_audit::note_via(Via::Registry);
     let (parts, body) = request.into_parts();
     let media_type = [(header::CONTENT_TYPE, media_type(&parts.headers))];
     let error = match serve(&http, &parts, body).await {
@@ -149,7 +152,12 @@ async fn dispatch(
         parts.uri.query().unwrap_or_default(),
         &body,
     )?;
-    if is_anonymous && matches!(request, Request::Write(_) | Request::Owner(Some(_))) {
+    let is_change = matches!(request, Request::Write(_) | Request::Owner(Some(_)));
+    if !is_change {
+        // Look-ups and compatibility checks use POST.
+        http_audit::declare_no_change();
+    }
+    if is_anonymous && is_change {
         caller = Caller::log_in_to_write(parts, &http.access)
             .await
             .map_err(login_error)?;

@@ -115,6 +115,9 @@ pub struct Node {
     pub(crate) share_questions: crate::coordinators::share_state::Questions,
     pub links: Links,
     pub own_keys: OwnKeys,
+    /// Disabled until the startup code assigns the handle that the HTTP server already uses.
+    #[doc(hidden)]
+    pub audit: crate::clients::audit::Audit,
     #[doc(hidden)]
     pub schemas: crate::schema_hook::SchemaHook,
     /// Empty until the tiered storage service has started.
@@ -168,6 +171,7 @@ impl Node {
             brokers: BrokerPool::default(),
             isolated: IsolatedPartitions::default(),
             share_questions: Default::default(),
+            audit: Default::default(),
             schemas: Default::default(),
             tier_monitor: Default::default(),
             links,

@@ -10,6 +10,7 @@ use minicbor::{Decode, Encode};
 
 use super::Principal;
 use crate::acl::{AclSet, Asked, Verdict};
+use crate::audit_topic::AUDIT_TOPIC;
 
 macro_rules! codes {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $code:literal $text:literal),* $(,)? }) => {
@@ -172,7 +173,12 @@ impl Authorizer {
             match acls.verdict_with_groups(asked, asker.principal.groups(), kind, name) {
                 Verdict::Allowed => true,
                 Verdict::Denied => false,
-                Verdict::Unknown => allow_where_no_acl,
+                // Reading the audit log needs an ACL in every cluster.
+                Verdict::Unknown => {
+                    allow_where_no_acl
+                        && (operation, kind, name)
+                            != (Operation::Read, ResourceType::Topic, AUDIT_TOPIC)
+                }
             }
         })
     }

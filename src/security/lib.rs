@@ -1,6 +1,8 @@
 //! Authentication and authorization. This module only makes decisions; socket and file I/O are in `net`.
 
 pub mod acl;
+#[doc(hidden)]
+pub mod audit_topic;
 pub mod authorizer;
 pub mod certificate;
 pub mod certification_path;

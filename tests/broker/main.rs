@@ -8,6 +8,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod audit;
 mod cluster_traffic;
 mod commands;
 mod console_actions;

@@ -142,7 +142,13 @@ impl Site {
 
 fn java_client() -> Result<()> {
     let rules = "listener.name.sasl_plaintext.sasl.kerberos.principal.to.local.rules=RULE:[2:$2](ALICE)/L,DEFAULT";
-    let site = Site::start(&[rules, "connections.max.reauth.ms=3000"], "")?;
+    let audit_dir = tempfile::tempdir()?;
+    let audit_log = audit_dir.path().join("audit.log");
+    let audit = format!("audit.log.file={}", audit_log.display());
+    let site = Site::start(
+        &[rules, "connections.max.reauth.ms=3000", audit.as_str()],
+        "",
+    )?;
     site.kdc.add("bob", "users.keytab")?;
     site.kdc.add("app/ALICE", "users.keytab")?;
     let denied = site.tool("bob", tools::TOPICS, "--create --topic orders")?;
@@ -163,7 +169,13 @@ fn java_client() -> Result<()> {
         "{report}"
     );
     ensure!(metric("record-error-total")? < 1.0, "{report}");
-    Ok(())
+    let login =
+        r#""event":"login","outcome":"success","principal":"User:alice","mechanism":"GSSAPI""#;
+    wait::until("the Kerberos login in the audit log", wait::SOON, || {
+        Ok(fs::read_to_string(&audit_log)?
+            .contains(login)
+            .then_some(()))
+    })
 }
 
 fn rotation() -> Result<()> {

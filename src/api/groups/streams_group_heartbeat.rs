@@ -275,7 +275,12 @@ async fn create(ctx: &RequestContext, missing: &[InternalTopic]) -> Option<Strin
     if missing.is_empty() {
         return None;
     }
-    if !ctx.may(Operation::Create, ResourceType::Cluster, CLUSTER) {
+    let is_forbidden = |topic: &InternalTopic| {
+        ctx.is_forbidden(Operation::Create, ResourceType::Topic, &topic.name)
+    };
+    if !ctx.may(Operation::Create, ResourceType::Cluster, CLUSTER)
+        || missing.iter().any(is_forbidden)
+    {
         let names = missing.iter().map(|topic| &*topic.name);
         let denied = names.filter(|t| !ctx.authorize(Operation::Create, ResourceType::Topic, t));
         let denied: Vec<String> = denied.map(str::to_owned).collect();
@@ -307,7 +312,10 @@ async fn create(ctx: &RequestContext, missing: &[InternalTopic]) -> Option<Strin
     for (topic, result) in missing.iter().zip(results) {
         let name = &topic.name;
         match result {
-            Ok(_) => made.push(format!("{name} (partitions: {})", topic.partitions)),
+            Ok(_) => {
+                crate::audit::topic_creation(ctx, "StreamsGroupHeartbeat", name);
+                made.push(format!("{name} (partitions: {})", topic.partitions));
+            }
             // Another member was faster.
             Err(error) if error.error == ErrorCode::TopicAlreadyExists => {}
             Err(error) => {

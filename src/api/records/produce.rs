@@ -368,6 +368,7 @@ fn append(
     let records = produced.records.unwrap_or_default();
     single_batch(&records, ctx.version).map_err(|error| failed(error.code()))?;
     ctx.activity.wrote(&partition.topic, records.len());
+    crate::audit::topic_access(ctx, Operation::Write, &partition.topic);
     if dohle_controller::topics::is_internal(topic) && ctx.client_id() != ADMIN_CLIENT {
         // Only coordinators write there, and who repairs what they have written.
         return Err(failed(ErrorCode::InvalidTopicException));

@@ -88,6 +88,7 @@ pub(crate) fn may_read(ctx: &RequestContext, (id, index): Place) -> Result<(), E
     if !ctx.authorize(Operation::Read, ResourceType::Topic, &topic.name) {
         return Err(ErrorCode::TopicAuthorizationFailed);
     }
+    crate::audit::topic_access(ctx, Operation::Read, &topic.name);
     let partition = topic.partition(PartitionId(index));
     partition
         .map(|_| ())

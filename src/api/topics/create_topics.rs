@@ -101,7 +101,9 @@ fn refusal(
             format!("Creation of internal topic {METADATA_TOPIC} is prohibited."),
         ));
     }
-    if may_create_all || ctx.authorize(Operation::Create, ResourceType::Topic, name) {
+    let may_create =
+        may_create_all && !ctx.is_forbidden(Operation::Create, ResourceType::Topic, name);
+    if may_create || ctx.authorize(Operation::Create, ResourceType::Topic, name) {
         return None;
     }
     Some(ApiError::new(

@@ -49,7 +49,8 @@ pub(crate) async fn handle(
     let (verdicts, throttle_time_ms) = if ctx.node.config().delete_topic_enable {
         let may_delete_all = ctx.may(Operation::Delete, ResourceType::Cluster, CLUSTER);
         let allows = |operation, name: &str| {
-            may_delete_all || ctx.authorize(operation, ResourceType::Topic, name)
+            (may_delete_all && !ctx.is_forbidden(operation, ResourceType::Topic, name))
+                || ctx.authorize(operation, ResourceType::Topic, name)
         };
         let is_there = |image: &MetadataImage, named: &Named| match named {
             Named::Name(name) => image.topic(name).is_some(),

@@ -279,7 +279,8 @@ async fn create_missing(ctx: &RequestContext, names: &BTreeSet<String>, allowed:
         if !ctx.may(Operation::Describe, ResourceType::Topic, name) {
             continue;
         }
-        if ctx.may(Operation::Create, ResourceType::Cluster, CLUSTER)
+        if (ctx.may(Operation::Create, ResourceType::Cluster, CLUSTER)
+            && !ctx.is_forbidden(Operation::Create, ResourceType::Topic, name))
             || ctx.authorize(Operation::Create, ResourceType::Topic, name)
         {
             missing.push(name.clone());
@@ -304,7 +305,10 @@ async fn create_missing(ctx: &RequestContext, names: &BTreeSet<String>, allowed:
             let mut made = Vec::new();
             for (name, result) in missing.into_iter().zip(results) {
                 match result {
-                    Ok(_) => made.push(name),
+                    Ok(_) => {
+                        crate::audit::topic_creation(ctx, "Metadata", &name);
+                        made.push(name);
+                    }
                     // Somebody else was faster.
                     Err(error) if error.error == ErrorCode::TopicAlreadyExists => {}
                     // Its client asks again until it may have one more.

@@ -61,6 +61,7 @@ pub(super) fn check(config: &BrokerConfig) -> Result<(), Violation> {
         "remote.log.storage.url",
         "must be set when remote.log.storage.system.enable is true, for example to s3://bucket/prefix or file:///directory",
     )?;
+    audit_log(config)?;
     cordoned_log_dirs(config)?;
     assignment_intervals(config)?;
     let threads = i64::from(config.log_cleaner_threads);
@@ -82,6 +83,28 @@ pub(super) fn check(config: &BrokerConfig) -> Result<(), Violation> {
         });
     }
     Ok(())
+}
+
+fn audit_log(config: &BrokerConfig) -> Result<(), Violation> {
+    let options = config.services();
+    require(
+        !(0..1 << 20).contains(&options.audit_log_file_max_bytes),
+        "audit.log.file.max.bytes",
+        "must be -1 or at least 1048576",
+    )?;
+    if !options.audit_log_topic_enable {
+        return Ok(());
+    }
+    require(
+        config.authorizer_class_name == super::AuthorizerClass::Standard,
+        "authorizer.class.name",
+        "must be set when audit.log.topic.enable is true, because every client could otherwise read the audit log",
+    )?;
+    require(
+        config.process_roles != ["controller"] || options.audit_log_file.is_some(),
+        "audit.log.file",
+        "must be set on a controller that is not a broker, because such a node cannot write to the audit topic",
+    )
 }
 
 fn cordoned_log_dirs(config: &BrokerConfig) -> Result<(), Violation> {

@@ -54,6 +54,10 @@ metrics! {
     REGISTRY_BYTES: Gauge "dohle_registry_bytes" [] "Estimated memory of the schema registry (see schema.registry.max.bytes)";
     REGISTRY_SKIPPED_RECORDS: Gauge "dohle_registry_skipped_records" [] "Records in _schemas that are unknown, unreadable, or lost a race between Redpanda writers";
     REGISTRY_REJECTED_RECORDS: Counter "dohle_registry_rejected_records_total" [] "Produced records that failed schema validation";
+    AUDIT_WRITTEN: Counter "dohle_audit_written_events_total" ["destination"] "Audit events that were written; a summary counts as one";
+    AUDIT_DROPPED: Counter "dohle_audit_dropped_events_total" ["destination"] "Audit events that were lost because the queue was full";
+    AUDIT_WRITE_ERRORS: Counter "dohle_audit_write_errors_total" ["destination"] "Failed attempts to write the audit log";
+    AUDIT_QUEUED_BYTES: Gauge "dohle_audit_queued_bytes" ["destination"] "The size of the audit events that wait to be written";
     CLIENT_GAUGE: Gauge "dohle_client_metric" ["client_id", "client_instance_id", "name", "attributes"] "A gauge that a client pushed to this broker for a kafka-client-metrics subscription";
     CLIENT_COUNTER: Counter "dohle_client_metric_total" ["client_id", "client_instance_id", "name", "attributes"] "A counter that a client pushed to this broker for a kafka-client-metrics subscription";
     CLIENT_VALUES_LEFT_OUT: Counter "dohle_client_metrics_left_out_total" [] "Client metric values dropped because they exceed a limit: 1,000 values per client, 50,000 in total, or 512 bytes of names per value";

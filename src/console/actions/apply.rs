@@ -7,7 +7,8 @@ use super::action::Action;
 use super::fields::Fields;
 use super::forms::Form;
 use super::{
-    acls, brokers, groups, links, permissions, quotas, topic_options, topic_removal, topics, users,
+    acls, audit, brokers, groups, links, permissions, quotas, topic_options, topic_removal, topics,
+    users,
 };
 use crate::response::PageError;
 use crate::viewer::Viewer;
@@ -58,8 +59,10 @@ pub(super) async fn apply(viewer: Viewer, action: Action, fields: Fields) -> Res
     };
     let mut details = String::new();
     let attempt = async {
+        audit::describe(form, None);
         permissions::authorize(&viewer, action, fields.name())?;
         let change = prepare(form).await?;
+        audit::describe(form, Some(&change));
         details = change.details;
         execute(form, change.effect).await
     };
@@ -67,6 +70,9 @@ pub(super) async fn apply(viewer: Viewer, action: Action, fields: Fields) -> Res
         let message = "the cluster did not respond in time; the change may still be applied, so check before you retry";
         Err(PageError::Cluster(ClientError::Other(message.to_owned())))
     });
+    if matches!(outcome, Err(PageError::Forbidden(_))) {
+        dohle_net::http_audit::note_denial();
+    }
     log_outcome(form, &details, outcome.as_ref().err());
     if let (true, Ok(ensemble)) = (outcome.is_ok(), viewer.state().ensemble()) {
         // Another broker may have submitted the change, and the next page reads this node's metadata.

@@ -9,6 +9,7 @@
 mod acls;
 mod action;
 mod apply;
+mod audit;
 mod brokers;
 mod buttons;
 mod fields;
@@ -75,7 +76,8 @@ async fn submit(
     };
     let fields = Fields::new(crate::form::fields(&body));
     // In a task of its own, a change completes and is logged even if the browser disconnects.
-    let task = tokio::spawn(apply::apply(viewer.clone(), action, fields.clone()));
+    let applied = apply::apply(viewer.clone(), action, fields.clone());
+    let task = tokio::spawn(dohle_net::http_audit::in_current_request(applied));
     match task.await.unwrap_or(Err(PageError::Internal)) {
         Ok(()) => {
             let path = action.path_after(&viewer, fields.name());

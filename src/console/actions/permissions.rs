@@ -33,6 +33,17 @@ fn may_on_cluster(viewer: &Viewer, operation: Operation) -> bool {
 pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(), PageError> {
     read_only::check(viewer)?;
     let node = viewer.state().node()?;
+    // A permission on the cluster must not override the protection of the audit topic.
+    let forbids = |operation| {
+        node.audit
+            .forbids(operation, (ResourceType::Topic, name.trim()))
+    };
+    let is_protected = match action {
+        Action::CreateTopic => forbids(Operation::Create),
+        Action::DeleteTopic => forbids(Operation::Delete),
+        _ => false,
+    };
+    disable_if(is_protected, "the audit topic is protected")?;
     let alter_cluster = || {
         require(
             may_on_cluster(viewer, Operation::Alter),

@@ -29,7 +29,9 @@ impl LinkedTopic {
 
 fn is_wanted(image: &MetadataImage, (link, wanted): (&Link, &TopicPattern), topic: &str) -> bool {
     // Kafka does not flag its tiered storage metadata as internal.
-    let is_internal = crate::topics::is_internal(topic) || topic == "__remote_log_metadata";
+    let is_internal = crate::topics::is_internal(topic)
+        || topic == "__remote_log_metadata"
+        || topic == dohle_security::audit_topic::AUDIT_TOPIC;
     !is_internal && wanted.matches(topic) && !image.links().was_deleted(&link.name, topic)
 }
 

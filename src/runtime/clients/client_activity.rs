@@ -86,6 +86,8 @@ pub struct Activity {
     is_dismissed: AtomicBool,
     /// Between the fetches of a follower.
     follower_watch: Mutex<Option<Box<FollowerWatch>>>,
+    #[doc(hidden)]
+    pub audited_topics: super::audit::SeenTopics,
 }
 
 impl Activity {
@@ -97,6 +99,7 @@ impl Activity {
             was_refused: AtomicBool::new(false),
             is_dismissed: AtomicBool::new(false),
             follower_watch: Mutex::default(),
+            audited_topics: Default::default(),
         })
     }
 

@@ -1,5 +1,7 @@
 //! What a broker tracks about its clients: activity, quotas, telemetry and addresses.
 
+#[doc(hidden)]
+pub mod audit;
 pub mod client_activity;
 pub mod client_metrics;
 pub mod client_quotas;

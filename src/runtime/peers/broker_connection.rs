@@ -39,6 +39,10 @@ impl Asks for dohle_protocol::messages::offset_fetch_request::OffsetFetchRequest
     const VERSION: i16 = 9;
 }
 
+impl Asks for dohle_protocol::messages::ProduceRequest {
+    const VERSION: i16 = 9;
+}
+
 #[derive(Debug)]
 pub struct BrokerConnection(Connection);
 

@@ -127,21 +127,23 @@ fn locate(
 ) -> Result<Arc<Partition>, ErrorCode> {
     let (topic, index) = key;
     let index = PartitionId(*index);
-    match topic {
+    let partition = match topic {
         FetchTopic::Name(name) => {
             if !may_read(ctx, name, replica) {
                 return Err(ErrorCode::TopicAuthorizationFailed);
             }
-            ctx.node.partition_by_name(name, index)
+            ctx.node.partition_by_name(name, index)?
         }
         FetchTopic::Id(id) => {
             let partition = ctx.node.partition_by_id(*id, index)?;
             if !may_read(ctx, &partition.topic, replica) {
                 return Err(ErrorCode::TopicAuthorizationFailed);
             }
-            Ok(partition)
+            partition
         }
-    }
+    };
+    crate::audit::topic_access(ctx, Operation::Read, &partition.topic);
+    Ok(partition)
 }
 
 /// Rejects a follower that is not another replica of the partition. A leader epoch mismatch takes precedence; the partition reports it.

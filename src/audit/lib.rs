@@ -1,0 +1,90 @@
+//! The audit log service: writes the queued events to a file, to a topic, or to both.
+//!
+//! Requests queue their events through `Node::audit`, and never wait for a writer. `dohle-audit-events` decides what is queued.
+
+mod backlog;
+mod file;
+mod topic;
+
+use std::io;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use backlog::Backlog;
+use dohle_audit_events::Event;
+use dohle_base::config::BrokerConfig;
+use dohle_base::metrics::{Samples, table};
+use dohle_runtime::Node;
+use dohle_runtime::clients::audit::Audit;
+use dohle_service::{Context, Service, Stop};
+use file::FileWriter;
+
+pub struct AuditLog {
+    /// `Service::start` moves it into the service's `Stop`.
+    file_writer: Mutex<Option<FileWriter>>,
+}
+
+impl AuditLog {
+    /// Opens the file and starts to write it. This precedes `Service::start`, because a node serves HTTP while it waits for its cluster.
+    pub fn open(config: &BrokerConfig, audit: &Audit) -> io::Result<Self> {
+        audit.record(|| Event::lifecycle("started"));
+        let options = config.services();
+        let file_writer = match (&options.audit_log_file, &audit.file) {
+            (Some(path), Some(queue)) => {
+                let limits = file::Limits {
+                    max_bytes: u64::try_from(options.audit_log_file_max_bytes).ok(),
+                    max_backups: options.audit_log_file_max_backups.unsigned_abs(),
+                };
+                Some(FileWriter::start(
+                    path,
+                    limits,
+                    Backlog::new("file", queue),
+                )?)
+            }
+            _ => None,
+        };
+        Ok(Self {
+            file_writer: Mutex::new(file_writer),
+        })
+    }
+}
+
+impl Service for AuditLog {
+    fn start(&self, context: &Context) -> io::Result<Stop> {
+        let file_writer = self.file_writer.lock().take();
+        let stop_file = Stop::threads(move || drop(file_writer));
+        let Some(queue) = &context.node.audit.topic else {
+            return Ok(stop_file);
+        };
+        // Not `Context::shutdown`: requests cause events until the listeners have stopped.
+        let (stop, stopping) = oneshot::channel::<()>();
+        let (node, backlog) = (Arc::clone(&context.node), Backlog::new("topic", queue));
+        let task = tokio::spawn(topic::run(node, backlog, stopping));
+        let stop_topic = Stop::new(async move {
+            let _ = stop.send(());
+            if task.await.is_err() {
+                dohle_base::error!("audit topic writer panicked");
+            }
+        });
+        Ok(stop_topic.then(stop_file))
+    }
+
+    fn collect(&self, node: &Node, samples: &mut Samples) {
+        for (destination, queue) in [("file", &node.audit.file), ("topic", &node.audit.topic)] {
+            let Some(queue) = queue else {
+                continue;
+            };
+            let statistics = queue.lock().statistics();
+            for (spec, value) in [
+                (table::AUDIT_WRITTEN, statistics.written_lines as f64),
+                (table::AUDIT_DROPPED, statistics.dropped_events as f64),
+                (table::AUDIT_WRITE_ERRORS, statistics.write_errors as f64),
+                (table::AUDIT_QUEUED_BYTES, statistics.queued_bytes as f64),
+            ] {
+                samples.push(spec, &[destination], value);
+            }
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Records HTTP requests in the audit log. `dohle_audit_events::http` decides which events a request yields.
+//!
+//! The middleware surrounds every route, and treats each request with an unsafe method as a change. The functions of this module add
+//! facts about the current request. They do nothing if the audit log is disabled, or if they are called from another task.
+
+use std::sync::Arc;
+
+use axum::extract::{ConnectInfo, Query, Request, State};
+use axum::http::{StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+use parking_lot::Mutex;
+
+use crate::http::Peer;
+use crate::http_access::Visitor;
+use dohle_audit_events::http::{Description, Exchange};
+use dohle_audit_events::{Actor, Via};
+use dohle_runtime::clients::audit::Audit;
+use dohle_security::http_login::Shown;
+use dohle_security::{Operation, Principal};
+
+/// The principal of `http.token` and of the token in the data directory. No user can have this type.
+const TOKEN_PRINCIPAL: &str = "Token:admin";
+
+tokio::task_local! {
+    static CURRENT: Arc<PendingRequest>;
+}
+
+/// Records its events when it is dropped, so that a client cannot hide a failed login by disconnecting.
+struct PendingRequest {
+    audit: Audit,
+    exchange: Mutex<Exchange>,
+}
+
+impl Drop for PendingRequest {
+    fn drop(&mut self) {
+        for event in self.exchange.get_mut().events() {
+            self.audit.record(|| event);
+        }
+    }
+}
+
+pub(crate) async fn record(
+    State(audit): State<Audit>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if !audit.is_on() {
+        return next.run(request).await;
+    }
+    let exchange = exchange_of(&request, peer);
+    let is_change = exchange.is_change;
+    let exchange = Mutex::new(exchange);
+    let pending = Arc::new(PendingRequest { audit, exchange });
+    let served = async move {
+        let response = CURRENT.scope(Arc::clone(&pending), next.run(request)).await;
+        pending.exchange.lock().status = Some(response.status().as_u16());
+        response
+    };
+    if !is_change {
+        return served.await;
+    }
+    // A task of its own learns the outcome even if the client disconnects.
+    let response = tokio::spawn(served).await;
+    response.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+}
+
+fn exchange_of(request: &Request, peer: Peer) -> Exchange {
+    let (method, uri) = (request.method(), request.uri());
+    let via = match uri.path().starts_with("/console") {
+        true => Via::Console,
+        false => Via::Http,
+    };
+    let mut exchange = Exchange::new(Actor::new(via, peer.from), method.as_str(), uri.path());
+    if !method.is_safe() {
+        exchange.is_change = true;
+        let parameters = Query::<Vec<(String, String)>>::try_from_uri(uri);
+        exchange.parameters = parameters.map(|query| query.0).unwrap_or_default();
+    }
+    let credentials = request.headers().get(header::AUTHORIZATION);
+    match Shown::parse(credentials.map(|value| value.as_bytes())) {
+        Shown::Nothing => {}
+        Shown::Bearer(_) => exchange.mechanism = Some("bearer"),
+        Shown::Basic { user, .. } => {
+            exchange.mechanism = Some("basic");
+            exchange.user = Some(user);
+        }
+    }
+    exchange
+}
+
+/// Lets `future` add facts about the current request, although it runs in another task.
+pub fn in_current_request<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let pending = CURRENT.try_with(Arc::clone).ok();
+    let future = Box::pin(future);
+    async move {
+        match pending {
+            Some(pending) => CURRENT.scope(pending, future).await,
+            None => future.await,
+        }
+    }
+}
+
+fn note(update: impl FnOnce(&mut Exchange)) {
+    // Fails if the audit log is disabled.
+    let _ = CURRENT.try_with(|pending| update(&mut pending.exchange.lock()));
+}
+
+pub(crate) fn note_visitor(visitor: &Visitor) {
+    note(|exchange| {
+        match visitor {
+            Visitor::Anybody => exchange.set_principal(&Principal::anonymous()),
+            Visitor::Owner => exchange.set_principal(&TOKEN_PRINCIPAL),
+            Visitor::User(principal) => exchange.set_principal(principal),
+        }
+        if *visitor != Visitor::Anybody {
+            exchange.login = Some(Ok(()));
+        }
+    });
+}
+
+/// Yields an event only if the request has credentials.
+pub(crate) fn note_failed_login(reason: &str) {
+    note(|exchange| exchange.login = Some(Err(reason.to_owned())));
+}
+
+/// Notes a login that does not use the `Authorization` header. The error is the reason for the failure, and must contain no secret.
+pub fn note_login(mechanism: &'static str, outcome: Result<&Principal, &str>) {
+    note(|exchange| {
+        exchange.mechanism = Some(mechanism);
+        exchange.user = None;
+        exchange.login = Some(outcome.map(drop).map_err(str::to_owned));
+        if let Ok(principal) = outcome {
+            exchange.set_principal(principal);
+        }
+    });
+}
+
+/// Names the missing permission, in case the request ends in a denial.
+pub fn note_refusal(operation: Operation, resource_type: &'static str, name: &str) {
+    note(|exchange| exchange.note_refusal(operation, resource_type, name));
+}
+
+/// Declares that the last refusal has denied the request, whatever the status of the response.
+pub fn note_denial() {
+    note(|exchange| exchange.is_denied = true);
+}
+
+/// Notes an authorized read or write of a topic's records.
+pub fn note_topic_access(operation: Operation, topic: &str) {
+    note(|exchange| exchange.note_access(operation, topic));
+}
+
+pub fn note_via(via: Via) {
+    note(|exchange| exchange.set_via(via));
+}
+
+/// Declares that the request is no administrative change, although its method is unsafe.
+pub fn declare_no_change() {
+    note(|exchange| exchange.is_change = false);
+}
+
+/// Describes a change whose path and query do not.
+pub fn describe_change(describe: impl FnOnce() -> Description) {
+    if CURRENT.try_with(|_| ()).is_ok() {
+        // Outside the lock, because `describe` may consult the authorizer.
+        let description = describe();
+        note(|exchange| exchange.description = Some(description));
+    }
+}

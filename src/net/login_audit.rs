@@ -1,0 +1,44 @@
+//! Records logins on Kafka listeners, and rejected TLS handshakes, in the audit log.
+
+use std::io;
+
+use crate::connection::Closed;
+use dohle_audit_events::{Actor, Event};
+use dohle_runtime::clients::audit::Audit;
+use dohle_security::Principal;
+
+pub(crate) const CERTIFICATE: &str = "mTLS";
+
+/// Leaves out the cluster's own nodes.
+pub(crate) fn succeeded(
+    audit: &Audit,
+    actor: impl FnOnce() -> Actor,
+    principal: &Principal,
+    mechanism: &str,
+) {
+    if !principal.is_server() {
+        audit.record(|| Event::login(actor().with_principal(principal), mechanism));
+    }
+}
+
+/// Records a failed login if that is why the connection was closed.
+pub(crate) fn closed(audit: &Audit, actor: impl FnOnce() -> Actor, closed: &Closed) {
+    match closed {
+        Closed::Login(failure) => audit.record(|| {
+            let certificate = failure.certificate.as_deref();
+            let mechanism = failure.mechanism.as_deref();
+            let mechanism = mechanism.or(certificate.map(|_| CERTIFICATE));
+            let user = failure.user.as_deref().or(certificate);
+            Event::failed_login(actor(), mechanism.unwrap_or("none"), user, failure.why)
+        }),
+        Closed::Handshake(error) => handshake_failed(audit, actor, error),
+        _ => {}
+    }
+}
+
+/// Ignores timeouts and disconnects, which every TCP health check causes. rustls reports its own errors as invalid data.
+pub(crate) fn handshake_failed(audit: &Audit, actor: impl FnOnce() -> Actor, error: &io::Error) {
+    if error.kind() == io::ErrorKind::InvalidData {
+        audit.record(|| Event::failed_login(actor(), "TLS", None, &error.to_string()));
+    }
+}
