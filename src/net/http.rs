@@ -649,6 +649,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_new_route_is_audited_unless_it_declares_that_it_changes_nothing() {
+        let dry_run = || async { http_audit::declare_no_change() };
+        let route = get(|| async {}).put(|| async {}).post(dry_run);
+        let routes = Routes::new(Router::new().route("/new", route));
+        let served = start_with_routes(&["audit.log.file=unused"], routes).await;
+        for method in ["PUT", "POST"] {
+            assert_eq!(served.status(method, "/new").await, 200);
+        }
+        let queue = served.state.access.audit.file.as_ref().unwrap();
+        let lines = queue.lock().peek(usize::MAX);
+        let change = r#""action":"PUT","resource":{"type":"PATH","name":"/new"}"#;
+        assert!(lines.len() == 1 && lines[0].contains(change), "{lines:?}");
+    }
+
+    #[tokio::test]
     async fn the_token_opens_protected_metrics_even_before_the_node_has_joined() {
         let served = start_with(&["http.metrics.login.required=true", "http.token=hush"]).await;
         let token = "Authorization: Bearer hush\r\n";

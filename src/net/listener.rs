@@ -16,6 +16,7 @@ use super::kernel_tls;
 use crate::connection::{Closed, Connection, Limits};
 use crate::listener_security::ListenerSecurity;
 use crate::login::Login;
+use crate::login_audit;
 use crate::transport::Transport;
 use dohle_api::{BrokerHosts, ConnectionEndpoint};
 use dohle_base::config::BrokerConfig;
@@ -347,11 +348,7 @@ impl Listener {
                         .serve(shutdown)
                         .await
                 }
-                Err(closed) => {
-                    let actor = || dohle_audit_events::Actor::kafka(peer, &listener, None);
-                    crate::login_audit::closed(&node.audit, actor, &closed);
-                    closed
-                }
+                Err(closed) => login_audit::rejected(&node.audit, &listener, peer, closed),
             };
             report(
                 &node,

@@ -1,6 +1,7 @@
 //! Records logins on Kafka listeners, and rejected TLS handshakes, in the audit log.
 
 use std::io;
+use std::net::SocketAddr;
 
 use crate::connection::Closed;
 use dohle_audit_events::{Actor, Event};
@@ -34,6 +35,12 @@ pub(crate) fn closed(audit: &Audit, actor: impl FnOnce() -> Actor, closed: &Clos
         Closed::Handshake(error) => handshake_failed(audit, actor, error),
         _ => {}
     }
+}
+
+/// Like `closed`, for a client that was rejected before its first request. Returns `cause`.
+pub(crate) fn rejected(audit: &Audit, listener: &str, client: SocketAddr, cause: Closed) -> Closed {
+    closed(audit, || Actor::kafka(client, listener, None), &cause);
+    cause
 }
 
 /// Ignores timeouts and disconnects, which every TCP health check causes. rustls reports its own errors as invalid data.

@@ -1,6 +1,7 @@
 //! Tests the audit log: each kind of event, secrets, floods and the protection of its topic.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dohle::Embedded;
@@ -9,6 +10,8 @@ use dohle::client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions,
 use dohle::error::ErrorCode;
 use dohle::protocol::messages::{self as k, StrBytes, TopicName};
 use dohle::security::http_login::basic;
+use rcgen::{CertificateParams, DnType, KeyPair};
+use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 
 use crate::http_rights::{AUTHORIZER, ask};
@@ -363,6 +366,56 @@ async fn each_broker_writes_its_own_changes_to_the_topic_once() {
             "{ids:?}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_certificate_is_a_login_but_the_brokers_own_is_not() {
+    let certified = |name: &str| {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        (params.self_signed(&key).unwrap(), key)
+    };
+    let ((server, server_key), (alice, alice_key)) = (certified("broker"), certified("alice"));
+    let dir = tempfile::tempdir().unwrap();
+    let (store, trusted) = (dir.path().join("own.pem"), dir.path().join("trusted.pem"));
+    std::fs::write(&store, server_key.serialize_pem() + &server.pem()).unwrap();
+    std::fs::write(&trusted, server.pem() + &alice.pem()).unwrap();
+    let store = format!("ssl.keystore.location={}", store.display());
+    let trusted = format!("ssl.truststore.location={}", trusted.display());
+    let site = Site::start(&[
+        "listeners=SSL://127.0.0.1:0",
+        "ssl.client.auth=required",
+        store.as_str(),
+        trusted.as_str(),
+    ]);
+    crate::login::request_as_broker(site.broker()).await;
+
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(server.der().clone()).unwrap();
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let key = PrivateKeyDer::try_from(alice_key.serialize_der()).unwrap();
+    let tls = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_client_auth_cert(vec![alice.der().clone()], key)
+        .unwrap();
+    let address = site.broker().listeners[0].address.to_string();
+    let pairs = [
+        ("bootstrap.servers".to_owned(), address),
+        ("security.protocol".to_owned(), "SSL".to_owned()),
+    ];
+    let client = Client::new(ClientOptions::parse(&pairs).unwrap(), Some(Arc::new(tls)));
+    client.live_brokers().await.unwrap();
+
+    let events = site.stop();
+    let login = json!({"outcome": "success", "mechanism": "mTLS", "principal": "User:CN=alice"});
+    let logins = count(&events, &json!({"event": "login"}));
+    assert!(
+        logins >= 1 && count(&events, &login) == logins,
+        "{events:#?}"
+    );
 }
 
 #[test]

@@ -30,7 +30,7 @@ const USERS: &str =
     "org.apache.kafka.common.security.plain.PlainLoginModule required user_a=\"b\";";
 
 /// Connects through the listener and authenticates with the process key, as another broker does.
-async fn request_as_broker(broker: &Broker) {
+pub(crate) async fn request_as_broker(broker: &Broker) {
     let node = &broker.node;
     let (config, image) = (node.config(), node.metadata());
     let caller = Caller {
