@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::tls_io;
+use crate::{name_lookup, tls_io};
 use dohle_protocol::frame::{self, LENGTH_BYTES};
 use dohle_protocol::guard::{self, GuardError};
 use dohle_protocol::schema;
@@ -122,7 +122,7 @@ pub struct Target<'a> {
     pub host: &'a str,
     pub port: u16,
     pub tls: Option<Arc<ClientConfig>>,
-    /// The TCP connection stands within this time, or not at all.
+    /// The time limit for the TCP connection, not counting the DNS lookup.
     pub connect_within: Duration,
 }
 
@@ -148,8 +148,10 @@ impl Connection {
         largest_answer: usize,
     ) -> BoxFuture<'_, Result<Self, ConnectionError>> {
         Box::pin(async move {
-            let connected = TcpStream::connect((target.host, target.port));
-            let connected = tokio::time::timeout(target.connect_within, connected).await;
+            let limit = target.connect_within;
+            let addresses = name_lookup::resolve(target.host, target.port, limit).await?;
+            let connected = TcpStream::connect(addresses.as_slice());
+            let connected = tokio::time::timeout(limit, connected).await;
             let stream = connected.map_err(|_| timed_out())??;
             stream.set_nodelay(true)?;
             let stream = match target.tls {

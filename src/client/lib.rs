@@ -28,6 +28,8 @@ pub mod log_position;
 mod login;
 mod marking_reader;
 mod member;
+#[doc(hidden)]
+pub mod name_lookup;
 mod offsets;
 mod options;
 mod own_transaction;

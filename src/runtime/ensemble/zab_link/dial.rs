@@ -280,11 +280,10 @@ pub(super) async fn refuse(own: NodeId, refusal: Refusal, stream: &mut Stream) -
     Failure::Refused(refusal)
 }
 
-/// The first address that takes the connection.
+/// Connects to the first of the host's addresses that accepts the connection.
 pub(super) async fn connect(address: &Address, silence: Duration) -> Result<TcpStream, Failure> {
-    let resolved = tokio::net::lookup_host((address.host.as_str(), address.port));
-    let resolved = timeout(CONNECT_TIMEOUT, resolved).await;
-    let resolved = resolved.map_err(|_| Failure::TimedOut)?;
+    let host = address.host.as_str();
+    let resolved = dohle_client::name_lookup::resolve(host, address.port, CONNECT_TIMEOUT).await;
     let mut failure = Failure::Unreachable(io::ErrorKind::AddrNotAvailable.into());
     for address in resolved.map_err(Failure::Unreachable)? {
         match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
