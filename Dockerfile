@@ -1,12 +1,19 @@
 # One binary in a small image: docker build -t dohle . && docker run -p 9092:9092 -v dohle:/data dohle
-FROM rust:1.95-bookworm AS build
+# For another architecture, add --platform linux/arm64 or linux/amd64. The compiler still runs natively.
+FROM --platform=$BUILDPLATFORM rust:1.95-bookworm AS build
+ARG TARGETARCH
+RUN set -eu; if [ "$TARGETARCH" != "$(dpkg --print-architecture)" ]; then \
+        case $TARGETARCH in arm64) machine=aarch64 ;; amd64) machine=x86_64 ;; *) echo "unsupported architecture $TARGETARCH" && exit 1 ;; esac; \
+        apt-get update; \
+        apt-get install --yes --no-install-recommends "gcc-$(echo $machine | tr _ -)-linux-gnu" "libc6-dev-$TARGETARCH-cross"; \
+        rustup target add "$machine-unknown-linux-gnu"; \
+    fi
 WORKDIR /build
 COPY . .
-# The binary is static, so the image needs no libraries.
-RUN cargo rustc --profile dist --features jemalloc --locked --package dohle --bin dohle -- -C target-feature=+crt-static
+RUN packages/image-files.sh "$TARGETARCH" /out
 
 FROM busybox:1.37
-COPY --from=build /build/target/dist/dohle /usr/local/bin/dohle
+COPY --from=build /out/ /
 # BusyBox has no CA bundle. HTTPS requests need one, and so do cluster links to a source with a public certificate.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY config/docker.toml /etc/dohle.toml

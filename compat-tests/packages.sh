@@ -22,6 +22,8 @@ for version in 0.2.0 0.2.1 0.2.2; do
     cp target/packages/*.deb "$work"
 done
 (cd target/packages && sha256sum --check --quiet SHA256SUMS)
+tar --extract --to-stdout --wildcards --file target/packages/*-linux-*.tar.gz '*/dependencies.tsv' | compat-tests/dependency-list.sh
+dpkg-deb --fsys-tarfile target/packages/*.deb | tar --extract --to-stdout ./usr/share/doc/dohle/dependencies.tsv | compat-tests/dependency-list.sh
 
 container=$(podman run --detach --systemd=always --network none --volume "$work:/packages:ro" --volume /usr:/host:ro $image /sbin/init)
 trap 'podman rm --force --time 0 "$container" >/dev/null' EXIT

@@ -1,46 +1,48 @@
 #!/usr/bin/env bash
-# Builds what is handed out, into target/packages: a Debian package, a tarball, the crate, and SHA256SUMS.
+# Writes a Debian package, a tarball, the source archive and SHA256SUMS to target/packages.
 #
-#   packages/build.sh [BINARY]
-#
-# Without a BINARY it compiles one that needs no library of the system it is to run on.
+#   packages/build.sh [x86_64 | aarch64]     compiles a static binary, by default for this machine
+#   packages/build.sh BINARY                 packages an existing binary of either architecture
 set -euo pipefail
-binary=${1:+$(realpath "$1")}
+binary=
+[ ! -f "${1-}" ] || binary=$(realpath "$1")
 cd "$(dirname "$0")/.."
+# shellcheck source=packages/toolchain.sh
+. packages/toolchain.sh
+architecture=${1:-$(uname -m)}
+[ -z "$binary" ] || architecture=$(architecture_of "$binary")
+select_architecture "$architecture"
+[ -n "$binary" ] || build_static_binary
+
 out=$PWD/target/packages
 version=${DOHLE_VERSION:-$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)}
-architecture=$(dpkg --print-architecture)
 rm -rf "$out"
 mkdir -p "$out"
 
-if [ -z "$binary" ]; then
-    cargo rustc --profile dist --features jemalloc --locked --package dohle --bin dohle -- -C target-feature=+crt-static
-    binary=$PWD/target/dist/dohle
-fi
-
-# What goes where on a system, for both kinds of package.
+# The Debian package and the tarball contain the same files.
 root=$out/root
 install -D -m 755 "$binary" "$root/usr/bin/dohle"
-strip --strip-debug "$root/usr/bin/dohle"
+"${tool_prefix}strip" --strip-debug "$root/usr/bin/dohle"
 install -D -m 644 packages/dohle.toml "$root/etc/dohle/dohle.toml"
 install -D -m 644 packages/dohle.service "$root/usr/lib/systemd/system/dohle.service"
-install -D -m 644 -t "$root/usr/share/doc/dohle" README.md LICENSE packages/debian/copyright config/dohle.reference.toml config/metrics.md
+install -D -m 644 -t "$root/usr/share/doc/dohle" README.md SECURITY.md LICENSE packages/debian/copyright config/dohle.reference.toml config/metrics.md
 install -D -m 644 -t "$root/usr/share/doc/dohle/docs" docs/*.md docs/*.png docs/*.svg
+packages/dependencies.sh "$target" | install -m 644 /dev/stdin "$root/usr/share/doc/dohle/dependencies.tsv"
 
-name=dohle-$version-linux-$(uname -m)
+name=dohle-$version-linux-$machine
 tar --create --gzip --owner=0 --group=0 --transform "s,^\.,$name," --directory "$root" --file "$out/$name.tar.gz" .
 
 install -D -m 755 -t "$root/DEBIAN" packages/debian/{postinst,prerm,postrm}
 install -m 644 -t "$root/DEBIAN" packages/debian/conffiles
-sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" \
+sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$debian_architecture/" \
     -e "s/@KIB@/$(du -sk --exclude=DEBIAN "$root" | cut -f1)/" packages/debian/control >"$root/DEBIAN/control"
-dpkg-deb --root-owner-group --build "$root" "$out/dohle_${version}_$architecture.deb"
+dpkg-deb --root-owner-group --build "$root" "$out/dohle_${version}_$debian_architecture.deb"
 rm -rf "$root"
 
 # The sources have the version in their own Cargo.toml. The crates of the workspace build only together, so they share one archive.
 if [ -z "${DOHLE_VERSION-}" ]; then
     tar --create --gzip --file "$out/dohle-$version-source.tar.gz" --exclude-vcs-ignores --transform "s,^,dohle-$version/,S" \
-        Cargo.toml Cargo.lock LICENSE README.md benches compat-tests config conformance docs src tests
+        .cargo Cargo.toml Cargo.lock LICENSE README.md SECURITY.md benches compat-tests config conformance docs packages src tests
 fi
 cd "$out"
 sha256sum -- * >SHA256SUMS

@@ -1,4 +1,5 @@
 mod crash;
+mod crc32c_hardware;
 mod history_crash;
 
 use bytes::Bytes;

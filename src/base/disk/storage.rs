@@ -433,3 +433,71 @@ impl File for RealFile {
         Some(self.0.as_fd())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+
+    /// A file whose page cache lacks the pages with these numbers.
+    #[derive(Debug)]
+    struct PartlyCached {
+        page_bytes: u64,
+        evicted: Range<u64>,
+    }
+
+    impl File for PartlyCached {
+        fn len(&self) -> io::Result<u64> {
+            Ok(u64::MAX)
+        }
+
+        fn read_at(&self, buf: &mut [u8], _position: u64) -> io::Result<usize> {
+            Ok(buf.len())
+        }
+
+        fn read_cached_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
+            if self.evicted.contains(&(position / self.page_bytes)) {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+            Ok(buf.len())
+        }
+
+        fn write_at(&self, _slices: &mut [IoSlice<'_>], _position: u64) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn truncate(&self, _len: u64) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn fd(&self) -> Option<BorrowedFd<'_>> {
+            None
+        }
+    }
+
+    #[test]
+    fn cache_probes_find_an_evicted_range_with_every_page_size() {
+        for page_bytes in [4 << 10, 16 << 10, 64 << 10] {
+            let evicted = 5..5 + PROBE_STEP_BYTES / page_bytes;
+            let (start, end) = (evicted.start * page_bytes, evicted.end * page_bytes);
+            let file = PartlyCached {
+                page_bytes,
+                evicted,
+            };
+            assert!(is_cached(&file, 0, start));
+            assert!(is_cached(&file, end, 1 << 20));
+            assert!(!is_cached(&file, 0, start + 1));
+            for position in (0..end).step_by(4093) {
+                assert!(
+                    !is_cached(&file, position, 1 << 20),
+                    "pages of {page_bytes} bytes, position {position}"
+                );
+            }
+        }
+    }
+}
