@@ -12,7 +12,19 @@ tests:
         alertname: ServerDown
         exp_alerts:
           - exp_labels: {severity: page, job: "dohle", instance: "kafka-1:9404"}
-            exp_annotations: {summary: "kafka-1:9404  is not responding"}
+            exp_annotations: {summary: "kafka-1:9404 is not responding"}
+  - name: ServerDown for pods that are discovered through annotations
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kubernetes-pods",app="dohle",instance="10.0.0.1:9404"}', values: '1x5 0x20'}
+      - {series: 'up{job="kubernetes-pods",app="shop",instance="10.0.0.2:80"}', values: '0x25'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: ServerDown}
+      - eval_time: 7m
+        alertname: ServerDown
+        exp_alerts:
+          - exp_labels: {severity: page, job: kubernetes-pods, app: dohle, instance: "10.0.0.1:9404"}
+            exp_annotations: {summary: "10.0.0.1:9404 is not responding"}
   - name: PartitionsWithoutLeader
     interval: 1m
     input_series:

@@ -9,10 +9,11 @@
 #   volumes          where the data goes, and who owns it
 #   compose          each file in config/compose, with clients on the host and in another container
 #   kubernetes       the manifest: checked against the schemas, and its pods run as containers
+#   helm             the commands of docs/kubernetes.md, with the chart's pods run as containers; needs helm
 #   testcontainers   the Kafka modules for Java, Go, Python and Node
 #
 # Any build will do as the BINARY. If it is not static, its libraries are copied into the base image.
-# Needs root, kcat, openssl, Java, Maven, Go, Python and Node, and from Debian podman, podman-compose, runc, iptables, containernetworking-plugins and
+# Needs root, curl, kcat, openssl, Java, Maven, Go, Python and Node, and from Debian podman, podman-compose, runc, iptables, containernetworking-plugins and
 # golang-github-containernetworking-plugin-dnsname. The base of the image is made from Debian's busybox-static, so that nothing is pulled. All of it
 # happens in a network of its own: the ports of this machine stay free.
 set -euo pipefail
@@ -47,6 +48,8 @@ fetch_kubernetes() {
     "$work/python/bin/pip" install --quiet --disable-pip-version-check --requirement "$client/../kubernetes/requirements.txt"
 }
 
+fetch_helm() { fetch_kubernetes; }
+
 fetch_testcontainers() {
     mvn --quiet --batch-mode --file "$client/java/pom.xml" dependency:copy-dependencies "-DoutputDirectory=$work/jars"
     go build -C "$client/go" -o "$work/testcontainers-go" .
@@ -57,13 +60,14 @@ fetch_testcontainers() {
 }
 
 if [ "${1-}" != inside ]; then
-    parts=${*:-run volumes compose kubernetes testcontainers}
+    parts=${*:-run volumes compose kubernetes helm testcontainers}
     make_base
     # The stage `build` of the Dockerfile is this folder.
-    mkdir -p "$work/stage/build/target/dist"
     install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$work/stage/etc/ssl/certs/ca-certificates.crt"
-    strip -o "$work/stage/build/target/dist/dohle" "$binary"
-    podman build --pull=never --build-context "build=$work/stage" --build-context "busybox:1.37=container-image://$base" \
+    strip -o "$work/stage/dohle" "$binary"
+    packages/image-files.sh "$(uname -m)" "$work/stage/out" "$work/stage/dohle"
+    podman build --pull=never --build-arg "TARGETARCH=$(dpkg --print-architecture)" \
+        --build-context "build=$work/stage" --build-context "busybox:1.37=container-image://$base" \
         --tag localhost/dohle --tag localhost/dohle:8.0.0 .
     for part in $parts; do
         [ "$(type -t "fetch_$part")" != function ] || "fetch_$part"
@@ -73,7 +77,16 @@ fi
 shift
 ip link set lo up
 container= service=
-trap '[ -z "$service" ] || kill "$service"; [ -z "$container" ] || podman rm --force --time 0 "$container" >/dev/null' EXIT
+
+# Containers that outlived this network namespace would keep their names, and the next run could not reach them.
+remove_containers() {
+    [ -z "$service" ] || kill "$service"
+    [ -z "$container" ] || podman rm --force --ignore --time 0 "$container" >/dev/null
+    ! podman network exists example_default || podman network rm --force --time 0 example_default >/dev/null
+    podman volume rm --force example_data example_data-{1,2,3} &>/dev/null || true
+}
+remove_containers
+trap remove_containers EXIT
 
 die() {
     echo "WRONG: $*" >&2
@@ -125,6 +138,7 @@ part_run() {
     local kcat=(kcat -b localhost:9092) tools
     start
     there_and_back "${kcat[@]}" || die "no record came back"
+    podman exec "$container" cat /usr/share/doc/dohle/dependencies.tsv | compat-tests/dependency-list.sh
     stop "as it is"
 
     start --user 1234:1234 --read-only --cap-drop all
@@ -218,6 +232,16 @@ beside() {
         --volume "$work/tree/config:/config:ro" --entrypoint /usr/bin/kcat "$base" "$@"
 }
 
+# Prints what is needed to tell a fault of the network from a fault of a broker.
+describe_network() {
+    local name
+    for name in $(podman ps --filter network=example_default --format '{{.Names}}'); do
+        echo "$name:"
+        podman exec "$name" sh -c 'cat /proc/net/arp; for peer in kafka-1 kafka-2 kafka-3; do time nslookup $peer; done' || true
+        podman logs --tail 20 "$name"
+    done >&2
+}
+
 # `example FILE BROKERS HOST-OPTIONS… -- CONTAINER-OPTIONS…`, options of kcat.
 example() {
     local file=$1 brokers=$2 compose=(podman-compose --project-name example --file "$1") here=() topic
@@ -232,7 +256,7 @@ example() {
     # More topics than brokers: each leads some.
     for topic in $(seq $((brokers * 2))); do
         there_and_back kcat "${here[@]}" || die "$file: the host does not reach every broker ($topic)"
-        there_and_back beside "$@" || die "$file: a container does not reach every broker ($topic)"
+        there_and_back beside "$@" || { describe_network; die "$file: a container does not reach every broker ($topic)"; }
     done
     kcat "${here[@]}" -L | grep '^  broker '
     beside "$@" -L | grep '^  broker '
@@ -252,43 +276,8 @@ part_compose() {
     cd - >/dev/null
 }
 
-# Starts the pod with this number. Its disk is new unless it has one.
-start_pod() {
-    local pod=dohle-$1 options
-    mapfile -t options <"$work/pods/$pod"
-    install --directory --mode 2775 --group 10001 "$work/pods/$pod.disk"
-    podman run --detach --name "$pod" --network example_default "${options[@]}" localhost/dohle >/dev/null
-}
-
-await_probes() {
-    local probe
-    container=dohle-$1
-    for probe in $(cat "$work/pods/probes"); do await podman exec "$container" wget -q -O - "localhost:$probe"; done
-}
-
-part_kubernetes() {
-    local kcat=(beside -b dohle-0.dohle-brokers:9092,dohle-1.dohle-brokers:9092 -t t) pod
-    rm -rf "$work/pods" && mkdir -p "$work/pods" "$work/tree/config"
-    "$work/python/bin/python" "$client/../kubernetes/pods.py" config/kubernetes/dohle.yaml "$work/pods"
-    podman network exists example_default || podman network create example_default >/dev/null
-    podman rm --force --ignore --time 0 dohle-{0,1,2} >/dev/null
-    for pod in 0 1 2; do start_pod $pod; done
-    for pod in 0 1 2; do await_probes $pod; done
-    echo kept | "${kcat[@]}" -P
-    # As in a rolling update, but each pod also loses its disk. In the end only copies of the record are left.
-    for pod in 2 1 0; do
-        podman stop dohle-$pod >/dev/null
-        [ "$(podman inspect --format '{{.State.ExitCode}}' dohle-$pod)" = 0 ] || die "dohle-$pod did not stop by itself"
-        podman rm dohle-$pod >/dev/null
-        rm -rf "$work/pods/dohle-$pod.disk"
-        start_pod $pod
-        await_probes $pod
-    done
-    [ "$("${kcat[@]}" -C -e -q)" = kept ] || die "the record is gone"
-    podman rm --force --time 0 dohle-{0,1,2} >/dev/null
-    container=
-    echo "config/kubernetes/dohle.yaml: valid, and a record outlived the loss of each disk"
-}
+# shellcheck source=compat-tests/clients/kubernetes/parts.sh
+. compat-tests/clients/kubernetes/parts.sh
 
 part_testcontainers() {
     local socket=$work/podman.sock image=localhost/dohle:8.0.0

@@ -4,10 +4,11 @@ groups:
   - name: dohle
     rules:
       - alert: ServerDown
-        expr: up{job="dohle"} == 0
+        # Pods that are discovered through their annotations share a job with other software, but keep their label `app`.
+        expr: up{job="dohle"} == 0 or up{app="dohle"} == 0
         for: 1m
         labels: {severity: page}
-        annotations: {summary: "{{ $labels.instance }}  is not responding"}
+        annotations: {summary: "{{ $labels.instance }} is not responding"}
       - alert: PartitionsWithoutLeader
         expr: max(dohle_leaderless_partitions unless on (instance) dohle_ready == 0) > 0
         for: 1m

@@ -97,6 +97,9 @@ spec:
             - {name: kafka, containerPort: 9092}
             - {name: ensemble, containerPort: 9192}
             - {name: http, containerPort: 9404}
+          # The page cache counts toward a memory limit, and a CPU limit adds latency, so neither is set.
+          resources:
+            requests: {cpu: 500m, memory: 1Gi}
           # An update or a node drain continues only when this broker has caught up.
           readinessProbe:
             httpGet: {path: /health/in-sync, port: http}

@@ -1,0 +1,161 @@
+#!/usr/bin/env python3
+"""Tests the Helm chart without starting a broker: lint, schemas, rejected values, upgrades and alert rules.
+
+    compat-tests/chart.py
+
+Needs helm, promtool, and the packages in clients/kubernetes/requirements.txt. Upgrades run against a mock of the Kubernetes API.
+"""
+
+import importlib
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import threading
+import tomllib
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import yaml
+
+ROOT = Path(__file__).resolve().parent.parent
+CHART = ROOT / "config/helm/dohle"
+sys.path.insert(0, str(ROOT / "compat-tests/clients/kubernetes"))
+pods = importlib.import_module("pods")
+
+SECURE = "tls.secretName=tls,auth.users={admin,alice},auth.superUsers={admin}"
+MONITORED = "monitoring.serviceMonitor=true,monitoring.alerts=true"
+EVERYTHING = f"{SECURE},{MONITORED},external.type=NodePort,racks.fromZones=true,tieredStorage.url=s3://b,tieredStorage.credentialsSecret=b"
+GROUPS = {"apps": ["StatefulSet"], "policy": ["PodDisruptionBudget"], "monitoring.coreos.com": ["ServiceMonitor", "PrometheusRule"]}
+KINDS = {f"/apis/{group}/v1": kinds for group, kinds in GROUPS.items()}
+KINDS["/api/v1"] = ["Secret", "Service", "ServiceAccount", "ConfigMap"]
+# The objects that the mock returns, by path.
+installed = {}
+
+
+class MockApi(BaseHTTPRequestHandler):
+    def do_GET(self):
+        path = self.path.partition("?")[0]
+        body = installed.get(path)
+        if path == "/version":
+            body = {"major": "1", "minor": "35", "gitVersion": "v1.35.0"}
+        elif path == "/api":
+            body = {"kind": "APIVersions", "versions": ["v1"]}
+        elif path == "/apis":
+            groups = [{"name": group, "versions": [{"groupVersion": f"{group}/v1", "version": "v1"}]} for group in GROUPS]
+            body = {"kind": "APIGroupList", "groups": groups}
+        elif path in KINDS:
+            resources = [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True} for kind in KINDS[path]]
+            body = {"kind": "APIResourceList", "resources": resources}
+        self.send_response(200 if body else 404)
+        self.send_header("Content-Type", "application/json")
+        self.end_headers()
+        self.wfile.write(json.dumps(body or {"apiVersion": "v1", "kind": "Status", "reason": "NotFound", "code": 404}).encode())
+
+    def log_message(self, *_):
+        pass
+
+
+def template(values):
+    command = ["helm", "template", "dohle", CHART, "--kubeconfig", "kubeconfig", "--namespace=default", "--dry-run=server"]
+    command += ["--disable-openapi-validation", "--take-ownership"]
+    command += ["--set", values] if values else []
+    environment = {"PATH": os.environ["PATH"], "HOME": str(work)}
+    return subprocess.run(command, cwd=work, env=environment, capture_output=True, text=True, check=False)
+
+
+def render(values=""):
+    result = template(values)
+    assert result.returncode == 0, result.stderr
+    return pods.load(result.stdout)
+
+
+def rejects(values, reason):
+    result = template(values)
+    assert result.returncode != 0 and reason in result.stderr, f"{values}: expected {reason!r}, got {result.stderr!r}"
+
+
+def one(objects, kind):
+    return pods.of_kind(objects, kind)["dohle"]
+
+
+def test_objects_match_the_schemas():
+    subprocess.run(["helm", "lint", "--strict", "--quiet", CHART, "--set", EVERYTHING], check=True)
+    balanced = "external.type=LoadBalancer,external.host=k-{id}.example.com,external.allowAnonymous=true"
+    for values in [EVERYTHING, f"{balanced},brokers=1,voters=1,existingSecret=mine,storage.className=fast,image.pullSecrets={{a}}"]:
+        objects = render(values)
+        pods.validate(objects, pods.OLDEST_AND_NEWEST)
+        pods.check_references(objects)
+    version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version
+
+
+def test_invalid_values_are_rejected():
+    rejects("broker=3", "broker")
+    rejects("voters=2", "voters")
+    rejects("brokers=2", "at least voters")
+    rejects("auth.users={a}", "unencrypted")
+    rejects("external.type=NodePort", "full access")
+    rejects(f"{SECURE},external.type=LoadBalancer", "its own name")
+    rejects(r"options.log\.dirs=/tmp", "the chart sets log.dirs")
+
+
+def test_upgrades_are_safe():
+    first = render(f"{SECURE},brokers=5")
+    secret = "/api/v1/namespaces/default/secrets/dohle"
+    installed[secret] = one(first, "Secret")
+    installed["/apis/apps/v1/namespaces/default/statefulsets/dohle"] = one(first, "StatefulSet")
+    pod = one(first, "StatefulSet")["spec"]["template"]
+
+    scaled = render(f"{SECURE},brokers=3,drained={{3,4}}")
+    assert one(scaled, "Secret") == one(first, "Secret")
+    assert one(scaled, "StatefulSet")["spec"]["template"] == pod, "scaling must not restart pods"
+    changed = render(rf"{SECURE},brokers=5,options.log\.retention\.ms=604800000,options.min\.insync\.replicas=3")
+    assert one(changed, "StatefulSet")["spec"]["template"] != pod, "a changed option must restart pods"
+    options = tomllib.loads(one(changed, "ConfigMap")["data"]["dohle.toml"])
+    assert (options["log.retention.ms"], options["min.insync.replicas"]) == (604800000, 3)
+    more_users = render(f"{SECURE},brokers=5,auth.users={{bob,admin,alice}}")
+    assert one(more_users, "Secret")["data"].items() > one(first, "Secret")["data"].items()
+
+    rejects(f"{SECURE},brokers=3,drained={{4}}", "dohle drain 3")
+    rejects(f"{SECURE},brokers=5,voters=5", "voters is fixed")
+    rejects("brokers=5", "TLS or authentication")
+    del installed[secret]
+    rejects(f"{SECURE},brokers=5", "would split the cluster")
+    installed.clear()
+
+
+def test_alerts_are_those_of_alerts_yml_for_one_release():
+    objects = render(MONITORED)
+    monitor = one(objects, "ServiceMonitor")["spec"]
+    services = [service["metadata"] for service in pods.of_kind(objects, "Service").values()]
+    (scraped,) = [service for service in services if monitor["selector"]["matchLabels"].items() <= service["labels"].items()]
+    assert scraped["labels"][monitor["jobLabel"]] == "dohle"
+
+    spec = one(objects, "PrometheusRule")["spec"]
+    scope = f'namespace="default",service="{scraped["name"]}"'
+    original = yaml.safe_load((ROOT / "config/alerts.yml").read_text())
+    for rule, source in zip(spec["groups"][0]["rules"], original["groups"][0]["rules"], strict=True):
+        assert scope in rule["expr"] and not re.search(r"\b(dohle|process)_\w+\b(?!\{namespace)", rule["expr"]), rule
+        assert rule["expr"].replace(f"{{{scope}}}", "").replace(f"{scope},", "") == source["expr"]
+    (work / "rules.yml").write_text(yaml.safe_dump(spec))
+    subprocess.run(["promtool", "check", "rules", work / "rules.yml"], check=True, stdout=subprocess.DEVNULL)
+
+
+with tempfile.TemporaryDirectory() as directory, ThreadingHTTPServer(("127.0.0.1", 0), MockApi) as server:
+    work = Path(directory)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    kubeconfig = {
+        "clusters": [{"name": "mock", "cluster": {"server": f"http://127.0.0.1:{server.server_port}"}}],
+        "contexts": [{"name": "mock", "context": {"cluster": "mock"}}],
+        "current-context": "mock",
+    }
+    (work / "kubeconfig").touch(mode=0o600)
+    (work / "kubeconfig").write_text(json.dumps(kubeconfig))
+    for name, test in list(globals().items()):
+        if name.startswith("test_"):
+            test()
+            print(f"{name}: ok")
+    server.shutdown()

@@ -1,0 +1,91 @@
+{{/* Short enough for the suffixes of Services and of the StatefulSet's revision label. */}}
+{{- define "dohle.name" -}}
+{{- ternary .Release.Name (printf "%s-dohle" .Release.Name) (contains "dohle" .Release.Name) | trunc 48 | trimSuffix "-" -}}
+{{- end -}}
+
+{{- define "dohle.selector" -}}
+app.kubernetes.io/name: dohle
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{- define "dohle.labels" -}}
+{{ include "dohle.selector" . }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- end -}}
+
+{{/* The DNS domain of the brokers. */}}
+{{- define "dohle.domain" -}}
+{{ include "dohle.name" . }}-brokers.{{ .Release.Namespace }}.svc
+{{- end -}}
+
+{{- define "dohle.protocol" -}}
+{{ if .Values.auth.users }}SASL_{{ end }}{{ if .Values.tls.secretName }}SSL{{ else }}PLAINTEXT{{ end }}
+{{- end -}}
+
+{{- define "dohle.listeners" -}}
+INTERNAL://:9092{{ if .Values.external.type }},EXTERNAL://:9094{{ end }}
+{{- end -}}
+
+{{/* Nothing here depends on the number of brokers, so scaling restarts no pod. */}}
+{{- define "dohle.options" -}}
+{{- $voters := list -}}
+{{- range until (int .Values.voters) -}}
+  {{- $voters = append $voters (printf "%d@%s-%d.%s:9192" . (include "dohle.name" $) . (include "dohle.domain" $)) -}}
+{{- end -}}
+{{- $protocol := include "dohle.protocol" . -}}
+{{- $fixed := dict
+  "log.dirs" "/data"
+  "http.listen" ":9404"
+  "listeners" (include "dohle.listeners" .)
+  "listener.security.protocol.map" (printf "INTERNAL:%s,EXTERNAL:%s" $protocol $protocol)
+  "inter.broker.listener.name" "INTERNAL"
+  "ensemble.voters" (join "," $voters)
+  "ensemble.listener" ":9192" -}}
+{{- if .Values.tls.secretName -}}
+  {{- $fixed = merge $fixed (dict
+    "ssl.keystore.type" "PEM"
+    "ssl.truststore.type" "PEM"
+    "ssl.truststore.location" "/etc/dohle-tls/ca.crt"
+    "ensemble.tls.ca.file" "/etc/dohle-tls/ca.crt"
+    "ensemble.tls.certificate.file" "/etc/dohle-tls/tls.crt"
+    "ensemble.tls.key.file" "/etc/dohle-tls/tls.key") -}}
+  {{- with .Values.tls.combinedKey }}{{ $_ := set $fixed "ssl.keystore.location" (printf "/etc/dohle-tls/%s" .) }}{{ end -}}
+{{- end -}}
+{{- if .Values.auth.users -}}
+  {{- $_ := set $fixed "authorizer.class.name" "org.apache.kafka.metadata.authorizer.StandardAuthorizer" -}}
+  {{- with .Values.auth.superUsers }}{{ $_ := set $fixed "super.users" (printf "User:%s" (join ";User:" .)) }}{{ end -}}
+{{- end -}}
+{{- with .Values.tieredStorage.url -}}
+  {{- $fixed = merge $fixed (dict "remote.log.storage.system.enable" true "remote.log.storage.url" .) -}}
+{{- end -}}
+{{- $options := dict "default.replication.factor" (min 3 .Values.voters) "min.insync.replicas" (min 2 .Values.voters) -}}
+{{- range $name, $value := .Values.options -}}
+  {{- if or (hasKey $fixed $name) (has $name (list "node.id" "advertised.listeners" "ensemble.secret" "sasl.enabled.mechanisms")) -}}
+    {{- fail (printf "options: the chart sets %s; remove the option and use the chart's values" $name) -}}
+  {{- end -}}
+  {{- $_ := set $options $name $value -}}
+{{- end -}}
+{{- range $name, $value := merge $options $fixed }}
+{{ quote $name }} = {{ toJson $value }}
+{{- end }}
+{{- end -}}
+
+{{- define "dohle.start" -}}
+set -eu
+{{- if .Values.racks.fromZones }}
+: "${KAFKA_BROKER_RACK:?the pod has no label topology.kubernetes.io/zone; label the Kubernetes node, or disable racks.fromZones}"
+{{- end }}
+# Without this variable, the broker would listen on the advertised ports.
+export KAFKA_LISTENERS={{ include "dohle.listeners" . }}
+export KAFKA_ADVERTISED_LISTENERS="INTERNAL://$POD.{{ include "dohle.domain" . }}:9092"
+{{- with .Values.external }}
+{{- if .type }}
+host="{{ .host | replace "{id}" "${KAFKA_NODE_ID}" | default "$HOST_IP" }}"
+case $host in *:*) host="[$host]" ;; esac
+port={{ if eq .type "NodePort" }}$(({{ int .firstNodePort }} + KAFKA_NODE_ID)){{ else }}9094{{ end }}
+KAFKA_ADVERTISED_LISTENERS="$KAFKA_ADVERTISED_LISTENERS,EXTERNAL://$host:$port"
+{{- end }}
+{{- end }}
+exec /etc/kafka/docker/run --config /etc/dohle/dohle.toml
+{{- end -}}
