@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{Args, Subcommand};
 use dohle_base::types::TopicPartition;
 use dohle_client::lag::{self, PartitionLags};
-use dohle_client::log_position::{self, Moment};
+use dohle_client::log_position::Moment;
 use dohle_client::{Client, Group, GroupMember, Range, Reads, When};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use regex::Regex;
 use serde_json::{Value, json};
 
@@ -43,7 +45,7 @@ enum Action {
     Reset {
         /// The group id
         group: String,
-        /// The new position: start, end, an offset, -N (N records before the end), a duration ago (15m), a time of day (9:00), or a timestamp
+        /// The new position: start, end, an offset, -N (the last N records of each partition), a duration ago (15m), a time of day (9:00), or a timestamp
         #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
         to: Moment,
         /// Reset only this topic. May be repeated [default: all partitions with committed offsets]
@@ -270,7 +272,7 @@ async fn reset(
     what: &What,
     (yes, output): (bool, OutputArgs),
 ) -> Result<(), Failure> {
-    // One that is not there may be begun with its offsets.
+    // Committing offsets creates a group that does not exist yet.
     let (committed, reads) = match client.any_group(name).await {
         Ok((group, _)) if !group.members.is_empty() => {
             let members = group.members.len();
@@ -294,10 +296,10 @@ async fn reset(
         partitions: what.partitions.clone(),
         committed: false,
     };
-    let positions = client.positions(&topics, &range).await?;
+    let positions = client.exact_positions(&topics, &range).await?;
     let wanted: BTreeMap<TopicPartition, i64> = positions
         .into_iter()
-        // Without a topic it is about what was read.
+        // Without --topic, only partitions with a committed offset are reset.
         .filter(|(partition, _)| !what.topics.is_empty() || committed.contains_key(partition))
         .map(|(partition, position)| (partition, position.next))
         .collect();
@@ -317,11 +319,16 @@ async fn reset(
         ]);
     }
     rows.print(output);
+    if let Moment::Time(ms) = what.to
+        && let Ok(time) = Timestamp::from_millisecond(ms)
+    {
+        let time = time.to_zoned_datetime(TimeZone::system());
+        let time = time.strftime("%Y-%m-%d %H:%M:%S %:z").to_string();
+        super::complain(&format!(
+            "the group resumes at the first records since {time}"
+        ));
+    }
     if !yes {
-        if let Moment::Time(ms) = what.to {
-            let time = log_position::show(ms);
-            super::complain(&format!("the new offsets are those of {time}"));
-        }
         super::complain("dry run; add --yes to apply the new offsets");
     }
     Ok(())

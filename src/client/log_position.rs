@@ -37,39 +37,53 @@ impl FromStr for Moment {
                 _ => Self::Last(number.saturating_neg()),
             });
         }
-        let ago = ago(text).map(Self::Ago);
-        let found = ago.or_else(|| time(text).map(Self::Time));
-        let found = found.or_else(|| time_of_day(text, &ZonedDateTime::now()).map(Self::Time));
-        found.ok_or_else(|| {
-            "expected start, end, an offset, -N (the last N records), 15m (ago), or a time such as 9:00 or 2026-12-23T06:15 (optionally \
-             followed by a time zone: Z, +01:00)"
-                .to_owned()
-        })
+        if let Some(ms) = ago(text) {
+            return Ok(Self::Ago(ms));
+        }
+        if let Ok(time) = text.parse::<Timestamp>() {
+            return Ok(Self::Time(time.as_millisecond()));
+        }
+        let zone = local_zone();
+        let now = Timestamp::now().to_zoned_datetime(zone.clone().unwrap_or(TimeZone::UTC));
+        let Some(ms) = local_time(text, now.time_zone()).or_else(|| time_of_day(text, &now)) else {
+            return Err(
+                "expected start, end, an offset, -N (the last N records), 15m (ago), or a time such as 9:00 or 2026-12-23T06:15. \
+                 A time with a date may end with a time zone: Z, +01:00"
+                    .to_owned(),
+            );
+        };
+        zone.map(|_| Self::Time(ms))
     }
 }
 
-/// `90s`, `15m`, `2h`, `7d`, in milliseconds.
+/// Converts `90s`, `15m`, `15min`, `2h`, `7d` or `1w` to milliseconds.
 fn ago(text: &str) -> Option<i64> {
-    let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let (count, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic())?);
     let seconds = match unit {
         "s" => 1,
-        "m" => 60,
+        "m" | "min" => 60,
         "h" => 3600,
         "d" => 86_400,
+        "w" => 604_800,
         _ => return None,
     };
     let count: u32 = count.parse().ok()?;
     i64::from(count).checked_mul(seconds * 1000)
 }
 
-/// With its zone, or in that of this machine.
-fn time(text: &str) -> Option<i64> {
-    if let Ok(time) = text.parse::<Timestamp>() {
-        return Some(time.as_millisecond());
-    }
+/// UTC if the machine has no time zone. An unknown zone in `TZ` is an error, because UTC would select other records.
+fn local_zone() -> Result<TimeZone, String> {
+    TimeZone::try_system().or_else(|_| match std::env::var("TZ") {
+        Ok(name) if !name.ends_with("UTC") => Err(format!(
+            "unknown time zone TZ={name}; install tzdata, or write a date and a zone, as in 2026-12-23T06:15+01:00"
+        )),
+        _ => Ok(TimeZone::UTC),
+    })
+}
+
+fn local_time(text: &str, zone: &TimeZone) -> Option<i64> {
     let time: DateTime = text.parse().ok()?;
-    let time = TimeZone::system().to_timestamp(time).ok()?;
-    Some(time.as_millisecond())
+    Some(zone.to_timestamp(time).ok()?.as_millisecond())
 }
 
 /// The most recent occurrence of `9:00` or `09:00:30`. A time in the future would make a group reset skip all records.
@@ -112,6 +126,8 @@ mod tests {
             ("17", Moment::Offset(17)),
             ("-5", Moment::Last(5)),
             ("15m", Moment::Ago(900_000)),
+            ("15min", Moment::Ago(900_000)),
+            ("1w", Moment::Ago(604_800_000)),
             ("7d", Moment::Ago(604_800_000)),
             ("@1700000000000", Moment::Time(1_700_000_000_000)),
             ("2026-12-23T06:15Z", Moment::Time(1_798_006_500_000)),
@@ -120,7 +136,7 @@ mod tests {
         for (text, expected) in table {
             assert_eq!(text.parse(), Ok(expected), "{text}");
         }
-        for text in ["", "yesterday", "m", "5w", "1.5", "2026-13-01", "@x"] {
+        for text in ["", "yesterday", "m", "5y", "1.5", "2026-13-01", "@x"] {
             assert!(text.parse::<Moment>().is_err(), "{text}");
         }
         // In the zone of whoever asks.
@@ -138,6 +154,16 @@ mod tests {
             assert_eq!(shown(invalid), None, "{invalid}");
         }
         assert!(matches!("9:00".parse(), Ok(Moment::Time(_))));
+    }
+
+    #[test]
+    fn a_time_of_day_follows_daylight_saving_time() {
+        let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let now: Timestamp = "2026-03-29T08:00Z".parse().unwrap();
+        let now = now.to_zoned_datetime(zone);
+        let shown = |text: &str| time_of_day(text, &now).map(show).unwrap();
+        assert_eq!(shown("9:00"), "2026-03-29T07:00:00.000Z");
+        assert_eq!(shown("11:00"), "2026-03-28T10:00:00.000Z");
     }
 
     #[test]

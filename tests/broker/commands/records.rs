@@ -134,6 +134,24 @@ fn a_group_commits_only_the_printed_records() {
 }
 
 #[test]
+fn local_times_use_the_zone_that_tz_names() {
+    let user = User::new();
+    text(&user, "topics create t");
+    let reset = |zone: &str| {
+        let mut command = user.command("groups reset g -t t --to 2026-01-02T09:00");
+        String::from_utf8(command.env("TZ", zone).output().unwrap().stderr).unwrap()
+    };
+    let unknown = reset("Nowhere/Town");
+    assert!(unknown.contains("unknown time zone"), "{unknown}");
+    let expected = match std::path::Path::new("/usr/share/zoneinfo/Asia/Tokyo").exists() {
+        true => "2026-01-02 09:00:00 +09:00",
+        false => "install tzdata",
+    };
+    let named = reset("Asia/Tokyo");
+    assert!(named.contains(expected), "{named}");
+}
+
+#[test]
 fn follow_reads_new_partitions_from_their_start() {
     let user = User::new();
     for (topic, flags) in [("alone", "-o -1"), ("member", "-g g")] {
@@ -185,6 +203,8 @@ fn the_last_records_are_counted_and_aborted_ones_are_marked() {
         text(&user, "consume t -o -2 -F %s, --aborted"),
         "aborted,c,"
     );
+    text(&user, "groups reset g -t t --to -2 --yes");
+    assert_eq!(text(&user, "consume t -g g -F %s, --aborted"), "aborted,c,");
     let table = text(&user, "consume t");
     assert_eq!(table.matches("(aborted)").count(), 1, "{table}");
     let warning = String::from_utf8(user.run("consume t --raw", b"").stderr).unwrap();
