@@ -9,6 +9,7 @@ mod template;
 
 use std::io::{self, Write as _};
 use std::ops::ControlFlow;
+use std::pin::Pin;
 use std::time::Duration;
 
 use dohle_client::{Client, Fetched, Outcome, each_marked_record};
@@ -20,7 +21,7 @@ use crate::connect::Failure;
 use crate::progress::{Progress, records};
 use crate::record_schemas::Decoding;
 use crate::selection::Cluster;
-use crate::signals::StopSignals;
+use crate::signals::{StopSignals, hangup};
 use crate::terminal::{DataOutput, Notation, complain, note_lost_output, wait_until_read};
 use args::{Plan, Style};
 use layout::{Entry, Layout};
@@ -29,7 +30,7 @@ use subscription::Subscription;
 const CHUNK_BYTES: usize = 64 << 10;
 /// A group member writes this many records one at a time, so that `| head` commits only the records that it reads.
 const SINGLE_RECORDS: u64 = 1000;
-/// How long the reader of a pipe may take to read a chunk, and how long Ctrl-C waits for a write.
+/// The interval of heartbeats during a blocked write, and how long Ctrl-C waits for the write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub fn run(consume: Consume, cluster: &Cluster) -> Result<(), String> {
@@ -40,7 +41,7 @@ pub fn run(consume: Consume, cluster: &Cluster) -> Result<(), String> {
         let mut session = Session {
             subscription,
             // Without a group there is nothing to commit, so a signal may end the process at once.
-            signals: is_member.then(StopSignals::listen).transpose()?,
+            signals: is_member.then(Signals::listen).transpose()?,
             notation: match plan.style {
                 Style::Json => Notation::Json,
                 _ => Notation::Text,
@@ -66,11 +67,34 @@ pub fn run(consume: Consume, cluster: &Cluster) -> Result<(), String> {
     })
 }
 
-async fn interrupted(signals: &mut Option<StopSignals>) {
-    match signals {
-        Some(signals) => signals.next().await,
-        None => std::future::pending().await,
+/// Ctrl-C, SIGTERM and a closed terminal.
+struct Signals {
+    stop: StopSignals,
+    /// `None` once the terminal has been closed.
+    hangup: Option<Pin<Box<dyn Future<Output = ()>>>>,
+}
+
+impl Signals {
+    fn listen() -> io::Result<Self> {
+        Ok(Self {
+            stop: StopSignals::listen()?,
+            hangup: Some(Box::pin(hangup())),
+        })
     }
+}
+
+async fn interrupted(signals: &mut Option<Signals>) {
+    let Some(signals) = signals else {
+        return std::future::pending().await;
+    };
+    let Some(closed) = &mut signals.hangup else {
+        return signals.stop.next().await;
+    };
+    tokio::select! {
+        () = signals.stop.next() => return,
+        () = closed => {}
+    }
+    signals.hangup = None;
 }
 
 /// The output for whole records, and the offset that follows them.
@@ -81,7 +105,7 @@ struct Chunk {
 
 struct Session<'a> {
     subscription: Subscription<'a>,
-    signals: Option<StopSignals>,
+    signals: Option<Signals>,
     notation: Notation,
     /// A chunk counts as printed only when the reader of the pipe has read it.
     waits_for_reader: bool,
@@ -132,11 +156,14 @@ impl Session<'_> {
     /// Returns whether all bytes were printed.
     async fn write(&mut self, bytes: Vec<u8>) -> Result<bool, Failure> {
         let (notation, waits) = (self.notation, self.waits_for_reader);
-        let mut task = tokio::task::spawn_blocking(move || -> io::Result<bool> {
+        let mut task = tokio::task::spawn_blocking(move || -> io::Result<()> {
             let mut out = DataOutput::new(notation);
             out.write_all(&bytes)?;
             out.flush()?;
-            Ok(waits && wait_until_read(WRITE_TIMEOUT)?)
+            match waits {
+                true => wait_until_read(),
+                false => Ok(()),
+            }
         });
         let written = loop {
             tokio::select! {
@@ -151,15 +178,8 @@ impl Session<'_> {
                 }
             }
         };
-        match written.map_err(io::Error::other)? {
-            // A reader that waits for this process to exit before it reads must not be waited for again.
-            Ok(was_read) => self.waits_for_reader = was_read,
-            Err(error) => {
-                note_lost_output(&error);
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        let written = written.map_err(io::Error::other)?;
+        Ok(written.inspect_err(note_lost_output).is_ok())
     }
 }
 

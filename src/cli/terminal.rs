@@ -13,7 +13,6 @@ use std::borrow::Cow;
 use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::FileType;
@@ -108,30 +107,28 @@ impl Write for DataOutput {
     }
 }
 
-/// Waits until the reader of standard output has emptied the pipe. Returns false after `timeout` or if the output is not a pipe, and
-/// `BrokenPipe` if the reader has exited without reading everything.
-pub fn wait_until_read(timeout: Duration) -> io::Result<bool> {
+/// Waits until the reader of standard output has emptied the pipe, if it is one. Like a write to a full pipe, this blocks for as long
+/// as the reader is alive. Returns `BrokenPipe` if the reader has exited without reading everything.
+pub fn wait_until_read() -> io::Result<()> {
     let out = io::stdout();
     if FileType::from_raw_mode(rustix::fs::fstat(&out)?.st_mode) != FileType::Fifo {
-        return Ok(false);
+        return Ok(());
     }
-    let (started, mut is_closed) = (Instant::now(), false);
-    let pause = Timespec {
+    let mut is_closed = false;
+    let mut pause = Timespec {
         tv_sec: 0,
-        tv_nsec: 200_000,
+        tv_nsec: 100_000,
     };
     while rustix::io::ioctl_fionread(&out)? > 0 {
         if is_closed {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        if started.elapsed() >= timeout {
-            return Ok(false);
-        }
         // With no events requested, `poll` reports only that the other end was closed.
         let mut pipe = [PollFd::new(&out, PollFlags::empty())];
         is_closed = poll(&mut pipe, Some(&pause)).is_ok_and(|ready| ready > 0);
+        pause.tv_nsec = (pause.tv_nsec * 2).min(20_000_000);
     }
-    Ok(true)
+    Ok(())
 }
 
 /// A closed pipe is not an error, because `| head` closes it on purpose. A full disk is one.

@@ -134,6 +134,54 @@ fn a_group_commits_only_the_printed_records() {
 }
 
 #[test]
+fn records_that_a_stalled_reader_never_reads_are_not_committed() {
+    let user = User::new();
+    text(&user, "topics create t");
+    text(&user, "produce t a b c");
+    let (reader, writer) = std::io::pipe().unwrap();
+    let mut child = user
+        .command("consume t -g g --raw")
+        .stdout(writer)
+        .spawn()
+        .unwrap();
+    // The periodic commit shows that the command has been waiting for the reader.
+    let started = std::time::Instant::now();
+    loop {
+        let described = user.run("groups describe g --json", b"").stdout;
+        if String::from_utf8(described)
+            .unwrap()
+            .contains("\"committed\":0")
+        {
+            break;
+        }
+        assert!(started.elapsed() < DEADLINE);
+        thread::sleep(Duration::from_millis(100));
+    }
+    drop(reader);
+    assert!(child.wait().unwrap().success());
+    assert_eq!(text(&user, "consume t -g g --raw"), "a\nb\nc\n");
+}
+
+#[test]
+fn a_member_commits_and_leaves_when_its_terminal_is_closed() {
+    let user = User::new();
+    text(&user, "topics create t");
+    text(&user, "produce t a");
+    let mut follower = Follower::start(&user, "consume t -g g -f --raw");
+    assert_eq!(follower.line(), "a");
+    let pid = Pid::from_child(&follower.child);
+    kill_process(pid, Signal::HUP).unwrap();
+    // Under `nohup`, the command ignores SIGHUP.
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    if u64::from_str_radix(ignored.unwrap().trim(), 16).unwrap() & 1 == 1 {
+        kill_process(pid, Signal::TERM).unwrap();
+    }
+    assert!(follower.child.wait().unwrap().success());
+    assert!(text(&user, "groups describe g").contains("0 members, lag 0"));
+}
+
+#[test]
 fn local_times_use_the_zone_that_tz_names() {
     let user = User::new();
     text(&user, "topics create t");
