@@ -83,8 +83,14 @@ pub fn to_kafka_value(name: &str, text: &str) -> Result<String, String> {
             false => "this option always has a limit",
         }));
     }
-    if !trimmed.starts_with(|first: char| first.is_ascii_digit()) {
+    if !trimmed.starts_with(|first: char| first.is_ascii_digit() || first == '.') {
         return Ok(text.to_owned());
+    }
+    // A retention of one minute instead of one month would delete the topic's records.
+    if unit != Unit::Bytes && trimmed.ends_with('M') {
+        return Err(invalid(
+            "M is ambiguous; write min for minutes, or 30d for a month",
+        ));
     }
     let is_rate = name.ends_with("rate") || name.ends_with(".per.second");
     let amount = trimmed.strip_suffix("/s").filter(|_| is_rate);
@@ -142,6 +148,10 @@ mod tests {
         }
         let rate = to_kafka_value("consumer_byte_rate", "1.5 KiB/s");
         assert_eq!(rate.unwrap(), "1536");
+        assert_eq!(
+            to_kafka_value("producer_byte_rate", ".5KiB").unwrap(),
+            "512"
+        );
     }
 
     #[test]
@@ -165,6 +175,7 @@ mod tests {
     fn errors_name_the_option_and_the_cause() {
         for (name, text, cause) in [
             ("retention.ms", "10GiB", "expected a duration"),
+            ("retention.ms", "6M", "ambiguous"),
             ("retention.ms", "7d/s", "expected a duration"),
             ("retention.bytes", "7d", "expected a size"),
             ("log.retention.hours", "90m", "whole number of hours"),
