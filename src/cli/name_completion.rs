@@ -177,7 +177,10 @@ fn option_with_value<'a, 'w>(
         return Some((option, value));
     }
     word.char_indices().skip(1).find_map(|(index, letter)| {
-        let option = options().find(|option| option.get_short() == Some(letter))?;
+        let option = options().find(|option| {
+            let aliases = option.get_all_short_aliases().unwrap_or_default();
+            option.get_short() == Some(letter) || aliases.contains(&letter)
+        })?;
         let rest = word.get(index + letter.len_utf8()..)?;
         let value = rest.strip_prefix('=').unwrap_or(rest);
         Some((option, (!rest.is_empty()).then_some(value)))
@@ -225,6 +228,7 @@ mod tests {
             ("topic rm a -b h:1 or", Some((Names::Topics, ""))),
             ("consume ", Some((Names::Topics, ""))),
             ("groups reset --to end ", Some((Names::Groups, ""))),
+            ("consume t -G ", Some((Names::Groups, ""))),
             ("groups reset g -t ", Some((Names::Topics, ""))),
             (
                 "groups reset g --topic=o",

@@ -50,10 +50,23 @@ fn script(shell: Shell) -> String {
     let script = String::from_utf8_lossy(&script).into_owned();
     match shell {
         Shell::Bash => script.replacen(GENERATED_FUNCTION, BASH, 1),
-        Shell::Zsh => script.replacen(GENERATED_FUNCTION, ZSH, 1),
+        Shell::Zsh => with_commands_first(&script).replacen(GENERATED_FUNCTION, ZSH, 1),
         Shell::Fish => script + FISH,
         _ => script,
     }
+}
+
+/// `dohle` and `dohle explain` take an optional argument or a command. The generated zsh script expects both, so it would take the
+/// command for the argument and complete nothing after it.
+fn with_commands_first(script: &str) -> String {
+    let mut lines: Vec<&str> = Vec::new();
+    for line in script.split_inclusive('\n') {
+        if line.starts_with("\":: :_dohle") {
+            lines.pop_if(|previous| previous.starts_with("'::"));
+        }
+        lines.push(line);
+    }
+    lines.concat().replace("$line[2]", "$line[1]")
 }
 
 pub fn completions(shell: Shell) -> Result<(), String> {
@@ -71,6 +84,13 @@ pub fn man_pages(dir: &Path) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn zsh_takes_the_first_word_for_the_command() {
+        let script = script(Shell::Zsh);
+        let (root, _) = script.split_once(":_dohle_commands").unwrap();
+        assert!(!root.contains("'::file") && !script.contains("$line[2]"));
+    }
 
     #[test]
     fn scripts_complete_names() {
