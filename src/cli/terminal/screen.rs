@@ -1,11 +1,15 @@
 //! A full-screen display that reads single keys. The terminal is restored on return, on a panic, on a signal and during Ctrl-Z.
 
-use std::io::{self, Read as _};
+use std::io;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::Errno;
 use rustix::process::{self, Signal};
 use rustix::termios::{
-    LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetwinsize, tcsetattr,
+    LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetpgrp, tcgetwinsize,
+    tcsetattr,
 };
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -16,6 +20,9 @@ use super::{plain, write_control_codes};
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 const DEFAULT_SIZE: (usize, usize) = (80, 24);
+const QUIT_SIGNALS: [Signal; 4] = [Signal::INT, Signal::TERM, Signal::QUIT, Signal::HUP];
+/// How long the process runs in the background before it stops again. `kill %1` sends SIGTERM and SIGCONT together.
+const BACKGROUND_PAUSE: Duration = Duration::from_millis(200);
 
 /// The terminal's original settings, while the screen is open.
 static SAVED: Mutex<Option<Termios>> = Mutex::new(None);
@@ -38,9 +45,8 @@ impl Screen {
     /// Requires a tokio runtime, and a terminal on standard input and standard output.
     pub fn open() -> io::Result<Self> {
         let (sender, messages) = mpsc::channel(16);
-        let quitting = [Signal::INT, Signal::TERM, Signal::QUIT, Signal::HUP];
         let others = [Signal::TSTP, Signal::CONT, Signal::WINCH];
-        for number in quitting.into_iter().chain(others) {
+        for number in QUIT_SIGNALS.into_iter().chain(others) {
             let mut signals = signal(SignalKind::from_raw(number.as_raw()))?;
             let sender = sender.clone();
             tokio::spawn(async move {
@@ -62,18 +68,27 @@ impl Screen {
 
     /// Cancel safe.
     pub async fn event(&mut self) -> io::Result<Event> {
-        match self.0.recv().await {
-            Some(Message::Input(bytes)) => return Ok(Event::Input(bytes)),
-            Some(Message::Signal(number)) if number == Signal::TSTP => {
-                leave();
-                process::kill_process(process::getpid(), Signal::STOP)?;
-                enter()?;
+        loop {
+            let received = tokio::time::timeout(BACKGROUND_PAUSE, self.0.recv()).await;
+            match received {
+                Ok(Some(Message::Input(bytes))) => return Ok(Event::Input(bytes)),
+                Ok(Some(Message::Signal(number))) if number == Signal::TSTP => {
+                    leave();
+                    process::kill_process(process::getpid(), Signal::STOP)?;
+                }
+                Ok(Some(Message::Signal(number))) if !QUIT_SIGNALS.contains(&number) => {}
+                Ok(_) => return Ok(Event::Quit),
+                Err(_) if is_open() => continue,
+                Err(_) if is_in_background() => {
+                    process::kill_process(process::getpid(), Signal::STOP)?;
+                }
+                Err(_) => {}
             }
-            Some(Message::Signal(number)) if number == Signal::CONT => enter()?,
-            Some(Message::Signal(number)) if number == Signal::WINCH => {}
-            Some(Message::Signal(_)) | None => return Ok(Event::Quit),
+            if !is_in_background() {
+                enter()?;
+                return Ok(Event::Redraw);
+            }
         }
-        Ok(Event::Redraw)
     }
 
     /// The width and the height.
@@ -86,7 +101,11 @@ impl Screen {
         }
     }
 
+    /// Does nothing after Ctrl-Z, until the process is in the foreground again.
     pub fn draw(&self, lines: &[String]) {
+        if !is_open() {
+            return;
+        }
         let lines = lines.iter().map(|line| format!("\x1b[2K{}", plain(line)));
         let lines: Vec<String> = lines.collect();
         write_control_codes(&format!("\x1b[H{}", lines.join("\r\n")));
@@ -99,9 +118,31 @@ impl Drop for Screen {
     }
 }
 
+fn is_open() -> bool {
+    SAVED
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .is_some()
+}
+
+fn is_in_background() -> bool {
+    tcgetpgrp(io::stdin()).is_ok_and(|group| group != process::getpgrp())
+}
+
 fn read_keys(sender: &mpsc::Sender<Message>) {
-    let mut buffer = [0_u8; 256];
-    while let Ok(count @ 1..) = io::stdin().read(&mut buffer) {
+    let (input, mut buffer) = (io::stdin(), [0_u8; 256]);
+    loop {
+        // A read in the background would stop the process before it can handle SIGTERM.
+        let ready = poll(&mut [PollFd::new(&input, PollFlags::IN)], None);
+        if is_in_background() {
+            std::thread::sleep(BACKGROUND_PAUSE);
+            continue;
+        }
+        let count = match ready.and_then(|_| rustix::io::read(&input, buffer.as_mut_slice())) {
+            Ok(count @ 1..) => count,
+            Err(Errno::INTR) => continue,
+            _ => break,
+        };
         let bytes = buffer.iter().take(count).copied().collect();
         if sender.blocking_send(Message::Input(bytes)).is_err() {
             return;

@@ -3,8 +3,7 @@
 use super::table::{SortKey, Table, View, fitted};
 use crate::terminal::plain;
 
-const HELP: &str =
-    "Quit | All Topics Clients Groups | sort: Name Records In Out Lag | arrows scroll";
+const HELP: &str = "[q]uit | [a]ll [t]opics [c]lients [g]roups | [n]ame [r]ecords [i]n [o]ut [l]ag";
 /// A blank line, the heading, and the line that counts the hidden rows.
 const LINES_AROUND_ROWS: usize = 3;
 

@@ -120,6 +120,10 @@ impl History {
         let mut rows = Vec::new();
         for (name, (records, partitions)) in topics {
             let activities = activities.remove(name).unwrap_or_default();
+            let is_idle = !records.is_partial && records.at_least <= 0.0 && activities.is_empty();
+            if is_idle && name.starts_with("__") {
+                continue;
+            }
             let (mut written, read) = byte_rates(latest, &activities);
             // The records came from a coordinator, or from a client that has disconnected.
             written.is_partial |= records.at_least > 0.0 && written.at_least <= 0.0;
@@ -241,6 +245,23 @@ mod tests {
         for (ends, expected) in table {
             let snapshots = ends.into_iter().map(snapshot).collect();
             assert_eq!(first_row(snapshots, 0), expected);
+        }
+    }
+
+    #[test]
+    fn internal_topics_are_shown_only_while_they_are_written() {
+        for (end, rows) in [(0, 0), (5, 1)] {
+            let mut history = History::default();
+            for (seconds, end) in [(0, 0), (5, end)] {
+                let snapshot = Snapshot {
+                    ends: [(TopicPartition::new("__t", 0), Some(end))]
+                        .into_iter()
+                        .collect(),
+                    ..Snapshot::default()
+                };
+                history.add(Duration::from_secs(seconds), snapshot);
+            }
+            assert_eq!(history.tables()[0].rows.len(), rows);
         }
     }
 
