@@ -65,6 +65,22 @@ const MEANINGS: &[(ErrorCode, &str)] = &[
         ErrorCode::ClusterAuthorizationFailed,
         "Cluster authorization failed.",
     ),
+    (
+        ErrorCode::DelegationTokenAuthDisabled,
+        "Delegation Token feature is not enabled.",
+    ),
+    (
+        ErrorCode::DelegationTokenNotFound,
+        "Delegation Token is not found on server.",
+    ),
+    (
+        ErrorCode::DelegationTokenOwnerMismatch,
+        "Specified Principal is not valid Owner/Renewer.",
+    ),
+    (
+        ErrorCode::DelegationTokenExpired,
+        "Delegation Token is expired.",
+    ),
 ];
 
 /// `org.apache.kafka.common.errors.TopicExistsException`.

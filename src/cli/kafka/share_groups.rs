@@ -44,7 +44,7 @@ pub const FLAGS: &[(&str, Takes)] = &[
 
 const SHARE: GroupType = GroupType {
     name: "share",
-    states: &["Stable", "Dead", "Empty"],
+    states: &["Stable", "Empty", "Dead"],
 };
 
 pub fn run(given: &Given) -> Result<(), Ended> {
@@ -78,7 +78,10 @@ fn group_id(id: &str) -> GroupId {
 async fn find(client: &Client, id: &str) -> Result<Option<Group>, Ended> {
     match client.any_group(id).await {
         Ok((group, Reads::Records)) => Ok(Some(group)),
-        Ok(_) => Err(Ended::failed(format!("Group '{id}' is not a share group."))),
+        Ok(_) => Err(Ended::failed(format!(
+            "{}: Group {id} is not a share group.",
+            java::class(ErrorCode::GroupIdNotFound)
+        ))),
         Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => Ok(None),
         Err(error) => Err(error.into()),
     }
@@ -214,6 +217,11 @@ async fn reset(client: &Client, id: &str, given: &Given) -> Result<(), Ended> {
             "Option [reset-offsets] takes the option: [topic] or [all-topics]",
         ));
     }
+    if !given.has("to-datetime") && !given.has("to-earliest") && !given.has("to-latest") {
+        return Err(Ended::usage(
+            "Option [reset-offsets] takes one of these options: [to-datetime], [to-earliest], [to-latest]",
+        ));
+    }
     let target = reset_offsets::target(given)?;
     let topics = reset_offsets::named(given.all("topic"))?;
     // Setting offsets creates a group that does not exist yet.
@@ -239,10 +247,6 @@ async fn delete_offsets(client: &Client, id: &str, given: &Given) -> Result<(), 
         .with_topics(topics.collect());
     let coordinator = client.coordinator(id).await?;
     let response = client.ask(To::Broker(coordinator), &request).await?;
-    if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
-        println_line(&format!("\nError: {}", java::message(&refusal)));
-        return Ok(());
-    }
     let rows = response.responses.iter().map(|topic| {
         let status = match Refusal::of(topic.error_code, topic.error_message.as_deref()) {
             Some(refusal) => format!("Error: {}", java::message(&refusal)),
@@ -251,6 +255,14 @@ async fn delete_offsets(client: &Client, id: &str, given: &Given) -> Result<(), 
         vec![topic.topic_name.to_string(), status]
     });
     let mut rows: Vec<Vec<String>> = rows.collect();
+    if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
+        let status = format!("Error: {}", java::message(&refusal));
+        println_line(&format!("\n{status}"));
+        let topics = given.all("topic").iter();
+        rows = topics
+            .map(|topic| vec![topic.clone(), status.clone()])
+            .collect();
+    }
     rows.sort();
     let table = table::spaces(&[("TOPIC", 15), ("STATUS", 0)], &rows);
     print_text(&format!("\n{table}"));

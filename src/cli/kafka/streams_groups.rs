@@ -132,6 +132,13 @@ impl StreamsGroup {
         sources.any(|source| source.as_str() == topic)
     }
 
+    /// `input` is `topic` or `topic:partitions`.
+    fn reads(&self, input: &str) -> bool {
+        let topic = input.split_once(':').map_or(input, |(topic, _)| topic);
+        let mut committed = self.group.committed.keys();
+        self.is_input(topic) || committed.any(|key| &*key.topic == topic)
+    }
+
     /// The selected input topics, each as `topic` or `topic:partition`.
     fn selected_inputs(&self, given: &Given) -> Vec<String> {
         if !given.has(ALL_INPUTS) {
@@ -213,10 +220,7 @@ async fn delete(client: &Client, ids: &[String], given: &Given) -> Result<(), En
             ));
         }
     }
-    match deleted.len() == ids.len() {
-        true => Ok(()),
-        false => Err(Ended::quietly(1)),
-    }
+    Ok(())
 }
 
 async fn reset(client: &Client, ids: &[String], given: &Given) -> Result<(), Ended> {
@@ -230,13 +234,20 @@ async fn reset(client: &Client, ids: &[String], given: &Given) -> Result<(), End
     for id in ids {
         let found = StreamsGroup::find(client, id).await?;
         if !found.group.members.is_empty() {
-            return Err(Ended::failed(format!(
-                "Assignments can only be reset if the group '{id}' is inactive, but the current state is {}.",
+            println_line(&format!(
+                "\nError: Assignments can only be reset if the group '{id}' is inactive, but the current state is {}.",
                 found.group.state
-            )));
+            ));
+            continue;
         }
         let internal = found.selected_internal_topics(given)?;
         let inputs = found.selected_inputs(given);
+        if !inputs.iter().all(|input| found.reads(input)) {
+            println_line(&format!(
+                "\nError: One or more topics are not part of the group '{id}'."
+            ));
+            continue;
+        }
         if !inputs.is_empty() || given.has("from-file") {
             let given = given.with_values("topic", inputs);
             plan.extend(reset_offsets::apply(client, std::slice::from_ref(id), &given).await?);
@@ -274,7 +285,11 @@ async fn describe(client: &Client, found: &StreamsGroup, given: &Given) -> Resul
     let (group, is_verbose) = (&found.group, given.has("verbose"));
     if group.members.is_empty() {
         let id = &group.group;
-        complain_plainly(&format!("Streams group '{id}' has no active members."));
+        let notice = format!("Streams group '{id}' has no active members.");
+        match given.has("state") {
+            true => println_line(&format!("\nError: {notice}")),
+            false => complain_plainly(&notice),
+        }
     }
     if given.has("state") {
         let address = typed_groups::address(client, group.coordinator).await?;
@@ -334,7 +349,7 @@ fn members(group: &DescribedGroup, is_verbose: bool) -> String {
     let columns = [
         ("GROUP", 15),
         ("TARGET-ASSIGNMENT-EPOCH", 25),
-        ("TOPOLOGY-EPOCH", 15),
+        ("TOPOLOGY-EPOCH", 14),
         ("MEMBER", 15),
         ("MEMBER-PROTOCOL", 15),
         ("MEMBER-EPOCH", 15),
@@ -424,6 +439,20 @@ mod tests {
         assert!(has_internal_name("app", "app-counts-changelog"));
         assert!(!has_internal_name("app", "other-counts-changelog"));
         assert!(!has_internal_name("app", "app-orders"));
+    }
+
+    #[test]
+    fn a_topic_that_the_group_has_never_read_is_not_reset() {
+        let committed = [(dohle_base::types::TopicPartition::new("orders", 0), 5)];
+        let found = StreamsGroup {
+            group: Group {
+                committed: committed.into_iter().collect(),
+                ..Group::default()
+            },
+            description: DescribedGroup::default(),
+        };
+        assert!(found.reads("orders") && found.reads("orders:0,1"));
+        assert!(!found.reads("order"));
     }
 
     #[test]

@@ -118,7 +118,7 @@ impl GroupType {
             let outcome = match groups.iter().any(|group| group.group == *id) {
                 true => (client.delete_group(id).await).map_err(|error| java::error(&error)),
                 false => Err(format!(
-                    "Group '{id}' does not exist or is not a {kind} group."
+                    "java.lang.IllegalArgumentException: Group '{id}' does not exist or is not a {kind} group."
                 )),
             };
             match outcome {
