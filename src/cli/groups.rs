@@ -325,7 +325,7 @@ async fn reset(
         let time = time.to_zoned_datetime(TimeZone::system());
         let time = time.strftime("%Y-%m-%d %H:%M:%S %:z").to_string();
         super::complain(&format!(
-            "the group resumes at the first records since {time}"
+            "the new offsets point to the first records since {time}"
         ));
     }
     if !yes {
