@@ -99,29 +99,51 @@ impl Client {
         })
     }
 
-    async fn groups_once(&self) -> Result<Vec<ListedGroup>, ClientError> {
-        let brokers = self.live_brokers().await?;
-        let asked = brokers.into_iter().map(|broker| async move {
-            let id = broker.node_id.0;
-            let request = ListGroupsRequest::default();
-            (id, self.ask(To::Broker(id), &request).await)
-        });
-        let mut groups = Vec::new();
-        for (coordinator, answer) in join_all(asked).await {
-            let answer = answer?;
-            if let Some(refusal) = Refusal::of(answer.error_code, None) {
-                return Err(refusal.about(format!("listing groups on broker {coordinator}")));
+    /// The groups that one broker coordinates.
+    #[doc(hidden)]
+    pub fn groups_of_broker(
+        &self,
+        broker: i32,
+    ) -> BoxFuture<'_, Result<Vec<ListedGroup>, ClientError>> {
+        Box::pin(async move {
+            let patience = RetryDeadline::default();
+            loop {
+                match self.list_groups(broker).await {
+                    Err(error) if patience.outlasts(&error) => {}
+                    result => return result,
+                }
+                patience.wait().await;
             }
-            groups.extend(answer.groups.into_iter().map(|group| ListedGroup {
-                group: group.group_id.to_string(),
-                kind: group.group_type.to_string(),
-                protocol_type: group.protocol_type.to_string(),
-                state: group.group_state.to_string(),
-                coordinator,
-            }));
+        })
+    }
+
+    async fn groups_once(&self) -> Result<Vec<ListedGroup>, ClientError> {
+        let mut requests = Vec::new();
+        for broker in self.live_brokers().await? {
+            requests.push(self.list_groups(broker.node_id.0));
+        }
+        let mut groups: Vec<ListedGroup> = Vec::new();
+        for response in join_all(requests).await {
+            groups.extend(response?);
         }
         groups.sort_by(|a, b| a.group.cmp(&b.group));
         Ok(groups)
+    }
+
+    async fn list_groups(&self, coordinator: i32) -> Result<Vec<ListedGroup>, ClientError> {
+        let request = ListGroupsRequest::default();
+        let response = self.ask(To::Broker(coordinator), &request).await?;
+        if let Some(refusal) = Refusal::of(response.error_code, None) {
+            return Err(refusal.about(format!("listing groups on broker {coordinator}")));
+        }
+        let groups = response.groups.into_iter().map(|group| ListedGroup {
+            group: group.group_id.to_string(),
+            kind: group.group_type.to_string(),
+            protocol_type: group.protocol_type.to_string(),
+            state: group.group_state.to_string(),
+            coordinator,
+        });
+        Ok(groups.collect())
     }
 
     /// Who keeps the offsets of a group.

@@ -321,7 +321,9 @@ impl Client {
     }
 
     async fn any_link(&self) -> Result<Link, ClientError> {
-        if let Some(link) = self.take_idle(None) {
+        // A client inside a broker uses that broker, because an idle connection can lead to a broker that hangs.
+        let local = self.local.as_ref().map(|local| &local.address);
+        if let Some(link) = self.take_idle(local) {
             return Ok(link);
         }
         let known: Vec<Address> = self.brokers.lock().addresses.values().cloned().collect();

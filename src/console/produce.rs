@@ -39,10 +39,17 @@ fn require_write(state: &ConsoleState, viewer: &Viewer, topic: &str) -> Result<(
     // The audit log records a write as an access to the topic.
     http_audit::declare_no_change();
     require_topic(state, viewer, topic)?;
-    match viewer.may_write(topic) {
-        true => Ok(()),
-        false => Err(PageError::Forbidden("Write")),
+    if !viewer.may_write(topic) {
+        return Err(PageError::Forbidden("Write"));
     }
+    // The brokers return a retriable error for a mirror topic, so the producer would wait until it times out.
+    let image = state.node()?.metadata();
+    if image.topic(topic).is_some_and(|found| found.is_mirrored()) {
+        return Err(PageError::Conflict(format!(
+            "cannot write to {topic}: it is a mirror topic of a cluster link; promote the topic first"
+        )));
+    }
+    Ok(())
 }
 
 /// The outcome of writing a list of records.

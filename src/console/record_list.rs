@@ -188,7 +188,7 @@ fn notices(page: &Page) -> Markup {
     let decode_error = page.records.iter().find_map(|record| record.shown.error());
     html! { div.record-notices {
         @if !page.unavailable.is_empty() {
-            p.problem data-omission { "Skipped partitions that have no leader: " (ids(&page.unavailable)) "." }
+            p.problem data-omission { "Skipped partitions whose leader is not available: " (ids(&page.unavailable)) "." }
         }
         @if page.undecoded > 0 {
             p.problem data-omission { "Some records could not be decoded with their schema and were searched as bytes." }

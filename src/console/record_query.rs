@@ -1,9 +1,10 @@
-//! The parameters of the routes that read records, and the cursors that page through a topic.
+//! The parameters of the routes that read records.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use crate::cursor::Cursor;
 use crate::formats::one_line;
 use crate::record::{ShownField, ShownFields, StoredRecord};
 use dohle_client::json_text::laid_out;
@@ -13,45 +14,6 @@ use dohle_client::record_format::Format;
 
 const DEFAULT_COUNT: usize = 50;
 pub(crate) const MAX_COUNT: usize = 500;
-
-/// An offset for each partition, written as `0.17-2.40`. A partition that is not listed is at offset 0, so a cursor stays valid when
-/// partitions are added.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Cursor(pub(crate) BTreeMap<i32, i64>);
-
-impl Cursor {
-    pub(crate) fn offset(&self, partition: i32) -> i64 {
-        self.0.get(&partition).copied().unwrap_or(0)
-    }
-}
-
-impl FromStr for Cursor {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let entry = |entry: &str| -> Option<(i32, i64)> {
-            let (partition, offset) = entry.split_once('.')?;
-            Some((partition.parse().ok()?, offset.parse().ok()?))
-        };
-        let offsets: Option<BTreeMap<i32, i64>> = text.split('-').map(entry).collect();
-        offsets
-            .map(Self)
-            .ok_or("expected a cursor such as 0.17-2.40")
-    }
-}
-
-impl fmt::Display for Cursor {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // An empty parameter would mean that there is no cursor.
-        write!(formatter, "0.{}", self.offset(0))?;
-        for (partition, offset) in &self.0 {
-            if *partition != 0 && *offset != 0 {
-                write!(formatter, "-{partition}.{offset}")?;
-            }
-        }
-        Ok(())
-    }
-}
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RecordQuery {
@@ -211,14 +173,6 @@ mod tests {
         for name in ["partition", "count", "from", "after", "filter", "aborted"] {
             assert!(parse(name, "x").unwrap_err().starts_with(name), "{name}");
         }
-    }
-
-    #[test]
-    fn a_cursor_round_trips() {
-        let cursor: Cursor = "0.0-2.40".parse().unwrap();
-        assert_eq!([0, 1, 2].map(|index| cursor.offset(index)), [0, 0, 40]);
-        assert_eq!(cursor.to_string(), "0.0-2.40");
-        assert_eq!(Cursor::default().to_string(), "0.0");
     }
 
     #[test]

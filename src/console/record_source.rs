@@ -10,10 +10,12 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 
+use crate::cursor::Cursor;
 use crate::decoding::{self, Registry};
+use crate::log_offsets::{self, LogOffsets};
 use crate::pager::{Direction, Pager, Window};
 use crate::record::{ListedRecord, ShownFields, StoredRecord};
-use crate::record_query::{Cursor, RecordQuery};
+use crate::record_query::RecordQuery;
 use crate::response::PageError;
 use crate::state::ConsoleState;
 use crate::topic_routes::require_topic;
@@ -21,8 +23,7 @@ use crate::viewer::Viewer;
 use dohle_base::types::TopicPartition;
 use dohle_client::log_position::Moment;
 use dohle_client::{
-    Client, ClientError, Fetched, FoundOffsets, MarkingReader, Outcome, Position, Read, When,
-    each_marked_record,
+    Client, ClientError, Fetched, MarkingReader, Outcome, Position, Read, each_marked_record,
 };
 use dohle_net::http_audit;
 use dohle_security::Operation;
@@ -238,23 +239,19 @@ impl RecordSource {
         page: &mut Page,
     ) -> Result<BTreeMap<i32, Log>, PageError> {
         let leaders = self.leaders()?;
-        let starts = client.offsets(&leaders, When::Start, false).await?;
-        let stables = client.offsets(&leaders, When::End, true).await?;
-        let ends = client.offsets(&leaders, When::End, false).await?;
+        let lookup = log_offsets::look_up(client, &leaders).await;
         let mut logs = BTreeMap::new();
         for (partition, leader) in leaders {
             let index = partition.partition.0;
-            let offset = |found: &FoundOffsets| -> Option<i64> {
-                Some(found.get(&partition)?.as_ref().ok()?.offset)
-            };
-            let (Some(start), Some(stable), Some(end)) =
-                (offset(&starts), offset(&stables), offset(&ends))
+            let Some(LogOffsets {
+                start,
+                last_stable,
+                mut end,
+            }) = lookup.offsets.get(&partition).copied()
             else {
                 page.unavailable.push(index);
                 continue;
             };
-            let last_stable = stable.max(start);
-            let mut end = end.max(last_stable);
             if self.query.is_read_committed {
                 page.held_back += end - last_stable;
                 end = last_stable;
@@ -268,6 +265,9 @@ impl RecordSource {
                     end,
                 },
             );
+        }
+        if let (true, Some(error)) = (logs.is_empty(), lookup.error) {
+            return Err(PageError::Cluster(error));
         }
         match page.unavailable.first() {
             Some(index) if logs.is_empty() => Err(PageError::Cluster(ClientError::Other(format!(

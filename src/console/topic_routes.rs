@@ -42,7 +42,7 @@ async fn describe(
     let image = state.node()?.metadata();
     let found = image.topic(topic);
     let found = found.ok_or_else(|| PageError::NotFound(format!("topic {topic}")))?;
-    let mut described = topics::describe(&*state.client()?, found).await?;
+    let mut described = topics::describe(&*state.client()?, found).await;
     tiers::add_to_topic(state, viewer, &mut described).await?;
     Ok(described)
 }

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::log_offsets;
 use dohle_base::types::{NodeId, TopicPartition};
-use dohle_client::{Client, ClientError, FoundOffsets, When};
+use dohle_client::Client;
 use dohle_controller::topic_image::TopicImage;
 use dohle_explain::tiers::Usage;
 
@@ -30,35 +31,28 @@ pub(crate) struct Topic {
     pub(crate) partitions: Vec<Partition>,
 }
 
-pub(crate) async fn describe(client: &Client, topic: &TopicImage) -> Result<Topic, ClientError> {
+pub(crate) async fn describe(client: &Client, topic: &TopicImage) -> Topic {
     let name = |index: i32| TopicPartition::new(topic.name.clone(), index);
     let leaders: BTreeMap<TopicPartition, i32> = topic
         .partitions()
         .map(|(index, state)| (name(index.0), state.leader.0))
         .collect();
-    let starts = client.offsets(&leaders, When::Start, false).await;
-    let ends = client.offsets(&leaders, When::End, false).await;
-    // A leader that is gone keeps nobody from seeing who it was.
-    let (starts, ends) = (starts.unwrap_or_default(), ends.unwrap_or_default());
+    let offsets = log_offsets::look_up(client, &leaders).await.offsets;
     let partitions = topic.partitions().map(|(index, state)| {
-        let partition = name(index.0);
-        let offset = |found: &FoundOffsets| {
-            let found = found.get(&partition)?.as_ref().ok()?;
-            Some(found.offset)
-        };
+        let log = offsets.get(&name(index.0));
         Partition {
             partition: index.0,
             leader: (state.leader != NodeId::NONE).then_some(state.leader.0),
             replicas: state.replicas.iter().map(|node| node.0).collect(),
             in_sync: state.isr.iter().map(|node| node.0).collect(),
-            start: offset(&starts),
-            end: offset(&ends),
+            start: log.map(|log| log.start),
+            end: log.map(|log| log.end),
             tiers: None,
         }
     });
-    Ok(Topic {
+    Topic {
         topic: topic.name.to_string(),
         id: topic.id.to_string(),
         partitions: partitions.collect(),
-    })
+    }
 }

@@ -28,6 +28,8 @@ use dohle_runtime::schema_hook::{Batch, Rejection, SchemaService};
 use dohle_service::{Context, Service, Stop};
 use dohle_subjects::SchemaCache;
 
+#[doc(hidden)]
+pub use dohle_subjects::TOPIC;
 pub use dohle_subjects::{Error, Reference};
 pub use http::dedicated_routes;
 pub use view::{SubjectSummary, VersionSummary, View, view};

@@ -191,3 +191,29 @@ async fn check_without_leader(viewer: &Broker, leader: i32) {
         "{group}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_group_list_is_incomplete_while_a_coordinator_is_unavailable() {
+    let mut cluster = Embedded::builder()
+        .brokers(3)
+        .set("http.listen", "127.0.0.1:0")
+        .set("min.insync.replicas", 1)
+        .set("offsets.topic.num.partitions", 3)
+        .set("offsets.topic.replication.factor", 1)
+        .start()
+        .unwrap();
+    let first = cluster.broker(1).unwrap();
+    create(first, &["t"]).await;
+    commit(first, "t", 0, 0).await;
+    let list = await_json(first, "/groups", |list| {
+        list["complete"] == true && list["groups"][0]["group"] == "g"
+    })
+    .await;
+    let coordinator = i32::try_from(list["groups"][0]["coordinator"].as_i64().unwrap()).unwrap();
+
+    cluster.kill(coordinator % 3 + 1).unwrap();
+    await_json(cluster.broker(coordinator).unwrap(), "/groups", |list| {
+        list["complete"] == false && list["groups"][0]["group"] == "g"
+    })
+    .await;
+}

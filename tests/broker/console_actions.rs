@@ -358,3 +358,37 @@ async fn options_disable_changes_and_their_buttons() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_to_a_mirror_topic_fails_immediately() {
+    let (broker, source) = (start_node(&[]), Embedded::builder().start().unwrap());
+    create(source.broker(1).unwrap(), &["t"]).await;
+    let link = format!(
+        "name=l&from={}&topics=t&access=false",
+        source.bootstrap_servers()
+    );
+    let (status, response) = request(&broker, "POST /console/actions/create-link", "", &link).await;
+    assert_eq!(status, 303, "{response}");
+    await_state(&broker, "/links", "\"state\":\"mirrored\"").await;
+    await_state(&broker, "/topics/t", "\"partition\":0").await;
+    for line in ["POST /topics/t/messages", "POST /console/topics/t/produce"] {
+        let (status, response) = request(&broker, line, "", "{\"value\":\"v\"}").await;
+        assert!(
+            status == 409 && response.contains("mirror topic"),
+            "{response}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_topic_of_the_schema_registry_keeps_one_partition_and_has_a_warning() {
+    let broker = start_node(&[]);
+    let schema = r#"{"schema":"\"int\""}"#;
+    let (status, response) = request(&broker, "POST /subjects/s/versions", "", schema).await;
+    assert_eq!(status, 200, "{response}");
+    let add = "GET /console/actions/add-partitions?name=_schemas";
+    assert_eq!(request(&broker, add, "", "").await.0, 403);
+    let delete = "GET /console/actions/delete-topic?name=_schemas";
+    let (_, page) = request(&broker, delete, "", "").await;
+    assert!(page.contains("can no longer be decoded"), "{page}");
+}

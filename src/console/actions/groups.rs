@@ -10,8 +10,9 @@ use super::apply::{Change, Effect};
 use super::fields::{OFFSETS, VERSION, stale_preview, version_of};
 use super::forms::{Form, preview_or_error, warning};
 use super::reset_target::Target;
-use super::topic_removal::{Leaders, leaders_of, offset_in, offset_ranges};
+use super::topic_removal::{leaders_of, offset_ranges};
 use crate::layout::{Tone, grouped, tile};
+use crate::log_offsets::{Leaders, offset_in};
 use crate::response::PageError;
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::soon;
@@ -33,6 +34,8 @@ struct GroupState {
     members: usize,
     /// The committed offsets, or a share group's start offsets, in the topics that the viewer may describe.
     offsets: Offsets,
+    /// The end offsets minus the lag. A share group can have completed any number of records after its start offset.
+    positions: Offsets,
 }
 
 impl GroupState {
@@ -42,7 +45,7 @@ impl GroupState {
         let (group, reads) = found.map_err(|error| form.viewer.filter_error(error))?;
         let (members, coordinator) = (group.members.len(), group.coordinator);
         let mut offsets = match reads {
-            Reads::Partitions => group.committed,
+            Reads::Partitions => group.committed.clone(),
             Reads::Records => {
                 let found = soon(client.share_offsets(name, coordinator)).await;
                 found.map_err(|error| form.viewer.filter_error(error))?
@@ -53,7 +56,15 @@ impl GroupState {
             reads,
             members,
             offsets,
+            positions: group.committed,
         })
+    }
+
+    fn progress(&self, partition: &TopicPartition) -> Option<Progress> {
+        let offset = *self.offsets.get(partition)?;
+        let position = self.positions.get(partition).copied();
+        let position = position.unwrap_or(offset).max(offset);
+        Some(Progress { offset, position })
     }
 
     fn require_inactive(&self, name: &str) -> Result<(), PageError> {
@@ -175,18 +186,30 @@ fn selected_partitions(
     Ok(if selected.is_empty() { all } else { selected })
 }
 
+/// A group has completed all records before `offset`, and `position - offset` later ones.
+#[derive(Clone, Copy)]
+struct Progress {
+    offset: i64,
+    position: i64,
+}
+
 struct Row {
     partition: TopicPartition,
-    old: Option<i64>,
+    old: Option<Progress>,
     new: i64,
     start: i64,
     end: i64,
 }
 
 impl Row {
-    /// Positive if records are skipped. Records that are already deleted do not count.
-    fn distance(&self) -> Option<i64> {
-        Some(self.new - self.old?.clamp(self.start, self.end.max(self.start)))
+    /// Upper bounds of the records that are replayed and skipped. Records that are already deleted do not count.
+    fn counts(&self) -> Option<(i64, i64)> {
+        let (old, end) = (self.old?, self.end.max(self.start));
+        let [offset, position] = [old.offset, old.position].map(|at| at.clamp(self.start, end));
+        let later = (position - offset).min(end - self.new.max(offset));
+        let replayed = (offset - self.new).max(0) + later;
+        let skipped = (self.new - offset).max(0).min(end - position);
+        Some((replayed, skipped))
     }
 }
 
@@ -208,7 +231,7 @@ async fn reset_preview(form: Form<'_>, group: &GroupState) -> Result<Markup, Pag
     let ranges = offset_ranges(&client, &leaders).await;
     let mut rows = Vec::new();
     for partition in leaders.into_keys() {
-        let old = group.offsets.get(&partition).copied();
+        let old = group.progress(&partition);
         if old.is_none() && matches!(target, Target::Shift(_)) {
             let message =
                 format!("cannot shift {partition}: the group has no offset in that partition");
@@ -220,7 +243,8 @@ async fn reset_preview(form: Form<'_>, group: &GroupState) -> Result<Markup, Pag
             ))
         };
         let (start, end) = ranges.get(&partition).copied().ok_or_else(unavailable)?;
-        let new = target.resolve(old, (start, end), offset_in(&by_time, &partition));
+        let position = old.map(|old| old.position);
+        let new = target.resolve(position, (start, end), offset_in(&by_time, &partition));
         let new = new.ok_or_else(unavailable)?;
         rows.push(Row {
             partition,
@@ -242,6 +266,7 @@ async fn reset_preview(form: Form<'_>, group: &GroupState) -> Result<Markup, Pag
         (reset_table(&rows))
         @if group.reads == Reads::Records {
             (warning("A share group also forgets its acknowledgements and delivery counts in these partitions."))
+            p.quiet { "A share group completes records out of order. Its old offset is shown as the end offset minus the lag." }
         }
     };
     Ok(form.confirmation(
@@ -251,20 +276,21 @@ async fn reset_preview(form: Form<'_>, group: &GroupState) -> Result<Markup, Pag
 }
 
 fn reset_table(rows: &[Row]) -> Markup {
-    let total = |sign: i64| -> i64 {
-        rows.iter()
-            .filter_map(Row::distance)
-            .map(|distance| (distance * sign).max(0))
-            .sum()
-    };
-    let (replayed, skipped) = (total(-1), total(1));
+    let counts = || rows.iter().filter_map(Row::counts);
+    let replayed: i64 = counts().map(|(replayed, _)| replayed).sum();
+    let skipped: i64 = counts().map(|(_, skipped)| skipped).sum();
     let lag: i64 = rows.iter().map(|row| row.end - row.new).sum();
     let tone = if skipped > 0 { Tone::Warn } else { Tone::Plain };
-    let effect = |row: &Row| match row.distance() {
+    let effect = |row: &Row| match row.counts() {
         None => "first offset".to_owned(),
-        Some(0) => "no change".to_owned(),
-        Some(distance) if distance < 0 => format!("replays {}", grouped(-distance)),
-        Some(distance) => format!("skips {}", grouped(distance)),
+        Some((0, 0)) => "no change".to_owned(),
+        Some((replayed, 0)) => format!("replays {}", grouped(replayed)),
+        Some((0, skipped)) => format!("skips {}", grouped(skipped)),
+        Some((replayed, skipped)) => format!(
+            "replays up to {}, skips up to {}",
+            grouped(replayed),
+            grouped(skipped)
+        ),
     };
     html! {
         dl.tiles {
@@ -279,7 +305,7 @@ fn reset_table(rows: &[Row]) -> Markup {
             tbody { @for row in rows { tr {
                 td { (&*row.partition.topic) }
                 td.number { (row.partition.partition.0) }
-                td.number { @if let Some(old) = row.old { (old) } @else { "none" } }
+                td.number { @if let Some(old) = row.old { (old.position) } @else { "none" } }
                 td.number { strong { (row.new) } }
                 td.lines { (effect(row)) }
             } } }
@@ -362,4 +388,33 @@ pub(super) async fn prepare_delete(form: Form<'_>) -> Result<Change, PageError> 
         effect: Effect::DeleteGroup,
         details: String::new(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_preview_counts_the_completed_records_of_a_share_group() {
+        // The log contains the offsets 10 to 29.
+        for (offset, position, new, expected) in [
+            (20, 20, 15, (5, 0)),
+            (20, 20, 30, (0, 10)),
+            (0, 0, 10, (0, 0)),
+            (10, 30, 10, (20, 0)),
+            (10, 30, 27, (3, 0)),
+            (10, 30, 30, (0, 0)),
+            (15, 20, 10, (10, 0)),
+            (15, 20, 20, (5, 5)),
+        ] {
+            let row = Row {
+                partition: TopicPartition::new("t", 0),
+                old: Some(Progress { offset, position }),
+                new,
+                start: 10,
+                end: 30,
+            };
+            assert_eq!(row.counts(), Some(expected), "{offset} {position} {new}");
+        }
+    }
 }

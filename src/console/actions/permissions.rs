@@ -135,7 +135,11 @@ fn authorize_topic(
                 "DescribeConfigs on the topic",
             );
         }
-        Action::AddPartitions => require(may(Operation::Alter), "Alter on the topic")?,
+        Action::AddPartitions => {
+            require(may(Operation::Alter), "Alter on the topic")?;
+            let reason = "the schema registry requires its topic to have exactly one partition";
+            disable_if(name == dohle_registry::TOPIC, reason)?;
+        }
         Action::DeleteTopic => {
             let may_delete = may(Operation::Delete) || may_on_cluster(viewer, Operation::Delete);
             require(may_delete, "Delete on the topic")?;

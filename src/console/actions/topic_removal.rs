@@ -13,11 +13,12 @@ use super::fields::{OFFSETS, VERSION, stale_preview};
 use super::forms::{Form, warning};
 use super::{topic_options, topics};
 use crate::layout::{Tone, bytes, grouped, segment, tile};
+use crate::log_offsets::{self, Leaders};
 use crate::response::PageError;
 use crate::viewer::Viewer;
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::{self, soon};
-use dohle_client::{Client, FoundOffsets, ListedGroup, When};
+use dohle_client::{Client, ListedGroup};
 use dohle_controller::command::Command;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topic_image::TopicImage;
@@ -28,9 +29,6 @@ use dohle_runtime::monitoring::tiers::is_tiered;
 const MAX_GROUPS: usize = 512;
 const CONCURRENT_GROUPS: usize = 16;
 const MAX_LISTED: usize = 20;
-
-/// The leader of each partition; negative if it has none.
-pub(super) type Leaders = BTreeMap<TopicPartition, i32>;
 
 pub(super) fn leaders_of(topic: &TopicImage) -> Leaders {
     let partitions = topic.partitions();
@@ -44,23 +42,11 @@ pub(super) async fn offset_ranges(
     client: &Client,
     leaders: &Leaders,
 ) -> BTreeMap<TopicPartition, (i64, i64)> {
-    let starts = soon(client.offsets(leaders, When::Start, false))
-        .await
-        .unwrap_or_default();
-    let ends = soon(client.offsets(leaders, When::End, false))
-        .await
-        .unwrap_or_default();
-    let mut ranges = BTreeMap::new();
-    for partition in leaders.keys() {
-        if let Some(range) = offset_in(&starts, partition).zip(offset_in(&ends, partition)) {
-            ranges.insert(partition.clone(), range);
-        }
-    }
-    ranges
-}
-
-pub(super) fn offset_in(offsets: &FoundOffsets, partition: &TopicPartition) -> Option<i64> {
-    Some(offsets.get(partition)?.as_ref().ok()?.offset)
+    let offsets = log_offsets::look_up(client, leaders).await.offsets;
+    offsets
+        .into_iter()
+        .map(|(partition, log)| (partition, (log.start, log.end)))
+        .collect()
 }
 
 /// DeleteRecords rejects topics with such a `cleanup.policy`.
@@ -116,11 +102,11 @@ async fn has_offsets(client: &Client, group: &ListedGroup, topic: &str) -> Optio
 
 /// The visible groups with offsets in the topic, and whether all groups could be checked.
 async fn consumer_groups(viewer: &Viewer, client: &Client, topic: &str) -> (Vec<String>, bool) {
-    let Ok(mut groups) = soon(client.groups()).await else {
+    let Ok((mut groups, has_all)) = crate::groups::list_all(viewer.state()).await else {
         return (Vec::new(), false);
     };
     groups.retain(|group| viewer.may_describe_group(&group.group));
-    let mut is_complete = groups.len() <= MAX_GROUPS;
+    let mut is_complete = has_all && groups.len() <= MAX_GROUPS;
     groups.truncate(MAX_GROUPS);
     let mut names = Vec::new();
     for batch in groups.chunks(CONCURRENT_GROUPS) {
@@ -269,6 +255,7 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         (producer_list)
         (warning(consequence))
         @if topic.is_mirrored() { (warning("This is a mirror topic of a cluster link. The source cluster's topic is not deleted.")) }
+        @if name == dohle_registry::TOPIC { (warning("This topic stores the schemas of the schema registry. Records that were written with these schemas can no longer be decoded.")) }
         (form.typed_name())
     };
     let ends: Vec<String> = ranges.values().map(|(_, end)| end.to_string()).collect();

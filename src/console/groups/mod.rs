@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
+use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde::Serialize;
 
@@ -15,6 +16,8 @@ use crate::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::traffic::LagFields;
 use crate::viewer::Viewer;
+use dohle_base::types::NodeId;
+use dohle_client::ListedGroup;
 use dohle_client::facts::soon;
 use dohle_client::lag::{self, Lag};
 use dohle_controller::image::MetadataImage;
@@ -45,17 +48,47 @@ struct GroupList {
     groups: Vec<Row>,
     /// The first group of the next page.
     next: Option<String>,
-    /// False if groups may be missing because they have no coordinator.
+    /// False if groups may be missing because their coordinator is not available.
     complete: bool,
 }
 
-fn has_all_coordinators(image: &MetadataImage) -> bool {
+fn has_all_coordinators(image: &MetadataImage, responded: &[NodeId]) -> bool {
     let topic = image.topic(CONSUMER_OFFSETS);
     topic.is_none_or(|topic| {
         topic
             .partitions()
-            .all(|(_, state)| image.is_active(state.leader))
+            .all(|(_, state)| responded.contains(&state.leader))
     })
+}
+
+/// Returns the groups of the brokers that respond, sorted and not filtered by ACLs, and whether those are all groups.
+pub(crate) async fn list_all(state: &ConsoleState) -> Result<(Vec<ListedGroup>, bool), PageError> {
+    let (image, client) = (state.node()?.metadata(), state.client()?);
+    let mut brokers: Vec<NodeId> = image.brokers().map(|broker| broker.id).collect();
+    brokers.retain(|id| image.is_active(*id));
+    let mut requests = Vec::new();
+    for id in &brokers {
+        requests.push(soon(client.groups_of_broker(id.0)));
+    }
+    let responses = join_all(requests).await;
+    let (mut groups, mut responded) = (Vec::<ListedGroup>::new(), Vec::new());
+    let mut failure = None;
+    for (id, response) in brokers.into_iter().zip(responses) {
+        match response {
+            Ok(listed) => {
+                groups.extend(listed);
+                responded.push(id);
+            }
+            Err(error) => failure = Some(error),
+        }
+    }
+    if let (true, Some(error)) = (responded.is_empty(), failure) {
+        return Err(PageError::Cluster(error));
+    }
+    groups.sort_by(|a, b| a.group.cmp(&b.group));
+    // Two brokers report a group while its coordinator moves.
+    groups.dedup_by(|a, b| a.group == b.group);
+    Ok((groups, has_all_coordinators(&image, &responded)))
 }
 
 async fn list(
@@ -66,7 +99,7 @@ async fn list(
     let param = |name: &str| params.get(name).map_or("", |value| value.trim());
     let (find, from) = (param("find"), param("from"));
     let client = state.client()?;
-    let mut groups = soon(client.groups()).await?;
+    let (mut groups, complete) = list_all(state).await?;
     groups.retain(|one| {
         one.group.as_str() >= from
             && one.group.contains(find)
@@ -90,7 +123,7 @@ async fn list(
     Ok(GroupList {
         groups: rows.collect(),
         next,
-        complete: has_all_coordinators(&state.node()?.metadata()),
+        complete,
     })
 }
 
@@ -139,7 +172,7 @@ fn template(viewer: &Viewer, listed: &GroupList, find: &str) -> Markup {
     let body = html! {
         (finder("Name contains", find))
         @if !listed.complete {
-            p.incomplete { "Groups may be missing: a partition of the offsets topic has no leader." }
+            p.incomplete { "Groups may be missing: a group coordinator is not available." }
         }
         @if listed.groups.is_empty() {
             (empty("No groups found.", "A group is created when its first consumer joins. Only groups that you are authorized to describe are listed."))

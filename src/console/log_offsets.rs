@@ -1,0 +1,76 @@
+//! Looks up the offsets of partitions. A leader that does not respond delays the result by one timeout, and affects only its own partitions.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+
+use dohle_base::types::TopicPartition;
+use dohle_client::facts::soon;
+use dohle_client::{Client, ClientError, FoundOffsets, When};
+
+/// The leader of each partition; negative if it has none.
+pub(crate) type Leaders = BTreeMap<TopicPartition, i32>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LogOffsets {
+    pub(crate) start: i64,
+    pub(crate) last_stable: i64,
+    pub(crate) end: i64,
+}
+
+#[derive(Default)]
+pub(crate) struct Lookup {
+    /// Omits the partitions whose offsets are unknown.
+    pub(crate) offsets: BTreeMap<TopicPartition, LogOffsets>,
+    /// The error of one of the requests that failed.
+    pub(crate) error: Option<ClientError>,
+}
+
+pub(crate) fn offset_in(offsets: &FoundOffsets, partition: &TopicPartition) -> Option<i64> {
+    Some(offsets.get(partition)?.as_ref().ok()?.offset)
+}
+
+pub(crate) async fn look_up(client: &Client, leaders: &Leaders) -> Lookup {
+    let mut by_leader: BTreeMap<i32, Leaders> = BTreeMap::new();
+    for (partition, leader) in leaders {
+        let led = by_leader.entry(*leader).or_default();
+        led.insert(partition.clone(), *leader);
+    }
+    let mut requests = Vec::new();
+    for partitions in by_leader.into_values() {
+        requests.push(query_leader(client, partitions));
+    }
+    let mut lookup = Lookup::default();
+    for result in join_all(requests).await {
+        match result {
+            Ok(offsets) => lookup.offsets.extend(offsets),
+            Err(error) => lookup.error = Some(error),
+        }
+    }
+    lookup
+}
+
+async fn query_leader(
+    client: &Client,
+    partitions: Leaders,
+) -> Result<BTreeMap<TopicPartition, LogOffsets>, ClientError> {
+    let starts = soon(client.offsets(&partitions, When::Start, false)).await?;
+    let stables = soon(client.offsets(&partitions, When::End, true)).await?;
+    let ends = soon(client.offsets(&partitions, When::End, false)).await?;
+    let mut offsets = BTreeMap::new();
+    for partition in partitions.into_keys() {
+        if let Some(start) = offset_in(&starts, &partition)
+            && let Some(last_stable) = offset_in(&stables, &partition)
+            && let Some(end) = offset_in(&ends, &partition)
+        {
+            let last_stable = last_stable.max(start);
+            let log = LogOffsets {
+                start,
+                last_stable,
+                end: end.max(last_stable),
+            };
+            offsets.insert(partition, log);
+        }
+    }
+    Ok(offsets)
+}
