@@ -73,12 +73,17 @@ impl RequestContext {
     pub fn authorize(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let is_allowed = self.may(operation, resource, name);
         if !is_allowed {
-            self.node
-                .denials
-                .tell(&self.principal, self.client, operation, (resource, name));
-            crate::audit::denial(self, operation, (resource, name));
+            self.report_denial(operation, resource, name);
         }
         is_allowed
+    }
+
+    /// Records a denial in the node's log and in the audit log.
+    pub(crate) fn report_denial(&self, operation: Operation, resource: ResourceType, name: &str) {
+        self.node
+            .denials
+            .tell(&self.principal, self.client, operation, (resource, name));
+        crate::audit::denial(self, operation, (resource, name));
     }
 
     /// The same of the cluster, refused in Kafka's words.
@@ -100,6 +105,10 @@ impl RequestContext {
         }
         let image = self.node.metadata();
         let acls = image.security().acls();
+        if self.node.audit.requires_acl(operation, (resource, name)) {
+            let strict = self.node.authorizer.strict();
+            return strict.allows(acls, self.asker(), operation, (resource, name));
+        }
         self.node
             .authorizer
             .allows(acls, self.asker(), operation, (resource, name))
@@ -114,6 +123,15 @@ impl RequestContext {
         name: &str,
     ) -> bool {
         self.node.audit.forbids(operation, (resource, name)) && !self.principal.is_server()
+    }
+
+    /// Checks a write to `topic` that a permission on the cluster authorizes. Only the protection of the audit topic can deny it.
+    pub(crate) fn authorize_marker(&self, topic: &str) -> bool {
+        let is_forbidden = self.is_forbidden(Operation::Write, ResourceType::Topic, topic);
+        if is_forbidden {
+            self.report_denial(Operation::Write, ResourceType::Topic, topic);
+        }
+        !is_forbidden
     }
 
     /// Whether there is some resource of this type with which it may be done.

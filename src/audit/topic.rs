@@ -91,6 +91,11 @@ impl Writer {
             let written = timeout(WRITE_TIMEOUT, self.write(&lines)).await;
             if let Err(error) = written.unwrap_or_else(|_| Err("timed out".to_owned())) {
                 self.backlog.on_failure(&format!("{AUDIT_TOPIC}: {error}"));
+                // A client may have created or changed the topic while the option was off, with configs that reject events.
+                let exists = self.node.metadata().topic(AUDIT_TOPIC).is_some();
+                if exists && !self.is_configured && !self.is_stopping {
+                    self.is_configured = configure(&self.node).await;
+                }
                 return false;
             }
             self.backlog.on_written(lines.len());

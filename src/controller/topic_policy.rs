@@ -112,13 +112,18 @@ impl Policy {
             }),
             ConfigResourceType::Broker => {
                 let none = ConfigOverrides::new();
+                // The defaults for local retention have an effect only on tiered topics.
+                let topic = match config.services().remote_log_storage_system_enable {
+                    true => ConfigOverrides::from([("remote.storage.enable", "true")]),
+                    false => ConfigOverrides::new(),
+                };
                 let cluster = image.configs(ConfigResourceType::Broker, "");
                 let defaults = |overrides: &ConfigOverrides| {
                     let broker = match name.is_empty() {
                         true => config.with_dynamic(overrides, &none),
                         false => config.with_dynamic(cluster, overrides),
                     };
-                    EffectiveConfigs::new(&broker, &none)
+                    EffectiveConfigs::new(&broker, &topic)
                 };
                 TopicRules(config)
                     .check_configs(Some(&defaults(before)), &defaults(after))

@@ -77,6 +77,11 @@ pub trait Users: Send + Sync {
     ) -> bool {
         kind == ResourceType::Topic && self.allow_topic(asker, operation, name)
     }
+    /// Like `allow_on`, but ignores `allow.everyone.if.no.acl.found`.
+    #[doc(hidden)]
+    fn allow_explicitly(&self, _: Requester<'_>, _: Operation, _: (ResourceType, &str)) -> bool {
+        false
+    }
     /// Whether the user may describe every topic and group, including those that do not exist yet.
     fn allow_describing_all(&self, _: Requester<'_>) -> bool {
         false
@@ -278,7 +283,10 @@ impl Access {
         resource: (ResourceType, &str),
     ) -> bool {
         let known = self.known.get();
-        known.is_some_and(|known| known.users.allow_on(asker, operation, resource))
+        known.is_some_and(|known| match self.audit.requires_acl(operation, resource) {
+            true => known.users.allow_explicitly(asker, operation, resource),
+            false => known.users.allow_on(asker, operation, resource),
+        })
     }
 
     pub(crate) fn allows_describing_all(&self, user: Requester<'_>) -> bool {
@@ -489,6 +497,16 @@ impl Users for NodeUsers {
         let image = self.metadata.image();
         self.authorizer
             .allows(image.security().acls(), asker, operation, resource)
+    }
+
+    fn allow_explicitly(
+        &self,
+        user: Requester<'_>,
+        operation: Operation,
+        resource: (ResourceType, &str),
+    ) -> bool {
+        let (image, strict) = (self.metadata.image(), self.authorizer.strict());
+        strict.allows(image.security().acls(), user, operation, resource)
     }
 
     fn allow_describing_all(&self, user: Requester<'_>) -> bool {

@@ -10,7 +10,6 @@ use minicbor::{Decode, Encode};
 
 use super::Principal;
 use crate::acl::{AclSet, Asked, Verdict};
-use crate::audit_topic::AUDIT_TOPIC;
 
 macro_rules! codes {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $code:literal $text:literal),* $(,)? }) => {
@@ -173,12 +172,7 @@ impl Authorizer {
             match acls.verdict_with_groups(asked, asker.principal.groups(), kind, name) {
                 Verdict::Allowed => true,
                 Verdict::Denied => false,
-                // Reading the audit log needs an ACL in every cluster.
-                Verdict::Unknown => {
-                    allow_where_no_acl
-                        && (operation, kind, name)
-                            != (Operation::Read, ResourceType::Topic, AUDIT_TOPIC)
-                }
+                Verdict::Unknown => allow_where_no_acl,
             }
         })
     }

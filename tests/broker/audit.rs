@@ -320,6 +320,26 @@ async fn not_even_a_super_user_can_change_the_topic() {
     let request = k::DeleteTopicsRequest::default().with_topic_names(vec![name]);
     let response = admin.ask(To::Any, &request.with_timeout_ms(30_000)).await;
     assert_eq!(response.unwrap().responses[0].error_code, denied);
+    let marked = k::write_txn_markers_request::WritableTxnMarkerTopic {
+        name: TopicName(text(AUDIT_TOPIC)),
+        partition_indexes: vec![0],
+        ..Default::default()
+    };
+    let marker = k::write_txn_markers_request::WritableTxnMarker {
+        topics: vec![marked],
+        ..Default::default()
+    };
+    let request = k::WriteTxnMarkersRequest {
+        markers: vec![marker],
+        ..Default::default()
+    };
+    let response = admin.ask(To::Any, &request).await.unwrap();
+    assert_eq!(
+        response.markers[0].topics[0].partitions[0].error_code,
+        ErrorCode::ClusterAuthorizationFailed.code()
+    );
+    let read = "GET /topics/__dohle_audit/messages";
+    assert_eq!(site.http("bob", read, "").await.0, 403);
     for (request, body) in [
         ("POST /topics/__dohle_audit/messages", r#"{"value":"v"}"#),
         ("POST /console/actions/delete-topic", "name=__dohle_audit"),
@@ -332,6 +352,22 @@ async fn not_even_a_super_user_can_change_the_topic() {
     let records = wait_in_topic(&site.client("admin"), "\"stopped\"").await;
     assert!(records.contains("\"DeleteTopics\""), "{records}");
     assert!(!records.contains("Server:") && !records.contains(SECRET));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_topic_name_is_ordinary_while_the_option_is_off() {
+    let site = Site::start(&["allow.everyone.if.no.acl.found=true"]);
+    let bob = site.client("bob");
+    assert_eq!(create(&bob, To::Any, &[AUDIT_TOPIC]).await, 0);
+    assert!(produce(&bob, AUDIT_TOPIC).await);
+    assert!(fetch(&bob, AUDIT_TOPIC).await.1.contains(SECRET));
+    let read = "GET /topics/__dohle_audit/messages";
+    assert_eq!(site.http("bob", read, "").await.0, 200);
+    let resource = (2, AUDIT_TOPIC);
+    assert_eq!(
+        set_config(&bob, resource, "retention.ms", "123456").await,
+        0
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

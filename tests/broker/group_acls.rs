@@ -71,4 +71,14 @@ async fn a_delegation_token_cannot_shed_a_users_groups() {
         client.send(38, 1, &[0; 12]).await;
         assert_eq!(client.code().await, Some(expected), "{roles}");
     }
+
+    let mut client = Client::connect(&broker).await;
+    let token = provider.token(&json!({"realm": {"roles": "intern"}}));
+    topics_over_kafka(&mut client, &token).await.unwrap();
+    // CreateDelegationToken v3 for `User:other`. The first byte ends the flexible header.
+    let body = [b"\0\x05User\x06other\x01".as_slice(), &[0; 9]].concat();
+    client.send(38, 3, &body).await;
+    let response = client.next().await.unwrap();
+    let denied = DELEGATION_TOKEN_AUTHORIZATION_FAILED.to_be_bytes();
+    assert_eq!(response[5..7], denied);
 }

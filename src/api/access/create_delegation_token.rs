@@ -99,15 +99,9 @@ async fn create(
     {
         return Err(ErrorCode::DelegationTokenAuthorizationFailed.into());
     }
-    if wanted.owner == wanted.requester && !may_shed_groups(ctx, &owner) {
-        let resource = (ResourceType::User, owner.as_str());
-        let denials = &ctx.node.denials;
-        denials.tell(
-            &ctx.principal,
-            ctx.client,
-            Operation::CreateTokens,
-            resource,
-        );
+    // A token for another owner escapes the requester's groups too.
+    if !may_shed_groups(ctx, &owner) {
+        ctx.report_denial(Operation::CreateTokens, ResourceType::User, &owner);
         return Err(ErrorCode::DelegationTokenAuthorizationFailed.into());
     }
     if wanted.renewers.iter().any(|renewer| renewer.kind != USER) {

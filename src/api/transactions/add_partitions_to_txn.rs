@@ -115,8 +115,11 @@ fn check(
     let producer = ProducerId(transaction.producer_id.0);
     let error_of = |partition: &TopicPartition| {
         let topic = &partition.topic;
-        let may_write = !is_client
-            || (!is_internal(topic) && ctx.authorize(Operation::Write, ResourceType::Topic, topic));
+        let may_write = if is_client {
+            !is_internal(topic) && ctx.authorize(Operation::Write, ResourceType::Topic, topic)
+        } else {
+            ctx.authorize_marker(topic)
+        };
         if !may_write {
             ErrorCode::TopicAuthorizationFailed
         } else {

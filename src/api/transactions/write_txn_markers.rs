@@ -28,7 +28,10 @@ pub(crate) async fn handle(
 ) -> WriteTxnMarkersResponse {
     let is_allowed = ctx.may(Operation::Alter, ResourceType::Cluster, CLUSTER)
         || ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
-    let partitions: Vec<_> = request.markers.iter().map(partitions_of).collect();
+    let mut partitions: Vec<_> = request.markers.iter().map(partitions_of).collect();
+    for marked in &mut partitions {
+        marked.retain(|partition| ctx.authorize_marker(&partition.topic));
+    }
     let ends: Vec<_> = request
         .markers
         .iter()

@@ -13,7 +13,6 @@ use dohle_protocol::schema::{Kind, Message, Struct};
 use dohle_protocol::varint;
 use dohle_security::{Operation, ResourceType};
 
-const MAX_VALUES: usize = 1_000_000;
 const OMITTED_FIELDS: [&str; 4] = [
     "error_message",
     "committed_metadata",
@@ -21,13 +20,15 @@ const OMITTED_FIELDS: [&str; 4] = [
     "timeout_ms",
 ];
 
-/// Returns `Value::Null` if the message is malformed or has more than `MAX_VALUES` values.
+/// Returns `Value::Null` if the message is malformed.
+///
+/// Only the message's length limits the result, as it does for the handler's own copy. With a lower limit, a client could hide a change by
+/// padding its request.
 pub(super) fn read(message: &Message, version: i16, body: &[u8]) -> Value {
     let mut reader = Reader {
         rest: body,
         version,
         is_flexible: message.is_flexible(version),
-        remaining_values: MAX_VALUES,
     };
     reader.structure(&message.body).unwrap_or(Value::Null)
 }
@@ -36,7 +37,6 @@ struct Reader<'a> {
     rest: &'a [u8],
     version: i16,
     is_flexible: bool,
-    remaining_values: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -97,7 +97,6 @@ impl<'a> Reader<'a> {
     }
 
     fn value(&mut self, kind: &Kind, is_nullable: bool) -> Option<Value> {
-        self.remaining_values = self.remaining_values.checked_sub(1)?;
         Some(match kind {
             Kind::Bool => Value::Bool(self.array::<1>()? != [0]),
             Kind::Int8 => Value::Integer(i8::from_be_bytes(self.array()?).into()),

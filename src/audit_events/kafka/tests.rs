@@ -148,3 +148,24 @@ fn only_commits_from_outside_a_group_are_changes() {
         assert_eq!(is_member, generation >= 0);
     }
 }
+
+#[test]
+fn padding_does_not_hide_a_change() {
+    let topic = |(name, partitions): (&str, i32)| {
+        k::elect_leaders_request::TopicPartitions::default()
+            .with_topic(k::TopicName(text(name)))
+            .with_partitions((0..partitions).collect())
+    };
+    let topics = [("padding", 1_100_000), ("target", 1)].map(topic);
+    let request = k::ElectLeadersRequest::default().with_topic_partitions(Some(topics.into()));
+    let result = k::elect_leaders_response::ReplicaElectionResult::default()
+        .with_topic(k::TopicName(text("target")))
+        .with_partition_result(vec![k::elect_leaders_response::PartitionResult::default()]);
+    let response = k::ElectLeadersResponse::default().with_replica_election_results(vec![result]);
+    let response = body(&response, 1);
+    let lines = events((43, 1), &body(&request, 1), Some(response.as_slice()));
+    assert_eq!(
+        lines[0]["details"]["request"]["topic_partitions"],
+        json!([{"topic": "target", "partitions": [0]}])
+    );
+}

@@ -13,12 +13,14 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, PartitionId};
 use dohle_security::token_bucket::Buckets;
 
-const RULES: [&str; 5] = [
+const RULES: [&str; 7] = [
+    "remote.log.storage.system.enable=true",
+    "remote.log.storage.url=file:///tier",
     "topic.policy.name.pattern=app-.*",
     "topic.policy.exempt.pattern=free-.*",
     "topic.policy.partitions=..4",
     "topic.policy.replication.factor=2..",
-    "topic.policy.configs=retention.ms=..1d,cleanup.policy=delete,segment.ms=1h..",
+    "topic.policy.configs=retention.ms=..1d,cleanup.policy=delete,segment.ms=1h..,local.retention.bytes=..1000",
 ];
 
 struct WithRules;
@@ -170,6 +172,14 @@ fn only_changed_configs_are_checked() {
         (Topic, "old", Set, "retention.ms=-1", "retention.ms=-1"),
         (Broker, "", Set, "log.roll.ms=3600000", "ok"),
         (Broker, "", Set, "log.roll.ms=5", "segment.ms=5"),
+        (Broker, "", Set, "log.local.retention.bytes=1000", "ok"),
+        (
+            Broker,
+            "",
+            Set,
+            "log.local.retention.bytes=1001",
+            "local.retention.bytes=1001",
+        ),
         (Broker, "2", Set, "log.retention.ms=-1", "retention.ms=-1"),
     ] {
         let (key, value) = config.split_once('=').unwrap();

@@ -59,7 +59,12 @@ impl Audit {
 
     /// Whether the protection of the audit topic forbids this operation to all clients.
     pub fn forbids(&self, operation: Operation, resource: (ResourceType, &str)) -> bool {
-        audit_topic::is_forbidden(operation, resource, self.is_topic_enabled)
+        self.is_topic_enabled && audit_topic::is_forbidden(operation, resource)
+    }
+
+    /// Whether the protection of the audit topic overrides `allow.everyone.if.no.acl.found` for this operation.
+    pub fn requires_acl(&self, operation: Operation, resource: (ResourceType, &str)) -> bool {
+        self.is_topic_enabled && audit_topic::requires_acl(operation, resource)
     }
 }
 
