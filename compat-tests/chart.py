@@ -30,7 +30,7 @@ MONITORED = "monitoring.serviceMonitor=true,monitoring.alerts=true"
 EVERYTHING = f"{SECURE},{MONITORED},external.type=NodePort,racks.fromZones=true,tieredStorage.url=s3://b,tieredStorage.credentialsSecret=b"
 GROUPS = {"apps": ["StatefulSet"], "policy": ["PodDisruptionBudget"], "monitoring.coreos.com": ["ServiceMonitor", "PrometheusRule"]}
 KINDS = {f"/apis/{group}/v1": kinds for group, kinds in GROUPS.items()}
-KINDS["/api/v1"] = ["Secret", "Service", "ServiceAccount", "ConfigMap"]
+KINDS["/api/v1"] = ["Secret", "Service", "ServiceAccount", "ConfigMap", "PersistentVolumeClaim"]
 # The objects that the mock returns, by path.
 installed = {}
 
@@ -100,6 +100,34 @@ def test_invalid_values_are_rejected():
     rejects("external.type=NodePort", "full access")
     rejects(f"{SECURE},external.type=LoadBalancer", "its own name")
     rejects(r"options.log\.dirs=/tmp", "the chart sets log.dirs")
+    rejects("options.log.retention.hours=72", "escape its dots")
+    rejects(r"options.shutdown\.timeout\.ms=60s", "without a unit")
+    rejects("tls.secretName=tls,auth.users={a}", "set auth.superUsers")
+    rejects(f"{SECURE},auth.superUsers={{admn}}", "admn cannot log in")
+    rejects("auth.mechanisms={GSSAPI}", "authentication stays off")
+    rejects("tls.combinedKey=tls-combined.pem", "TLS stays off")
+
+
+def test_a_keytab_can_be_mounted():
+    objects = render(rf"{SECURE},auth.mechanisms={{GSSAPI,PLAIN}},secretMounts={{keytab}},options.create\.topics={{a:1,b:2}}")
+    pods.validate(objects, pods.OLDEST_AND_NEWEST)
+    pod = one(objects, "StatefulSet")["spec"]["template"]["spec"]
+    (volume,) = [volume["name"] for volume in pod["volumes"] if volume.get("secret", {}).get("secretName") == "keytab"]
+    assert {"name": volume, "mountPath": "/etc/dohle-secrets/keytab", "readOnly": True} in pod["containers"][0]["volumeMounts"]
+    assert tomllib.loads(one(objects, "ConfigMap")["data"]["dohle.toml"])["create.topics"] == ["a:1", "b:2"]
+
+
+def test_a_reinstallation_must_match_the_volumes():
+    (claim,) = one(render("brokers=5"), "StatefulSet")["spec"]["volumeClaimTemplates"]
+    for index in range(5):
+        path = f"/api/v1/namespaces/default/persistentvolumeclaims/data-dohle-{index}"
+        installed[path] = claim | {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
+    render("brokers=5")
+    render("brokers=3,drained={3,4}")
+    rejects("brokers=3", "data-dohle-3 may still have replicas")
+    rejects("brokers=3,drained={3}", "data-dohle-4 may still have replicas")
+    rejects("brokers=5,voters=5", "set voters to 3")
+    installed.clear()
 
 
 def test_upgrades_are_safe():

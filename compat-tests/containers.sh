@@ -7,6 +7,7 @@
 #
 #   run              users, what other images accept, and how fast it stops
 #   volumes          where the data goes, and who owns it
+#   bitnami          the commands of docs/containers.md for Bitnami's JAAS file and init scripts
 #   compose          each file in config/compose, with clients on the host and in another container
 #   kubernetes       the manifest: checked against the schemas, and its pods run as containers
 #   helm             the commands of docs/kubernetes.md, with the chart's pods run as containers; needs helm
@@ -60,7 +61,7 @@ fetch_testcontainers() {
 }
 
 if [ "${1-}" != inside ]; then
-    parts=${*:-run volumes compose kubernetes helm testcontainers}
+    parts=${*:-run volumes bitnami compose kubernetes helm testcontainers}
     make_base
     # The stage `build` of the Dockerfile is this folder.
     install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$work/stage/etc/ssl/certs/ca-certificates.crt"
@@ -139,6 +140,7 @@ part_run() {
     start
     there_and_back "${kcat[@]}" || die "no record came back"
     podman exec "$container" cat /usr/share/doc/dohle/dependencies.tsv | compat-tests/dependency-list.sh
+    podman exec "$container" grep -q '^==== BusyBox ' /usr/share/doc/dohle/licenses.txt || die "the image lacks the license texts"
     stop "as it is"
 
     start --user 1234:1234 --read-only --cap-drop all
@@ -224,6 +226,24 @@ part_volumes() {
     echo advertised.listeners=PLAINTEXT://localhost:9092 >"$work/server.properties"
     keeps_data 10001 "a server.properties without log.dirs" --volume "$dir:/var/lib/kafka" \
         --volume "$work/server.properties:/mnt/shared/config/server.properties:ro" -- /etc/confluent/docker/run
+}
+
+part_bitnami() {
+    local root=$PWD login=(kcat -b localhost:9092 -X security.protocol=SASL_PLAINTEXT -X sasl.mechanism=PLAIN -X sasl.username=alice)
+    rm -rf "$work/bitnami" && mkdir "$work/bitnami"
+    cd "$work/bitnami"
+    # shellcheck disable=SC2016  # The backticks are Markdown.
+    sed -n '/^## Bitnami/,/^```$/p' "$root/docs/containers.md" | sed '1,/^```sh/d; $d; s/^docker run /podman run --pull=never /' >manual.sh
+    container=$(bash -e manual.sh)
+    await podman exec "$container" /etc/kafka/docker/run health
+    there_and_back "${login[@]}" -X sasl.password=alice-secret || die "the user of kafka_jaas.conf cannot log in"
+    ! "${login[@]}" -X sasl.password=wrong -L -m 2 &>/dev/null || die "a wrong password was accepted"
+    podman stop "$container" >/dev/null
+    podman start "$container" >/dev/null
+    await podman exec "$container" /etc/kafka/docker/run health
+    [ "$(podman logs "$container" 2>&1 | grep -c '^preparing the volume')" = 1 ] || die "the init script did not run exactly once"
+    stop "Bitnami's JAAS file and init scripts"
+    cd "$root"
 }
 
 # From another container in the network `example_default`: kcat is the host's.

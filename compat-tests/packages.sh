@@ -24,6 +24,8 @@ done
 (cd target/packages && sha256sum --check --quiet SHA256SUMS)
 tar --extract --to-stdout --wildcards --file target/packages/*-linux-*.tar.gz '*/dependencies.tsv' | compat-tests/dependency-list.sh
 dpkg-deb --fsys-tarfile target/packages/*.deb | tar --extract --to-stdout ./usr/share/doc/dohle/dependencies.tsv | compat-tests/dependency-list.sh
+dpkg-deb --fsys-tarfile target/packages/*.deb | tar --extract --to-stdout ./usr/share/doc/dohle/licenses.txt >"$work/licenses.txt"
+grep -q '^---- jemalloc/COPYING' "$work/licenses.txt" || { echo "WRONG: the package lacks the license texts" >&2 && exit 1; }
 
 container=$(podman run --detach --systemd=always --network none --volume "$work:/packages:ro" --volume /usr:/host:ro $image /sbin/init)
 trap 'podman rm --force --time 0 "$container" >/dev/null' EXIT

@@ -28,6 +28,7 @@ install -D -m 644 packages/dohle.service "$root/usr/lib/systemd/system/dohle.ser
 install -D -m 644 -t "$root/usr/share/doc/dohle" README.md SECURITY.md LICENSE packages/debian/copyright config/dohle.reference.toml config/metrics.md
 install -D -m 644 -t "$root/usr/share/doc/dohle/docs" docs/*.md docs/*.png docs/*.svg
 packages/dependencies.sh "$target" | install -m 644 /dev/stdin "$root/usr/share/doc/dohle/dependencies.tsv"
+packages/licenses.sh "$root/usr/share/doc/dohle"
 
 name=dohle-$version-linux-$machine
 tar --create --gzip --owner=0 --group=0 --transform "s,^\.,$name," --directory "$root" --file "$out/$name.tar.gz" .

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Writes the generated files of the container image to DIR: the binary, its license and the list of dependencies.
+# Writes the generated files of the container image to DIR: the binary, its license, and the list of dependencies with their licenses.
 #
 #   packages/image-files.sh ARCHITECTURE DIR [BINARY]
 #
@@ -16,3 +16,4 @@ select_architecture "$1"
 install -D -m 755 "$binary" "$out/usr/local/bin/dohle"
 install -D -m 644 -t "$out/usr/share/doc/dohle" LICENSE
 packages/dependencies.sh "$target" image | install -m 644 /dev/stdin "$out/usr/share/doc/dohle/dependencies.tsv"
+packages/licenses.sh "$out/usr/share/doc/dohle"

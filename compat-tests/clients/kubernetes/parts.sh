@@ -88,6 +88,7 @@ kubectl() {
         'rollout status statefulset/dohle') roll_out "$pods/release.yaml" ;;
         'create secret generic '*) create_secret "${@:4}" ;;
         'get secret '*' --output jsonpath={.data.'*) base64 "$pods/secrets/$3/$(basename "${5#*.data.}" '}')" ;;
+        'exec --stdin '*' -- '*) podman exec --interactive "$3" "${@:5}" ;;
         'exec '*' -- '*) podman exec "$2" "${@:4}" ;;
         # Kubernetes deletes a claim only after its pod is gone.
         'delete pvc data-'*) touch "$pods/${3#data-}.deleted" ;;
@@ -140,7 +141,8 @@ part_helm() {
     for partition in 0 1 2 3; do echo kept | "${admin[@]}" -P -t orders -p $partition; done
     [ "$("${admin[@]}" -C -t orders -e -q | grep -c kept)" = 4 ] || die "an external client cannot read its records"
     "${outside[@]}" -X sasl.username=alice -X "sasl.password=$(cat secrets/dohle/password-alice)" -L >metadata
-    grep -q '^ 0 topics' metadata || die "a user without ACLs sees topics"
+    grep -q '^ 0 topics' metadata || die "a user sees a topic that no ACL allows"
+    echo paid | "${outside[@]}" -X sasl.username=alice -X "sasl.password=$(cat secrets/dohle/password-alice)" -P -t invoices || die "the ACL has no effect"
     ! "${outside[@]}" -X sasl.username=admin -X sasl.password=wrong -L -m 2 &>/dev/null || die "a wrong password was accepted"
     podman exec dohle-0 dohle balance /etc/dohle/dohle.toml >racks
     grep -q '^ *2  *zone-2 ' racks || die "the rack is not the zone: $(cat racks)"

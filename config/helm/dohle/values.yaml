@@ -26,6 +26,8 @@ storage:
 options: {}
 # Additional environment variables, in the format of a container's `env`.
 env: []
+# The names of Secrets to mount at /etc/dohle-secrets/NAME, such as a Kerberos keytab.
+secretMounts: []
 
 # A Secret with the key `ensemble`, and a key `password-NAME` for each user. If unset, the chart generates one.
 existingSecret: ""
@@ -39,8 +41,9 @@ tls:
 auth:
   # Enables SASL and ACLs.
   users: []
-  # Users who need no ACLs.
+  # Users who need no ACLs. At least one is required, to create the ACLs of the others.
   superUsers: []
+  # PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or GSSAPI. The last two need broker options.
   mechanisms: [PLAIN]
 
 external:
@@ -56,7 +59,7 @@ external:
   allowAnonymous: false
 
 racks:
-  # Sets broker.rack to the zone of the Kubernetes node. Requires Kubernetes 1.35 or later.
+  # Sets broker.rack to the zone of the Kubernetes node. Requires Kubernetes 1.35 or later. Set it at installation.
   fromZones: false
 
 tieredStorage:
@@ -79,6 +82,7 @@ podAnnotations: {}
 podLabels: {}
 nodeSelector: {}
 tolerations: []
+# Replaces the default, which prefers a different zone for each broker.
 affinity: {}
 priorityClassName: ""
 # On OpenShift, set the user and the groups to null.

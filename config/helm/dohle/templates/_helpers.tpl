@@ -64,6 +64,9 @@ INTERNAL://:9092{{ if .Values.external.type }},EXTERNAL://:9094{{ end }}
   {{- if or (hasKey $fixed $name) (has $name (list "node.id" "advertised.listeners" "ensemble.secret" "sasl.enabled.mechanisms")) -}}
     {{- fail (printf "options: the chart sets %s; remove the option and use the chart's values" $name) -}}
   {{- end -}}
+  {{- if kindIs "map" $value -}}
+    {{- fail (printf "options.%s: an option's name is a single key; with --set, escape its dots, as in 'options.log\\.retention\\.hours=72'" $name) -}}
+  {{- end -}}
   {{- $_ := set $options $name $value -}}
 {{- end -}}
 {{- range $name, $value := merge $options $fixed }}

@@ -10,6 +10,23 @@
 {{- if and .Values.auth.users (has "PLAIN" .Values.auth.mechanisms) (not .Values.tls.secretName) -}}
   {{- fail "PLAIN would send passwords unencrypted; set tls.secretName, or choose SCRAM in auth.mechanisms" -}}
 {{- end -}}
+{{- if and .Values.auth.users (not .Values.auth.superUsers) (not (hasKey .Values.options "super.users")) -}}
+  {{- fail "without a super user, every request is denied and no user can create ACLs; set auth.superUsers" -}}
+{{- end -}}
+{{- range .Values.auth.superUsers -}}
+  {{- if and (not (has . $.Values.auth.users)) (not (without $.Values.auth.mechanisms "PLAIN")) -}}
+    {{- fail (printf "the super user %s cannot log in; add this name to auth.users" .) -}}
+  {{- end -}}
+{{- end -}}
+{{- if and (without .Values.auth.mechanisms "PLAIN") (not .Values.auth.users) -}}
+  {{- fail "authentication stays off without auth.users; list at least an administrator there" -}}
+{{- end -}}
+{{- if and .Values.tls.combinedKey (not .Values.tls.secretName) -}}
+  {{- fail "TLS stays off without tls.secretName; set it to the Secret that contains tls.combinedKey" -}}
+{{- end -}}
+{{- if and (hasKey .Values.options "shutdown.timeout.ms") (not (int (get .Values.options "shutdown.timeout.ms"))) -}}
+  {{- fail "options: shutdown.timeout.ms must be a positive number without a unit, because it also sets the pod's grace period" -}}
+{{- end -}}
 {{- if and .Values.external.type (not .Values.auth.users) (not .Values.external.allowAnonymous) -}}
   {{- fail "external access without users gives everyone full access; set auth.users or external.allowAnonymous" -}}
 {{- end -}}
@@ -35,5 +52,16 @@
   {{- end -}}
   {{- if not (or $.Values.existingSecret (lookup "v1" "Secret" $.Release.Namespace $name)) -}}
     {{- fail (printf "the Secret %s is missing, and a new one would split the cluster; restore it, or set existingSecret" $name) -}}
+  {{- end -}}
+{{- else -}}
+  {{- /* A reinstallation finds the claims of the previous release. */ -}}
+  {{- $voters := dig "metadata" "annotations" "dohle/voters" "" (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) -}}
+  {{- if and $voters (ne $voters (toString .Values.voters)) -}}
+    {{- fail (printf "the existing volumes belong to a cluster with %s voters; set voters to %s, or delete the claims data-%s-*" $voters $voters $name) -}}
+  {{- end -}}
+  {{- range untilStep $brokers (int (add $brokers (len .Values.drained) 1)) 1 -}}
+    {{- if and (not (has (toString .) (toStrings $.Values.drained))) (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
+      {{- fail (printf "the claim data-%s-%d may still have replicas; increase brokers, or add %d to drained if that broker was drained" $name . .) -}}
+    {{- end -}}
   {{- end -}}
 {{- end -}}

@@ -10,6 +10,8 @@ spec:
   selector: {{- include "dohle.selector" . | nindent 4 }}
   ports:
     - {name: kafka, port: 9092}
+    # The schema registry and the console.
+    - {name: http, port: 9404}
 ---
 # Gives each broker a DNS name. The brokers need these names to find each other before they are ready.
 apiVersion: v1

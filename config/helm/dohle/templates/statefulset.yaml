@@ -37,7 +37,19 @@ spec:
       securityContext: {{ toJson .Values.podSecurityContext }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
+      {{- if .Values.affinity }}
       affinity: {{ toJson .Values.affinity }}
+      {{- else }}
+      # A spread constraint for zones would disable the one for hosts on Kubernetes nodes that have no zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels: {{- include "dohle.selector" . | nindent 20 }}
+      {{- end }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ quote . }}
       {{- end }}
@@ -127,6 +139,9 @@ spec:
             {{- if .Values.tls.secretName }}
             - {name: tls, mountPath: /etc/dohle-tls, readOnly: true}
             {{- end }}
+            {{- range $index, $mounted := .Values.secretMounts }}
+            - {name: secret-{{ $index }}, mountPath: /etc/dohle-secrets/{{ $mounted }}, readOnly: true}
+            {{- end }}
       volumes:
         - name: config
           configMap: {name: {{ $name }}}
@@ -134,9 +149,15 @@ spec:
         - name: tls
           secret: {secretName: {{ quote . }}, defaultMode: 288}  # 0440
         {{- end }}
+        {{- range $index, $mounted := .Values.secretMounts }}
+        - name: secret-{{ $index }}
+          secret: {secretName: {{ quote $mounted }}, defaultMode: 288}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
+        # Claims outlive the release, so checks.yaml can compare this with the values of a reinstallation.
+        annotations: {dohle/voters: {{ .Values.voters | quote }}}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
