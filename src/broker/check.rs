@@ -74,6 +74,7 @@ pub fn examine(config: &BrokerConfig) -> Findings {
             .extend(crate::temporary_dirs::warnings(config)),
         Err(fault) => found.faults.push(fault),
     }
+    found.faults.extend(audit_file_fault(config));
     addresses(config, &mut found);
     let before = found.faults.len();
     directories(config, &mut found.faults);
@@ -81,6 +82,27 @@ pub fn examine(config: &BrokerConfig) -> Findings {
         voters(config, &mut found);
     }
     found
+}
+
+/// Does not create the file, because the check may run as another user than the node.
+fn audit_file_fault(config: &BrokerConfig) -> Option<String> {
+    let path = config.services().audit_log_file.clone()?;
+    if path.exists() && !path.is_file() {
+        return Some(format!(
+            "audit.log.file: {} is not a regular file: choose a file, or set audit.log.topic.enable",
+            path.display()
+        ));
+    }
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty())?;
+    // The node creates its log directories itself.
+    let is_log_dir = config.log_dirs.iter().any(|log_dir| log_dir.ends_with(dir));
+    let is_missing = matches!(dir.try_exists(), Ok(false)) && !is_log_dir;
+    is_missing.then(|| {
+        format!(
+            "audit.log.file: the directory {} does not exist: create it",
+            dir.display()
+        )
+    })
 }
 
 /// Ports that the server would take twice, and addresses that this machine does not have. It listens on none of them.
@@ -273,6 +295,18 @@ mod tests {
     use dohle_base::types::Zxid;
     use dohle_zab::{Proposal, ProposalKind, Voter, Voters, Write};
     use dohle_zab_log::ZabLog;
+
+    #[test]
+    fn an_unusable_audit_file_is_a_fault() {
+        let dir = tempfile::tempdir().unwrap();
+        let fault = |name: &str| {
+            let option = format!("audit.log.file={}", dir.path().join(name).display());
+            audit_file_fault(&load(None, &[option]).unwrap())
+        };
+        assert_eq!(fault("audit.log"), None);
+        assert!(fault("missing/a.log").unwrap().contains("does not exist"));
+        assert!(fault("/dev/null").unwrap().contains("not a regular file"));
+    }
 
     #[test]
     fn the_voters_on_the_disk_are_compared_with_the_option_while_the_server_runs() {

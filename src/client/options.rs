@@ -235,6 +235,12 @@ impl LoginParts {
         let (option, why) = match (&self.jaas, &self.user, &self.password) {
             (None, Some(_), _) => ("sasl.password", "a password for sasl.username"),
             (None, None, Some(_)) => ("sasl.username", "a user name for sasl.password"),
+            // In Kafka's clients, a file without a mechanism selects Kerberos.
+            (None, None, None) if self.mechanism.is_none() => {
+                let why = "no credentials: set this option, or sasl.username and sasl.password; dohle's commands and cluster links \
+                           cannot use Kafka's default mechanism, GSSAPI (Kerberos)";
+                return invalid("sasl.jaas.config", why);
+            }
             (None, None, None) => (
                 "sasl.jaas.config",
                 "credentials: set this option, or sasl.username and sasl.password",
@@ -341,5 +347,11 @@ mod tests {
             assert_eq!(error.option, option, "{text}: {error}");
             assert!(!error.to_string().contains("hush"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_file_without_a_mechanism_is_reported_as_kerberos() {
+        let error = parse("security.protocol=SASL_SSL").unwrap_err();
+        assert!(error.to_string().contains("GSSAPI (Kerberos)"), "{error}");
     }
 }

@@ -274,7 +274,8 @@ fn login_module(
     Err(fault(
         &config.name_where_set(listener, None, "sasl.enabled.mechanisms"),
         format!(
-            "GSSAPI requires a keytab; set {own_option}, or use PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER instead"
+            "GSSAPI requires a keytab; set {own_option}, or set KAFKA_OPTS=-Djava.security.auth.login.config=FILE to a JAAS file \
+             with a KafkaServer section, or use PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER instead"
         ),
     ))
 }
