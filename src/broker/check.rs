@@ -94,9 +94,7 @@ fn audit_file_fault(config: &BrokerConfig) -> Option<String> {
         ));
     }
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty())?;
-    // The node creates its log directories itself.
-    let is_log_dir = config.log_dirs.iter().any(|log_dir| log_dir.ends_with(dir));
-    let is_missing = matches!(dir.try_exists(), Ok(false)) && !is_log_dir;
+    let is_missing = matches!(dir.try_exists(), Ok(false));
     is_missing.then(|| {
         format!(
             "audit.log.file: the directory {} does not exist: create it",
