@@ -15,6 +15,7 @@ use crate::layout::{Section, Tone, badge, empty, finder, page};
 use crate::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::viewer::Viewer;
+use dohle_client::config_units::readable;
 use dohle_controller::security_image::SecurityImage;
 use dohle_security::acl::{Acl, PatternType, Permission};
 use dohle_security::quota::{EntityName, QuotaEntity};
@@ -164,7 +165,7 @@ fn template(viewer: &Viewer, found: &Rights, (words, is_on): (&str, bool)) -> Ma
         @if !is_on { p.problem { "Authorization is disabled: authorizer.class.name is not set, so ACLs have no effect and all operations are allowed." } }
         (finder("User, topic or group", words))
         h2 { "ACLs" }
-        @if found.acls.is_empty() { (empty("No ACLs found.", "Add one with: dohle acls allow User:NAME read topic/NAME")) } @else { div.wide { table {
+        @if found.acls.is_empty() { (empty("No ACLs found.", "On the command line: dohle acls allow User:NAME read topic/NAME")) } @else { div.wide { table {
             thead { tr { th { "User" } th { "Permission" } th { "Operation" } th { "Resource type" } th { "Name" } th { "Host" } th aria-label="Actions" {} } }
             tbody { @for rule in &found.acls { tr {
                 td { (rule.principal) }
@@ -176,17 +177,17 @@ fn template(viewer: &Viewer, found: &Rights, (words, is_on): (&str, bool)) -> Ma
         } } }
         @if found.is_cut { p.quiet { "Showing the first " (MOST) " ACLs." } }
         h2 { "SCRAM users" }
-        @if found.users.is_empty() { (empty("No SCRAM users found.", "Add one with: dohle users set. SASL/PLAIN users are defined in each broker's configuration.")) } @else { div.wide { table {
+        @if found.users.is_empty() { (empty("No SCRAM users found.", "SASL/PLAIN users are not listed, because they are defined in each broker's configuration.")) } @else { div.wide { table {
             thead { tr { th { "User" } th { "Mechanisms" } th aria-label="Actions" {} } }
             tbody { @for user in &found.users { tr { td { (user.user) } td { (user.mechanisms.join(", ")) } td.row-buttons { (actions::user_buttons(viewer, &user.user)) } } } }
         } } }
         h2 { "Quotas" }
         @if found.quotas.is_none() { p.quiet { "Viewing quotas requires the DescribeConfigs permission on the cluster." } }
-        @else if found.quotas.iter().all(Vec::is_empty) { (empty("No quotas found.", "Set one with: dohle quotas set")) } @else { div.wide { table {
-            thead { tr { th { "Client" } th { "Limits" } th aria-label="Actions" {} } }
+        @else if found.quotas.iter().all(Vec::is_empty) { (empty("No quotas found.", "On the command line: dohle quotas set --user NAME produce=10MiB")) } @else { div.wide { table {
+            thead { tr { th { "Applies to" } th { "Limits" } th aria-label="Actions" {} } }
             tbody { @for quota in found.quotas.iter().flatten() { tr {
                 td { (quota.client) }
-                td { @for (name, limit) in &quota.limits { div { code { (name) "=" (limit) } } } }
+                td { @for (name, limit) in &quota.limits { div { code { (name) "=" (readable(name, &limit.to_string()).unwrap_or_else(|| limit.to_string())) } } } }
                 td.row-buttons { (actions::quota_buttons(viewer, &quota.entity)) }
             } } }
         } } }

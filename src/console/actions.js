@@ -26,7 +26,7 @@ for (const form of document.querySelectorAll("form[data-preview]")) {
 
 // The notice stays visible, but a reload or a copied link does not show it again.
 if (location.hash === "#done") {
-  addEventListener("load", () => history.replaceState(null, "", location.href.replace(/#done$/, "")));
+  addEventListener("load", () => history.replaceState(null, "", location.pathname + location.search));
 }
 
 const reload = async (part) => {

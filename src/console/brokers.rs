@@ -188,6 +188,7 @@ fn template(viewer: &Viewer, found: &[Broker], (ensemble, spread): (&Value, &Spr
                 td { @for one in &broker.disks { (disk(one)) } }
             } } }
         } }
+        p.quiet { "Click a broker's id to see its options or to drain it." }
         p { a href="/console/explain/disk" { "Explain disk usage" } }
         h2 { "Balance" }
         dl.tiles {
@@ -196,12 +197,14 @@ fn template(viewer: &Viewer, found: &[Broker], (ensemble, spread): (&Value, &Spr
             (tile("automatic balancing", if spread.paused { "paused" } else { "on" }, if spread.paused { Tone::Warn } else { Tone::Plain }, ""))
         }
         h2 { "Ensemble" }
+        p.quiet { "These nodes store the cluster metadata." }
         (quorum(ensemble))
     };
+    let body = html! { div id="brokers" data-refresh { (body) } };
     page(viewer, Section::Brokers, "Brokers", body)
 }
 
-/// What `/ensemble` says.
+/// The members of the ensemble, from the JSON of `/ensemble`.
 fn quorum(ensemble: &Value) -> Markup {
     let text = |value: &Value| match value {
         Value::Null => "–".to_owned(),
@@ -225,7 +228,7 @@ fn quorum(ensemble: &Value) -> Markup {
         };
     };
     html! { div.wide { table {
-        thead { tr { th.number { "Node" } th { "Role" } th { "State" } th { "Last transaction" } th.number { "Last seen" } th { "Address" } } }
+        thead { tr { th.number { "Node" } th { "Role" } th { "State" } th { "Last zxid" } th.number { "Last seen" } th { "Address" } } }
         tbody { @for one in members { tr {
             td.number { (text(&one["id"])) }
             td { (match (one["leader"].as_bool(), one["voter"].as_bool()) {
@@ -249,7 +252,7 @@ async fn options(
 ) -> Response {
     let made = match find_options(&state, &viewer, id).await {
         Ok(options) => {
-            let how = format!("Set options with: dohle configs set broker/{id} OPTION=VALUE");
+            let how = format!("On the command line: dohle configs set broker/{id} OPTION=VALUE");
             let body = match options.is_empty() {
                 true => empty("No options found.", ""),
                 false => configs::tables(&options, &how),

@@ -96,7 +96,7 @@ fn template(found: &[ClientActivity], topic: &str) -> Markup {
             input type="search" name="topic" value=(topic) placeholder="Filter by topic" aria-label="Filter by topic" data-shortcut="/";
             button { "Find" }
         }
-        @if found.is_empty() { (empty("No connected clients found.", "Clients are listed only while they are connected.")) } @else { div.wide { table {
+        div id="clients" data-refresh { @if found.is_empty() { (empty("No connected clients found.", "Clients are listed only while they are connected.")) } @else { div.wide { table {
             thead { tr {
                 th { "Client id" } th { "User" } th { "Address" } th { "Library" } th.number { "Connections" }
                 th { "Topic" } th.number { "Writes" } th.number { "Reads" }
@@ -110,7 +110,7 @@ fn template(found: &[ClientActivity], topic: &str) -> Markup {
                     td.number { @for known in topics() { div { (rate(known.read_bytes_per_second)) } } }
                 }
             } }
-        } } }
+        } } } }
         p.quiet { "Rates are averaged over the last ten seconds." @if found.len() > PAGE { " Showing the busiest " (PAGE) " of " (grouped(found.len())) " clients." } }
     }
 }

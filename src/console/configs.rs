@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use serde::Serialize;
 
 use crate::layout::{Tone, badge, empty};
+use dohle_client::config_units::readable;
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use dohle_protocol::messages::{DescribeConfigsRequest, StrBytes};
@@ -11,7 +12,7 @@ use dohle_protocol::messages::{DescribeConfigsRequest, StrBytes};
 pub(crate) const TOPIC: i8 = 2;
 pub(crate) const BROKER: i8 = 4;
 
-/// Kafka's numbers of where a value comes from.
+/// Kafka's config source codes, with their labels.
 const SOURCES: [(i8, &str); 6] = [
     (1, "topic"),
     (2, "this broker"),
@@ -25,14 +26,14 @@ const DEFAULT: i8 = 5;
 #[derive(Debug, Clone, Serialize, PartialEq, Eq)]
 pub(crate) struct Opt {
     pub(crate) name: String,
-    /// `None`: a secret, or nothing.
+    /// `None` if the value is secret or unset.
     pub(crate) value: Option<String>,
     pub(crate) source: &'static str,
     pub(crate) is_set: bool,
     pub(crate) documentation: String,
 }
 
-/// Those that were set first.
+/// Fetches the options, sorted with explicitly set ones first.
 pub(crate) async fn of(
     client: &Client,
     (kind, name): (i8, &str),
@@ -70,7 +71,7 @@ pub(crate) async fn of(
     Ok(options)
 }
 
-/// Those that were set, and the others folded.
+/// A table of the options that are set, and a collapsed table of the defaults.
 pub(crate) fn tables(options: &[Opt], how: &str) -> Markup {
     let at = options
         .iter()
@@ -88,7 +89,10 @@ fn table(options: &[Opt]) -> Markup {
         thead { tr { th { "Option" } th { "Value" } th { "Source" } th { "Description" } } }
         tbody { @for option in options { tr {
             td { code { (option.name) } }
-            td { code { (option.value.as_deref().unwrap_or("–")) } }
+            td {
+                code { (option.value.as_deref().unwrap_or("–")) }
+                @if let Some(with_unit) = option.value.as_deref().and_then(|value| readable(&option.name, value)) { " " small { "(" (with_unit) ")" } }
+            }
             td { (badge(Tone::Plain, option.source)) }
             td { small { (option.documentation) } }
         } } }

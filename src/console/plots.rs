@@ -212,7 +212,7 @@ pub(crate) fn plot(title: &str, unit: Unit, points: &[Point]) -> Markup {
                 }
                 line.cursor y1="0" y2="100%" {}
             }
-            small { "Times are in UTC." @if !partial.is_empty() { " The dashed line is a lower bound." } }
+            small { "Sampled every ten seconds. Times are in UTC." @if !partial.is_empty() { " The dashed line is a lower bound." } }
         }
     }
 }

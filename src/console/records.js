@@ -57,6 +57,8 @@ const setUpDetails = (list, rows) => {
     pane.replaceChildren(closeButton, detail);
     pane.hidden = false;
     pane.scrollTop = 0;
+    // The open pane can cover the row or change the height of all rows.
+    row.scrollIntoView({ block: "nearest" });
   };
 
   rows.addEventListener("click", (event) => {

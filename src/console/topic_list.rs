@@ -301,7 +301,7 @@ fn template(viewer: &Viewer, selection: &Selection, listed: &TopicList) -> Marku
             @if !listed.topics.is_empty() {
                 (table(selection, listed, shows_figures))
             } @else if selection.find.is_empty() {
-                (empty("No topics exist, or you are not authorized to see them.", "Create one with: dohle topics create NAME"))
+                (empty("No topics exist, or you are not authorized to see them.", "On the command line: dohle topics create NAME"))
             } @else {
                 (empty("No matching topics.", "The search is case-sensitive."))
             }

@@ -38,7 +38,7 @@ pub(crate) fn of_topic(viewer: &Viewer, topic: &str, here: Tab, body: Markup) ->
                     a href=(path(topic, end)) aria-current=[(tab == here).then_some("page")] { (name) }
                 }
             }
-            a href={ "/console/schemas?find=" (segment(topic)) "-" } { "Subjects" }
+            a href={ "/console/schemas?find=" (segment(topic)) "-" } { "Schemas" }
         }
         (body)
     };
@@ -104,7 +104,7 @@ pub(crate) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
 pub(crate) fn options(viewer: &Viewer, topic: &str, options: &[Opt]) -> Markup {
     let body = crate::configs::tables(
         options,
-        "Set options with: dohle configs set topic/NAME OPTION=VALUE",
+        "On the command line: dohle configs set topic/NAME OPTION=VALUE",
     );
     of_topic(viewer, topic, Tab::Options, body)
 }

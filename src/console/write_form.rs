@@ -65,7 +65,7 @@ pub(crate) fn page(viewer: &Viewer, topic: &str, form: &Form, notice: Notice) ->
                 input type="hidden" name="copy" value=(copy);
                 p.quiet { "This form writes a new record. The original is not changed." }
             }
-            label.whole { "Key (empty for a null key, unless the format is Text)" (area("key", 1)) }
+            label.whole { "Key" (area("key", 1)) small { "An empty field writes a null key. With the key format Text, it writes an empty key." } }
             label.whole { "Value" (area("value", 12)) }
             label.whole { "Headers (one name=value per line)" (area("headers", 3)) }
             label { "Key format" (select("key_as")) }

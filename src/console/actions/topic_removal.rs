@@ -173,7 +173,7 @@ async fn cluster_facts(
     }
     let writers = producers(client, name).await;
     let tiles = html! {
-        (tile("on disk, per replica", &size(local), Tone::Plain, ""))
+        (tile("on the leaders' disks", &size(local), Tone::Plain, ""))
         @if let Some(remote) = remote { (tile("in the remote tier", &size(remote), Tone::Plain, "")) }
     };
     let list = html! {

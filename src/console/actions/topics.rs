@@ -55,8 +55,8 @@ pub(super) fn create_page(form: Form<'_>) -> Markup {
     ];
     form.post_form(html! {
         div.whole { (form.input("name", "Name", "Letters, digits, '.', '_' and '-'")) }
-        (form.input("partitions", "Partitions", "Default: num.partitions"))
-        (form.input("replicas", "Replication factor", "Default: default.replication.factor"))
+        (form.input("partitions", "Partitions", "Default: the broker's num.partitions"))
+        (form.input("replicas", "Replication factor", "Default: the broker's default.replication.factor"))
         (form.input("option.retention.ms", "Retention time", "For example 12h, 7d or unlimited"))
         (form.input("option.retention.bytes", "Retention size per partition", "For example 10GiB"))
         (form.select("option.cleanup.policy", "Cleanup policy", &policies))

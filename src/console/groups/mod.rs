@@ -169,8 +169,7 @@ pub(crate) fn lag_text(lag: LagFields) -> String {
 }
 
 fn template(viewer: &Viewer, listed: &GroupList, find: &str) -> Markup {
-    let body = html! {
-        (finder("Name contains", find))
+    let list = html! {
         @if !listed.complete {
             p.incomplete { "Groups may be missing: a group coordinator is not available." }
         }
@@ -188,5 +187,6 @@ fn template(viewer: &Viewer, listed: &GroupList, find: &str) -> Markup {
         } } }
         (more(find, listed.next.as_ref()))
     };
+    let body = html! { (finder("Name contains", find)) div id="groups" data-refresh { (list) } };
     page(viewer, Section::Groups, "Groups", body)
 }
