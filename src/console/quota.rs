@@ -41,6 +41,23 @@ pub(crate) async fn meter(
     }
 }
 
+/// Counts the bytes that a search has read, most of which never appear in its response. Returns the delay that the quota requires.
+pub(crate) fn charge_search(state: &ConsoleState, viewer: &Viewer, bytes: usize) -> Duration {
+    let (Some(user), Some(node)) = (viewer.user(), state.node.get()) else {
+        return Duration::ZERO;
+    };
+    let used = Used {
+        by: user,
+        client_id: CLIENT_ID,
+        key: QuotaKey::ConsumerByteRate,
+        amount: bytes as f64,
+    };
+    Duration::from_millis(
+        node.quotas
+            .record(&node.metadata(), monotonic_clock(), used),
+    )
+}
+
 fn has_messages(path: &str) -> bool {
     let parts: Vec<&str> = path.split('/').skip(1).collect();
     match parts[..] {

@@ -116,7 +116,9 @@ fn results(topic: &str, params: &Params, query: &RecordQuery, page: &Page) -> Ma
     let older = view(&[("from", from), ("before", older_cursor.as_str())]);
     let newer = view(&[("from", from), ("after", newer_cursor.as_str())]);
     let max_count = MAX_COUNT.to_string();
+    let reads_newer = PageRequest::new(query).direction == Direction::Newer;
     let covered = [
+        ("forward", if reads_newer { "true" } else { "" }),
         ("from", from),
         ("after", older_cursor.as_str()),
         ("before", newer_cursor.as_str()),
@@ -125,7 +127,6 @@ fn results(topic: &str, params: &Params, query: &RecordQuery, page: &Page) -> Ma
     let csv = format!("/topics/{}/messages.csv", segment(topic));
     let csv = link(&csv, params, VIEW_PARAMS, &covered);
     let tail = link(&path(topic, "/tail"), params, VIEW_PARAMS, &[]);
-    let reads_newer = PageRequest::new(query).direction == Direction::Newer;
     let (direction, next) = if reads_newer {
         ("newer", &newer)
     } else {

@@ -22,6 +22,8 @@ pub(crate) struct RecordQuery {
     pub(crate) from: Option<Moment>,
     pub(crate) after: Option<Cursor>,
     pub(crate) before: Option<Cursor>,
+    /// Reads from `after` toward `before`. If timestamps are out of order, the direction affects how partitions are interleaved.
+    pub(crate) reads_forward: bool,
     pub(crate) count: usize,
     /// The key format and the value format.
     pub(crate) formats: (Format, Format),
@@ -87,6 +89,7 @@ impl RecordQuery {
             },
             after: optional(params, "after")?,
             before: optional(params, "before")?,
+            reads_forward: param(params, "forward") == "true",
             count: count.unwrap_or(DEFAULT_COUNT).clamp(1, MAX_COUNT),
             formats: formats(params),
             is_read_committed: match param(params, "aborted") {

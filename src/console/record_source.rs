@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::OnceCell;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cursor::Cursor;
 use crate::decoding::{self, Registry};
 use crate::log_offsets::{self, LogOffsets};
 use crate::pager::{Direction, Pager, Window};
+use crate::quota;
 use crate::record::{ListedRecord, ShownFields, StoredRecord};
 use crate::record_query::RecordQuery;
 use crate::response::PageError;
@@ -30,6 +31,7 @@ use dohle_security::Operation;
 
 /// A page exceeds its budget by up to this much to finish one window, so that continuing makes progress.
 const FIRST_WINDOW_TIMEOUT: Duration = Duration::from_secs(10);
+const START_TIMED_OUT: &str = "timed out while finding the starting position; start at an offset, at a time, or fewer records before the end";
 const LISTING_FETCH_BYTES: i32 = 256 << 10;
 const SEARCH_FETCH_BYTES: i32 = 1 << 20;
 
@@ -57,7 +59,7 @@ impl PageRequest {
     pub(crate) fn new(query: &RecordQuery) -> Self {
         let has_start = query.after.is_some() || query.from.is_some();
         Self {
-            direction: match has_start && query.before.is_none() {
+            direction: match has_start && (query.before.is_none() || query.reads_forward) {
                 true => Direction::Newer,
                 false => Direction::Older,
             },
@@ -91,6 +93,8 @@ pub(crate) struct Page {
     pub(crate) unavailable: Vec<i32>,
     /// The number of offsets that open transactions hide from `read_committed`.
     pub(crate) held_back: i64,
+    /// The delay that the user's consume quota requires after a search.
+    throttle: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -156,8 +160,13 @@ impl RecordSource {
                 false => request.count * 2,
             },
         };
-        let _slot = self.state.readers.acquire().await;
-        self.read_within(request, budget).await
+        let slot = self.state.readers.acquire().await;
+        let page = self.read_within(request, budget).await?;
+        drop(slot);
+        if !page.throttle.is_zero() {
+            sleep(page.throttle).await;
+        }
+        Ok(page)
     }
 
     /// Checks the user's permission on every call. The caller limits concurrency.
@@ -170,7 +179,10 @@ impl RecordSource {
         let client = self.state.client()?;
         let mut page = Page::default();
         let logs = self.logs(&client, &mut page).await?;
-        let after = self.lower_bound(&client, request, &logs).await?;
+        // Finding the last N records reads them all.
+        let after = self.lower_bound(&client, request, &logs);
+        let after = timeout(budget.time + FIRST_WINDOW_TIMEOUT, after).await;
+        let after = after.map_err(|_| ClientError::Other(START_TIMED_OUT.to_owned()))??;
         let spans = spans(&logs, after.as_ref(), request.before.as_ref());
         if self.query.is_search() {
             self.open_registry().await;
@@ -178,7 +190,10 @@ impl RecordSource {
         let width = (budget.first_offsets / spans.len().max(1)).max(4);
         let width = i64::try_from(width).unwrap_or(i64::MAX);
         let mut pager = Pager::new(request.direction, request.count, width, &spans);
-        self.fill(&client, &mut pager, &logs, budget).await?;
+        let fetched_bytes = self.fill(&client, &mut pager, &logs, budget).await?;
+        if self.query.is_search() {
+            page.throttle = quota::charge_search(&self.state, &self.viewer, fetched_bytes);
+        }
         page.is_interrupted = !pager.windows().is_empty();
         page.undecoded = self.undecoded.swap(0, Ordering::Relaxed);
         let (records, covered) = pager.finish();
@@ -189,6 +204,11 @@ impl RecordSource {
         };
         page.older = origin.unwrap_or_default();
         page.newer = page.older.clone();
+        if request.direction == Direction::Older && request.before.is_none() {
+            // Its position is the unknown end of its log, so older pages list all of its records.
+            let ends = page.unavailable.iter().map(|index| (*index, i64::MAX));
+            page.older.0.extend(ends);
+        }
         for (partition, range) in covered {
             if let (Some(log), Some(span)) = (logs.get(&partition), spans.get(&partition)) {
                 page.older.0.insert(partition, range.start);
@@ -324,20 +344,20 @@ impl RecordSource {
         MarkingReader::new(client, positions.collect(), max_bytes)
     }
 
-    /// Reads windows until the page is complete or the budget is used up.
+    /// Reads windows until the page is complete or the budget is used up. Returns the number of bytes fetched.
     async fn fill(
         self: &Arc<Self>,
         client: &Client,
         pager: &mut Pager,
         logs: &BTreeMap<i32, Log>,
         budget: Budget,
-    ) -> Result<(), PageError> {
+    ) -> Result<usize, PageError> {
         let soft_deadline = Instant::now() + budget.time;
         let (mut fetched_bytes, mut has_progressed) = (0_usize, false);
         loop {
             let mut windows = pager.windows();
             if windows.is_empty() {
-                return Ok(());
+                return Ok(fetched_bytes);
             }
             let mut reader = self.reader(client, &windows, logs);
             while !reader.is_done() {
@@ -352,7 +372,7 @@ impl RecordSource {
                 };
                 let Some(reads) = response else {
                     pager.add(windows);
-                    return Ok(());
+                    return Ok(fetched_bytes);
                 };
                 let mut work = Vec::new();
                 for read in reads? {

@@ -392,3 +392,17 @@ async fn the_topic_of_the_schema_registry_keeps_one_partition_and_has_a_warning(
     let (_, page) = request(&broker, delete, "", "").await;
     assert!(page.contains("can no longer be decoded"), "{page}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_named_with_dots_has_a_link_that_a_browser_keeps() {
+    let broker = start_node(&[]);
+    create(&broker, &["t"]).await;
+    write_records(&broker, 1).await;
+    for group in [".", ".."] {
+        commit(&broker, group, 1).await;
+        let path = format!("/console/groups/-?name={group}");
+        let link = format!("href=\"{path}\"");
+        crate::http_names::await_text(&broker, "/console/groups", "", &link).await;
+        crate::http_names::await_text(&broker, &path, "", "lag (records)").await;
+    }
+}

@@ -2,10 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use dohle::Embedded;
 use dohle::broker::Broker;
 use dohle::client::log_position::Moment;
 use dohle::client::{Client, NewRecord, Producer, ProducerOptions, Range};
-use dohle::controller::command::{Command, CreatableTopic, CreateTopics};
+use dohle::controller::command::{
+    Command, ConfigEntry, CreatableTopic, CreatePartitions, CreatePartitionsTopic, CreateTopics,
+};
 use serde_json::{Value, json};
 
 use crate::TestNode;
@@ -18,8 +21,20 @@ async fn start() -> TestNode {
         ("http.listen", "127.0.0.1:0"),
         ("transaction.state.log.num.partitions", "1"),
     ]);
+    create_topic(&broker, &[]).await;
+    broker
+}
+
+async fn create_topic(broker: &Broker, configs: &[(&str, &str)]) {
     let mut topic = CreatableTopic::with_defaults("t");
     topic.num_partitions = 3;
+    topic.replication_factor = 1;
+    for (name, value) in configs {
+        topic.configs.push(ConfigEntry {
+            name: (*name).into(),
+            value: Some((*value).into()),
+        });
+    }
     let command = Command::CreateTopics(CreateTopics {
         topics: vec![topic],
         validate_only: false,
@@ -27,9 +42,8 @@ async fn start() -> TestNode {
     broker.node.submit(command).await.unwrap();
     for partition in 0..3 {
         let path = format!("/topics/t/messages?partition={partition}");
-        await_text(&broker, &path, "", "200 OK").await;
+        await_text(broker, &path, "", "200 OK").await;
     }
-    broker
 }
 
 async fn get(broker: &Broker, path: &str) -> String {
@@ -247,4 +261,114 @@ async fn json_lines_are_numbered_in_errors() {
         );
     }
     assert_eq!(list(&broker, "").await.len(), 2);
+}
+
+/// The target of the link that has this attribute just before its `href`.
+fn link(page: &str, attribute: &str) -> String {
+    let (_, rest) = page.split_once(&format!("{attribute} href=\"")).unwrap();
+    rest.split('"').next().unwrap().replace("&amp;", "&")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_has_the_order_of_its_page() {
+    let broker = start().await;
+    fill(&broker, 40).await;
+    for query in [
+        "from=start",
+        "after=0.2",
+        "from=start&before=0.9-1.9-2.9",
+        "",
+    ] {
+        let page = get(&broker, &format!("/console/topics/t?count=20&{query}")).await;
+        let csv = get(&broker, &link(&page, "data-csv")).await;
+        let rows = csv.lines().filter(|line| line.contains(r#"""n"""#));
+        let exported: Vec<String> = rows
+            .map(|row| row.split(',').skip(1).take(2).collect::<Vec<_>>().join("-"))
+            .collect();
+        let listed: Vec<String> = list(&broker, &format!("count=20&{query}"))
+            .await
+            .iter()
+            .map(|record| format!("{}-{}", record["partition"], record["offset"]))
+            .collect();
+        assert_eq!(listed.len(), 20, "{query}");
+        assert_eq!(exported, listed, "{query}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_records_of_a_compacted_log_are_counted_without_its_gaps() {
+    let broker = TestNode::start(&[
+        ("http.listen", "127.0.0.1:0"),
+        ("log.cleaner.backoff.ms", "50"),
+    ]);
+    let configs = [
+        ("cleanup.policy", "compact"),
+        ("segment.ms", "1"),
+        ("min.cleanable.dirty.ratio", "0"),
+    ];
+    create_topic(&broker, &configs).await;
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+    let line = |key: char, timestamp: i64| {
+        json!({"key": key, "value": "v", "partition": 0, "timestamp": timestamp}).to_string()
+    };
+    let lines: Vec<String> = "abckkkkkkkk"
+        .chars()
+        .map(|key| line(key, now - 60_000))
+        .collect();
+    write(&broker, &lines.join("\n")).await;
+    // The later timestamp rolls the segment.
+    write(&broker, &line('z', now)).await;
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while list(&broker, "").await.len() != 5 {
+        assert!(Instant::now() < deadline, "the log was not compacted");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    for (from, expected) in [
+        ("-3", json!([2, 10, 11])),
+        ("-1000000", json!([0, 1, 2, 10, 11])),
+    ] {
+        let records = list(&broker, &format!("from={from}")).await;
+        let offsets: Value = records.iter().map(|one| one["offset"].clone()).collect();
+        assert_eq!(offsets, expected, "{from}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tail_reads_a_new_partition_from_its_start() {
+    let broker = start().await;
+    fill(&broker, 3).await;
+    let command = Command::CreatePartitions(CreatePartitions {
+        topics: vec![CreatePartitionsTopic {
+            name: "t".to_owned(),
+            count: 4,
+            assignments: None,
+        }],
+        validate_only: false,
+    });
+    broker.node.submit(command).await.unwrap();
+    await_text(&broker, "/topics/t/messages?partition=3", "", "200 OK").await;
+    write(&broker, r#"{"value":"new","partition":3}"#).await;
+    let rows = get(&broker, "/console/topics/t/tail?after=0.1-1.1-2.1").await;
+    assert!(rows.contains(r#"data-newer="0.1-1.1-2.1-3.1""#), "{rows}");
+    assert_eq!(rows.matches("/records/").count(), 1, "{rows}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn older_pages_list_a_skipped_partition_after_its_leader_returns() {
+    let builder = Embedded::builder().brokers(3);
+    let mut cluster = builder.set("http.listen", "127.0.0.1:0").start().unwrap();
+    create_topic(cluster.broker(1).unwrap(), &[]).await;
+    fill(cluster.broker(1).unwrap(), 30).await;
+    cluster.stop(3).unwrap();
+    let broker = cluster.broker(1).unwrap();
+    await_text(broker, "/console/topics/t", "", "Skipped partitions").await;
+    let cursors = list(broker, "count=5&cursors=true").await.pop().unwrap();
+    cluster.restart(3).unwrap();
+    let older = format!("before={}", cursors["before"].as_str().unwrap());
+    let broker = cluster.broker(1).unwrap();
+    for partition in 0..3 {
+        let path = format!("/topics/t/messages?partition={partition}");
+        await_text(broker, &path, "", r#""offset":9"#).await;
+    }
+    assert_eq!(list(broker, &older).await.len(), 25);
 }

@@ -208,6 +208,19 @@ async fn a_user_writes_and_reads_no_faster_than_his_quotas_allow() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_search_without_matches_counts_against_the_consume_quota() {
+    let broker = start(&LOGINS).await;
+    let record = format!(r#"{{"value":"{}"}}"#, "x".repeat(120_000));
+    let (status, _) = ask(&broker, "POST /topics/t/messages", &bob(), &record).await;
+    assert_eq!(status, 200);
+    limit(&broker, "consumer_byte_rate", 10_000.0).await;
+    let began = Instant::now();
+    let (status, _) = ask(&broker, "GET /topics/t/messages?value=y", &bob(), "").await;
+    assert_eq!(status, 200);
+    assert!(began.elapsed() > Duration::from_millis(900));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn with_a_token_set_no_stranger_writes() {
     let broker = start(&["http.token=hush"]).await;
     assert_eq!(ask(&broker, "GET /topics/t/messages", "", "").await.0, 200);

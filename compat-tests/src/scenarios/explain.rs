@@ -32,6 +32,9 @@ pub fn listed() -> Vec<Test> {
         Test::new("dohle::explain_names_why_a_group_lags", |_| {
             super::explain_groups::causes()
         }),
+        Test::new("dohle::console_responds_while_a_broker_hangs", |_| {
+            hanging_broker()
+        }),
         disk,
         stages,
     ];
@@ -163,6 +166,30 @@ fn causes() -> Result<()> {
         asker.hears(words, "broker 1 has lost the quorum")?;
     }
     over_http("", "broker 1 has lost the quorum")
+}
+
+fn hanging_broker() -> Result<()> {
+    let cluster = Cluster::start(3, &[])?;
+    let asker = Asker {
+        address: cluster.address(1),
+    };
+    asker.types("topics create spread --partitions 3 --replicas 1")?;
+    for partition in 0..3 {
+        asker.types(&format!("produce spread -p {partition} payload"))?;
+    }
+    let leader = cluster.leader()?;
+    cluster.signal(if leader == 3 { 2 } else { 3 }, Signal::STOP)?;
+    // Each request fails after ten seconds without a response.
+    let records = cluster.http_get(leader, "/console/topics/spread");
+    let groups = cluster.http_get(leader, "/groups");
+    (1..=3).try_for_each(|node| cluster.signal(node, Signal::CONT))?;
+    let (records, groups) = (records?, groups?);
+    ensure!(
+        records.contains("payload") && records.contains("Skipped partitions"),
+        "{records}"
+    );
+    ensure!(groups.contains("\"groups\""), "{groups}");
+    Ok(())
 }
 
 /// Producers wait for a follower that stands still for a second.

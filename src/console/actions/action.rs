@@ -85,12 +85,12 @@ impl Action {
 
     /// The page that offers the action.
     pub(super) fn path_before(self, name: &str) -> String {
-        let name = segment(name);
+        let (group, name) = (name, segment(name));
         match (self, self.section()) {
             (Self::CreateTopic, _) => "/console/topics".to_owned(),
             (Self::ConfigureTopic, _) => format!("/console/topics/{name}/options"),
             (_, Section::Topics) => format!("/console/topics/{name}/partitions"),
-            (_, Section::Groups) => format!("/console/groups/{name}"),
+            (_, Section::Groups) => crate::groups::path(group),
             (_, Section::Brokers) => "/console/brokers".to_owned(),
             (_, Section::Links) => "/console/links".to_owned(),
             _ => "/console/access".to_owned(),

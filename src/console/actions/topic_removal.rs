@@ -12,7 +12,7 @@ use super::apply::{Change, Effect};
 use super::fields::{OFFSETS, VERSION, stale_preview};
 use super::forms::{Form, warning};
 use super::{topic_options, topics};
-use crate::layout::{Tone, bytes, grouped, segment, tile};
+use crate::layout::{Tone, bytes, grouped, tile};
 use crate::log_offsets::{self, Leaders};
 use crate::response::PageError;
 use crate::viewer::Viewer;
@@ -199,7 +199,7 @@ fn group_list(viewer: &Viewer, groups: &[String], is_complete: bool) -> Markup {
         h2 { "Groups with offsets in this topic" }
         @if groups.is_empty() && is_complete { p.quiet { "None found." } }
         ul { @for group in groups.iter().take(MAX_LISTED) {
-            li { a href={ "/console/groups/" (segment(group)) } { (group) } }
+            li { a href=(crate::groups::path(group)) { (group) } }
         } }
         (remainder(groups.len()))
         @if !is_complete { p { "Not all groups could be checked, so more may be affected." } }

@@ -9,10 +9,10 @@ use maud::{Markup, html};
 use serde::Serialize;
 
 use super::streams::{self, Streams};
-use super::{lag_text, tone};
+use super::{is_dot_segment, lag_text, tone};
 use crate::layout::{Section, Tone, empty, grouped, or_dash, page, tile};
 use crate::plots::{Point, Unit, plot};
-use crate::response::{PageError, html_response, json_response};
+use crate::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::traffic::{self, LagFields};
 use crate::viewer::Viewer;
@@ -195,8 +195,10 @@ pub(super) async fn show(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(group): Path<String>,
+    params: Params,
 ) -> Response {
-    let described = describe(&state, &viewer, &group).await;
+    let name = params.get("name").filter(|name| is_dot_segment(name));
+    let described = describe(&state, &viewer, name.unwrap_or(&group)).await;
     let markup = described.map(|group| template(&viewer, &group));
     html_response(&viewer, Section::Groups, markup)
 }
@@ -218,7 +220,9 @@ fn template(viewer: &Viewer, group: &Detail) -> Markup {
                 p.incomplete { "The lag is unknown in " (grouped(unknown)) " of " (grouped(group.partitions.len())) " partitions, because they have no reachable leader or the group has no offset for them." }
             }
         }
-        (findings::part(&["group", &group.group], "Explain this group's lag", &[]))
+        @if !is_dot_segment(&group.group) {
+            (findings::part(&["group", &group.group], "Explain this group's lag", &[]))
+        }
         div.plots id="history" data-refresh { @if let Some(points) = &group.lag_history { (plot("Lag", Unit::Count, points)) } }
         div id="members" data-refresh {
             h2 { "Partitions" }

@@ -156,7 +156,15 @@ fn tone(state: &str) -> Tone {
 }
 
 pub(crate) fn path(group: &str) -> String {
-    format!("/console/groups/{}", segment(group))
+    match is_dot_segment(group) {
+        true => format!("/console/groups/-?name={group}"),
+        false => format!("/console/groups/{}", segment(group)),
+    }
+}
+
+/// A browser removes such a name from a path, even if it is percent-encoded.
+fn is_dot_segment(group: &str) -> bool {
+    matches!(group, "." | "..")
 }
 
 /// `1,200`, `≥ 1,200` or `unknown`.
