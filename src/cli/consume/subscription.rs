@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::soon;
 use dohle_client::log_position::Moment;
@@ -24,6 +25,8 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause of a member without partitions, and the pause between attempts of the last commit.
 const PAUSE: Duration = Duration::from_millis(200);
 const LAST_COMMIT_ATTEMPTS: usize = 10;
+/// A single response may come from a broker that has not learned of a new topic yet.
+const RESPONSES_UNTIL_DELETED: u32 = 2;
 const MAX_FETCH_BYTES: i32 = 50 << 20;
 
 type Positions = BTreeMap<TopicPartition, Position>;
@@ -42,6 +45,8 @@ pub struct Subscription<'a> {
     reader: Option<MarkingReader<'a>>,
     last_commit: Instant,
     last_discovery: Instant,
+    /// For each topic, the number of consecutive metadata responses in which it was unknown.
+    missing: BTreeMap<String, u32>,
 }
 
 /// The offset at which a member continues. `printed` is its own position if it had the partition before a rebalance.
@@ -74,6 +79,7 @@ impl<'a> Subscription<'a> {
             reader: None,
             last_commit: Instant::now(),
             last_discovery: Instant::now(),
+            missing: BTreeMap::new(),
         })
     }
 
@@ -91,7 +97,7 @@ impl<'a> Subscription<'a> {
     /// Returns the records of one response, which may be none. After it is cancelled, only `close` may be called.
     pub async fn fetch(&mut self) -> Result<Vec<Fetched>, Failure> {
         self.maintain().await?;
-        self.discover().await;
+        self.discover().await?;
         let reads = match &mut self.reader {
             None => return self.assign().await.map(|()| Vec::new()),
             Some(reader) if reader.is_done() => {
@@ -172,16 +178,40 @@ impl<'a> Subscription<'a> {
         Ok(true)
     }
 
-    /// Selects new partitions from their start. After a failure, the next attempt finds them again.
-    async fn discover(&mut self) {
+    /// Reports a deleted topic once, and fails if no other topic remains.
+    fn note_missing(&mut self, topic: &str) -> Result<(), Failure> {
+        let count = self.missing.entry(topic.to_owned()).or_default();
+        *count = count.saturating_add(1);
+        if *count != RESPONSES_UNTIL_DELETED {
+            return Ok(());
+        }
+        let message = format!("topic {} has been deleted", plain(topic));
+        let is_deleted = |name: &String| {
+            self.missing
+                .get(name)
+                .is_some_and(|count| *count >= RESPONSES_UNTIL_DELETED)
+        };
+        if self.plan.topics.iter().all(is_deleted) {
+            return Err(message.into());
+        }
+        complain(&message);
+        Ok(())
+    }
+
+    /// Detects deleted topics, and selects new partitions from their start. After a failed request, the next attempt finds them again.
+    async fn discover(&mut self) -> Result<(), Failure> {
         let (client, plan) = (self.client, self.plan);
-        let follows_all = plan.range.to.is_none() && plan.range.partitions.is_empty();
-        if !follows_all || self.last_discovery.elapsed() < DISCOVERY_INTERVAL {
-            return;
+        if plan.range.to.is_some() || self.last_discovery.elapsed() < DISCOVERY_INTERVAL {
+            return Ok(());
         }
         let metadata = soon(client.metadata(Some(&names(plan)), false)).await;
         for topic in metadata.map(|found| found.topics).unwrap_or_default() {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
+            if topic.error_code == ErrorCode::UnknownTopicOrPartition.code() {
+                self.note_missing(name)?;
+                continue;
+            }
+            self.missing.remove(name);
             let is_new = |index: &i32| {
                 let partition = TopicPartition::new(name, *index);
                 !self.selected.contains_key(&partition)
@@ -193,7 +223,7 @@ impl<'a> Subscription<'a> {
                 partitions: indexes.filter(is_new).collect(),
                 committed: plan.range.committed,
             };
-            if range.partitions.is_empty() {
+            if range.partitions.is_empty() || !plan.range.partitions.is_empty() {
                 continue;
             }
             let found = soon(client.positions(&[name], &range)).await;
@@ -203,6 +233,7 @@ impl<'a> Subscription<'a> {
             }
         }
         self.last_discovery = Instant::now();
+        Ok(())
     }
 
     async fn assign(&mut self) -> Result<(), Failure> {

@@ -213,6 +213,23 @@ fn follow_reads_new_partitions_from_their_start() {
     }
 }
 
+#[test]
+fn follow_fails_when_its_topic_is_deleted() {
+    let user = User::new();
+    text(&user, "topics create t");
+    text(&user, "produce t a");
+    let mut command = user.command("consume t -o start -f --raw");
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    assert_eq!(lines.next().unwrap().unwrap(), "a");
+    text(&user, "topics delete t");
+    let output = child.wait_with_output().unwrap();
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{message}");
+    assert!(message.contains("topic t has been deleted"), "{message}");
+}
+
 /// Writes each value in a transaction of its own, and aborts the value `aborted`.
 async fn write_transactions(address: &str, values: &[&str]) {
     let options = ClientOptions {
