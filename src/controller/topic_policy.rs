@@ -68,21 +68,15 @@ impl Policy {
         }
     }
 
-    /// A partition may keep its replication factor. During a reassignment, that is both the original and the target factor.
+    /// A partition may keep its replication factor. During a reassignment, that is the target factor. The original factor is unknown,
+    /// because the replicas of a superseded reassignment count as original ones.
     pub(crate) fn check_reassignment(
         &self,
         topic: &str,
         state: &PartitionState,
         factor: usize,
     ) -> Result<(), ApiError> {
-        let changing = [
-            state.adding_replicas().len(),
-            state.removing_replicas().len(),
-        ];
-        if changing
-            .iter()
-            .any(|count| factor + count == state.replicas.len())
-        {
+        if factor + state.removing_replicas().len() == state.replicas.len() {
             return Ok(());
         }
         self.check(topic, |rules| rules.check_replication_factor(factor))

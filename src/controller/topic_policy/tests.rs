@@ -225,3 +225,29 @@ fn reassignments_are_checked_if_they_change_the_factor() {
         assert_eq!(outcome(&command), expected, "{name}");
     }
 }
+
+#[test]
+fn a_superseded_reassignment_does_not_exempt_the_union_of_its_replicas() {
+    let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
+    crate::testing::partition_of(&mut image, &[1], &[1], 1);
+    for target in [2, 3] {
+        let command = Command::AlterReassignments(AlterReassignments {
+            partitions: vec![Reassignment {
+                topic: "t".into(),
+                partition: PartitionId(0),
+                replicas: Some(vec![NodeId(target)]),
+            }],
+            allow_replication_factor_change: true,
+            throttled: None,
+        });
+        crate::testing::run(&mut image, command);
+    }
+    let state = image.topic("t").unwrap().partition(PartitionId(0)).unwrap();
+    assert_eq!(state.replicas.len(), 3);
+    let rule = ["topic.policy.replication.factor=3..".to_owned()];
+    let policy = Policy(Some(Arc::new(
+        dohle_base::config::load(None, &rule).unwrap(),
+    )));
+    let allowed = [1, 2, 3].map(|factor| policy.check_reassignment("t", state, factor).is_ok());
+    assert_eq!(allowed, [true, false, true]);
+}
