@@ -1,10 +1,12 @@
 """What it costs to look at a cluster: pages of the console, and commands beside Kafka's tools. Owner: benches."""
 
 import json
+import re
 import statistics
 import threading
 import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 from brokers import Dohle
 from fetch import WORK, Failed, run
@@ -13,6 +15,8 @@ from work import PAGE_CACHE, franz
 # Somebody who opens a page this often, with all that its script asks for, browses faster than anybody reads.
 CLICK_EVERY_S = 0.5
 TURNS = 5
+TAILS = 4
+TAIL_TURNS = 3
 
 
 def get(broker, path):
@@ -38,6 +42,10 @@ def pages(broker, topics, groups):
     return {
         "overview": ["/console", "/explain", "/overview", "/rates"],
         "topics": ["/console/topics"],
+        "topics by size": ["/console/topics?sort=size"],
+        "topics by traffic": ["/console/topics?sort=bytes_in"],
+        "topics by groups": ["/console/topics?sort=groups"],
+        "traffic": ["/traffic"],
         "a search for a topic": ["/console/topics?find=read"],
         "messages": ["/console/topics/read"],
         "groups": ["/console/groups"],
@@ -85,6 +93,44 @@ def browsing(broker, topics, groups, records):
                       "p99 ms of others, browsed": statistics.median(beside)}
 
 
+def follow(broker, delay_s, ended):
+    """Polls as the browser does: each request continues at the cursor of the previous response. Returns the number of rows."""
+    ended.wait(delay_s)
+    page, shown = get(broker, "/console/topics/busy").decode(), 0
+    while not ended.is_set():
+        cursor = re.search(r'data-newer="([^"]+)"', page)
+        if not cursor:
+            raise Failed(f"the live tail has no cursor:\n{page[-2000:]}")
+        page = get(broker, f"/console/topics/busy/tail?after={cursor[1]}").decode()
+        shown += page.count("/records/")
+    return shown
+
+
+def live_tail(broker, records):
+    """Measures a producer, alternately without and with live tails of its topic."""
+    franz("create", broker, "-topic", "busy", "-partitions", 4)
+
+    def produce():
+        return franz("spread", broker, "-topic", "busy", "-partitions", 4, "-size", 100, "-records", 20_000, "-most", records)
+
+    quiet, tailed = [], []
+    for _ in range(TAIL_TURNS):
+        quiet.append(produce())
+        ended = threading.Event()
+        with ThreadPoolExecutor(TAILS) as pool:
+            # The broker responds once a second, so the delays spread the tails over that second.
+            tails = [pool.submit(follow, broker, index / TAILS, ended) for index in range(TAILS)]
+            try:
+                tailed.append(produce())
+            finally:
+                ended.set()
+        if not all(tail.result() for tail in tails):
+            raise Failed("a live tail showed no records")
+    return {f"{figure}, {name}": statistics.median(turn[key] for turn in turns)
+            for figure, key in (("MB/s", "mb_per_s"), ("p99 ms", "p99_ms"))
+            for name, turns in (("quiet", quiet), ("tailed", tailed))}
+
+
 # The script of Kafka's, its class, its words, and a part of the answer.
 COMMANDS = {
     "topics listed": ("kafka-topics", "TopicCommand", ["--list"], "asked"),
@@ -123,5 +169,6 @@ def rows(few):
     topics, groups, records = int(10_000 * few), int(2_000 * few), int(60_000 * few)
     return [
         ("console with 10,000 topics and 2,000 groups", lambda b: browsing(b, topics, groups, records), PAGE_CACHE, None),
+        ("console, live tail", lambda b: live_tail(b, int(4_000_000 * few)), PAGE_CACHE, None),
         ("command line, from start to answer", first_answers, [], []),
     ]

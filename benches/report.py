@@ -46,6 +46,7 @@ GOALS = {
     ("console with 10,000 topics and 2,000 groups", "slowest page ms"): ("≤", 100, None),
     ("console with 10,000 topics and 2,000 groups", "p99 ms of others, browsed"):
         ("≤", 1.1, ("console with 10,000 topics and 2,000 groups", "dohle", "p99 ms of others, quiet")),
+    ("console, live tail", "MB/s, tailed"): ("≥", 0.9, ("console, live tail", "dohle", "MB/s, quiet")),
     ("200 topics of 10 partitions", "every leader answers s"): ("≤", 0.3, None),
     ("50 members over 100 partitions", "balanced s"): ("≤", 0.3, None),
     **{(f"writes, {outstanding} outstanding", "writes/s"):
