@@ -77,7 +77,9 @@ fn change_of(
         return None;
     };
     let schema = schema::api(api.key)?;
-    (!kafka::is_member_commit(schema, ctx.version, body)).then_some((change, schema))
+    let is_from_member = kafka::is_member_commit(schema, ctx.version, body)
+        || kafka::is_member_leave(schema, ctx.version, body);
+    (!is_from_member).then_some((change, schema))
 }
 
 /// Records the change when it is dropped, so that a request that a shutdown interrupts is recorded as well.

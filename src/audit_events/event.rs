@@ -135,7 +135,7 @@ pub struct Event {
     pub(crate) outcome: Outcome,
     pub(crate) actor: Actor,
     pub(crate) action: String,
-    /// The name that a failed login claimed.
+    /// The name that a failed login claimed, or the Kerberos principal of a successful one.
     pub(crate) user: Option<String>,
     /// The type and name.
     pub(crate) resource: Option<(String, Option<String>)>,
@@ -170,9 +170,8 @@ impl Event {
     }
 
     pub fn failed_login(actor: Actor, mechanism: &str, user: Option<&str>, reason: &str) -> Self {
-        let mut event = Self::new(Kind::Login, Outcome::Failure, actor, mechanism);
-        event.user = user.map(limited);
-        event.with_reason(reason)
+        let event = Self::new(Kind::Login, Outcome::Failure, actor, mechanism);
+        event.with_user(user).with_reason(reason)
     }
 
     pub fn denial(actor: Actor, operation: &str, (kind, name): (&str, &str)) -> Self {
@@ -191,6 +190,11 @@ impl Event {
 
     pub fn with_resource(mut self, kind: &str, name: Option<&str>) -> Self {
         self.resource = Some((limited(kind), name.map(limited)));
+        self
+    }
+
+    pub fn with_user(mut self, user: Option<&str>) -> Self {
+        self.user = user.map(limited);
         self
     }
 

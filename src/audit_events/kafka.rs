@@ -88,7 +88,6 @@ const DENIALS_ONLY: &[&str] = &[
     "Heartbeat",
     "InitProducerId",
     "JoinGroup",
-    "LeaveGroup",
     "ListConfigResources",
     "ListGroups",
     "ListOffsets",
@@ -130,6 +129,7 @@ pub fn declaration(api: &str) -> Option<Audited> {
         "DeleteGroups" => by_name("GROUP", &["groups_names"], "results"),
         "OffsetCommit"
         | "OffsetDelete"
+        | "LeaveGroup"
         | "AlterShareGroupOffsets"
         | "DeleteShareGroupOffsets"
         | "InitializeShareGroupState"
@@ -155,6 +155,19 @@ pub fn is_member_commit(api: &Api, version: i16, request: &[u8]) -> bool {
     let position = guard::place_of(&api.request, version, request, GENERATION);
     let generation = position.and_then(|position| request.get(position..)?.first_chunk::<4>());
     generation.is_some_and(|generation| i32::from_be_bytes(*generation) >= 0)
+}
+
+/// Whether a request is a member's own LeaveGroup. An admin client names a static member without its member id, and Java's sends a fixed
+/// default reason. Other removals cannot be distinguished from a member's own request.
+pub fn is_member_leave(api: &Api, version: i16, request: &[u8]) -> bool {
+    const ADMIN_REASON: &str = "member was removed by an admin";
+    if api.name != "LeaveGroup" {
+        return false;
+    }
+    let members = message::read(&api.request, version, request).take_list("members");
+    !members.iter().any(|member| {
+        member.get_text("member_id") == Some("") || member.get_text("reason") == Some(ADMIN_REASON)
+    })
 }
 
 /// The bodies of a request and its response.

@@ -14,6 +14,9 @@ use dohle_base::types::TimestampMs;
 
 /// The number of clients whose overflow a class counts separately.
 const MAX_OVERFLOW_KEYS: usize = 1024;
+/// The repetitions of a routine change that keep their details in each window. An offset reset looks like the commit of a consumer that
+/// assigns its own partitions, but it is rarely repeated this often.
+const DETAILED_REPETITIONS: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
@@ -96,6 +99,8 @@ fn client_of(actor: &Actor) -> Actor {
 #[derive(Debug, Default)]
 struct Table {
     repeated: BTreeMap<Key, Summary>,
+    /// The repetitions that were queued instead of counted. Its keys are among those of `repeated`.
+    detailed: BTreeMap<Key, usize>,
     keys_by_client: BTreeMap<Actor, usize>,
     overflow: BTreeMap<Event, Summary>,
 }
@@ -113,6 +118,13 @@ impl Table {
         };
         let key = key_of(event, class);
         if let Some(known) = self.repeated.get_mut(&key) {
+            if class == Class::RoutineChange {
+                let detailed = self.detailed.entry(key).or_default();
+                if *detailed < DETAILED_REPETITIONS {
+                    *detailed += 1;
+                    return true;
+                }
+            }
             known.count += 1;
             return false;
         }

@@ -256,6 +256,7 @@ impl Connection {
             || self.actor(),
             &self.principal,
             mechanism,
+            self.login.kerberos_principal(),
         );
     }
 

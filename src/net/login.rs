@@ -61,6 +61,8 @@ struct Tokens {
 struct Inside {
     mechanism: SaslMechanism,
     is: Principal,
+    /// The name in the ticket, before it was mapped to a user name.
+    kerberos_principal: Option<String>,
     /// It showed a delegation token.
     by_token: bool,
     until: Option<Instant>,
@@ -210,6 +212,13 @@ impl Login {
     pub(crate) fn mechanism(&self) -> Option<&str> {
         match &self.stage {
             Stage::Inside(inside) => Some(inside.mechanism.name()),
+            Stage::Open | Stage::Outside | Stage::Tokens(_) => None,
+        }
+    }
+
+    pub(crate) fn kerberos_principal(&self) -> Option<&str> {
+        match &self.stage {
+            Stage::Inside(inside) => inside.kerberos_principal.as_deref(),
             Stage::Open | Stage::Outside | Stage::Tokens(_) => None,
         }
     }
@@ -427,6 +436,10 @@ impl Login {
             return Duration::ZERO;
         };
         let mechanism = tokens.exchange.mechanism;
+        let claimed = tokens.exchange.claimed.as_ref();
+        let kerberos_principal = claimed
+            .filter(|_| mechanism == SaslMechanism::Gssapi)
+            .cloned();
         let limits = self.security.sasl.iter().flat_map(|sasl| &sasl.max_reauth);
         let limit = limits
             .filter(|(of, _)| *of == mechanism)
@@ -443,6 +456,7 @@ impl Login {
         self.stage = Stage::Inside(Inside {
             mechanism,
             is: is.principal.clone(),
+            kerberos_principal,
             by_token: is.by_token,
             until: limit.map(|limit| Instant::now() + limit),
             may_renew,

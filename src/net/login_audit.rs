@@ -16,9 +16,12 @@ pub(crate) fn succeeded(
     actor: impl FnOnce() -> Actor,
     principal: &Principal,
     mechanism: &str,
+    kerberos_principal: Option<&str>,
 ) {
     if !principal.is_server() {
-        audit.record(|| Event::login(actor().with_principal(principal), mechanism));
+        audit.record(|| {
+            Event::login(actor().with_principal(principal), mechanism).with_user(kerberos_principal)
+        });
     }
 }
 

@@ -14,6 +14,7 @@ use rcgen::{CertificateParams, DnType, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 
+use crate::http_names::await_text;
 use crate::http_rights::{AUTHORIZER, ask};
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -469,4 +470,43 @@ fn an_unusable_destination_prevents_the_start() {
             .unwrap();
         assert!(error.to_string().contains(named), "{error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_event_reaches_the_topic_after_an_outage_of_its_replicas() {
+    const TOKEN: &str = "Authorization: Bearer hush\r\n";
+    let (name, authorizer) = AUTHORIZER.split_once('=').unwrap();
+    let builder = Embedded::builder().brokers(3).set(name, authorizer);
+    let builder = builder
+        .set("http.listen", "127.0.0.1:0")
+        .set("http.token", SECRET);
+    let mut cluster = builder.set("audit.log.topic.enable", true).start().unwrap();
+    let search = |text: &str| format!("/topics/{AUDIT_TOPIC}/messages?value={text}");
+    await_text(
+        cluster.broker(1).unwrap(),
+        &search("started"),
+        TOKEN,
+        "sequence",
+    )
+    .await;
+    cluster.kill(2).unwrap();
+    cluster.kill(3).unwrap();
+    let wrong = "Authorization: Bearer wrong\r\n";
+    let (status, _) = ask(
+        cluster.broker(1).unwrap(),
+        "POST /topics/t/messages",
+        wrong,
+        "",
+    )
+    .await;
+    assert_eq!(status, 401);
+    cluster.restart(2).unwrap();
+    cluster.restart(3).unwrap();
+    await_text(
+        cluster.broker(1).unwrap(),
+        &search("failure"),
+        TOKEN,
+        "bearer",
+    )
+    .await;
 }

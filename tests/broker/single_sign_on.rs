@@ -381,3 +381,32 @@ async fn a_failed_login_names_its_cause_and_creates_no_session() {
     let (_, response) = callback.send(&broker).await;
     assert_eq!(header_values(&response, "location"), ["/console"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_are_recorded_in_the_audit_log_without_their_tokens() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("audit.log");
+    let option = format!("audit.log.file={}", file.display());
+    let provider = MockProvider::start().await;
+    let broker = provider.start_broker(&[option.as_str()]).await;
+    let accepted = provider.authorize(&broker, "/console", json!({})).await;
+    assert_eq!(accepted.send(&broker).await.0, 303);
+    let rejected = provider
+        .authorize(&broker, "/console", json!({"nonce": "other"}))
+        .await;
+    assert_eq!(rejected.send(&broker).await.0, 403);
+    let expected = [
+        r#""outcome":"success","principal":"User:alice","mechanism":"oidc""#,
+        r#""outcome":"failure","mechanism":"oidc""#,
+    ];
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    loop {
+        let log = std::fs::read_to_string(&file).unwrap();
+        if expected.iter().all(|event| log.contains(*event)) {
+            assert!(!log.contains(&accepted.id_token) && !log.contains(&rejected.id_token));
+            break;
+        }
+        assert!(std::time::Instant::now() < deadline, "{log}");
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+}

@@ -170,7 +170,7 @@ fn java_client() -> Result<()> {
     );
     ensure!(metric("record-error-total")? < 1.0, "{report}");
     let login =
-        r#""event":"login","outcome":"success","principal":"User:alice","mechanism":"GSSAPI""#;
+        r#""event":"login","outcome":"success","principal":"User:alice","user":"app/ALICE@"#;
     wait::until("the Kerberos login in the audit log", wait::SOON, || {
         Ok(fs::read_to_string(&audit_log)?
             .contains(login)

@@ -169,3 +169,28 @@ fn padding_does_not_hide_a_change() {
         json!([{"topic": "target", "partitions": [0]}])
     );
 }
+
+#[test]
+fn only_a_removal_by_an_admin_client_is_a_change() {
+    for (member_id, reason, is_own) in [
+        ("m", "the consumer is being closed", true),
+        ("m", "member was removed by an admin", false),
+        ("", "maintenance", false),
+    ] {
+        let member = k::leave_group_request::MemberIdentity::default()
+            .with_member_id(text(member_id))
+            .with_group_instance_id(Some(text("i")))
+            .with_reason(Some(text(reason)));
+        let request = k::LeaveGroupRequest::default()
+            .with_group_id(k::GroupId(text("g")))
+            .with_members(vec![member]);
+        let request = body(&request, 5);
+        assert_eq!(
+            is_member_leave(schema::api(13).unwrap(), 5, &request),
+            is_own
+        );
+        assert_eq!(events((13, 5), &request, None)[0]["resource"]["name"], "g");
+    }
+    let old = body(&k::LeaveGroupRequest::default(), 2);
+    assert!(is_member_leave(schema::api(13).unwrap(), 2, &old));
+}

@@ -60,7 +60,7 @@ fn repetitions_are_counted_unless_they_change_something() {
                 is_routine: true,
                 ..change(Outcome::Success, n, &n.to_string())
             },
-            &[1, 3],
+            &[1; 4],
         ),
     ];
     for (row, (make, expected)) in table.into_iter().enumerate() {
@@ -118,4 +118,17 @@ fn a_full_class_reports_its_losses_and_leaves_room_for_changes() {
     assert_eq!(report["action"], "dropped");
     assert_eq!(report["details"]["change"], dropped);
     assert_eq!(lines.len() as u64 + dropped, 8_002);
+}
+
+#[test]
+fn the_first_offset_commits_of_a_window_keep_their_details() {
+    let mut queue = Queue::new(1, 60_000, NOW);
+    for offset in 0..8 {
+        let mut event = change(Outcome::Success, 1, &offset.to_string());
+        event.is_routine = true;
+        queue.record(&event, NOW);
+    }
+    let lines = drain(&mut queue);
+    assert_eq!(counts(&lines), [1, 1, 1, 1, 1, 3]);
+    assert_eq!(lines[1]["details"], "1");
 }
