@@ -21,7 +21,7 @@ from browser_driver import PASSWORD, Browser, Cluster, check, console, until
 DOCS = Path(__file__).resolve().parent.parent / "docs" / "screenshots"
 MAX_DOCS_BYTES = 120_000
 FIRST_ID, ORDERS, ORDERS_BEFORE_NINE = 1000, 300, 180
-APPLIED = "The change was applied."
+HAS_NOTICE = "return !['The change was applied.', undefined].includes(document.querySelector('#done:target')?.textContent)"
 
 
 def order(number: int, timestamp: float) -> bytes:
@@ -52,7 +52,7 @@ def open_page(browser: Browser, *labels: str) -> None:
 
 def submit(browser: Browser, label: str) -> None:
     browser.request("POST", browser.element(f'//form[@method="post"]//button[.="{label}"]') + "/click", {})
-    browser.wait_for(APPLIED)
+    until("the notice describes the change", lambda: browser.run(HAS_NOTICE))
 
 
 def create_topic(cluster: Cluster, browser: Browser) -> None:

@@ -24,8 +24,31 @@ for (const form of document.querySelectorAll("form[data-preview]")) {
   showRelevantFields();
 }
 
+// The notice's text travels in sessionStorage, so that a link cannot put text on the page.
+const NOTICE_KEY = "dohle.notice";
+
+for (const form of document.querySelectorAll("form[data-notice]")) {
+  form.addEventListener("submit", () => {
+    const name = new FormData(form).get("name") ?? "";
+    sessionStorage.setItem(NOTICE_KEY, form.dataset.notice.replace("NAME", () => name));
+  });
+}
+
+const takeNotice = () => {
+  try {
+    const text = sessionStorage.getItem(NOTICE_KEY);
+    sessionStorage.removeItem(NOTICE_KEY);
+    return text;
+  } catch {
+    // The browser blocks storage, so the page keeps its general notice.
+    return null;
+  }
+};
+const noticeText = takeNotice();
+
 // The notice stays visible, but a reload or a copied link does not show it again.
 if (location.hash === "#done") {
+  if (noticeText) document.getElementById("done").textContent = noticeText;
   addEventListener("load", () => history.replaceState(null, "", location.pathname + location.search));
 }
 

@@ -171,7 +171,7 @@ fn percent(value: f64) -> String {
     format!("{value:.2}%")
 }
 
-/// `points` are sorted by time.
+/// `points` are sorted by time. The caption has the time of the last sample, because other figures on the page may be newer.
 pub(crate) fn plot(title: &str, unit: Unit, points: &[Point]) -> Markup {
     let Some(latest) = points.last() else {
         return html! { figure.plot {
@@ -194,7 +194,7 @@ pub(crate) fn plot(title: &str, unit: Unit, points: &[Point]) -> Markup {
     );
     html! {
         figure.plot data-points=(hover) {
-            figcaption { (title) " " b { (latest.describe(unit)) } }
+            figcaption { (title) " " b { (latest.describe(unit)) " at " (time_of_day(latest.at)) } }
             svg.chart role="img" aria-label={ (title) " over time" } {
                 @for value in &axes.values {
                     @let y = percent(axes.y(*value));
@@ -260,6 +260,7 @@ mod tests {
             "{markup}"
         );
         assert!(markup.contains(">00:04</text>"), "{markup}");
+        assert!(markup.contains("<b>0 at 00:05:00</b>"), "{markup}");
     }
 
     #[test]

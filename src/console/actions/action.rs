@@ -83,6 +83,31 @@ impl Action {
         }
     }
 
+    /// The notice after a success. `actions.js` replaces `NAME` with the submitted name.
+    pub(super) fn notice(self) -> &'static str {
+        match self {
+            Self::CreateTopic => "Topic NAME was created.",
+            Self::ConfigureTopic => "The options of topic NAME were changed.",
+            Self::AddPartitions => "Partitions were added to topic NAME.",
+            Self::EmptyTopic => "Topic NAME was emptied.",
+            Self::DeleteTopic => "Topic NAME was deleted.",
+            Self::ResetOffsets => "The offsets of group NAME were reset.",
+            Self::DeleteGroup => "Group NAME was deleted.",
+            Self::GrantAccess => "Topic access was granted.",
+            Self::AddAcl => "The ACL was added.",
+            Self::DeleteAcl => "The ACL was deleted.",
+            Self::SetUser => "User NAME was saved.",
+            Self::DeleteUser => "User NAME was deleted.",
+            Self::SetQuota => "The quotas were set.",
+            Self::DeleteQuota => "The quotas were deleted.",
+            Self::DrainBroker => "The drain of broker NAME has started.",
+            Self::CancelDrain => "The drain of broker NAME was cancelled.",
+            Self::CreateLink => "Cluster link NAME was created.",
+            Self::PromoteLink => "Promotion was requested on cluster link NAME.",
+            Self::CancelPromotion => "Promotion was cancelled on cluster link NAME.",
+        }
+    }
+
     /// The page that offers the action.
     pub(super) fn path_before(self, name: &str) -> String {
         let (group, name) = (name, segment(name));

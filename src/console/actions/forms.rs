@@ -98,7 +98,7 @@ impl<'a> Form<'a> {
             "first"
         };
         html! {
-            form.card method="post" action=(self.action.path()) {
+            form.card method="post" action=(self.action.path()) data-notice=(self.action.notice()) {
                 (content)
                 div.submit {
                     @if read_only::offers_changes(self.viewer) {

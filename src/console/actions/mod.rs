@@ -123,7 +123,7 @@ async fn page(form: Form<'_>) -> Result<Markup, PageError> {
     };
     permissions::authorize(form.viewer, form.action, name)?;
     match form.action {
-        Action::CreateTopic => Ok(topics::create_page(form)),
+        Action::CreateTopic => topics::create_page(form),
         Action::ConfigureTopic => topic_options::page(form).await,
         Action::AddPartitions => topics::partitions_page(form),
         Action::EmptyTopic | Action::DeleteTopic => topic_removal::page(form).await,

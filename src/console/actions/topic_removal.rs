@@ -146,16 +146,27 @@ async fn producers(client: &Client, topic: &str) -> Option<Vec<String>> {
     Some(found)
 }
 
+struct ClusterFacts {
+    size_tiles: Markup,
+    size_note: Markup,
+    producers: Markup,
+}
+
 /// Sizes and clients require `Describe` on the cluster.
 async fn cluster_facts(
     form: Form<'_>,
     client: &Client,
     leaders: &Leaders,
-) -> Result<(Markup, Markup), PageError> {
+    is_empty: bool,
+) -> Result<ClusterFacts, PageError> {
     let name = form.name();
     if !form.viewer.may_describe_cluster() {
         let note = html! { p.quiet { "Sizes and producers are shown only to users with Describe on the cluster." } };
-        return Ok((html! {}, note));
+        return Ok(ClusterFacts {
+            size_tiles: html! {},
+            size_note: note,
+            producers: html! {},
+        });
     }
     let size = |count: Option<f64>| count.map_or_else(|| "unknown".to_owned(), bytes);
     let local = local_bytes(client, name, leaders)
@@ -187,7 +198,14 @@ async fn cluster_facts(
             }
         }
     };
-    Ok((tiles, list))
+    let size_note = html! { @if is_empty && local.is_some_and(|count| count > 0.0) {
+        p.quiet { "The topic has no records. Records that were already deleted use disk space until the broker deletes their segment files." }
+    } };
+    Ok(ClusterFacts {
+        size_tiles: tiles,
+        size_note,
+        producers: list,
+    })
 }
 
 fn remainder(count: usize) -> Markup {
@@ -231,7 +249,8 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
             return Err(PageError::Conflict(message));
         }
     }
-    let (size_tiles, producer_list) = cluster_facts(form, &client, &leaders).await?;
+    let is_empty = unknown == 0 && ranges.values().all(|(start, end)| start == end);
+    let cluster = cluster_facts(form, &client, &leaders, is_empty).await?;
     let (groups, is_complete) = consumer_groups(form.viewer, &client, name).await;
     let records = match unknown {
         0 => grouped(ranges.values().map(|(start, end)| end - start).sum::<i64>()),
@@ -248,11 +267,12 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
     let content = html! {
         dl.tiles {
             (tile("records lost (upper bound)", &records, Tone::Bad, ""))
-            (size_tiles)
+            (cluster.size_tiles)
             (tile("partitions", &grouped(leaders.len()), Tone::Plain, ""))
         }
+        (cluster.size_note)
         (group_list(form.viewer, &groups, is_complete))
-        (producer_list)
+        (cluster.producers)
         (warning(consequence))
         @if topic.is_mirrored() { (warning("This is a mirror topic of a cluster link. The source cluster's topic is not deleted.")) }
         @if name == dohle_registry::TOPIC { (warning("This topic stores the schemas of the schema registry. Records that were written with these schemas can no longer be decoded.")) }

@@ -46,22 +46,25 @@ pub(super) fn version(topic: &TopicImage) -> String {
     version_of(&(topic.id.to_string(), topic.partition_count()))
 }
 
-pub(super) fn create_page(form: Form<'_>) -> Markup {
+pub(super) fn create_page(form: Form<'_>) -> Result<Markup, PageError> {
+    let config = form.viewer.state().node()?.config();
+    let partitions_hint = format!("Default: {}", config.num_partitions);
+    let replicas_hint = format!("Default: {}", config.default_replication_factor);
     let policies = [
         ("", "Broker default"),
         ("delete", "Delete old records"),
         ("compact", "Keep the latest record of each key"),
         ("compact,delete", "Compact and delete"),
     ];
-    form.post_form(html! {
+    Ok(form.post_form(html! {
         div.whole { (form.input("name", "Name", "Letters, digits, '.', '_' and '-'")) }
-        (form.input("partitions", "Partitions", "Default: the broker's num.partitions"))
-        (form.input("replicas", "Replication factor", "Default: the broker's default.replication.factor"))
+        (form.input("partitions", "Partitions", &partitions_hint))
+        (form.input("replicas", "Replication factor", &replicas_hint))
         (form.input("option.retention.ms", "Retention time", "For example 12h, 7d or unlimited"))
         (form.input("option.retention.bytes", "Retention size per partition", "For example 10GiB"))
         (form.select("option.cleanup.policy", "Cleanup policy", &policies))
         (topic_options::more_options(form))
-    })
+    }))
 }
 
 fn positive<T: std::str::FromStr + PartialOrd + Default>(
