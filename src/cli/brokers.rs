@@ -47,7 +47,7 @@ async fn list(client: &Client, output: OutputArgs) -> Result<(), Failure> {
         let replicas = partitions().filter(|one| one.replica_nodes.contains(&id));
         let leaders = partitions().filter(|one| one.leader_id == id);
         let (replicas, leaders) = (replicas.count(), leaders.count());
-        let state = if broker.is_fenced { "fenced" } else { "online" };
+        let state = if broker.is_fenced { "down" } else { "up" };
         rows.push(vec![
             json!(id.0),
             json!(broker.host.as_str()),

@@ -23,6 +23,7 @@ const SELECT_NODE: &str =
 
 /// The commands that can delete data, change access or quotas, or move replicas. They name their target before they act.
 const DESTRUCTIVE: &[&str] = &[
+    "acls allow",
     "acls deny",
     "acls remove",
     "configs reset",

@@ -157,7 +157,7 @@ fn share_group_tools_consume_reset_and_delete() {
 #[test]
 fn brokers_are_listed_by_both_commands() {
     let user = User::new();
-    assert!(user.text("brokers").contains(" online "));
+    assert!(user.text("brokers").contains(" up "));
     let id = user.tool("kafka-cluster", "cluster-id");
     assert!(id.starts_with("Cluster ID: "), "{id}");
     let endpoints = user.tool("kafka-cluster", "list-endpoints");

@@ -307,6 +307,7 @@ fn destructive_commands_name_their_target() {
     );
     for (line, expected) in [
         ("topics list", false),
+        ("acls allow User:a read cluster", true),
         ("users set a", true),
         ("quotas set --user a produce=1", true),
         ("balance node.toml", false),
@@ -399,6 +400,7 @@ fn usage_errors_give_the_next_step_and_no_password() {
     for (line, expected) in [
         ("dohle --context a topics list", "--context goes after"),
         ("dohle status --bootstrap-server=a:1", "--config FILE"),
+        ("dohle drain 1 -b a:1", "--set http.listen=HOST:PORT"),
         ("dohle users set bob hunter2", "DOHLE_PASSWORD"),
         ("dohle users set bob -phunter2", "DOHLE_PASSWORD"),
         ("dohle users set bob --password hunter2", "DOHLE_PASSWORD"),
