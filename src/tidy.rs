@@ -182,10 +182,15 @@ fn log_lines_have_stable_logger_names() {
     );
 }
 
-/// `cli/terminal.rs` and the log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
+/// `cli/terminal.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
 #[test]
 fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
-    const WRITERS: [&str; 3] = ["cli/terminal.rs", "base/logging.rs", "tidy.rs"];
+    const WRITERS: [&str; 4] = [
+        "audit/stream.rs",
+        "cli/terminal.rs",
+        "base/logging.rs",
+        "tidy.rs",
+    ];
     const CALLS: [&str; 6] = [
         "stdout()",
         "stderr()",

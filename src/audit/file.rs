@@ -11,6 +11,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 
 use crate::backlog::{Backlog, RETRY_INTERVAL, WRITE_INTERVAL};
+use crate::stream::Stream;
 
 const DEFAULT_MODE: u32 = 0o600;
 /// An operator may let a group read the file. All other permissions are removed.
@@ -31,10 +32,13 @@ pub(crate) struct FileWriter {
 
 impl FileWriter {
     pub fn start(path: &Path, limits: Limits, backlog: Backlog) -> io::Result<Self> {
-        let file = LogFile::open(path, limits)?;
+        let destination = match Stream::from_path(path) {
+            Some(stream) => Destination::Stream(stream),
+            None => Destination::File(LogFile::open(path, limits)?),
+        };
         let (stop, stopping) = mpsc::channel();
         let builder = thread::Builder::new().name("dohle-audit".to_owned());
-        let thread = Some(builder.spawn(move || run(file, backlog, &stopping))?);
+        let thread = Some(builder.spawn(move || run(destination, backlog, &stopping))?);
         Ok(Self { stop, thread })
     }
 }
@@ -50,11 +54,29 @@ impl Drop for FileWriter {
     }
 }
 
-fn run(mut file: LogFile, mut backlog: Backlog, stopping: &Receiver<()>) {
+enum Destination {
+    File(LogFile),
+    /// Never rotated.
+    Stream(Stream),
+}
+
+impl Destination {
+    fn append(&mut self, lines: &[Arc<str>]) -> Result<(), String> {
+        match self {
+            Self::File(file) => {
+                let written = file.append(lines);
+                written.map_err(|error| format!("{}: {error}", file.path.display()))
+            }
+            Self::Stream(stream) => stream.append(lines).map_err(|error| error.to_string()),
+        }
+    }
+}
+
+fn run(mut destination: Destination, mut backlog: Backlog, stopping: &Receiver<()>) {
     let mut pause = WRITE_INTERVAL;
     while stopping.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         backlog.maintain();
-        pause = match write_queued(&mut file, &mut backlog) {
+        pause = match write_queued(&mut destination, &mut backlog) {
             true => WRITE_INTERVAL,
             false => RETRY_INTERVAL,
         };
@@ -62,18 +84,18 @@ fn run(mut file: LogFile, mut backlog: Backlog, stopping: &Receiver<()>) {
     backlog.close();
     // The first round can queue a report of dropped events.
     for _ in 0..2 {
-        write_queued(&mut file, &mut backlog);
+        write_queued(&mut destination, &mut backlog);
     }
     backlog.abandon();
 }
 
 /// Writes the events that are queued at the time of the call. Returns whether that succeeded.
-fn write_queued(file: &mut LogFile, backlog: &mut Backlog) -> bool {
+fn write_queued(destination: &mut Destination, backlog: &mut Backlog) -> bool {
     let mut remaining = backlog.queued_lines();
     while remaining > 0 {
         let lines = backlog.next_batch();
-        if let Err(error) = file.append(&lines) {
-            backlog.on_failure(&format!("{}: {error}", file.path.display()));
+        if let Err(error) = destination.append(&lines) {
+            backlog.on_failure(&error);
             return false;
         }
         backlog.on_written(lines.len());

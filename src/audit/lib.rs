@@ -4,9 +4,11 @@
 
 mod backlog;
 mod file;
+mod stream;
 mod topic;
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -20,6 +22,11 @@ use dohle_runtime::Node;
 use dohle_runtime::clients::audit::Audit;
 use dohle_service::{Context, Service, Stop};
 use file::FileWriter;
+
+/// Whether this value of `audit.log.file` means standard output or standard error.
+pub fn is_standard_stream(path: &Path) -> bool {
+    stream::Stream::from_path(path).is_some()
+}
 
 pub struct AuditLog {
     /// `Service::start` moves it into the service's `Stop`.

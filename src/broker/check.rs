@@ -5,13 +5,15 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::path::Path;
 
 use super::security;
 use super::{BrokerError, ZabPeerError};
 use crate::access_warnings::doubts;
 use crate::listeners::registered_host;
 use dohle_base::config::broker::absolute;
-use dohle_base::config::{BrokerConfig, PAGES, SecurityProtocol};
+use dohle_base::config::{BrokerConfig, PAGES, SecurityProtocol, declared_topics};
+use dohle_base::disk::log_dir::META_PROPERTIES;
 use dohle_base::types::NodeId;
 use dohle_log::ZAB_DIR;
 use dohle_net::tls;
@@ -59,6 +61,11 @@ pub fn examine(config: &BrokerConfig) -> Findings {
                 let told = Some((option, &*host));
                 keys(config, &listener.name, told, &mut found.warnings);
             }
+            if protocol.is_some_and(SecurityProtocol::has_sasl) {
+                for warning in dohle_net::kerberos_warnings(config, &listener.name, &host) {
+                    add(&mut found.warnings, warning);
+                }
+            }
         }
     }
     if config.http_tls && !config.http_listen.is_empty() {
@@ -75,6 +82,7 @@ pub fn examine(config: &BrokerConfig) -> Findings {
         Err(fault) => found.faults.push(fault),
     }
     found.faults.extend(audit_file_fault(config));
+    found.warnings.extend(declared_topic_warnings(config));
     addresses(config, &mut found);
     let before = found.faults.len();
     directories(config, &mut found.faults);
@@ -87,6 +95,12 @@ pub fn examine(config: &BrokerConfig) -> Findings {
 /// Does not create the file, because the check may run as another user than the node.
 fn audit_file_fault(config: &BrokerConfig) -> Option<String> {
     let path = config.services().audit_log_file.clone()?;
+    if dohle_audit::is_standard_stream(&path) {
+        return None;
+    }
+    if let Some(error) = audit_file_in_new_log_dir(config) {
+        return Some(error.to_string());
+    }
     if path.exists() && !path.is_file() {
         return Some(format!(
             "audit.log.file: {} is not a regular file: choose a file, or set audit.log.topic.enable",
@@ -101,6 +115,50 @@ fn audit_file_fault(config: &BrokerConfig) -> Option<String> {
             dir.display()
         )
     })
+}
+
+/// The audit file is created before the log directories are opened, and a new log directory must be empty.
+pub(crate) fn audit_file_in_new_log_dir(config: &BrokerConfig) -> Option<BrokerError> {
+    let path = config.services().audit_log_file.clone()?;
+    if config.log_dirs_allow_other_files || dohle_audit::is_standard_stream(&path) {
+        return None;
+    }
+    let resolve = |dir: &Path| dir.canonicalize().unwrap_or_else(|_| absolute(dir));
+    let parent = resolve(absolute(&path).parent()?);
+    let log_dir = config.log_dirs.iter().find(|dir| {
+        let is_new = matches!(dir.join(META_PROPERTIES).try_exists(), Ok(false));
+        is_new && parent.starts_with(resolve(dir.as_path()))
+    })?;
+    Some(BrokerError::Address {
+        key: "audit.log.file",
+        address: path.display().to_string(),
+        reason: format!(
+            "is inside the new log directory {}, which must be empty: choose a file outside log.dirs",
+            log_dir.display()
+        ),
+    })
+}
+
+/// Not faults, because other brokers may join a node that is the only voter.
+fn declared_topic_warnings(config: &BrokerConfig) -> Vec<String> {
+    let mut voters = config.ensemble_voters.iter();
+    let has_others = voters.any(|voter| voter.node != config.node_id)
+        || !config.ensemble_bootstrap_servers.is_empty();
+    if has_others || !crate::registration::is_broker(config) {
+        return Vec::new();
+    }
+    let mut warnings = Vec::new();
+    for topic in declared_topics::of(config) {
+        let replicas = topic.replicas(config);
+        if replicas > 1 {
+            warnings.push(format!(
+                "create.topics: topic {} needs {replicas} brokers, but this is a single broker, which is not ready while the topic \
+                 is missing: declare the topic with one replica, or add brokers",
+                topic.name
+            ));
+        }
+    }
+    warnings
 }
 
 /// Ports that the server would take twice, and addresses that this machine does not have. It listens on none of them.
@@ -304,6 +362,48 @@ mod tests {
         assert_eq!(fault("audit.log"), None);
         assert!(fault("missing/a.log").unwrap().contains("does not exist"));
         assert!(fault("/dev/null").unwrap().contains("not a regular file"));
+        assert_eq!(fault("/dev/stdout"), None);
+    }
+
+    #[test]
+    fn an_audit_file_in_a_new_log_directory_is_a_fault() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("data");
+        std::fs::create_dir(&data).unwrap();
+        let fault = |name: &str| {
+            let options = [
+                format!("log.dirs={}", data.display()),
+                format!("audit.log.file={}", dir.path().join(name).display()),
+            ];
+            audit_file_fault(&load(None, &options).unwrap())
+        };
+        assert!(fault("data/a.log").unwrap().contains("outside log.dirs"));
+        assert_eq!(fault("data/../a.log"), None);
+        std::fs::write(data.join(META_PROPERTIES), "").unwrap();
+        assert_eq!(fault("data/a.log"), None);
+    }
+
+    #[test]
+    fn a_single_broker_is_warned_about_replicated_topics() {
+        for (options, expected) in [
+            (&["create.topics=a:1:1,b:1:3"][..], 1),
+            (
+                &["create.topics=a,b:1:1", "default.replication.factor=2"],
+                1,
+            ),
+            (
+                &["create.topics=b:1:2", "ensemble.voters=1@a:9093,2@b:9093"],
+                0,
+            ),
+        ] {
+            let mut config = BrokerConfig::default();
+            for option in options {
+                let (name, value) = option.split_once('=').unwrap();
+                config.set_static(name, value, Origin::File).unwrap();
+            }
+            let warnings = declared_topic_warnings(&config);
+            assert_eq!(warnings.len(), expected, "{options:?}");
+        }
     }
 
     #[test]

@@ -228,6 +228,9 @@ async fn open_and_start(
 }
 
 fn open_audit_log(config: &BrokerConfig, http: &HttpState) -> Result<AuditLog, BrokerError> {
+    if let Some(error) = check::audit_file_in_new_log_dir(config) {
+        return Err(error);
+    }
     AuditLog::open(config, &http.access.audit).map_err(|error| {
         let path = config.services().audit_log_file.clone().unwrap_or_default();
         BrokerError::Address {

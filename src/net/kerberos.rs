@@ -4,6 +4,7 @@
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -227,6 +228,105 @@ impl Options {
             ShortNameRules::parse(&self.rules).map_err(|why| fault(&self.rules_option, why))?;
         Service::new(keytab, &self.settings, rules).map_err(|why| self.keytab_fault(why))
     }
+
+    /// Clients request a ticket for `SERVICE/HOST`. Returns a warning if the listener would reject that ticket.
+    fn principal_warning(&self, keytab: &[u8], host: &str) -> Option<String> {
+        let (option, principal) = (&self.jaas_option, self.settings.principal.as_str());
+        let service_name = self.settings.service_name.as_deref();
+        // Clients replace an address with its name in reverse DNS.
+        let is_address = host.parse::<IpAddr>().is_ok();
+        let has_host = if principal == "*" {
+            match service_name {
+                Some(service) => self.has_key(keytab, &format!("{service}/{host}")),
+                None => mentions(keytab, host),
+            }
+        } else {
+            let name = principal
+                .split_once('@')
+                .map_or(principal, |(name, _)| name);
+            let (service, instance) = name.split_once('/').unwrap_or((name, ""));
+            if let Some(wanted) =
+                service_name.filter(|wanted| !wanted.eq_ignore_ascii_case(service))
+            {
+                return Some(format!(
+                    "{option}: the principal {principal} is not for the service {wanted} ({SERVICE_NAME}), so clients of that \
+                     service cannot log in: use a principal {wanted}/HOST, or change the service name"
+                ));
+            }
+            instance.eq_ignore_ascii_case(host)
+        };
+        (!has_host && !is_address).then(|| {
+            format!(
+                "{option}: principal=\"{principal}\" selects no key in {} for the advertised host {host}, so Kerberos logins at that \
+                 host will fail: use a principal {}/{host}, or advertise the principal's host",
+                self.keytab.display(),
+                service_name.unwrap_or("SERVICE")
+            )
+        })
+    }
+
+    /// Whether the keytab has a usable key for `name`, which has no realm.
+    fn has_key(&self, keytab: &[u8], name: &str) -> bool {
+        // Without a realm, the lookup fails if the name exists in several realms.
+        [None, self.settings.default_realm.clone()]
+            .into_iter()
+            .any(|default_realm| {
+                let mut probe = self.clone();
+                name.clone_into(&mut probe.settings.principal);
+                probe.settings.default_realm = default_realm;
+                probe.service(keytab).is_ok()
+            })
+    }
+
+    /// Returns a warning if `user` is a full principal, which the rules replace before it is compared with `super.users`.
+    fn super_user_warning(&self, keytab: &[u8], user: &str) -> Option<String> {
+        let name = user.trim().strip_prefix("User:")?;
+        let (_, realm) = name.split_once('@')?;
+        let own_realm = self.settings.principal.split_once('@').map(|(_, own)| own);
+        let default_realm = match self.settings.default_realm.as_deref().or(own_realm) {
+            Some(known) => known,
+            None if mentions(keytab, realm) => realm,
+            None => "",
+        };
+        let rules = ShortNameRules::parse(&self.rules).ok()?;
+        let short = rules.apply(name, default_realm).ok()?;
+        Some(format!(
+            "super.users: User:{name} matches no Kerberos client, because {} maps this principal to {short}: use User:{short}",
+            self.rules_option
+        ))
+    }
+}
+
+/// Whether a principal in the keytab has this component or realm. A keytab stores each of them after its 16-bit length.
+fn mentions(keytab: &[u8], text: &str) -> bool {
+    let length = u16::try_from(text.len()).unwrap_or(u16::MAX).to_be_bytes();
+    let field = [length.as_slice(), text.as_bytes()].concat();
+    keytab
+        .windows(field.len())
+        .any(|bytes| bytes.eq_ignore_ascii_case(&field))
+}
+
+/// The warnings of `dohle check` for a SASL listener that advertises `host`. Invalid options are reported as errors elsewhere.
+pub fn warnings(config: &BrokerConfig, listener: &str, host: &str) -> Vec<String> {
+    let mechanisms = config.for_listener(listener, None).sasl_enabled_mechanisms;
+    if !mechanisms
+        .iter()
+        .any(|name| name.eq_ignore_ascii_case(MECHANISM))
+    {
+        return Vec::new();
+    }
+    let Ok(options) = Options::read(config, listener) else {
+        return Vec::new();
+    };
+    let keytab = options.read_keytab().ok();
+    let Some(keytab) = keytab.filter(|keytab| options.service(keytab).is_ok()) else {
+        return Vec::new();
+    };
+    let users = config.super_users.split(';');
+    users
+        .filter_map(|user| options.super_user_warning(&keytab, user))
+        .chain(options.principal_warning(&keytab, host))
+        .collect()
 }
 
 /// Returns the listener's Kerberos login module, with the name of the option that holds it.
@@ -399,6 +499,44 @@ mod tests {
                 .unwrap_err()
                 .to_string();
             assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn principals_that_clients_cannot_use_cause_warnings() {
+        // One AES-128 key for `k/h@R`.
+        let head = b"\x05\x02\0\0\0\x28\0\x02\0\x01R\0\x01k\0\x01h\0\0\0\x01\0\0\0\0";
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(
+            file.path(),
+            [&head[..], &[1, 0, 17, 0, 16], &[1; 16]].concat(),
+        )
+        .unwrap();
+        let (service, no_users) = ((SERVICE_NAME, "k"), ("super.users", ""));
+        for (principal, option, host, expected) in [
+            ("k/h@R", service, "H", None),
+            ("k/h@R", service, "127.0.0.1", None),
+            ("k/h@R", service, "other", Some("advertised host other")),
+            ("k/h@R", (SERVICE_NAME, "x"), "h", Some("the service x")),
+            ("*", service, "h", None),
+            ("*", service, "other", Some("a principal k/other")),
+            ("*", no_users, "h", None),
+            ("*", no_users, "other", Some("advertised host other")),
+            ("k/h@R", ("super.users", "User:a;User:b@S"), "h", None),
+            (
+                "k/h@R",
+                ("super.users", "User:a@R"),
+                "h",
+                Some("use User:a"),
+            ),
+            ("*", ("super.users", "User:a/b@R"), "h", Some("use User:a")),
+        ] {
+            let path = file.path().display();
+            let jaas = format!("{MODULE} keyTab=\"{path}\" principal=\"{principal}\";");
+            let found = warnings(&config(&[(OWN_JAAS, jaas.as_str()), option]), "IN", host);
+            assert_eq!(found.len(), usize::from(expected.is_some()), "{found:?}");
+            let is_expected = |line: &String| line.contains(expected.unwrap());
+            assert!(found.iter().all(is_expected), "{found:?}");
         }
     }
 

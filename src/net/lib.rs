@@ -42,3 +42,6 @@ pub mod single_sign_on;
 mod throttle;
 pub mod tls;
 mod transport;
+
+#[doc(hidden)]
+pub use kerberos::warnings as kerberos_warnings;
