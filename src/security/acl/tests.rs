@@ -240,7 +240,7 @@ fn plain(acls: &BTreeSet<Acl>, asked: &Asked<'_>, name: &str) -> Verdict {
     let about: Vec<&Acl> = acls.iter().filter(stands_for).collect();
     let says = |permission| {
         let mut about = about.iter();
-        about.any(|acl| acl.permission == permission && applies(acl, asked))
+        about.any(|acl| acl.permission == permission && applies(acl, asked, &UserGroups::default()))
     };
     match (
         about.is_empty(),
