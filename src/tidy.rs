@@ -361,9 +361,11 @@ fn is_read(sources: &[Source], field: &str) -> bool {
     let read = format!(".{field}");
     sources
         .iter()
-        // Validation does not count as a use, except in `load.rs`: some options take effect only there.
+        // Validation does not count as a use, but some options take effect only in these files.
         .filter(|source| {
-            !source.path.starts_with("base/config") || source.path.ends_with("load.rs")
+            let readers = ["load.rs", "declared_topics.rs", "topic_policy.rs"];
+            !source.path.starts_with("base/config")
+                || readers.iter().any(|file| source.path.ends_with(file))
         })
         .filter(|source| !source.is_test())
         .flat_map(Source::code_lines)

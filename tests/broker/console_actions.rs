@@ -41,7 +41,7 @@ const STEPS: &[Step] = &[
     ("configure-topic?name=new&preview=true&option.retention.bytes=10GiB", "", &[(Operation::AlterConfigs, ResourceType::Topic)], "/topics/new/options", "10737418240"),
     ("add-partitions?name=new&preview=true&partitions=3", "", &[(Operation::Alter, ResourceType::Topic)], "/topics/new", "\"partition\":2"),
     ("reset-offsets?name={x}&preview=true&to=shift&value=-2", "", &[(Operation::Read, ResourceType::Group), (Operation::Read, ResourceType::Topic)], "/groups/{x}", "\"committed\":1"),
-    ("delete-group?name={x}", "", &[(Operation::Delete, ResourceType::Group)], "/groups", "!img"),
+    ("delete-group?name={x}", "", &[(Operation::Delete, ResourceType::Group)], "/groups", "!src=x"),
     ("empty-topic?name=t", "confirm=t", DELETE_TOPIC, "/topics/t", "\"start\":3"),
     ("delete-topic?name=new", "confirm=new", DELETE_TOPIC, "/topics", "!\"new\""),
     ("grant-access", "name={x}&access=both&topic=orders.*&group=billing", ALTER_CLUSTER, "/access", "\"orders.*\""),

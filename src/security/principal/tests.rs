@@ -266,10 +266,14 @@ fn a_server_is_who_has_the_key_of_its_process() {
     assert_eq!(by(3), None);
 }
 
-/// Where the product makes a principal, and how often. A new place belongs into a test first.
-const MADE_IN: [(&str, usize); 8] = [
+/// The files that create a principal, and how often. Every new place needs a test before it is listed here.
+const MADE_IN: [(&str, usize); 12] = [
+    // Only for a comparison.
+    ("net/connection.rs", 1),
     // `whoever_logs_in_by_http_is_a_user`
     ("net/http_access.rs", 1),
+    // Only for the audit log.
+    ("net/http_audit.rs", 1),
     // Anonymous until it authenticates, like a connection to a listener.
     ("net/in_process.rs", 1),
     ("net/listener.rs", 1),
@@ -280,6 +284,10 @@ const MADE_IN: [(&str, usize); 8] = [
     // Its rights are asked for, and nobody is it: `the_right_of_a_server_is_that_of_its_certificates_user`.
     ("runtime/ensemble/zab_link/gate.rs", 1),
     ("security/delegation_token.rs", 1),
+    // `valid_variations_are_accepted`
+    ("security/kerberos.rs", 1),
+    // `an_access_token_for_kafka_must_identify_the_same_user`
+    ("security/oidc/session.rs", 2),
     ("security/sasl.rs", 5),
 ];
 
