@@ -47,11 +47,12 @@ fn waiting_server(_shared: &str) -> Result<()> {
 fn second_ctrl_c(_shared: &str) -> Result<()> {
     // ApiVersions v0 without a client id.
     let requests = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 255, 255].repeat(1000);
-    // A client that does not read delays the stop by only half a second, which a busy machine can miss.
-    for _ in 0..3 {
+    // A client that does not read delays the stop, but only once the broker's responses have filled the socket buffers. On a busy machine,
+    // a write can time out before that.
+    for timeout_s in [1, 3, 10] {
         let mut broker = Broker::start(&[])?;
         let mut client = TcpStream::connect(&broker.address)?;
-        client.set_write_timeout(Some(Duration::from_millis(500)))?;
+        client.set_write_timeout(Some(Duration::from_secs(timeout_s)))?;
         while client.write_all(&requests).is_ok() {}
         let status = wait::until("it ends", wait::SOON, || {
             broker.signal(Signal::INT)?;

@@ -248,7 +248,10 @@ fn failures() -> Result<()> {
     }
 
     fs::copy(kdc.path("other.keytab"), kdc.path("kafka.keytab"))?;
-    let checked = site.broker.command(&["check"]);
+    // All options are on the command line.
+    let empty = kdc.path("empty.properties");
+    fs::write(&empty, "")?;
+    let checked = site.broker.command(&["check", &empty.to_string_lossy()]);
     let error = checked
         .err()
         .context("dohle check accepted the keytab of another principal")?;
