@@ -1,7 +1,7 @@
 //! A memory cache of segment lists and segment tables. They are immutable, so an entry is never stale.
 
 use std::any::Any;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use futures_util::TryFutureExt as _;
@@ -35,12 +35,29 @@ struct Entry {
 struct Entries {
     by_id: HashMap<ObjectId, Entry>,
     bytes: usize,
+    /// Roots that have a successor, with the time of its publication. The oldest is first.
+    replaced: VecDeque<(Tick, ObjectId)>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Catalog(Mutex<Entries>);
 
 impl Entries {
+    fn remove(&mut self, id: ObjectId) {
+        self.bytes -= self.by_id.remove(&id).map_or(0, |entry| entry.bytes);
+    }
+
+    /// Every upload publishes a new root, so the replaced ones would fill the cache. Each stays briefly, for fetches that have the previous head.
+    fn on_replaced(&mut self, root: ObjectId, now: Tick) {
+        while let Some((_, id)) = self
+            .replaced
+            .pop_front_if(|(at, _)| at.plus_ms(PROTECTED_MS) <= now)
+        {
+            self.remove(id);
+        }
+        self.replaced.push_back((now, root));
+    }
+
     /// Evicts a quarter of the capacity at a time, because it sorts all entries.
     fn make_room(&mut self, now: Tick) {
         if self.bytes <= CAPACITY_BYTES {
@@ -56,7 +73,7 @@ impl Entries {
         while self.bytes > CAPACITY_BYTES / 4 * 3
             && let Some((_, id)) = idle.pop()
         {
-            self.bytes -= self.by_id.remove(&id).map_or(0, |entry| entry.bytes);
+            self.remove(id);
         }
     }
 }
@@ -82,8 +99,11 @@ impl Catalog {
         cell
     }
 
-    /// Shares a root that the partition's leader already has.
-    pub(crate) fn insert_root(&self, id: ObjectId, root: &Arc<Root>) {
+    /// Shares a root that the partition's leader already has. `previous` is the last root that this leader shared.
+    pub(crate) fn insert_root(&self, id: ObjectId, root: &Arc<Root>, previous: Option<ObjectId>) {
+        if let Some(previous) = previous.filter(|previous| *previous != id) {
+            self.0.lock().on_replaced(previous, monotonic_clock());
+        }
         let bytes = size_of_val(root.pages.as_slice()) + size_of_val(root.tail.as_slice());
         // The cell may be filled already, with the same content.
         let _ = self.cell(id, bytes).set(root.clone());
@@ -171,5 +191,30 @@ impl Lookup<'_> {
         let download = self.store.get_table(&self.head.directory, segment);
         self.get((segment.id, 2 * segment.table_bytes as usize), download)
             .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replaced_root_is_evicted_after_a_grace_period() {
+        let id = |revision| ObjectId {
+            revision,
+            random: 0,
+        };
+        let (catalog, root) = (Catalog::default(), Arc::default());
+        catalog.insert_root(id(1), &root, None);
+        catalog.insert_root(id(2), &root, Some(id(1)));
+        catalog.insert_root(id(3), &root, Some(id(2)));
+        // A round that published nothing.
+        catalog.insert_root(id(3), &root, Some(id(3)));
+        let mut entries = catalog.0.lock();
+        assert!(entries.by_id.contains_key(&id(2)));
+
+        entries.on_replaced(id(9), monotonic_clock().plus_ms(PROTECTED_MS));
+        assert_eq!(Vec::from_iter(entries.by_id.keys().copied()), [id(3)]);
+        assert_eq!(entries.bytes, MIN_ENTRY_BYTES);
     }
 }

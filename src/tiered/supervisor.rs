@@ -28,7 +28,7 @@ use dohle_service::Context;
 use dohle_tiering::leader::Leader;
 use dohle_tiering::policy::LeaderView;
 use dohle_tiering::purge::Purge;
-use dohle_tiering::{ErrorKind, TierChange, TierError, TierHead, TierKey, producers};
+use dohle_tiering::{ErrorKind, ObjectId, TierChange, TierError, TierHead, TierKey, producers};
 
 const MAX_INTERVAL_MS: i64 = 1_000;
 /// The pause after a survey is at least this long, and at least `PAUSE_FACTOR` times as long as the survey.
@@ -65,6 +65,8 @@ struct Term {
     leader_epoch: LeaderEpoch,
     /// `None` while a round is running.
     leader: Option<Leader>,
+    /// The last root that was given to the reader's catalog.
+    shared_root: Option<ObjectId>,
     is_changing_head: bool,
     rolled_at: Option<Instant>,
     last_round: Instant,
@@ -276,6 +278,7 @@ impl Supervisor {
         Term {
             leader_epoch,
             leader: Some(Leader::new(monotonic_clock(), self.interval_ms())),
+            shared_root: None,
             is_changing_head: false,
             rolled_at: None,
             last_round: Instant::now(),
@@ -395,7 +398,8 @@ impl Supervisor {
             return;
         };
         if let Some((reader, (id, root))) = self.reader.as_ref().zip(leader.root()) {
-            reader.catalog.insert_root(*id, root);
+            let previous = term.shared_root.replace(*id);
+            reader.catalog.insert_root(*id, root, previous);
         }
         term.leader = Some(leader);
         match result {
