@@ -22,6 +22,7 @@ pub struct Framed<'a> {
 }
 
 /// `header` is the record's last [`KEY_HEADER`] or [`VALUE_HEADER`]. It takes precedence over a prefix in `data`.
+#[inline]
 pub fn parse<'a>(data: &'a [u8], header: Option<&'a [u8]>) -> Option<Framed<'a>> {
     let (id, rest) = split_id(header.unwrap_or(data))?;
     Some(Framed {
@@ -31,6 +32,7 @@ pub fn parse<'a>(data: &'a [u8], header: Option<&'a [u8]>) -> Option<Framed<'a>>
     })
 }
 
+#[inline]
 fn split_id(bytes: &[u8]) -> Option<(SchemaId, &[u8])> {
     match bytes.split_first()? {
         (&MAGIC_ID, rest) => rest
