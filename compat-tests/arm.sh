@@ -71,7 +71,9 @@ fi
 part_tests() {
     local crate packages=()
     for crate in ${DOHLE_ARM_CRATES:-dohle-base dohle-zab-log}; do packages+=(--package "$crate"); done
-    CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER=${qemu[*]} cargo_for_target test --lib --no-fail-fast "${packages[@]}"
+    # The skipped tests try every crash point or damaged byte, which takes minutes under emulation.
+    CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER=${qemu[*]} cargo_for_target test --lib --no-fail-fast "${packages[@]}" \
+        -- --skip crash:: --skip damage_costs_nothing
 }
 
 part_broker() {
