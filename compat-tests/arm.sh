@@ -73,7 +73,7 @@ part_tests() {
     for crate in ${DOHLE_ARM_CRATES:-dohle-base dohle-zab-log}; do packages+=(--package "$crate"); done
     # The skipped tests try every crash point or damaged byte, which takes minutes under emulation.
     CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER=${qemu[*]} cargo_for_target test --lib --no-fail-fast "${packages[@]}" \
-        -- --skip crash:: --skip damage_costs_nothing
+        -- --skip tests::crash:: --skip tests::history_crash:: --skip damage_costs_nothing
 }
 
 part_broker() {
