@@ -186,6 +186,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, limit: "max.connections", instance: "kafka-1:9404"}
             exp_annotations: {summary: "kafka-1:9404 is refusing connections because of the limit max.connections"}
+  - name: RetentionOnHold
+    interval: 1m
+    input_series:
+      - {series: 'dohle_retention_hold{instance="kafka-1:9404"}', values: '1x70'}
+    alert_rule_test:
+      - {eval_time: 30m, alertname: RetentionOnHold}
+      - eval_time: 61m
+        alertname: RetentionOnHold
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: "kafka-1:9404"}
+            exp_annotations: {summary: "retention is on hold on kafka-1:9404, so its disks fill up: run dohle retention resume"}
   - name: MetadataDamaged
     interval: 1m
     input_series:

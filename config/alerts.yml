@@ -47,6 +47,11 @@ groups:
         for: 30m
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.dir }} on {{ $labels.instance }} will be full within two days"}
+      - alert: RetentionOnHold
+        expr: dohle_retention_hold > 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations: {summary: "retention is on hold on {{ $labels.instance }}, so its disks fill up: run dohle retention resume"}
       - alert: MetadataDamaged
         expr: dohle_metadata_damage_total > 0
         labels: {severity: ticket}

@@ -126,7 +126,7 @@ impl Import {
         }
         let too_old = metadata::too_old(found, config, dohle_runtime::wall_clock());
         let too_old = too_old.iter().map(|topic| {
-            format!("{topic} has records that dohle would delete immediately: set log.retention.ms before starting dohle")
+            format!("{topic} has records that dohle would delete as soon as retention resumes: set log.retention.ms first")
         });
         let skipped = configs::skipped_for_groups(&found.image, config).into_iter();
         let skipped = skipped.chain(configs::skipped_for_tiering(&found.image, config));

@@ -1,6 +1,7 @@
 //! The service that runs the storage threads: flushing, disk monitoring, retention, compaction and repair.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -21,10 +22,24 @@ use dohle_service::{Context, Service, Stop};
 #[derive(Default)]
 pub(crate) struct StorageThreads {
     cleaner: OnceLock<Arc<LogCleaner>>,
+    /// As last logged.
+    is_retention_held: AtomicBool,
 }
 
 impl Service for StorageThreads {
-    fn on_metadata(&self, _: &Node, _: &Arc<MetadataImage>, delta: &MetadataDelta) {
+    fn on_metadata(&self, _: &Node, image: &Arc<MetadataImage>, delta: &MetadataDelta) {
+        let is_held = image.is_retention_held();
+        match (
+            self.is_retention_held.swap(is_held, Ordering::Relaxed),
+            is_held,
+        ) {
+            (false, true) => dohle_base::warn!(
+                "retention is on hold: no records or group offsets expire, and disk usage grows. Review `dohle retention status`, then run \
+                 `dohle retention resume`"
+            ),
+            (true, false) => dohle_base::info!("retention has resumed"),
+            _ => {}
+        }
         if let Some(cleaner) = self.cleaner.get()
             && changes_broker_config(delta)
         {

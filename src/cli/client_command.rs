@@ -3,8 +3,8 @@
 use clap::Subcommand;
 
 use super::{
-    acls, brokers, configs, consume, explain, groups, log, produce, quotas, reassign, schemas,
-    topics, transactions, users,
+    acls, brokers, configs, consume, explain, groups, log, produce, quotas, reassign, retention,
+    schemas, topics, transactions, users,
 };
 use crate::selection::Cluster;
 
@@ -46,6 +46,8 @@ pub enum ClientCommand {
     Transactions(transactions::Transactions),
     /// Show log sizes, delete old records, and verify log files
     Log(log::Log),
+    /// Show what retention would delete, and resume it after a restore or an import
+    Retention(retention::Retention),
     /// Diagnose problems such as consumer lag or a partition without a leader
     Explain(explain::Explain),
 }
@@ -66,6 +68,7 @@ pub fn run(command: ClientCommand, cluster: &Cluster) -> Result<(), String> {
         ClientCommand::Reassign(reassign) => reassign::run(reassign, cluster),
         ClientCommand::Transactions(transactions) => transactions::run(transactions, cluster),
         ClientCommand::Log(log) => log::run(log, cluster),
+        ClientCommand::Retention(retention) => retention::run(retention, cluster),
         ClientCommand::Explain(explain) => explain::run(explain, cluster),
     }
 }

@@ -129,10 +129,11 @@ fn run_one(what: What, asked: &Asked<'_>) -> Result<(), String> {
         What::Disk => disks(asked),
         What::Retention { topic } => tell(asked, async |client| {
             let found = facts::retention(client, &topic).await?;
-            Ok(Answer::of(
-                retention::explain(&found),
-                retention::well(&topic),
-            ))
+            let mut findings = facts::with_retention_hold(client, Vec::new()).await;
+            if findings.is_empty() {
+                findings = retention::explain(&found);
+            }
+            Ok(Answer::of(findings, retention::well(&topic)))
         }),
         What::Client { client } => one_client(&client, asked),
         What::Clients { topic, all } => asked.cluster.run(async |client| {
@@ -159,6 +160,7 @@ fn disks(asked: &Asked<'_>) -> Result<(), String> {
         let tiered = facts::offloading_topics(client, &dirs).await;
         let findings = disk::explain_tiered(&dirs, &topics, &tiered);
         let findings = facts::with_low_space(client, &[], &dirs, findings).await;
+        let findings = facts::with_retention_hold(client, findings).await;
         let findings = tiers::explain(facts::tier_problems(client, None).await, findings);
         Ok(Answer::of(
             findings,
@@ -177,6 +179,7 @@ fn all(asked: &Asked<'_>) -> Result<(), String> {
         let findings = cluster::explain_with_disks(&brokers, &partitions, of_disks);
         let findings = damage::explain(facts::damage_on_brokers(client, &brokers).await, findings);
         let findings = facts::with_low_space(client, &brokers, &disks.0, findings).await;
+        let findings = facts::with_retention_hold(client, findings).await;
         let findings = facts::with_stalled_disks(client, &brokers, findings).await;
         let findings = tiers::explain(facts::tier_problems(client, None).await, findings);
         Ok(Answer::of(findings, cluster::WELL.to_owned()))

@@ -69,6 +69,7 @@ pub(crate) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
         dirs.join(", ")
     ));
     advise();
+    println_line(crate::retention::NEXT_STEP);
     Ok(())
 }
 

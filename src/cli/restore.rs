@@ -96,8 +96,9 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
     let archive = Archive::open(config)?;
     // The archive's connections may depend on this runtime, so it lives until the end.
     let runtime = dohle_runtime::build(1).map_err(|error| error.to_string())?;
-    let plan = runtime.block_on(archive.plan(args.cluster.as_deref(), &args.topic))?;
+    let mut plan = runtime.block_on(archive.plan(args.cluster.as_deref(), &args.topic))?;
     print_plan(&plan, args.output);
+    print_notes(&plan.metadata.saved.keep_retention(config), args.output);
     warn_of_missing_users(config, &plan, args.output);
     if args.take_over && !args.force {
         let stopped = runtime.block_on(archive.check_stopped(&plan));
@@ -134,5 +135,6 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
     };
     let next = "restore complete; start this node with the same options, and any other nodes with empty log directories";
     print_notes(&[ownership, next.to_owned()], args.output);
+    print_notes(&[crate::retention::NEXT_STEP.to_owned()], args.output);
     check_output()
 }

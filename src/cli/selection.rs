@@ -40,6 +40,7 @@ const DESTRUCTIVE: &[&str] = &[
     "quotas set",
     "reassign cancel",
     "reassign move",
+    "retention resume",
     "topics alter",
     "topics delete",
     "topics truncate",

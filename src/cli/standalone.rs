@@ -25,5 +25,6 @@ pub(crate) fn run(config: &BrokerConfig, confirmed: bool) -> Result<(), String> 
     }
     survivor.stand_alone().map_err(|error| error.to_string())?;
     println_line(&format!("done; you can now start node {}", config.node_id));
+    println_line(crate::retention::NEXT_STEP);
     Ok(())
 }

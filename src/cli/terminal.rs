@@ -186,6 +186,18 @@ pub fn complain(error: &str) {
     }
 }
 
+/// Asks the user to type yes. False if standard input is not a terminal.
+pub fn is_confirmed(prompt: &str) -> Result<bool, String> {
+    if !io::stdin().is_terminal() {
+        return Ok(false);
+    }
+    println_line(prompt);
+    let mut line = String::new();
+    let read = io::stdin().read_line(&mut line);
+    read.map_err(|error| error.to_string())?;
+    Ok(line.trim() == "yes")
+}
+
 /// Whether a full-screen display can be shown and controlled.
 pub fn is_interactive() -> bool {
     let is_dumb = std::env::var_os("TERM").is_some_and(|name| name == "dumb");

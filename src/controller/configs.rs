@@ -16,7 +16,7 @@ use crate::partitions::replay_on_scratch;
 use crate::records::{ConfigRecord, ConfigResourceType, Record};
 use crate::topic_policy::Policy;
 use crate::topics;
-use dohle_base::config::{ConfigOverrides, ConfigText, tiered_topic};
+use dohle_base::config::{ConfigOverrides, ConfigText, retention_hold, tiered_topic};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 
@@ -43,7 +43,9 @@ pub fn replace(
                 let value = config.value.clone();
                 changes.push((config.name.clone(), value));
             }
-            for key in existing.keys() {
+            // A tool that replaces all options must not end the hold by omission.
+            let removable = |key: &&ConfigText| key.as_str() != retention_hold::OPTION;
+            for key in existing.keys().filter(removable) {
                 if !request.configs.iter().any(|config| config.name == *key) {
                     changes.push((key.clone(), None));
                 }

@@ -4,7 +4,8 @@
 //! to detect that a log was truncated. Every partition therefore continues with an epoch far above the one in the backup.
 
 use crate::image::MetadataImage;
-use crate::records::{PartitionChangeRecord, Record};
+use crate::records::{ConfigRecord, ConfigResourceType, PartitionChangeRecord, Record};
+use dohle_base::config::retention_hold;
 use dohle_base::types::LeaderEpoch;
 
 /// More leader changes than a partition sees between two backups.
@@ -26,13 +27,51 @@ pub fn skip_leader_epochs(image: &MetadataImage, chance: u16) -> Vec<Record> {
     records
 }
 
+/// Suspends retention until `dohle retention resume`.
+pub fn hold_retention() -> Record {
+    Record::Config(ConfigRecord {
+        resource_type: ConfigResourceType::Broker,
+        resource_name: String::new(),
+        key: retention_hold::OPTION.into(),
+        value: Some("true".into()),
+    })
+}
+
+impl MetadataImage {
+    #[doc(hidden)]
+    pub fn is_retention_held(&self) -> bool {
+        retention_hold::is_set(self.configs(ConfigResourceType::Broker, ""))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, CreateTopics};
-    use crate::delta::MetadataDelta;
-    use crate::testing::{cluster_of, run, topic};
+    use crate::command::{Command, CreateTopics, ReplaceConfigs, ReplaceResourceConfigs};
+    use crate::delta::{ConfigResource, MetadataDelta};
+    use crate::testing::{cluster_of, commit, run, topic};
     use dohle_base::types::{PartitionId, Zxid};
+
+    #[test]
+    fn replacing_all_options_does_not_end_the_hold() {
+        let mut image = cluster_of(&[(1, None)]);
+        commit(&mut image, &[hold_retention()]);
+        let resource = ConfigResource::new(ConfigResourceType::Broker, "");
+        let configs = ["min.insync.replicas", "log.cleaner.threads"].map(|name| {
+            let (name, value) = (name.into(), Some("1".into()));
+            crate::command::ConfigEntry { name, value }
+        });
+        let configs = configs.into();
+        let replace = ReplaceConfigs {
+            resources: vec![ReplaceResourceConfigs { resource, configs }],
+            validate_only: false,
+        };
+        let (records, results) =
+            crate::configs::replace(&image, &replace, &crate::schema::OptionsTables);
+        assert_eq!(results, [Ok(())]);
+        commit(&mut image, &records);
+        assert!(image.is_retention_held());
+    }
 
     #[test]
     fn leader_epochs_rise_and_leaders_stay() {

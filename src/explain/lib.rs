@@ -18,6 +18,8 @@ pub mod lag;
 pub mod low_space;
 pub mod partition;
 pub mod retention;
+#[doc(hidden)]
+pub mod retention_hold;
 pub mod stalled_disk;
 #[doc(hidden)]
 pub mod tiers;

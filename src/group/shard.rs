@@ -611,6 +611,9 @@ impl GroupCoordinatorShard {
 
     /// Lets go of offsets whose time is over, and of Empty groups that have none.
     fn expire(&mut self, hard: &GroupCoordinatorState, out: &mut GroupDecision, now: Now) {
+        if self.cluster.image.is_retention_held() {
+            return self.schedule_expiration(now);
+        }
         out.splittable = true;
         let mut turn = Turn {
             now,

@@ -218,7 +218,7 @@ impl Backup {
         let (cluster, applied, now) =
             (cluster_directory(image), image.applied().0, self.node.now());
         self.status.metadata.lock().get_or_insert(now);
-        let saved = SavedMetadata::of(image);
+        let saved = SavedMetadata::of(image).with_defaults(&self.node.config());
         if state.saved.as_ref() != Some(&saved) {
             state.saved = None;
             metadata::store(&*self.store, &cluster, &saved, (applied, now)).await?;

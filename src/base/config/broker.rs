@@ -8,6 +8,7 @@ use super::broker_options::{BROKER_OPTIONS, BrokerOptions};
 use super::kafka_only::{KafkaOnly, WithoutEffect, kafka_only};
 use super::options::{InvalidConfig, OptionSpec, UpdateMode};
 use super::overrides::{ConfigOverrides, ConfigText};
+use super::retention_hold;
 use super::security;
 use super::service_options::ServiceOptions;
 use super::value::{ConfigType, without_unit};
@@ -98,6 +99,9 @@ impl BrokerConfig {
             return self.set_of_listener(name, own.spec, value, origin);
         }
         let spec = spec(name).ok_or_else(unknown)?;
+        if name == retention_hold::OPTION && retention_hold::is_on(value) {
+            return Err(retention_hold::not_cluster_wide());
+        }
         if self
             .statics
             .get(spec.name)
@@ -293,6 +297,9 @@ pub fn validate_overrides(
     per_broker: bool,
 ) -> Result<(), InvalidConfig> {
     validate_each(overrides, per_broker)?;
+    if per_broker && overrides.contains_key(retention_hold::OPTION) {
+        return Err(retention_hold::not_cluster_wide());
+    }
     let changed = if per_broker {
         base.with_dynamic(&base.cluster, overrides)
     } else {

@@ -28,6 +28,8 @@ pub mod reference;
 mod remote_storage_plugin;
 mod requirements;
 #[doc(hidden)]
+pub mod retention_hold;
+#[doc(hidden)]
 pub mod schema_options;
 mod security;
 mod service_options;

@@ -146,6 +146,7 @@ metrics! {
     LINK_LAG: Gauge "dohle_link_lag" ["link", "topic", "partition"] "Records that a mirror partition led by this broker has yet to copy from the source cluster";
     LINK_FAILING: Gauge "dohle_link_failing" ["link"] "1 while the cluster link is failing on this broker";
     HELD_BACK: Gauge "dohle_last_stable_offset_lag" ["topic", "partition", "producer_id"] "Records that read_committed consumers cannot read yet because of an open transaction; producer_id identifies its producer";
+    RETENTION_HOLD: Gauge "dohle_retention_hold" [] "1 while retention is on hold after a restore or an import. Nothing expires until you run dohle retention resume";
     TOPICS: Gauge "dohle_topics" [] "Topics in the cluster";
     PARTITIONS: Gauge "dohle_partitions" [] "Partitions in the cluster";
     LEADERLESS_PARTITIONS: Gauge "dohle_leaderless_partitions" [] "Partitions in the cluster without a leader, like Kafka's OfflinePartitionsCount. While the ensemble has no quorum, this includes partitions whose leader this node cannot reach";

@@ -4,7 +4,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::kafka_dirs::KafkaDirs;
 use super::{Result, access, configs};
-use dohle_base::config::{self, BrokerConfig, ConfigOverrides};
+use dohle_base::config::{self, BrokerConfig, ConfigOverrides, retention_hold};
 use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
 use dohle_controller::ConfigResource;
 use dohle_controller::command::{
@@ -12,6 +12,7 @@ use dohle_controller::command::{
     Reply,
 };
 use dohle_controller::links::{LinkCommand, MirrorTopic};
+use dohle_controller::records::ConfigResourceType;
 use dohle_runtime::Node;
 
 /// The number of commands in flight, which share a flush.
@@ -95,6 +96,13 @@ pub(super) async fn create(node: &Node, found: &KafkaDirs, config: &BrokerConfig
     for (resource, options) in configs::of_other_resources(image, config) {
         pending.push(submit(node, set_options(resource, options), "options"));
     }
+    let all_brokers = ConfigResource::new(ConfigResourceType::Broker, "");
+    let hold = ConfigOverrides::from([(retention_hold::OPTION, "true")]);
+    pending.push(submit(
+        node,
+        set_options(all_brokers, hold),
+        "retention hold",
+    ));
     for (what, command) in &found.access.commands {
         pending.push(submit(node, Command::Security(command.clone()), what));
     }

@@ -10,6 +10,7 @@ mod group;
 mod low_space;
 mod partition;
 mod retention;
+mod retention_hold;
 mod snapshot;
 mod stalled_disk;
 mod tiers;
@@ -34,6 +35,8 @@ pub use group::{LOOK_FOR, any_group, group};
 pub use low_space::with_low_space;
 pub use partition::{partitions, troubled};
 pub use retention::retention;
+#[doc(hidden)]
+pub use retention_hold::{expiries, is_retention_held, with_retention_hold};
 #[doc(hidden)]
 pub use snapshot::{GroupSnapshot, Snapshot, snapshot};
 #[doc(hidden)]

@@ -159,6 +159,9 @@ Until min.insync.replicas replicas are in sync, the newest records cannot be rea
         })?;
         let mut records = restore::skip_leader_epochs(&image, chance);
         records.extend(more);
+        if !image.cluster_id().is_empty() {
+            records.push(restore::hold_retention());
+        }
         for write in &mut writes {
             if let Write::Append(proposals) = write
                 && let Some(last) = proposals.last().map(|last| last.zxid)

@@ -29,6 +29,8 @@ impl Collect for NodeCollector {
         let image = node.metadata();
         samples.push(table::TOPICS, &[], image.topic_count() as f64);
         samples.push(table::PARTITIONS, &[], image.partition_count() as f64);
+        let is_held = u8::from(image.is_retention_held());
+        samples.push(table::RETENTION_HOLD, &[], f64::from(is_held));
         spread(&node, &image, samples);
         samples.push(table::METADATA_ZXID, &[], image.applied().0 as f64);
         let sessions = node.fetch_sessions.lock().len();

@@ -26,7 +26,9 @@ use crate::storage::log_creator::LogMaker;
 use crate::storage::log_dirs::LogDirs;
 use crate::storage::repairs::Repairs;
 use crate::storage::replica_mover::ReplicaMover;
-use dohle_base::config::{BrokerConfig, ConfigOverrides, TopicConfig, TopicPattern, topic};
+use dohle_base::config::{
+    BrokerConfig, ConfigOverrides, TopicConfig, TopicPattern, retention_hold, topic,
+};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
@@ -598,8 +600,18 @@ impl<'a> TopicConfigs<'a> {
     }
 
     pub fn of(&self, topic: &str) -> Arc<TopicConfig> {
-        let resolve = |own| Arc::new(topic::resolve(self.broker, own));
         let own = self.image.configs(ConfigResourceType::Topic, topic);
+        // The retention hold spares the coordinators' topics, whose old records are of no use.
+        if is_internal(topic) {
+            return Arc::new(topic::resolve(self.broker, own));
+        }
+        let resolve = |own| {
+            let mut config = topic::resolve(self.broker, own);
+            if self.image.is_retention_held() {
+                retention_hold::apply(&mut config);
+            }
+            Arc::new(config)
+        };
         if own.is_empty() {
             return Arc::clone(self.defaults.get_or_init(|| resolve(own)));
         }

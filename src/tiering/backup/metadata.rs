@@ -2,21 +2,42 @@
 //!
 //! Each generation is one object, named after the zxid of its image. A stale broker can therefore only add an older generation.
 
+use std::collections::BTreeMap;
+
 use minicbor::{Decode, Encode};
 
 use super::{Generation, KEPT_GENERATIONS, list_all};
 use crate::objects::Objects;
 use crate::{ErrorKind, TierError, sealed};
-use dohle_base::config::{BROKER_OPTIONS, ConfigType};
+use dohle_base::config::{self, BROKER_OPTIONS, BrokerConfig, ConfigOverrides, ConfigType};
 use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
 use dohle_controller::records::{ConfigRecord, ConfigResourceType};
 use dohle_controller::security_image::SecurityRecord;
-use dohle_controller::topics::TRANSACTION_STATE;
+use dohle_controller::topics::{TRANSACTION_STATE, is_internal};
 use dohle_controller::{MetadataImage, Record, TopicImage};
 
 const SUFFIX: &str = ".metadata";
 /// The start of an entry in `SavedMetadata::omitted`. It is part of the stored format.
 const OMITTED_USER: &str = "the SCRAM credentials of user ";
+/// The topic options that decide which records are kept, and for how long.
+const RETENTION_OPTIONS: [&str; 14] = [
+    "cleanup.policy",
+    "delete.retention.ms",
+    "local.retention.bytes",
+    "local.retention.ms",
+    "max.compaction.lag.ms",
+    "message.timestamp.type",
+    "min.cleanable.dirty.ratio",
+    "min.compaction.lag.ms",
+    "remote.copy.lag.bytes",
+    "remote.copy.lag.ms",
+    "retention.bytes",
+    "retention.ms",
+    "segment.bytes",
+    "segment.ms",
+];
+/// Broker options with the same effect that only a configuration file can set.
+const FILE_OPTIONS: [&str; 2] = ["log.cleaner.enable", "offsets.retention.minutes"];
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct SavedPartition {
@@ -53,11 +74,23 @@ pub struct SavedMetadata {
     /// Descriptions of everything that an operator must create again.
     #[n(4)]
     pub omitted: Vec<String>,
+    /// The values of `RETENTION_OPTIONS` in topics that do not set them, and those of `FILE_OPTIONS`. Backups of earlier releases have none.
+    #[n(5)]
+    pub defaults: Option<BTreeMap<String, String>>,
 }
 
 fn is_public_broker_option(key: &str) -> bool {
     let mut options = BROKER_OPTIONS.iter();
     options.any(|spec| spec.name == key && spec.config_type != ConfigType::Password)
+}
+
+fn defaults_of(config: &BrokerConfig) -> BTreeMap<String, String> {
+    let topic = config::topic::resolve(config, &ConfigOverrides::new());
+    let of_topics = RETENTION_OPTIONS.map(|name| (name, topic.get(name)));
+    let of_files = FILE_OPTIONS.map(|name| (name, config.get(name)));
+    let all = of_topics.into_iter().chain(of_files);
+    all.map(|(name, value)| (name.to_owned(), value.unwrap_or_default()))
+        .collect()
 }
 
 fn save_topic(image: &MetadataImage, topic: &TopicImage) -> SavedTopic {
@@ -96,6 +129,7 @@ impl SavedMetadata {
             records: Vec::new(),
             next_producer_id: image.next_producer_id(),
             omitted: Vec::new(),
+            defaults: None,
         };
         saved.add_configs(image);
         let security = image.security();
@@ -121,6 +155,65 @@ impl SavedMetadata {
         );
         saved.omitted.dedup();
         saved
+    }
+
+    /// Adds the defaults that topics inherit from `config`, the broker's current options.
+    pub fn with_defaults(mut self, config: &BrokerConfig) -> Self {
+        self.defaults = Some(defaults_of(config));
+        self
+    }
+
+    /// Sets an option on each topic that would inherit another value from `config` than it did in the original cluster. Returns notes for the operator.
+    pub fn keep_retention(&mut self, config: &BrokerConfig) -> Vec<String> {
+        let Some(original) = self.defaults.clone() else {
+            let note = "not in the backup: the retention settings of the original configuration files. Topics without their own get this node's";
+            return vec![note.to_owned()];
+        };
+        let mut configs: BTreeMap<_, ConfigOverrides> = BTreeMap::new();
+        for record in &self.records {
+            if let Record::Config(record) = record
+                && let Some(value) = &record.value
+            {
+                let resource = (record.resource_type, record.resource_name.clone());
+                let overrides = configs.entry(resource).or_default();
+                overrides.insert(&record.key, value.clone());
+            }
+        }
+        let none = ConfigOverrides::new();
+        let of = |kind, name: &str| configs.get(&(kind, name.to_owned())).unwrap_or(&none);
+        let current = defaults_of(&config.with_dynamic(of(ConfigResourceType::Broker, ""), &none));
+        let mut notes = Vec::new();
+        for (key, value) in &original {
+            let Some(other) = current.get(key).filter(|other| *other != value) else {
+                continue;
+            };
+            if FILE_OPTIONS.contains(&key.as_str()) {
+                notes.push(format!(
+                    "the original cluster had {key}={value}, but this node has {other}; set the option on every node before you resume retention"
+                ));
+                continue;
+            }
+            let inherits = |topic: &&SavedTopic| {
+                !is_internal(&topic.name)
+                    && !of(ConfigResourceType::Topic, &topic.name).contains_key(key)
+            };
+            let before = self.records.len();
+            let kept = self.topics.iter().filter(inherits).map(|topic| {
+                Record::Config(ConfigRecord {
+                    resource_type: ConfigResourceType::Topic,
+                    resource_name: topic.name.clone(),
+                    key: key.as_str().into(),
+                    value: Some(value.as_str().into()),
+                })
+            });
+            self.records.extend(kept);
+            if self.records.len() > before {
+                notes.push(format!(
+                    "topics that inherited {key}={value} from the original brokers get it as their own option, because this node's default is {other}"
+                ));
+            }
+        }
+        notes
     }
 
     pub fn omits_scram_users(&self) -> bool {
@@ -224,4 +317,56 @@ pub async fn store(
         return Err(TierError::new(ErrorKind::NewerObjects, message));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::config::load;
+    use dohle_controller::command::{Command, CreateTopics};
+    use dohle_controller::testing::{cluster_of, commit, run, topic};
+
+    fn option(topic: &str, key: &str, value: &str) -> Record {
+        Record::Config(ConfigRecord {
+            resource_type: ConfigResourceType::Topic,
+            resource_name: topic.to_owned(),
+            key: key.into(),
+            value: Some(value.into()),
+        })
+    }
+
+    #[test]
+    fn topics_keep_the_retention_that_they_inherited() {
+        let mut image = cluster_of(&[(1, None)]);
+        let create = CreateTopics {
+            topics: vec![topic("inherits", 1, 1), topic("own", 1, 1)],
+            validate_only: false,
+        };
+        run(&mut image, Command::CreateTopics(create));
+        commit(&mut image, &[option("own", "retention.ms", "5")]);
+        let file = ["log.retention.hours=-1", "offsets.retention.minutes=99"];
+        let original = load(None, &file.map(str::to_owned)).unwrap();
+        let saved = SavedMetadata::of(&image).with_defaults(&original);
+
+        let mut same = saved.clone();
+        assert!(same.keep_retention(&original).is_empty() && same == saved);
+
+        let mut restored = saved.clone();
+        let notes = restored.keep_retention(&BrokerConfig::default());
+        let added = &restored.records[saved.records.len()..];
+        assert_eq!(added, [option("inherits", "retention.ms", "-1")]);
+        assert!(
+            notes[0].contains("offsets.retention.minutes=99"),
+            "{notes:?}"
+        );
+    }
+
+    #[test]
+    fn a_backup_without_defaults_is_read() {
+        let (none, id) = ([0u8; 0], ProducerId(0));
+        let earlier = minicbor::to_vec(("cluster", none, none, id, none)).unwrap();
+        let mut saved: SavedMetadata = minicbor::decode(&earlier).unwrap();
+        let notes = saved.keep_retention(&BrokerConfig::default());
+        assert!(notes[0].starts_with("not in the backup"), "{notes:?}");
+    }
 }

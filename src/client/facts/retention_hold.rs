@@ -1,0 +1,262 @@
+//! Collects whether retention is on hold, and what each topic's settings would delete.
+//!
+//! Each broker applies the defaults of its own file, so all are asked, and the setting that keeps the least counts.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::BoxFuture;
+use jiff::Timestamp;
+
+use super::tier_usages;
+use crate::configs::{BROKER, TOPIC};
+use crate::{Client, ClientError, Refusal, To, When};
+use dohle_base::config::retention_hold::{OPTION, is_on};
+use dohle_base::types::TopicPartition;
+use dohle_explain::Finding;
+use dohle_explain::retention_hold::{Expiry, Loss, Setting, finding};
+use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+use dohle_protocol::messages::{DescribeConfigsRequest, StrBytes};
+
+const TIME: &str = "retention.ms";
+const SIZE: &str = "retention.bytes";
+const POLICY: &str = "cleanup.policy";
+const TOMBSTONES: &str = "delete.retention.ms";
+const OFFSETS: &str = "offsets.retention.minutes";
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+const TOPICS_PER_REQUEST: usize = 500;
+
+type Leaders = BTreeMap<TopicPartition, i32>;
+
+/// The distinct values that the brokers have for the options of one topic.
+#[derive(Default)]
+struct Settings(Vec<Setting>);
+
+impl Settings {
+    fn add(&mut self, config: &DescribeConfigsResourceResult, broker: i32) {
+        let (name, value) = (
+            config.name.as_str(),
+            config.value.as_deref().unwrap_or_default(),
+        );
+        if self
+            .0
+            .iter()
+            .any(|known| known.name == name && known.value == value)
+        {
+            return;
+        }
+        let option = config
+            .synonyms
+            .first()
+            .map_or(name, |first| first.name.as_str());
+        let source = match config.config_source {
+            1 => "the topic".to_owned(),
+            2 => format!("{option} of broker {broker}"),
+            3 => format!("{option} of all brokers"),
+            4 => format!("{option} in the file of broker {broker}"),
+            _ => "default".to_owned(),
+        };
+        let (name, value) = (name.to_owned(), value.to_owned());
+        self.0.push(Setting {
+            name,
+            value,
+            source,
+        });
+    }
+
+    fn shortest(&self, name: &str) -> Option<&Setting> {
+        let named = self.0.iter().filter(|setting| setting.name == name);
+        named.min_by_key(|setting| setting.limit().unwrap_or(i64::MAX))
+    }
+
+    fn policy(&self, word: &str) -> Option<&Setting> {
+        let mut settings = self.0.iter();
+        settings.find(|setting| setting.name == POLICY && setting.value.contains(word))
+    }
+
+    /// `None` unless the cleanup policy deletes segments.
+    fn retention(&self, name: &str) -> Option<&Setting> {
+        self.policy("delete").and(self.shortest(name))
+    }
+}
+
+pub async fn is_retention_held(client: &Client) -> Result<bool, ClientError> {
+    let configs = super::options(client, To::Any, (BROKER, "")).await?;
+    Ok(configs.get(OPTION).is_some_and(|value| is_on(value)))
+}
+
+/// Adds the hold to the findings, if the user may see it.
+pub async fn with_retention_hold(client: &Client, mut findings: Vec<Finding>) -> Vec<Finding> {
+    let is_held = super::soon(is_retention_held(client)).await;
+    findings.extend(is_held.unwrap_or(false).then(finding));
+    findings
+}
+
+/// One entry for each setting that applies to a topic, and one for the group offsets.
+pub fn expiries(client: &Client) -> BoxFuture<'_, Result<Vec<Expiry>, ClientError>> {
+    Box::pin(async move {
+        let metadata = client.metadata(None, false).await?;
+        let mut topics: BTreeMap<String, Leaders> = BTreeMap::new();
+        for topic in metadata.topics.iter().filter(|topic| !topic.is_internal) {
+            let name = topic.name.as_ref().map_or("", |name| name.as_str());
+            let leaders = topic.partitions.iter().map(|state| {
+                (
+                    TopicPartition::new(name, state.partition_index),
+                    state.leader_id.0,
+                )
+            });
+            topics.insert(name.to_owned(), leaders.collect());
+        }
+        let brokers: Vec<i32> = metadata.brokers.iter().map(|one| one.node_id.0).collect();
+        let names: Vec<&String> = topics.keys().collect();
+        let (mut settings, mut of_brokers) = (BTreeMap::new(), Settings::default());
+        for broker in brokers.iter().copied() {
+            for names in names.chunks(TOPICS_PER_REQUEST) {
+                describe(client, broker, names, &mut settings).await?;
+            }
+            let configs = client
+                .configs(To::Broker(broker), (BROKER, &broker.to_string()))
+                .await?;
+            let offsets = configs
+                .iter()
+                .filter(|config| config.name.as_str() == OFFSETS);
+            offsets.for_each(|config| of_brokers.add(config, broker));
+        }
+        let mut expiries = by_time(client, &topics, &settings).await?;
+        expiries.extend(by_size(client, &brokers, &topics, &settings).await);
+        expiries.extend(settings.iter().filter_map(|(topic, settings)| {
+            let tombstone_ms = settings.shortest(TOMBSTONES)?.limit()?;
+            let loss = Loss::Compaction { tombstone_ms };
+            Some(expiry(topic, settings.policy("compact")?, loss))
+        }));
+        expiries.sort_by(|a, b| a.topic.cmp(&b.topic));
+        let groups = client.groups().await.ok();
+        let empty_groups = groups.map(|all| all.iter().filter(|one| one.state == "Empty").count());
+        let offsets = of_brokers.shortest(OFFSETS);
+        expiries.extend(
+            offsets.map(|setting| expiry(OFFSETS_TOPIC, setting, Loss::Offsets { empty_groups })),
+        );
+        Ok(expiries)
+    })
+}
+
+fn expiry(topic: &str, setting: &Setting, loss: Loss) -> Expiry {
+    let (topic, setting) = (topic.to_owned(), setting.clone());
+    Expiry {
+        topic,
+        setting,
+        loss,
+    }
+}
+
+async fn describe(
+    client: &Client,
+    broker: i32,
+    topics: &[&String],
+    into: &mut BTreeMap<String, Settings>,
+) -> Result<(), ClientError> {
+    let keys = [TIME, SIZE, POLICY, TOMBSTONES].map(StrBytes::from_static_str);
+    let resources = topics.iter().map(|topic| {
+        DescribeConfigsResource::default()
+            .with_resource_type(TOPIC)
+            .with_resource_name(StrBytes::from_string((*topic).clone()))
+            .with_configuration_keys(Some(keys.to_vec()))
+    });
+    let request = DescribeConfigsRequest::default()
+        .with_resources(resources.collect())
+        .with_include_synonyms(true);
+    for result in client.ask(To::Broker(broker), &request).await?.results {
+        let topic = result.resource_name.as_str();
+        if let Some(refusal) = Refusal::of(result.error_code, result.error_message.as_deref()) {
+            return Err(refusal.about(topic));
+        }
+        let settings = into.entry(topic.to_owned()).or_default();
+        for config in &result.configs {
+            settings.add(config, broker);
+        }
+    }
+    Ok(())
+}
+
+async fn by_time(
+    client: &Client,
+    topics: &BTreeMap<String, Leaders>,
+    settings: &BTreeMap<String, Settings>,
+) -> Result<Vec<Expiry>, ClientError> {
+    let limited = || {
+        let topics = topics.iter();
+        topics.filter_map(|(name, leaders)| {
+            Some((name, leaders, settings.get(name)?.retention(TIME)?))
+        })
+    };
+    let mut by_limit: BTreeMap<i64, Leaders> = BTreeMap::new();
+    for (_, leaders, setting) in limited() {
+        if let Some(limit) = setting.limit() {
+            by_limit.entry(limit).or_default().extend(leaders.clone());
+        }
+    }
+    let now = Timestamp::now().as_millisecond();
+    // The expired and the total records of each partition that responded.
+    let mut counts = BTreeMap::new();
+    for (limit, leaders) in by_limit {
+        let starts = client.offsets(&leaders, When::Start, false).await?;
+        let ends = client.offsets(&leaders, When::End, false).await?;
+        let cutoff = When::Time(now.saturating_sub(limit).max(0));
+        let kept = client.offsets(&leaders, cutoff, false).await?;
+        counts.extend(leaders.into_keys().filter_map(|partition| {
+            let [start, end, kept] = [&starts, &ends, &kept]
+                .map(|found| Some(found.get(&partition)?.as_ref().ok()?.offset));
+            let (start, end) = (start?, end?);
+            let kept = Some(kept?).filter(|kept| *kept >= 0).unwrap_or(end);
+            Some((partition, ((kept - start).max(0), end - start)))
+        }));
+    }
+    let expiries = limited().map(|(topic, leaders, setting)| {
+        let counts = || leaders.keys().map(|partition| counts.get(partition));
+        let records = Loss::Records {
+            expired: counts().map(|count| Some(count?.0)).sum(),
+            total: counts().flatten().map(|count| count.1).sum(),
+        };
+        expiry(
+            topic,
+            setting,
+            setting.limit().map_or(Loss::Nothing, |_| records),
+        )
+    });
+    Ok(expiries.collect())
+}
+
+async fn by_size(
+    client: &Client,
+    brokers: &[i32],
+    topics: &BTreeMap<String, Leaders>,
+    settings: &BTreeMap<String, Settings>,
+) -> Vec<Expiry> {
+    let mut sizes: BTreeMap<TopicPartition, u64> = BTreeMap::new();
+    for broker in brokers {
+        let dirs = client.log_dirs(*broker).await.unwrap_or_default();
+        for topic in dirs.iter().flat_map(|dir| &dir.topics) {
+            for replica in &topic.partitions {
+                let partition = TopicPartition::new(topic.name.as_str(), replica.partition_index);
+                let size = sizes.entry(partition).or_default();
+                *size = (*size).max(u64::try_from(replica.partition_size).unwrap_or(0));
+            }
+        }
+    }
+    let tiers = tier_usages(client, None).await;
+    let size = |partition: &TopicPartition| {
+        let tier = tiers
+            .get(&*partition.topic)
+            .and_then(|all| all.get(&partition.partition.0));
+        Some(sizes.get(partition)? + tier.map_or(0, |usage| usage.remote_bytes))
+    };
+    let limited = topics.iter().filter_map(|(topic, leaders)| {
+        let setting = settings.get(topic)?.retention(SIZE)?;
+        let limit = u64::try_from(setting.limit()?).ok()?;
+        let excess = leaders
+            .keys()
+            .map(|partition| Some(size(partition)?.saturating_sub(limit)));
+        Some(expiry(topic, setting, Loss::Bytes(excess.sum())))
+    });
+    limited.collect()
+}
