@@ -1,11 +1,14 @@
 //! Operations on S3, Azure and Google Cloud Storage, with short retries.
+//!
+//! S3 stores differ, and no request reveals how. A `Cloud` adapts when a store first demands checksums or rejects a bulk deletion.
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::multipart::{MultipartStore, PartId};
@@ -13,7 +16,7 @@ use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, PutOptions};
 use tokio::runtime::Handle;
 
-use crate::failure::{Operation, classify};
+use crate::failure::{Failure, Operation, classify};
 use crate::transport::take_failure;
 use crate::{BucketError, ErrorKind, Listing, MAX_LISTED, Object, UPLOAD_SUFFIX, blocking};
 
@@ -22,6 +25,8 @@ const RETRY_DELAYS_MS: [u64; 4] = [50, 200, 600, 1200];
 const RETRY_WINDOW: Duration = Duration::from_secs(3);
 /// Azure's limit for a batch. S3's is higher.
 const KEYS_PER_DELETE: usize = 256;
+/// Concurrent requests to a store without bulk deletion.
+const SINGLE_DELETES: usize = 16;
 
 pub(crate) trait Store: ObjectStore + MultipartStore + PaginatedListStore {}
 
@@ -29,17 +34,46 @@ impl<T: ObjectStore + MultipartStore + PaginatedListStore> Store for T {}
 
 type Attempt<T> = BoxFuture<'static, object_store::Result<T>>;
 
+/// The clients of one bucket. `object_store` fixes these variations when a client is built.
+pub(crate) struct Clients {
+    standard: Arc<dyn Store>,
+    pub(crate) with_checksums: Option<Arc<dyn Store>>,
+    pub(crate) without_bulk_deletion: Option<Arc<dyn Store>>,
+    needs_checksums: AtomicBool,
+    lacks_bulk_deletion: AtomicBool,
+}
+
+impl Clients {
+    pub(crate) fn only(standard: Arc<dyn Store>) -> Self {
+        Self {
+            standard,
+            with_checksums: None,
+            without_bulk_deletion: None,
+            needs_checksums: AtomicBool::new(false),
+            lacks_bulk_deletion: AtomicBool::new(false),
+        }
+    }
+
+    fn current(&self) -> Arc<dyn Store> {
+        let needed = self
+            .with_checksums
+            .as_ref()
+            .filter(|_| self.needs_checksums.load(Ordering::Relaxed));
+        Arc::clone(needed.unwrap_or(&self.standard))
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct Cloud {
-    store: Arc<dyn Store>,
+    clients: Arc<Clients>,
     url: Arc<str>,
     prefix: Arc<str>,
 }
 
 impl Cloud {
-    pub(crate) fn new(store: Arc<dyn Store>, url: Arc<str>, prefix: &str) -> Self {
+    pub(crate) fn new(clients: Clients, url: Arc<str>, prefix: &str) -> Self {
         Self {
-            store,
+            clients: Arc::new(clients),
             url,
             prefix: prefix.into(),
         }
@@ -61,17 +95,25 @@ impl Cloud {
         let started = Instant::now();
         let mut delays = RETRY_DELAYS_MS.into_iter();
         loop {
-            let (future, runtime) = (attempt(Arc::clone(&self.store)), Handle::current());
+            let store = self.clients.current();
+            let (future, runtime) = (attempt(Arc::clone(&store)), Handle::current());
             let outcome = blocking(move || {
                 take_failure();
-                runtime
+                Ok(runtime
                     .block_on(future)
-                    .map_err(|error| explain(&error, operation))
+                    .map_err(|error| (error, take_failure())))
             });
-            let error = match outcome.await {
+            let (error, failure) = match outcome.await? {
                 Ok(value) => return Ok(value),
-                Err(error) => error,
+                Err(failed) => failed,
             };
+            if matches!(operation, Operation::Write | Operation::Upload)
+                && matches!(&failure, Some(Failure::Rejected(it)) if it.demands_checksum())
+                && self.add_checksums(&store)
+            {
+                continue;
+            }
+            let error = explain(&error, failure, operation);
             let may_retry =
                 error.kind() == ErrorKind::Unavailable && started.elapsed() < RETRY_WINDOW;
             let Some(delay) = delays.next().filter(|_| may_retry) else {
@@ -80,6 +122,17 @@ impl Cloud {
             };
             tokio::time::sleep(Duration::from_millis(delay)).await;
         }
+    }
+
+    /// Returns whether a request that `rejected` sent is worth repeating.
+    fn add_checksums(&self, rejected: &Arc<dyn Store>) -> bool {
+        let clients = &self.clients;
+        if clients.with_checksums.is_some()
+            && !clients.needs_checksums.swap(true, Ordering::Relaxed)
+        {
+            dohle_base::info!(url = %self.url, "the bucket requires checksums; adding them to all uploads");
+        }
+        !Arc::ptr_eq(rejected, &clients.current())
     }
 
     pub(crate) async fn put(&self, key: &str, data: Bytes) -> Result<(), BucketError> {
@@ -221,22 +274,60 @@ impl Cloud {
     }
 
     pub(crate) async fn delete_objects(&self, keys: &[String]) -> Result<(), BucketError> {
+        let lacks_bulk = &self.clients.lacks_bulk_deletion;
         for batch in keys.chunks(KEYS_PER_DELETE) {
-            let mut paths = Vec::new();
-            for key in batch {
-                paths.push(self.path(key)?);
+            let Some(single) = &self.clients.without_bulk_deletion else {
+                self.delete_with(&self.clients.standard, batch).await?;
+                continue;
+            };
+            if !lacks_bulk.load(Ordering::Relaxed) {
+                // Stores reject an unknown request with many different errors. Only single deletions show what the error meant.
+                match self.delete_with(&self.clients.standard, batch).await {
+                    Ok(()) => continue,
+                    Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
+                    Err(_) => {}
+                }
             }
-            let first = batch.first().map_or("", String::as_str);
-            self.run(Operation::Delete, first, move |store| {
-                delete_batch(store, paths.clone()).boxed()
-            })
-            .await?;
+            for group in batch.chunks(SINGLE_DELETES) {
+                let mut deletions = Vec::new();
+                for key in group {
+                    deletions.push(self.delete_with(single, std::slice::from_ref(key)));
+                }
+                try_join_all(deletions).await?;
+            }
+            if !lacks_bulk.swap(true, Ordering::Relaxed) {
+                dohle_base::info!(url = %self.url, "the store rejects bulk deletion; deleting objects one by one");
+            }
         }
         Ok(())
     }
 
+    async fn delete_with(
+        &self,
+        client: &Arc<dyn Store>,
+        keys: &[String],
+    ) -> Result<(), BucketError> {
+        let paths: Result<Vec<Path>, _> = keys.iter().map(|key| self.path(key)).collect();
+        let (paths, first) = (paths?, keys.first().map_or("", String::as_str));
+        let client = Arc::clone(client);
+        self.run(Operation::Delete, first, move |_| {
+            delete_batch(Arc::clone(&client), paths.clone()).boxed()
+        })
+        .await
+    }
+
     /// Creates a multipart upload, and stores its id so that `delete` can abort it.
     pub(crate) async fn start_upload(&self, key: &str) -> Result<String, BucketError> {
+        let client = self.clients.current();
+        let id = self.create_upload(key).await?;
+        match Arc::ptr_eq(&client, &self.clients.current()) {
+            true => Ok(id),
+            // Writing the marker has shown that parts need checksums, which an upload must announce when it is created.
+            false => self.create_upload(key).await,
+        }
+    }
+
+    async fn create_upload(&self, key: &str) -> Result<String, BucketError> {
         let path = self.path(key)?;
         let marker = format!("{key}{UPLOAD_SUFFIX}");
         // Overwriting the marker of an earlier attempt would lose that upload's id.
@@ -245,7 +336,7 @@ impl Cloud {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
-        let created = self.run(Operation::Write, key, move |store| {
+        let created = self.run(Operation::Upload, key, move |store| {
             let path = path.clone();
             async move { store.create_multipart(&path).await }.boxed()
         });
@@ -266,7 +357,7 @@ impl Cloud {
         data: Bytes,
     ) -> Result<PartId, BucketError> {
         let (path, id) = (self.path(key)?, id.to_owned());
-        self.run(Operation::Write, key, move |store| {
+        self.run(Operation::Upload, key, move |store| {
             let (path, id, data) = (path.clone(), id.clone(), data.clone());
             async move { store.put_part(&path, &id, index, data.into()).await }.boxed()
         })
@@ -280,7 +371,7 @@ impl Cloud {
         parts: Vec<PartId>,
     ) -> Result<(), BucketError> {
         let (path, id) = (self.path(key)?, id.to_owned());
-        self.run(Operation::Write, key, move |store| {
+        self.run(Operation::Upload, key, move |store| {
             let (path, id, parts) = (path.clone(), id.clone(), parts.clone());
             async move { store.complete_multipart(&path, &id, parts).await.map(drop) }.boxed()
         })
@@ -320,9 +411,12 @@ async fn delete_batch(store: Arc<dyn Store>, paths: Vec<Path>) -> object_store::
     Ok(())
 }
 
-/// Must run on the thread that sent the request.
-fn explain(error: &object_store::Error, operation: Operation) -> BucketError {
-    match take_failure() {
+fn explain(
+    error: &object_store::Error,
+    failure: Option<Failure>,
+    operation: Operation,
+) -> BucketError {
+    match failure {
         Some(failure) => {
             let (kind, text) = classify(&failure, operation);
             BucketError::new(kind, text)

@@ -14,7 +14,7 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 
 use crate::BucketError;
-use crate::cloud::Store;
+use crate::cloud::{Clients, Store};
 use crate::location::Provider;
 use crate::transport::Transport;
 
@@ -35,7 +35,7 @@ pub(crate) fn connect(
     bucket: &str,
     config: &BrokerConfig,
     environment: Environment<'_>,
-) -> Result<Arc<dyn Store>, BucketError> {
+) -> Result<Clients, BucketError> {
     let options = config.services();
     let tls = match &options.remote_log_storage_truststore_location {
         Some(file) => ClientTls::trusting(
@@ -50,7 +50,10 @@ pub(crate) fn connect(
     };
     let timeout =
         Duration::from_millis(options.remote_log_storage_request_timeout_ms.unsigned_abs());
-    let transport = Transport(Arc::new(TransferClient::new(tls, timeout)));
+    let transport = Transport {
+        client: Arc::new(TransferClient::new(tls, timeout)),
+        secrets: secrets(options, environment),
+    };
     let inputs = Inputs {
         options,
         environment,
@@ -58,9 +61,27 @@ pub(crate) fn connect(
     };
     match provider {
         Provider::S3 => inputs.s3(bucket),
-        Provider::Azure => inputs.azure(bucket),
-        Provider::Google => inputs.google(bucket),
+        Provider::Azure => inputs.azure(bucket).map(Clients::only),
+        Provider::Google => inputs.google(bucket).map(Clients::only),
     }
+}
+
+/// The clients share one cache of temporary credentials.
+fn s3_clients(builder: AmazonS3Builder, has_checksums: bool) -> Result<Clients, BucketError> {
+    let standard = builder.clone().build().map_err(invalid)?;
+    let builder = builder.with_credentials(Arc::clone(standard.credentials()));
+    let build = |builder: AmazonS3Builder| -> Result<Arc<dyn Store>, BucketError> {
+        Ok(Arc::new(builder.build().map_err(invalid)?))
+    };
+    let mut clients = Clients::only(Arc::new(standard));
+    if !has_checksums {
+        // More stores know SHA-256 than CRC64NVME.
+        clients.with_checksums = Some(build(
+            builder.clone().with_checksum_algorithm(Checksum::SHA256),
+        )?);
+    }
+    clients.without_bulk_deletion = Some(build(builder.with_disable_bulk_delete(true))?);
+    Ok(clients)
 }
 
 /// `Cloud` retries by itself, between its calls on blocking threads.
@@ -73,6 +94,25 @@ fn no_retries() -> RetryConfig {
 
 fn secret(option: Option<&Password>) -> Option<String> {
     option.map(|password| password.text().to_owned())
+}
+
+/// The credentials that a store may know although no request carries them.
+fn secrets(options: &ServiceOptions, environment: Environment<'_>) -> Arc<[String]> {
+    let configured = [
+        &options.remote_log_storage_secret_access_key,
+        &options.remote_log_storage_azure_account_key,
+    ];
+    let configured = configured
+        .into_iter()
+        .filter_map(|option| secret(option.as_ref()));
+    let variables = [
+        "AWS_SECRET_ACCESS_KEY",
+        "AZURE_STORAGE_ACCOUNT_KEY",
+        "AZURE_CLIENT_SECRET",
+    ];
+    configured
+        .chain(variables.into_iter().filter_map(environment))
+        .collect()
 }
 
 fn missing(options: &str) -> BucketError {
@@ -199,7 +239,7 @@ impl Inputs<'_> {
         Ok(task.or(pod).unwrap_or_default())
     }
 
-    fn s3(&self, bucket: &str) -> Result<Arc<dyn Store>, BucketError> {
+    fn s3(&self, bucket: &str) -> Result<Clients, BucketError> {
         let options = self.options;
         let mut pairs = self.s3_credentials()?;
         let encryption = options.remote_log_storage_server_side_encryption.clone();
@@ -254,7 +294,7 @@ impl Inputs<'_> {
         for (key, value) in pairs {
             builder = builder.with_config(key.parse().map_err(invalid)?, value);
         }
-        Ok(Arc::new(builder.build().map_err(invalid)?))
+        s3_clients(builder, options.remote_log_storage_checksum_enable)
     }
 
     /// The credential type, and its settings.

@@ -8,6 +8,8 @@ use crate::ErrorKind::{self, Denied, Misconfigured, NotFound, Truncated, Unavail
 pub(crate) enum Operation {
     Read,
     Write,
+    /// A step of a multipart upload.
+    Upload,
     List,
     Delete,
     Abort,
@@ -18,6 +20,7 @@ impl Operation {
         match self {
             Self::Read => "read",
             Self::Write => "write",
+            Self::Upload => "perform a multipart upload of",
             Self::List => "list",
             Self::Delete => "delete",
             Self::Abort => "abort the upload of",
@@ -27,7 +30,7 @@ impl Operation {
     fn s3_action(self) -> &'static str {
         match self {
             Self::Read => "s3:GetObject",
-            Self::Write => "s3:PutObject",
+            Self::Write | Self::Upload => "s3:PutObject",
             Self::List => "s3:ListBucket",
             Self::Delete => "s3:DeleteObject",
             Self::Abort => "s3:AbortMultipartUpload",
@@ -40,10 +43,38 @@ impl Operation {
 pub(crate) struct Rejection {
     pub(crate) status: u16,
     pub(crate) code: String,
+    /// From `store_message::extract`. It may be empty.
+    pub(crate) message: String,
     /// The bucket's region, if the store names it.
     pub(crate) region: Option<String>,
     /// How far the store's clock is from ours.
     pub(crate) clock_skew_seconds: u64,
+}
+
+impl Rejection {
+    fn mentions(&self, words: &[&str]) -> bool {
+        let text = format!("{} {}", self.code, self.message).to_ascii_lowercase();
+        words.iter().any(|word| text.contains(word))
+    }
+
+    /// A bucket with Object Lock rejects uploads that have no checksum.
+    pub(crate) fn demands_checksum(&self) -> bool {
+        self.status == 400
+            && self.mentions(&["checksum", "md5"])
+            && self.mentions(&["required", "missing", "object lock"])
+    }
+}
+
+impl std::fmt::Display for Rejection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "HTTP {}", self.status)?;
+        for (separator, text) in [(" ", &self.code), (": ", &self.message)] {
+            if !text.is_empty() {
+                write!(f, "{separator}{text}")?;
+            }
+        }
+        Ok(())
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -84,9 +115,11 @@ pub(crate) fn is_word(text: &str) -> bool {
 pub(crate) fn classify(failure: &Failure, operation: Operation) -> (ErrorKind, String) {
     match failure {
         Failure::Rejected(rejection) => {
-            let (kind, text) = classify_rejection(rejection, operation);
-            let response = format!("HTTP {} {}", rejection.status, rejection.code);
-            (kind, format!("{text} ({})", response.trim_end()))
+            let (kind, text) = match classify_bucket_setting(rejection, operation) {
+                Some((kind, text)) => (kind, text.to_owned()),
+                None => classify_rejection(rejection, operation),
+            };
+            (kind, format!("{text} ({rejection})"))
         }
         Failure::Credentials { server, cause } => (
             Unavailable,
@@ -113,6 +146,58 @@ pub(crate) fn classify(failure: &Failure, operation: Operation) -> (ErrorKind, S
             ),
         },
     }
+}
+
+/// The causes that lie in a setting of the bucket or in a limit of the store. Their statuses alone would point to a permission or the endpoint.
+fn classify_bucket_setting(
+    rejection: &Rejection,
+    operation: Operation,
+) -> Option<(ErrorKind, &'static str)> {
+    let is_kms = rejection.code.starts_with("KMS") || rejection.mentions(&["kms:", "kms key"]);
+    Some(match (rejection.status, rejection.code.as_str()) {
+        (_, "KMS.ThrottlingException" | "ThrottlingException") => (
+            Unavailable,
+            "the key service is throttling requests; retry later",
+        ),
+        (200 | 400 | 403, _) if is_kms => (
+            Denied,
+            "the store cannot use its KMS key; check that the key is enabled, and allow these credentials kms:GenerateDataKey and kms:Decrypt",
+        ),
+        (_, "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated") => (
+            Misconfigured,
+            "the object is archived; move it back to a storage class that can be read directly, and exclude dohle's prefix from lifecycle rules",
+        ),
+        _ if matches!(operation, Operation::Write | Operation::Upload)
+            && rejection.demands_checksum() =>
+        {
+            (
+                Misconfigured,
+                "the store demands a checksum, and does not accept this one; change remote.log.storage.checksum.enable",
+            )
+        }
+        (200..=499, _)
+            if rejection.mentions(&[
+                "immutable",
+                "retentionpolicy",
+                "worm protected",
+                "protected by object lock",
+            ]) =>
+        {
+            (
+                Denied,
+                "a retention policy of the bucket protects the object; use a bucket in which objects can be replaced and deleted, such as one with versioning",
+            )
+        }
+        (413, _) | (_, "EntityTooLarge") => (
+            Misconfigured,
+            "the request is too large; let the store, and any proxy in front of it, accept requests of at least 16 MiB",
+        ),
+        (405 | 501, _) | (_, "NotImplemented") if operation == Operation::Upload => (
+            Misconfigured,
+            "the store does not support multipart uploads, which segments above 8 MiB need; use another store",
+        ),
+        _ => return None,
+    })
 }
 
 fn classify_rejection(rejection: &Rejection, operation: Operation) -> (ErrorKind, String) {
@@ -243,11 +328,24 @@ mod tests {
             (416, "InvalidRange", 0, Truncated, "shorter"),
             (503, "SlowDown", 0, Unavailable, "throttling"),
             (200, "InternalError", 0, Unavailable, "temporary"),
+            (400, "KMS.DisabledException", 0, Denied, "KMS key"),
+            (400, "KMS.ThrottlingException", 0, Unavailable, "throttling"),
+            (403, "InvalidObjectState", 0, Misconfigured, "archived"),
+            (409, "BlobArchived", 0, Misconfigured, "archived"),
+            (
+                409,
+                "BlobImmutableDueToPolicy",
+                0,
+                Denied,
+                "retention policy",
+            ),
+            (413, "", 0, Misconfigured, "proxy"),
         ] {
             let region = Some("eu-west-1".to_owned());
             let rejection = Rejection {
                 status,
                 code: code.to_owned(),
+                message: String::new(),
                 region,
                 clock_skew_seconds,
             };

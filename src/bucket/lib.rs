@@ -2,20 +2,20 @@
 //!
 //! Keys are relative to the prefix of the bucket's URL, and reach the store unchanged. All I/O runs on Tokio's blocking threads.
 
+mod check;
 mod cloud;
 mod credentials;
 mod error;
 mod failure;
 mod folder;
 mod location;
+mod store_message;
 mod transport;
 mod upload;
 
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use dohle_base::config::BrokerConfig;
@@ -34,7 +34,6 @@ pub const UPLOAD_SUFFIX: &str = ".upload";
 pub const MAX_READ_BYTES: u64 = 256 << 20;
 /// The most objects and directories that one listing returns.
 pub const MAX_LISTED: usize = 2_000_000;
-const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listing {
@@ -118,8 +117,8 @@ impl Bucket {
                 bucket,
                 prefix,
             } => {
-                let store = credentials::connect(provider, &bucket, config, environment)?;
-                Backend::Cloud(Cloud::new(store, Arc::clone(&url), &prefix))
+                let clients = credentials::connect(provider, &bucket, config, environment)?;
+                Backend::Cloud(Cloud::new(clients, Arc::clone(&url), &prefix))
             }
         };
         Ok(Self { url, backend })
@@ -231,46 +230,7 @@ impl Bucket {
         check_key(key)?;
         Upload::start(&self.backend, key).await
     }
-
-    /// Writes, reads, lists and deletes a small object under `.dohle-check/`.
-    pub async fn check(&self) -> Result<(), BucketError> {
-        static PROBES: AtomicU64 = AtomicU64::new(0);
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
-        let (process, count) = (std::process::id(), PROBES.fetch_add(1, Ordering::Relaxed));
-        let key = format!("{PROBE_DIRECTORY}{}-{process}-{count}", now.as_nanos());
-        let probe = async {
-            self.put(&key, Bytes::from_static(PROBE)).await?;
-            let read = self.read_probe(&key).await;
-            let deleted = self.delete(vec![key.clone()]).await;
-            read.and(deleted)
-        };
-        tokio::time::timeout(CHECK_TIMEOUT, probe).await.unwrap_or_else(|_| {
-            let message = format!("{self}: the store did not respond within {CHECK_TIMEOUT:?}; check remote.log.storage.endpoint and the network");
-            Err(BucketError::new(ErrorKind::Unavailable, message))
-        })
-    }
-
-    async fn read_probe(&self, key: &str) -> Result<(), BucketError> {
-        let whole = self.get(key).await?;
-        let part = self.get_range(key, 2..5).await?;
-        let listing = self.list(PROBE_DIRECTORY).await?;
-        let fault = if whole != PROBE || PROBE.get(2..5) != Some(&*part) {
-            "returned different data than was written"
-        } else if !listing.objects.iter().any(|object| object.key == key) {
-            "does not list an object that was just written"
-        } else {
-            return Ok(());
-        };
-        Err(BucketError::misconfigured(format!(
-            "{self}: the store {fault}; use a store with read-after-write consistency"
-        )))
-    }
 }
-
-const PROBE_DIRECTORY: &str = ".dohle-check/";
-const PROBE: &[u8] = b"Written by dohle to test this bucket. It is safe to delete.\n";
 
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BucketError> + Send + 'static,

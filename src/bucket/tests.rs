@@ -6,6 +6,8 @@ use parking_lot::Mutex;
 
 use super::*;
 
+mod unusual_stores;
+
 fn open(url: &str, options: &[(&str, &str)]) -> Result<Bucket, BucketError> {
     let mut config = BrokerConfig::default();
     for (name, value) in options {
@@ -20,6 +22,8 @@ fn folder(root: &std::path::Path) -> Bucket {
     open(&format!("file://{}", root.display()), &[]).unwrap()
 }
 
+type Response = (u16, String, Vec<u8>);
+
 /// An HTTP server on loopback that records the head of each request.
 struct Mock {
     url: String,
@@ -29,6 +33,14 @@ struct Mock {
 impl Mock {
     /// `respond` gets the request line, and returns the status and the body.
     fn start(respond: fn(&str) -> (u16, &'static str)) -> Self {
+        Self::serving(move |head, _| {
+            let (status, body) = respond(head.lines().next().unwrap());
+            (status, String::new(), body.into())
+        })
+    }
+
+    /// `respond` gets the head and the body of a request, and returns the status, additional header lines and the body.
+    fn serving(mut respond: impl FnMut(&str, Vec<u8>) -> Response + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let requests = Arc::new(Mutex::new(Vec::new()));
@@ -43,13 +55,16 @@ impl Mock {
                     .find_map(|line| line.strip_prefix("content-length: "));
                 let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
                 stream.read_exact(&mut body).unwrap();
-                let (status, body) = respond(head.lines().next().unwrap());
+                let (status, headers, body) = respond(&head, body);
                 recorded.lock().push(head);
                 let length = body.len();
                 let response = format!(
-                    "HTTP/1.1 {status} X\r\netag: \"1\"\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+                    "HTTP/1.1 {status} X\r\netag: \"1\"\r\nconnection: close\r\ncontent-length: {length}\r\n{headers}\r\n"
                 );
-                stream.get_mut().write_all(response.as_bytes()).unwrap();
+                stream
+                    .get_mut()
+                    .write_all(&[response.as_bytes(), &body].concat())
+                    .unwrap();
             }
         });
         Self { url, requests }

@@ -20,7 +20,7 @@ use object_store::client::{
 };
 
 use crate::failure::{Failure, Operation, Rejection, classify, elements, is_word};
-use crate::{ErrorKind, MAX_READ_BYTES};
+use crate::{ErrorKind, MAX_READ_BYTES, store_message};
 
 const MAX_ERROR_BYTES: usize = 1 << 20;
 
@@ -43,8 +43,18 @@ pub(crate) fn is_at_most_missing_object() -> bool {
     kind.is_none_or(|kind| kind == ErrorKind::NotFound)
 }
 
-#[derive(Debug, Clone)]
-pub(crate) struct Transport(pub(crate) Arc<TransferClient>);
+#[derive(Clone)]
+pub(crate) struct Transport {
+    pub(crate) client: Arc<TransferClient>,
+    /// The configured credentials, which are removed from the store's messages.
+    pub(crate) secrets: Arc<[String]>,
+}
+
+impl std::fmt::Debug for Transport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Transport").finish_non_exhaustive()
+    }
+}
 
 impl HttpConnector for Transport {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
@@ -62,13 +72,16 @@ impl HttpService for Transport {
             .map(ToString::to_string)
             .unwrap_or_default();
         let (is_post, is_for_store) = (request.method() == Method::POST, is_for_store(&request));
-        let outcome = self.0.send(request, MAX_READ_BYTES);
+        let sent_secrets = store_message::secrets_of(&request);
+        let rejection =
+            |response| rejection(response, is_post, self.secrets.iter().chain(&sent_secrets));
+        let outcome = self.client.send(request, MAX_READ_BYTES);
         LAST_FAILURE.set(match &outcome {
-            Ok(response) if is_for_store => rejection(response, is_post).map(Failure::Rejected),
+            Ok(response) if is_for_store => rejection(response).map(Failure::Rejected),
             Ok(response) if response.status().is_success() => None,
             Ok(response) => Some(Failure::Credentials {
                 server,
-                cause: format!("HTTP {}", response.status()),
+                cause: rejection(response).unwrap_or_default().to_string(),
             }),
             Err(error) if is_for_store => Some(Failure::Transfer {
                 server,
@@ -116,7 +129,11 @@ fn contents(mut body: HttpRequestBody) -> Bytes {
 }
 
 /// A bulk deletion or the completion of an upload may report errors in the body of a successful response.
-fn rejection(response: &Response<Bytes>, is_post: bool) -> Option<Rejection> {
+fn rejection<'a>(
+    response: &Response<Bytes>,
+    is_post: bool,
+    secrets: impl Iterator<Item = &'a String>,
+) -> Option<Rejection> {
     let is_success = response.status().is_success();
     if is_success && !is_post {
         return None;
@@ -143,7 +160,13 @@ fn rejection(response: &Response<Bytes>, is_post: bool) -> Option<Rejection> {
             .duration_since(date)
             .unwrap_or_else(|ahead| ahead.duration())
     });
+    // The response to a bulk deletion has a message for each key.
+    let start = code
+        .filter(|_| is_success)
+        .and_then(|code| body.find(&format!("<Code>{code}<")));
+    let error = start.and_then(|start| body.get(start..)).unwrap_or(&body);
     Some(Rejection {
+        message: store_message::extract(error, secrets),
         status: response.status().as_u16(),
         code: code.unwrap_or_default().to_owned(),
         region: region.map(str::to_owned),
