@@ -184,14 +184,26 @@ pub fn any_impaired(image: &MetadataImage) -> bool {
     reported.any(|broker| directories(broker).any(DiskHealth::is_impaired))
 }
 
-/// Whether the directory is far slower than every directory of some other active broker.
-pub fn has_faster_peer(image: &MetadataImage, node: NodeId, directory: DirectoryId) -> bool {
-    let Some(broker) = image.broker(node) else {
-        return false;
-    };
-    let own = DiskHealth::of_directory(broker, directory);
-    let mut peers = image.brokers().filter(|peer| peer.id != node);
-    peers.any(|peer| peer.is_active() && directories(peer).all(|it| own.is_far_slower_than(it)))
+/// Whether clients are better off without this broker: in-sync replicas on far faster disks can serve its slow partitions. A partition
+/// whose other in-sync replicas are all slow too rules that out, because each of those brokers would otherwise conclude the same.
+pub fn has_faster_peer(image: &MetadataImage, node: NodeId) -> bool {
+    let states = image.topics().flat_map(|topic| topic.partitions());
+    let held = states.filter(|(_, state)| state.replicas.contains(&node));
+    let mut is_replaceable = held.filter_map(|(_, state)| {
+        let own = DiskHealth::of_replica(image, state, node);
+        if own.speed < Speed::Recovering {
+            return None;
+        }
+        let peers = state
+            .isr
+            .iter()
+            .filter(|peer| **peer != node && image.may_lead(state, **peer));
+        let healths = peers.map(|peer| DiskHealth::of_replica(image, state, *peer));
+        healths
+            .map(|peer| peer.room == Room::Enough && own.is_far_slower_than(peer))
+            .max()
+    });
+    is_replaceable.next() == Some(true) && is_replaceable.all(|replaceable| replaceable)
 }
 
 /// Whether waiting for this replica's flushes is pointless.

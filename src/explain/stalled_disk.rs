@@ -23,7 +23,9 @@ pub fn explain(broker: i32, disk: &StalledDisk) -> Finding {
         true => {
             "the broker is not ready; in-sync replicas on faster disks, if any, serve the partitions"
         }
-        false => "no other broker has a much faster disk, so the partitions stay here",
+        false => {
+            "no in-sync replica with a much faster disk can take over every partition, so the broker stays ready"
+        }
     };
     let (state, next) = match disk.is_recovering {
         true => (

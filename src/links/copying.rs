@@ -67,6 +67,10 @@ impl Followed {
     /// The position to send to the source.
     fn told(&mut self, position: Position) -> Position {
         self.here = position.leader_epoch;
+        self.for_source(position)
+    }
+
+    fn for_source(&self, position: Position) -> Position {
         Position {
             leader_epoch: self.leader.1,
             last_fetched_epoch: match self.knows_epochs {
@@ -464,8 +468,20 @@ impl Copying {
         }
     }
 
+    /// Takes the position from the log again if the two disagree, and returns whether they did.
+    fn realign(&mut self, key: FollowedPartition) -> bool {
+        if let Some(followed) = self.followed.get(&key)
+            && let Some(broker) = self.brokers.get_mut(&followed.leader.0)
+            && let Some(position) = followed.partition.mirrored_position()
+        {
+            return broker.fetcher.realign(key, followed.for_source(position));
+        }
+        false
+    }
+
     fn take_partition(&mut self, key: FollowedPartition, data: PartitionData, work: &mut Work) {
-        let Some(followed) = self.followed.get(&key) else {
+        let is_stale = self.realign(key);
+        let Some(followed) = self.followed.get(&key).filter(|_| !is_stale) else {
             return;
         };
         let broker = self.brokers.get(&followed.leader.0);

@@ -84,6 +84,20 @@ impl Fetcher {
         }
     }
 
+    /// Continues from `log` if the partition's log does not end where this fetcher believes. Returns true in that case; the response
+    /// to a fetch from the stale position must then be discarded.
+    #[doc(hidden)]
+    pub fn realign(&mut self, partition: FollowedPartition, log: Position) -> bool {
+        let followed = self.followed.get(&partition);
+        let believed = followed.and_then(|followed| followed.told.or(followed.position));
+        let end = |position: Position| (position.offset, position.last_fetched_epoch);
+        let is_stale = believed.is_some_and(|believed| end(believed) != end(log));
+        if is_stale {
+            self.follow(partition, log);
+        }
+        is_stale
+    }
+
     /// Where the leader takes a partition to be.
     pub fn asked(&self, partition: FollowedPartition) -> Option<Position> {
         self.followed.get(&partition)?.told
@@ -265,6 +279,34 @@ mod tests {
         fetcher.answered(77);
         fetcher.unfollow(partition(2));
         assert_eq!(fetcher.next_fetch(Tick(0)), None);
+    }
+
+    #[test]
+    fn a_position_that_disagrees_with_the_log_is_replaced() {
+        let other_epoch = Position {
+            last_fetched_epoch: LeaderEpoch(3),
+            ..at(5)
+        };
+        for (log, is_stale) in [
+            (at(5), false),
+            (at(9), true),
+            (at(2), true),
+            (other_epoch, true),
+        ] {
+            for is_resting in [false, true] {
+                let mut fetcher = Fetcher::default();
+                fetcher.follow(partition(1), at(5));
+                fetcher.next_fetch(Tick(0));
+                fetcher.answered(7);
+                if is_resting {
+                    fetcher.refused(partition(1), Tick(0));
+                }
+                assert_eq!(fetcher.realign(partition(1), log), is_stale);
+                assert!(!fetcher.realign(partition(2), log), "not followed");
+                fetcher.next_fetch(Tick(100));
+                assert_eq!(fetcher.asked(partition(1)), Some(log));
+            }
+        }
     }
 
     #[test]

@@ -259,8 +259,8 @@ impl Replicas {
         })
     }
 
-    /// The replica in a consumer's rack that is furthest, of those that have the offset which is asked for; `None` where the
-    /// leader itself is in it, or nobody (KIP-392).
+    /// The in-sync follower or observer in a consumer's rack that is furthest ahead and has the offset on its disk (KIP-392). `None` if
+    /// the leader is in that rack, or if no such replica exists.
     pub fn nearest(&self, offset: Offset, is_near: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         if is_near(self.leader) {
             return None;
@@ -268,7 +268,13 @@ impl Replicas {
         let has_it = |follower: &&Follower| {
             follower.log_start <= offset && follower.acknowledged.is_some_and(|end| end >= offset)
         };
-        let others = self.followers.iter().chain(&self.observers);
+        let in_sync = self
+            .followers
+            .iter()
+            .filter(|one| self.isr.contains(&one.node));
+        let others = in_sync
+            .chain(&self.observers)
+            .filter(|one| !one.is_damaged());
         let near = others.filter(has_it);
         let near = near.filter(|follower| is_near(follower.node));
         near.max_by_key(|follower| (follower.acknowledged, follower.caught_up))

@@ -18,16 +18,19 @@ use serde_json::{Value, json};
 use super::dohle::{Acks, rdkafka};
 use super::hostile::frame;
 use super::{OnBroker, Run, Test, tools};
-use crate::broker::Broker;
+use crate::broker::{Broker, free_port};
 use crate::client::CLIENTS;
 use crate::driver::Driver;
+use crate::ensemble::{Cluster, Nodes as _};
 use crate::tools::{LOG_DIRS, ok};
-use crate::{paths, wait};
+use crate::{paths, spoken, wait};
 
 pub fn listed() -> Vec<Test> {
     let scenarios: &[(&str, OnBroker)] = &[
         ("one_that_goes_takes_only_its_partitions", goes),
         ("logs_move_between_them_while_they_are_written", moves),
+        ("a_moved_follower_keeps_replicating", moved_follower),
+        ("a_followers_failed_one_delays_no_write", failed_follower),
     ];
     let full = Test::new(
         "log_dirs::a_full_disk_refuses_producers_and_loses_nothing",
@@ -61,10 +64,14 @@ pub(super) struct Mount(pub(super) PathBuf);
 
 impl Mount {
     pub(super) fn new(name: &str) -> Result<Self> {
+        Self::of_size(name, 48)
+    }
+
+    pub(super) fn of_size(name: &str, mebibytes: u32) -> Result<Self> {
         let dir = paths::work_dir().join("run").join(name);
         fs::create_dir_all(&dir)?;
         let out = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", "size=48m", "tmpfs"])
+            .args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"])
             .arg(&dir)
             .output()
             .context("mount")?;
@@ -238,6 +245,52 @@ fn two(options: &[&str]) -> Result<(Broker, [PathBuf; 2])> {
     let log_dirs = format!("log.dirs={},{}", a.display(), b.display());
     let broker = Broker::start(&[&[log_dirs.as_str()], options].concat())?;
     Ok((broker, dirs))
+}
+
+/// Broker 1, and broker 2 with two directories. A follower that stops replicating stays in the ISR, and so blocks `acks=all`.
+fn leader_and_follower() -> Result<(Cluster, Broker, [PathBuf; 2])> {
+    let cluster = Cluster::start(1, &["replica.lag.time.max.ms=600000"])?;
+    let dirs = ["a", "b"].map(|name| cluster.node_dir(2).join(name));
+    let log_dirs = format!("log.dirs={},{}", dirs[0].display(), dirs[1].display());
+    let follower = cluster.join(2, free_port()?, &[&log_dirs])?;
+    Ok((cluster, follower, dirs))
+}
+
+fn moved_follower(_shared: &str) -> Result<()> {
+    let (cluster, follower, dirs) = leader_and_follower()?;
+    let (at, partitions) = (cluster.address(1), Vec::from_iter(0..12));
+    let assignment = |index| json!({"partition_index": index, "broker_ids": [1, 2]});
+    let assignments: Vec<Value> = partitions.iter().map(assignment).collect();
+    let topic = json!({"name": "t", "num_partitions": -1, "replication_factor": -1, "assignments": assignments});
+    spoken::settled(&at, "CreateTopics", 7, &json!({"topics": [topic]}))?;
+    let (acks, mut next) = (Acks::default(), 0);
+    let producer = producer(&at, &acks)?;
+    load(&producer, "t", 12, &mut next, || Ok(acks.count() > 50))?;
+    for to in dirs.iter().cycle().take(12) {
+        alter(&follower.address, to, "t", &partitions)?;
+        load(&producer, "t", 12, &mut next, || {
+            Ok(partitions.iter().all(|index| lies_in(to, "t", *index)))
+        })?;
+    }
+    producer.flush(Timeout::After(wait::SOON))?;
+    let log = fs::read_to_string(follower.log())?;
+    ensure!(!log.contains("failed to append"), "{log}");
+    acks.none_failed()
+}
+
+fn failed_follower(_shared: &str) -> Result<()> {
+    let (cluster, _follower, [_, second]) = leader_and_follower()?;
+    let (at, record) = (cluster.address(1), spoken::values("record", 1));
+    for topic in ["x", "y"] {
+        spoken::create(&at, topic, &[1, 2], &[("min.insync.replicas", "1")])?;
+        spoken::write(&at, topic, -1, &record)?;
+    }
+    let affected = if lies_in(&second, "x", 0) { "x" } else { "y" };
+    fs::rename(&second, second.with_extension("gone"))?;
+    spoken::shown(&at, affected, |partition| partition.in_sync == 1)?;
+    // Time for another fetch, which makes the idle replica look caught up.
+    std::thread::sleep(Duration::from_secs(1));
+    spoken::write(&at, affected, -1, &record)
 }
 
 fn lies_in(dir: &Path, topic: &str, partition: i32) -> bool {

@@ -33,6 +33,11 @@ pub fn listed() -> Vec<Test> {
         .needs(&["java", "javac", "mvn"])
         .ours_only(),
         Test::new("replication::an_observer_serves_its_rack", observer).ours_only(),
+        Test::new(
+            "replication::only_in_sync_followers_serve_their_rack",
+            lagging_follower,
+        )
+        .ours_only(),
     ]
 }
 
@@ -142,6 +147,49 @@ fn disturb(cluster: &Cluster) -> Result<Vec<Instant>> {
         wait_until_in_sync(cluster, "by-java")?;
     }
     Ok(killed)
+}
+
+fn lagging_follower(_shared: &str) -> Result<()> {
+    use crate::spoken::{self, ask, shown};
+    use serde_json::json;
+
+    const THROTTLE: &str = "leader.replication.throttled.rate";
+    let selector =
+        "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector";
+    let cluster = Cluster::start(1, &[selector, "broker.rack=near"])?;
+    let options = ["broker.rack=far", "replica.fetch.max.bytes=1000"];
+    let mut follower = cluster.join(2, free_port()?, &options)?;
+    let (leader, at_follower) = (cluster.address(1), follower.address.clone());
+    let options = [
+        ("min.insync.replicas", "1"),
+        ("leader.replication.throttled.replicas", "*"),
+    ];
+    spoken::create(&leader, "t", &[1, 2], &options)?;
+    let fetch = |address: &str, rack: &str| {
+        let topics = json!([{"topic": "t", "partitions": [{"partition_max_bytes": 1000}]}]);
+        let request = json!({"rack_id": rack, "topics": topics});
+        anyhow::Ok(ask(address, "Fetch", 11, &request)?["responses"][0]["partitions"][0].take())
+    };
+    follower.end(Signal::TERM)?;
+    shown(&leader, "t", |partition| partition.in_sync == 1)?;
+    spoken::write(&leader, "t", -1, &vec!["x".repeat(2000); 30])?;
+    crate::requests::set_broker_config(&leader, 1, THROTTLE, "1", wait::SOON)?;
+    follower.launch()?;
+    wait::until("the follower has the first record", wait::SOON, || {
+        Ok(fetch(&at_follower, "")?["records"].is_array().then_some(()))
+    })?;
+    let result = fetch(&leader, "far")?;
+    ensure!(
+        result["records"].is_array(),
+        "the leader redirects: {result}"
+    );
+    let result = fetch(&at_follower, "far")?;
+    ensure!(result["error_code"] == "NOT_LEADER_OR_FOLLOWER", "{result}");
+    crate::requests::set_broker_config(&leader, 1, THROTTLE, "1000000000", wait::SOON)?;
+    wait::until("the follower serves its rack", wait::SOON, || {
+        let is_preferred = fetch(&leader, "far")?["preferred_read_replica"] == 2;
+        Ok((is_preferred && fetch(&at_follower, "far")?["records"].is_array()).then_some(()))
+    })
 }
 
 /// A fourth node copies everything for consumers beside it, and nothing waits for it.

@@ -176,7 +176,23 @@ fn a_report_cordons_nothing_and_survives_a_snapshot_but_no_restart() {
         entry, "646f686c-652e-6469-736b-7374629f300c",
         "the format is pinned"
     );
-    assert!(has_faster_peer(&image, NodeId(3), broker.directories[0]));
+    assert!(has_faster_peer(&image, NodeId(3)));
     restarted(&mut image, 3, broker.directories.clone());
     assert!(!any_impaired(&image));
+}
+
+#[test]
+fn only_a_broker_that_can_take_over_counts_as_a_faster_peer() {
+    const SLOW: DiskHealth = timed(Speed::Stalled, 9);
+    let mut image = cluster_of(&[(1, None), (2, None), (3, None), (4, None)]);
+    partition_of(&mut image, &[1, 2, 3], &[1, 2, 3], 1);
+    let outpaced = |image: &MetadataImage| [1, 2, 3].map(|id| has_faster_peer(image, NodeId(id)));
+    for level in [timed(Speed::Slow, 9), SLOW] {
+        (1..=3).for_each(|node| reports(&mut image, node, level));
+    }
+    assert_eq!(outpaced(&image), [false; 3], "broker 4 is idle");
+    crate::testing::make(&mut image, vec![crate::testing::topic("everywhere", 1, 4)]);
+    assert_eq!(outpaced(&image), [false; 3], "broker 4 has another topic");
+    reports(&mut image, 3, HEALTHY);
+    assert_eq!(outpaced(&image), [true, true, false]);
 }

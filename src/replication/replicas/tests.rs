@@ -220,6 +220,14 @@ fn a_consumer_reads_in_its_own_rack_where_its_records_are() {
     assert_eq!(nearest(10, &[2]), Some(2));
     assert_eq!(nearest(5, &[1, 2]), None);
     assert_eq!(nearest(5, &[]), None);
+    replicas.committed(&state(&[1, 2, 3], &[1, 2], 1), Tick(2));
+    let near = |node: NodeId| node.0 > 1;
+    assert_eq!(
+        replicas.nearest(Offset(5), near),
+        Some(NodeId(2)),
+        "3 has left the ISR"
+    );
+    assert_eq!(replicas.nearest(Offset(12), near), None);
 }
 
 #[test]

@@ -23,6 +23,7 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, PartitionId, TopicId, Zxid};
 use dohle_controller::cluster_events::Partitions;
 use dohle_controller::command::{AlterPartition, Command, InSyncReplica, PartitionIsr, Reply};
+use dohle_controller::delta::MetadataDelta;
 use dohle_controller::disk_health;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::node_list::NodeList;
@@ -45,8 +46,8 @@ pub struct IsrChanges {
     lease: Arc<HeldLease>,
     /// Brokers that are known and not there.
     away: Mutex<NodeList>,
-    /// The current metadata, but only while it reports an impaired disk.
-    impaired: ArcSwapOption<MetadataImage>,
+    /// The current metadata, for the state of the other brokers' disks.
+    image: ArcSwapOption<MetadataImage>,
     /// Until when clients are told of those that have died; `None` before anybody was seen.
     died: Mutex<Option<BTreeMap<NodeId, Tick>>>,
     due: Mutex<IndexMap<(TopicId, PartitionId), Arc<Partition>>>,
@@ -94,7 +95,7 @@ impl IsrChanges {
             followers_serve,
             lease: Arc::default(),
             away: Mutex::new([].into()),
-            impaired: ArcSwapOption::empty(),
+            image: ArcSwapOption::empty(),
             died: Mutex::default(),
             due: Mutex::default(),
             added: Notify::new(),
@@ -173,27 +174,34 @@ impl IsrChanges {
         self.away.lock().contains(&node)
     }
 
-    /// Called with every commit.
-    pub(crate) fn see_disk_health(&self, image: &MetadataImage) {
-        if disk_health::any_impaired(image) {
-            self.impaired.store(Some(Arc::new(image.clone())));
-        } else if self.impaired.load().is_some() {
-            self.impaired.store(None);
-        }
+    /// Called with every commit. Returns whether a broker has lost a log directory.
+    pub(crate) fn see_disks(&self, image: &MetadataImage, delta: &MetadataDelta) -> bool {
+        let before = self.image.swap(Some(Arc::new(image.clone())));
+        let online = |image: &MetadataImage, id| image.broker(id).map(|it| it.directories.len());
+        before.is_some_and(|before| {
+            let mut changed = delta.brokers.iter();
+            changed.any(|id| online(image, *id) < online(&before, *id))
+        })
     }
 
-    /// Whether the controller keeps a replica out of the ISR because of its disk.
+    /// Whether the controller keeps a replica out of the ISR because its disk is slow, full or offline.
     pub(crate) fn is_sidelined(
         &self,
         (topic, index): (TopicId, PartitionId),
         node: NodeId,
         min_insync: i32,
     ) -> bool {
-        self.impaired.load().as_deref().is_some_and(|image| {
+        self.image.load().as_deref().is_some_and(|image| {
             let state = image.topic_by_id(topic).and_then(|it| it.partition(index));
             state.is_some_and(|state| {
                 let min_isr = usize::try_from(min_insync).unwrap_or(1);
-                disk_health::is_sidelined(image, state, node, min_isr.min(state.replicas.len()))
+                !image.is_in_online_dir(state, node)
+                    || disk_health::is_sidelined(
+                        image,
+                        state,
+                        node,
+                        min_isr.min(state.replicas.len()),
+                    )
             })
         })
     }

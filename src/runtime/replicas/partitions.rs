@@ -277,7 +277,7 @@ impl Partitions {
         self.apply_configs(image, delta, &configs, |before, after| {
             after.is_stricter_than(before)
         });
-        self.isr_changes.see_disk_health(image);
+        let has_lost_disk = self.isr_changes.see_disks(image, delta);
         let has_one_gone = !delta.brokers.is_empty() && self.isr_changes.see_who_is_away(image);
         // First: another topic may have the name of one of them by now.
         let mut has_deleted = false;
@@ -321,7 +321,7 @@ impl Partitions {
                 self.isr_changes.elected_uncleanly(&topic.name, *index);
             }
         }
-        if has_one_gone {
+        if has_one_gone || has_lost_disk {
             self.all().iter().for_each(Partition::go_on_without);
         }
         self.apply_configs(image, delta, &configs, |_, _| true);

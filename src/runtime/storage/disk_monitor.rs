@@ -67,7 +67,7 @@ impl Progress {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DiskStatus {
     pub(crate) health: DiskHealth,
-    /// Far slower than another broker's disks, or unresponsive. The readiness probe fails.
+    /// Far slower than the disks of its partitions' other replicas, or unresponsive. The readiness probe fails.
     pub(crate) is_degraded: bool,
     /// The duration of the last probe, or of the running one if that is longer.
     pub(crate) probe_ms: u64,
@@ -243,9 +243,9 @@ impl Watchdog<'_> {
                 (status.health.speed, status.health.level) = detector.on_tick(in_progress, now);
                 status.probe_ms = detector.probe_ms();
                 status.is_degraded = match status.health.speed {
-                    Speed::Stalled => detector.is_unresponsive() || is_outpaced(node, place),
+                    Speed::Stalled => detector.is_unresponsive() || is_outpaced(node),
                     // Equally slow disks do not recover at the same moment.
-                    Speed::Recovering => before.is_degraded && is_outpaced(node, place),
+                    Speed::Recovering => before.is_degraded && is_outpaced(node),
                     Speed::Normal | Speed::Slow => false,
                 };
             }
@@ -355,9 +355,9 @@ pub(crate) fn any_slow(node: &Node) -> bool {
 }
 
 /// Whether other brokers do better. If the ensemble does not hear this node, the stalled disk is the likely cause.
-fn is_outpaced(node: &Node, place: &Place) -> bool {
-    let has_faster_peer = |id| disk_health::has_faster_peer(&node.newest_metadata(), node.id, id);
-    !node.metadata.lease().is_heard() || place.id().is_some_and(has_faster_peer)
+fn is_outpaced(node: &Node) -> bool {
+    !node.metadata.lease().is_heard()
+        || disk_health::has_faster_peer(&node.newest_metadata(), node.id)
 }
 
 fn log_change(dir: &LogDir, before: Speed, status: &DiskStatus) {

@@ -75,7 +75,11 @@ impl Reader<'_> {
         let (ctx, rack, replica) = (self.ctx, rack_of(self.request), self.request.replica_id);
         let target = |(key, request): (FetchKey, FetchPartition)| {
             let partition = locate(ctx, &key, replica)
-                .and_then(|found| follower_of(ctx, found, replica, &request));
+                .and_then(|found| follower_of(ctx, found, replica, &request))
+                .and_then(|found| match rack {
+                    Some(_) => require_in_sync(ctx, found),
+                    None => Ok(found),
+                });
             FetchTarget {
                 preferred: nearest(ctx, &rack, &partition, request.fetch_offset),
                 partition,
@@ -99,6 +103,19 @@ fn may_read(ctx: &RequestContext, topic: &str, replica: NodeId) -> bool {
 fn rack_of(request: &FetchRequest) -> Option<String> {
     let consumer = request.replica_id.0 < 0 && !request.rack_id.is_empty();
     consumer.then(|| request.rack_id.to_string())
+}
+
+/// Sends a consumer back to the leader once the follower that it was redirected to has left the ISR. Observers are never in the ISR.
+fn require_in_sync(
+    ctx: &RequestContext,
+    partition: Arc<Partition>,
+) -> Result<Arc<Partition>, ErrorCode> {
+    let (image, me) = (ctx.node.metadata(), ctx.node.id);
+    let state = image.partition(&partition.topic, partition.index);
+    match state.is_some_and(|state| state.replicas.contains(&me) && !state.isr.contains(&me)) {
+        true => Err(ErrorCode::NotLeaderOrFollower),
+        false => Ok(partition),
+    }
 }
 
 fn nearest(

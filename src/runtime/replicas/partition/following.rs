@@ -204,7 +204,7 @@ impl Partition {
         };
         if durable < log_end {
             self.queue_flush(&mut state, true);
-            // While a log moves between directories, two fetchers may briefly follow it.
+            // After a move between directories, the previous fetcher may still be listening.
             let other = state.flush_listener.replace(Arc::clone(listener));
             if let Some(other) = other.filter(|other| !Arc::ptr_eq(other, listener)) {
                 other.notify_one();
@@ -219,8 +219,22 @@ impl Partition {
         sent: FromLeader<'_>,
         now: TimestampMs,
     ) -> Result<(Position, Option<OnDisk>), FollowError> {
+        self.append_fetched(sent, None, now)
+    }
+
+    /// The same, but only if the log still ends at `fetch_offset`. The log itself accepts gaps, because compaction leaves them, so a
+    /// response that was requested before a truncation would skip records.
+    pub(crate) fn append_fetched(
+        self: &Arc<Self>,
+        sent: FromLeader<'_>,
+        fetch_offset: Option<Offset>,
+        now: TimestampMs,
+    ) -> Result<(Position, Option<OnDisk>), FollowError> {
         let mut state = self.state.lock();
         state.follows(sent.leader_epoch)?;
+        if fetch_offset.is_some_and(|offset| offset != state.log.log_end_offset()) {
+            return Err(FollowError::Stale);
+        }
         state.check_settled().map_err(|_| FollowError::Stale)?;
         if !sent.records.is_empty() && self.lacks_room_to_follow(&state) {
             // The leader's log start still applies: it frees space.

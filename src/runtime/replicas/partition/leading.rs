@@ -421,7 +421,10 @@ impl Partition {
     ) -> Option<NodeId> {
         let state = self.state.lock();
         let replicas = &state.replicated.as_ref()?.replicas;
-        replicas.nearest(offset, is_near)
+        let now = monotonic_clock();
+        replicas.nearest(offset, |node| {
+            replicas.is_in_sync(node, now) && is_near(node)
+        })
     }
 
     /// Whether it lacks in-sync replicas, and whether so many that `acks=all` is not answered; both false where another node leads. While the ensemble does not

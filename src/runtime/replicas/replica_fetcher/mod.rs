@@ -2,11 +2,14 @@
 //!
 //! Owned by the thread that applies commits, which notifies the tasks of changes. Tasks are started on demand, up to `num.replica.fetchers`
 //! per leader. This module only distributes partitions among the tasks.
+//!
+//! Invariant: within a leadership term, one task at a time changes a partition's log. When a partition moves to another task, the new task
+//! starts only after the old one has released it. Across terms, the leader epoch rejects the old task's changes.
 
 mod task;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -40,6 +43,34 @@ enum Change {
     /// What it reports to its leader has changed, though its log has not.
     ReportAgain(FollowedPartition),
     Unfollow(FollowedPartition),
+    /// Like `Unfollow`, but another task is waiting for the partition.
+    Release(Handover),
+}
+
+/// The transfer of a partition between two tasks that fetch from the same leader.
+#[derive(Debug)]
+struct Handover {
+    table: Weak<Mutex<Table>>,
+    partition: Arc<Partition>,
+    reign: LeaderEpoch,
+}
+
+impl Handover {
+    fn key(&self) -> FollowedPartition {
+        (self.partition.topic_id, self.partition.index)
+    }
+
+    /// Called by the old task. The partition goes to the task that it is assigned to by now.
+    fn complete(self) {
+        let (Some(table), key) = (self.table.upgrade(), self.key()) else {
+            return;
+        };
+        let mut table = table.lock();
+        if table.handovers.get(&key) == Some(&self.reign) {
+            table.handovers.remove(&key);
+            table.send(key, Change::Follow(self.partition));
+        }
+    }
 }
 
 /// A leader, and which of the tasks that fetch from it.
@@ -51,6 +82,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 struct Table {
     tasks: HashMap<TaskId, mpsc::UnboundedSender<Change>>,
     followed: HashMap<FollowedPartition, AssignedState>,
+    /// The partitions that their previous task has not released yet, with the leadership term.
+    handovers: HashMap<FollowedPartition, LeaderEpoch>,
     running: JoinSet<()>,
     is_stopped: bool,
 }
@@ -78,7 +111,7 @@ pub struct FetcherParts {
 pub struct ReplicaFetchers {
     parts: FetcherParts,
     runtime: Handle,
-    table: Mutex<Table>,
+    table: Arc<Mutex<Table>>,
 }
 
 impl ReplicaFetchers {
@@ -87,7 +120,7 @@ impl ReplicaFetchers {
         Self {
             parts,
             runtime: Handle::current(),
-            table: Mutex::default(),
+            table: Arc::default(),
         }
     }
 
@@ -146,25 +179,44 @@ impl ReplicaFetchers {
                 reign: state.reign(),
                 epoch: state.leader_epoch,
             };
-            let change = match table.followed.get(&key) {
-                Some(known) if *known == told => continue,
-                Some(known) if known.task != task => {
-                    table.unfollow(key);
-                    Change::Follow(partition)
-                }
-                Some(known) if known.reign == told.reign => Change::GoOn(partition),
-                _ => Change::Follow(partition),
-            };
-            table.followed.insert(key, told);
-            let sender = table.tasks.entry(task).or_insert_with(|| {
-                let (sender, changes) = mpsc::unbounded_channel();
-                let task = Task::new(self.parts.clone(), task, changes);
-                table.running.spawn_on(task.run(), &self.runtime);
-                sender
-            });
-            // A task runs until `stop`.
-            let _ = sender.send(change);
+            self.assign(table, partition, told);
         }
+    }
+
+    fn assign(&self, table: &mut Table, partition: Arc<Partition>, told: AssignedState) {
+        let key = (partition.topic_id, partition.index);
+        let known = table.followed.get(&key).copied();
+        if known == Some(told) {
+            return;
+        }
+        table.tasks.entry(told.task).or_insert_with(|| {
+            let (sender, changes) = mpsc::unbounded_channel();
+            let task = Task::new(self.parts.clone(), told.task, changes);
+            table.running.spawn_on(task.run(), &self.runtime);
+            sender
+        });
+        let is_same_task = known.is_some_and(|known| known.task == told.task);
+        let change = if known.is_none_or(|known| known.reign != told.reign) {
+            table.handovers.remove(&key);
+            if !is_same_task {
+                table.unfollow(key);
+            }
+            Change::Follow(partition)
+        } else if is_same_task {
+            Change::GoOn(partition)
+        } else {
+            let handover = Handover {
+                table: Arc::downgrade(&self.table),
+                partition,
+                reign: told.reign,
+            };
+            table.send(key, Change::Release(handover));
+            table.handovers.insert(key, told.reign);
+            table.followed.insert(key, told);
+            return;
+        };
+        table.followed.insert(key, told);
+        table.send(key, change);
     }
 
     /// Each log directory has its own tasks, so that a slow disk does not pause the fetches for other disks.
@@ -192,14 +244,10 @@ impl ReplicaFetchers {
         self.tell(partition, Change::Recopy(Arc::clone(partition)));
     }
 
-    /// Does nothing if the partition is not followed.
     fn tell(&self, partition: &Partition, change: Change) {
-        let table = self.table.lock();
-        let told = table.followed.get(&(partition.topic_id, partition.index));
-        if let Some(sender) = told.and_then(|told| table.tasks.get(&told.task)) {
-            // A task runs until `stop`.
-            let _ = sender.send(change);
-        }
+        self.table
+            .lock()
+            .send((partition.topic_id, partition.index), change);
     }
 
     /// Cancels all tasks, and starts no new ones.
@@ -222,12 +270,22 @@ impl ReplicaFetchers {
 }
 
 impl Table {
-    fn unfollow(&mut self, partition: FollowedPartition) {
-        if let Some(told) = self.followed.remove(&partition)
-            && let Some(sender) = self.tasks.get(&told.task)
-        {
-            let _ = sender.send(Change::Unfollow(partition));
+    /// Does nothing if the partition is not followed. Nor during a handover, which ends with the new task reading the partition's state.
+    fn send(&self, partition: FollowedPartition, change: Change) {
+        let told = self
+            .followed
+            .get(&partition)
+            .filter(|_| !self.handovers.contains_key(&partition));
+        if let Some(sender) = told.and_then(|told| self.tasks.get(&told.task)) {
+            // A task runs until `stop`.
+            let _ = sender.send(change);
         }
+    }
+
+    fn unfollow(&mut self, partition: FollowedPartition) {
+        self.send(partition, Change::Unfollow(partition));
+        self.followed.remove(&partition);
+        self.handovers.remove(&partition);
     }
 }
 

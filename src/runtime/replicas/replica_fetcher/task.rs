@@ -37,6 +37,8 @@ const RECONNECT_AFTER: Duration = Duration::from_millis(50);
 const GATHER: Duration = Duration::from_millis(3);
 /// A leader answers a little later than it was asked to wait.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+/// How often all positions are compared with their logs. A partition with a response is compared at once.
+const REALIGN_EVERY_MS: i64 = 2_000;
 const PIPELINE_TAG: i32 = durable_offsets::TAG.cast_signed();
 
 impl Asks for FetchRequest {
@@ -97,12 +99,17 @@ impl Task {
 
     /// The task's life: as long as somebody may tell it of partitions.
     pub(super) async fn run(mut self) {
+        let mut realign_at = Tick(0);
         loop {
             while let Ok(change) = self.changes.try_recv() {
                 self.take(change);
             }
             if !self.to_recopy.is_empty() {
                 self.recopy().await;
+            }
+            if monotonic_clock() >= realign_at {
+                self.realign_all();
+                realign_at = monotonic_clock().plus_ms(REALIGN_EVERY_MS);
             }
             if self.connection.is_none() {
                 self.pipeline.on_disconnected();
@@ -157,8 +164,41 @@ impl Task {
                 self.partitions.remove(&key);
                 self.pipeline.forget(key);
                 self.fetcher.unfollow(key);
+                self.to_recopy
+                    .retain(|log| (log.topic_id, log.index) != key);
+            }
+            Change::Release(handover) => {
+                self.take(Change::Unfollow(handover.key()));
+                handover.complete();
             }
         }
+    }
+
+    /// Takes the position from the log again if the two disagree, and returns whether they did.
+    fn realign(&mut self, key: FollowedPartition, partition: &Partition) -> bool {
+        let Some(position) = partition.position() else {
+            // The partition is closed, or led here. A fetch would claim records that this replica cannot serve.
+            self.pipeline.forget(key);
+            self.fetcher.unfollow(key);
+            return true;
+        };
+        let is_stale = self.fetcher.realign(key, position);
+        if is_stale {
+            dohle_base::debug!(%partition, offset = position.offset.0, "fetch offset does not match the log end; continuing from the log end");
+            self.pipeline.track(key, position, 0);
+        }
+        is_stale
+    }
+
+    /// An idle partition gets no response that would reveal a stale position.
+    fn realign_all(&mut self) {
+        let partitions = std::mem::take(&mut self.partitions);
+        long_work::for_partitions(partitions.len(), || {
+            for (key, partition) in &partitions {
+                self.realign(*key, partition);
+            }
+        });
+        self.partitions = partitions;
     }
 
     /// No fetch is in progress: its records would be appended behind a gap.
@@ -295,7 +335,10 @@ impl Task {
                         continue;
                     }
                 };
-                let is_new = !matches!(change, Change::Unfollow(_) | Change::GoOn(_));
+                let is_new = !matches!(
+                    change,
+                    Change::Unfollow(_) | Change::Release(_) | Change::GoOn(_)
+                );
                 self.take(change);
                 if is_new {
                     tokio::time::sleep(GATHER).await;
@@ -416,6 +459,9 @@ impl Task {
         let Some(asked) = self.fetcher.asked(key) else {
             return;
         };
+        if self.realign(key, &partition) {
+            return;
+        }
         match ErrorCode::from_code(data.error_code) {
             Some(ErrorCode::None) => {}
             Some(ErrorCode::OffsetOutOfRange | ErrorCode::OffsetMovedToTieredStorage) => {
@@ -442,7 +488,7 @@ impl Task {
             let (throttled, bytes) = (partition.throttled(), sent.records.len());
             self.parts.quotas.record(Side::Follower, throttled, bytes);
         }
-        match partition.append_from_leader(sent, wall_clock()) {
+        match partition.append_fetched(sent, Some(asked.offset), wall_clock()) {
             Ok((position, _)) => {
                 self.fetcher.heard(key, sent.high_watermark);
                 self.advance(key, position, sent.records.len());

@@ -76,3 +76,20 @@ fn unflushed_records_are_never_acknowledged() {
         assert_eq!(durable(), expected);
     }
 }
+
+#[test]
+fn a_response_from_before_a_truncation_leaves_no_gap() {
+    let (follower, epoch) = (partition(&[("durable.acks", "false")]), LeaderEpoch(1));
+    let state = PartitionState::alone(NodeId(2), epoch);
+    follower.on_metadata(&state, NodeId(1), &Arc::default());
+    let sent = FromLeader {
+        leader_epoch: epoch,
+        records: &batch(4, 2, 1),
+        high_watermark: Offset(6),
+        log_start: Offset::ZERO,
+    };
+    let append = |offset| follower.append_fetched(sent, Some(Offset(offset)), TimestampMs(0));
+    assert!(matches!(append(4), Err(FollowError::Stale)));
+    assert_eq!(follower.offsets().log_end, Offset::ZERO);
+    assert!(append(0).is_ok(), "the leader's log is compacted");
+}
