@@ -1,10 +1,12 @@
 //! Downloads chunks into a cache of files, from which fetches are served with `sendfile`. `dohle_tiering::cache` decides what to keep.
 //!
 //! The files have no names, so a crash leaves nothing behind. A download outlives the fetch that started it, and is shared by all fetches that need it.
+//! A chunk for which no disk has room stays in memory.
+
+mod disks;
 
 use std::collections::HashMap;
-use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -13,12 +15,13 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 
+use self::disks::{Disks, Medium};
 use crate::limiter::Limiter;
 use crate::store::{Store, blocking};
-use dohle_base::disk::storage::{self, File};
+use dohle_base::disk::storage::File;
 use dohle_log::LogDir;
 use dohle_runtime::monotonic_clock;
-use dohle_tiering::cache::{CachePolicy, Demand};
+use dohle_tiering::cache::{CachePolicy, Demand, MEMORY_BYTES};
 use dohle_tiering::list::Segment;
 use dohle_tiering::table::{BatchIndex, CHUNK_BYTES, Chunk, SegmentTable};
 use dohle_tiering::{ErrorKind, ObjectId, TierError};
@@ -54,6 +57,8 @@ impl Place {
 #[derive(Debug)]
 pub(crate) struct CachedChunk {
     pub(crate) file: Arc<dyn File>,
+    medium: Medium,
+    bytes: u64,
     pub(crate) batches: BatchIndex,
     pub(crate) demand: Demand,
     /// Set by the first fetch, which starts the read-ahead.
@@ -72,10 +77,35 @@ struct State {
     slots: HashMap<ChunkKey, Slot>,
 }
 
+impl Slot {
+    fn bytes_on(&self, medium: Medium) -> Option<u64> {
+        match self {
+            Slot::Ready(chunk) if chunk.medium == medium => Some(chunk.bytes),
+            _ => None,
+        }
+    }
+}
+
+impl State {
+    fn bytes_on(&self, medium: Medium) -> u64 {
+        self.slots
+            .values()
+            .filter_map(|slot| slot.bytes_on(medium))
+            .sum()
+    }
+
+    fn release(&mut self, medium: Medium, bytes: u64) -> Vec<Slot> {
+        let released = self
+            .policy
+            .release(bytes, |key| self.slots.get(key)?.bytes_on(medium));
+        Chunks::evict(self, &released)
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Chunks {
     store: Arc<Store>,
-    log_dirs: Vec<Arc<LogDir>>,
+    disks: Disks,
     downloads: Limiter,
     state: Mutex<State>,
 }
@@ -95,15 +125,37 @@ pub(crate) fn prepare_directory(directory: &str) -> io::Result<()> {
 impl Chunks {
     pub(crate) fn new(store: Arc<Store>, log_dirs: Vec<Arc<LogDir>>) -> Self {
         let capacity = store.config.load().services().remote_log_cache_bytes;
-        Self {
+        let chunks = Self {
+            disks: Disks::new(&store.config.load(), log_dirs),
             store,
-            log_dirs,
             downloads: Limiter::default(),
             state: Mutex::new(State {
                 policy: CachePolicy::new(capacity.unsigned_abs()),
                 slots: HashMap::new(),
             }),
+        };
+        chunks.release_space();
+        chunks
+    }
+
+    /// Evicts chunks from the disks that are short of space, and adjusts the capacity to the remaining room. It blocks on the disks.
+    pub(crate) fn release_space(&self) {
+        let config = self.store.config.load();
+        let (mut used, mut most_room) = (0, 0);
+        // Directories can share a file system. So each is measured after the previous one's evictions, and their room is not added up.
+        for disk in self.disks.all() {
+            let room = self.disks.room(disk, &config);
+            let mut state = self.state.lock();
+            let evicted = (room < 0).then(|| state.release(disk, room.unsigned_abs()));
+            used += state.bytes_on(disk);
+            drop(state);
+            drop(evicted);
+            most_room = room.max(most_room);
         }
+        self.state
+            .lock()
+            .policy
+            .set_disk_space(used + most_room.unsigned_abs());
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -196,8 +248,7 @@ impl Chunks {
                 None => tokio::time::sleep(ADMISSION_RETRY).await,
             }
         }
-        let reason =
-            "the cache is full of data that consumers are reading; increase remote.log.cache.bytes";
+        let reason = "the cache is full of data that consumers are reading; increase remote.log.cache.bytes, or free space on the cache's disk";
         Err(TierError::new(ErrorKind::Local, reason))
     }
 
@@ -208,6 +259,12 @@ impl Chunks {
             state.slots.remove(&place.key());
             return;
         };
+        // The capacity normally ensures this. It is too high for a moment when a disk fills up or fails during downloads.
+        let evicted = (chunk.medium == Medium::Memory).then(|| {
+            let excess =
+                (state.bytes_on(Medium::Memory) + chunk.bytes).saturating_sub(MEMORY_BYTES);
+            state.release(Medium::Memory, excess)
+        });
         let cost = place
             .cost()
             .max(chunk.batches.memory_bytes() * MEMORY_WEIGHT);
@@ -215,25 +272,12 @@ impl Chunks {
         state
             .slots
             .insert(place.key(), Slot::Ready(Arc::clone(chunk)));
-    }
-
-    /// The configured directory, or else the log directory with the most free space.
-    fn directory(&self) -> PathBuf {
-        let configured = self
-            .store
-            .config
-            .load()
-            .services()
-            .remote_log_cache_dir
-            .clone();
-        let online = self.log_dirs.iter().filter(|dir| dir.is_online());
-        let emptiest = online.max_by_key(|dir| dir.space().usable());
-        let fallback = || emptiest.map_or_else(std::env::temp_dir, |dir| dir.path().to_owned());
-        configured.map_or_else(fallback, PathBuf::from)
+        drop(state);
+        drop(evicted);
     }
 
     async fn download(
-        &self,
+        self: &Arc<Self>,
         directory: &str,
         place: Place,
         table: &SegmentTable,
@@ -254,15 +298,19 @@ impl Chunks {
             .store
             .get_chunk(directory, &place.segment, table, place.chunk)
             .await?;
-        let cache = self.directory();
+        let chunks = Arc::clone(self);
         blocking(move || {
-            let written = tempfile::tempfile_in(&cache).and_then(|mut file| file.write_all(&data).map(|()| file));
-            let file = written.map_err(|error| {
-                let message = format!("cannot cache downloaded data in {}: {error}; free space there, or set remote.log.cache.dir", cache.display());
-                TierError::new(ErrorKind::Local, message)
+            let stored = chunks.disks.store(&data, &chunks.store.config.load());
+            let (file, medium) = stored.map_err(|error| {
+                TierError::new(
+                    ErrorKind::Local,
+                    format!("cannot cache downloaded data: {error}"),
+                )
             })?;
             Ok(Arc::new(CachedChunk {
-                file: storage::from_std(file),
+                file,
+                medium,
+                bytes: data.len() as u64,
                 batches: BatchIndex::of(&data),
                 demand,
                 was_read: AtomicBool::new(false),

@@ -405,6 +405,10 @@ impl RemoteLog for Reader {
         }
     }
 
+    fn release_space(&self) {
+        self.chunks.release_space();
+    }
+
     fn max_wait(&self) -> Duration {
         let wait_ms = self.store.config.load().services().remote_fetch_max_wait_ms;
         Duration::from_millis(u64::from(wait_ms.unsigned_abs()))

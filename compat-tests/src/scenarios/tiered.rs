@@ -1,5 +1,6 @@
 //! Tiered storage, end to end. A test uses a folder as its store unless it needs a server's protocol or the proxy.
 
+mod cache;
 mod faults;
 mod fixture;
 mod kill_loop;
@@ -10,8 +11,10 @@ mod stores;
 
 use anyhow::Result;
 
+use super::log_dirs::Mount;
 use super::{Test, only_when_long};
 use crate::object_stores::{AZURITE_NEEDS, S3_NEEDS, Store};
+use crate::paths;
 
 type Named = (&'static str, fn() -> Result<()>);
 type Server = (&'static str, fn() -> Result<Store>, &'static [&'static str]);
@@ -68,5 +71,10 @@ pub fn listed() -> Vec<Test> {
     }
     tests.extend(ON_MINIO.iter().map(|one| test(one).needs(S3_NEEDS)));
     tests.extend(ON_A_FOLDER.iter().map(test));
+    let mut cache = test(&("the_cache_yields_disk_space", cache::yields_space));
+    if let Err(error) = Mount::new(&paths::unique("probe")) {
+        cache.forbidden = Some(format!("no file system can be mounted here ({error:#})"));
+    }
+    tests.push(cache);
     tests.into_iter().map(Test::ours_only).collect()
 }

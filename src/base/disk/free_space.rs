@@ -29,7 +29,8 @@ pub struct MinFree {
 
 impl MinFree {
     /// The larger of those that are set; 0: there is no floor.
-    fn floor(self, total: u64) -> u64 {
+    #[doc(hidden)]
+    pub fn floor(self, total: u64) -> u64 {
         let share = |percent: f64| (total as f64 * percent / 100.0) as u64;
         let bytes = u64::try_from(self.bytes).ok();
         let percent = (self.percent >= 0.0).then(|| share(self.percent));

@@ -50,6 +50,9 @@ pub trait RemoteLog: Debug + Send + Sync {
     /// How long a fetch waits for a download, however short its own limit is.
     fn max_wait(&self) -> Duration;
 
+    /// Deletes cached data from the disks that are running out of space. It blocks on the disks.
+    fn release_space(&self) {}
+
     /// Finds the first record whose timestamp is at least `timestamp`.
     fn search(
         &self,

@@ -54,6 +54,10 @@ pub fn look(partitions: &Partitions, config: &BrokerConfig, since: Duration) -> 
         look_again: LOOK_AT_LEAST_EVERY,
         became_full: false,
     };
+    // First, so that producers are never rejected because of cached data.
+    if let Some(remote) = partitions.remote_log().get() {
+        remote.release_space();
+    }
     for dir in partitions.logs().dirs() {
         // One that fails in it says so itself.
         if let Ok(space) = partitions.logs().space(dir.path()) {
