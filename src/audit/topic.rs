@@ -11,10 +11,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::backlog::{Backlog, RETRY_INTERVAL, WRITE_INTERVAL};
 use dohle_base::error::ErrorCode;
+use dohle_base::internal_topics::{self, Layout};
 use dohle_base::types::{AppendOrigin, NodeId, Offset, PartitionId};
 use dohle_controller::command::{
-    AlterConfigOp, AlterResourceConfigs, ConfigEntry, CreatableTopic, IncrementalAlterConfigs,
-    OpType,
+    AlterConfigOp, AlterResourceConfigs, IncrementalAlterConfigs, OpType,
 };
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::{Command, ConfigResource, Reply};
@@ -121,7 +121,7 @@ impl Writer {
             return false;
         }
         let expected = config.ensemble_voters.len().max(image.brokers().count());
-        let wanted = usize::try_from(config.offsets_topic_replication_factor).unwrap_or(1);
+        let wanted = usize::try_from(layout(&self.node).replication_factor).unwrap_or(1);
         active_brokers(&self.node) < expected.min(wanted)
     }
 
@@ -193,34 +193,12 @@ fn active_brokers(node: &Node) -> usize {
     image.brokers().filter(|broker| broker.is_active()).count()
 }
 
-/// Sets every config whose broker default could delete or reject events, because clients can change those defaults.
-fn configs(node: &Node) -> [(&'static str, String); 8] {
-    let retention_ms = node.config().services().audit_log_topic_retention_ms;
-    [
-        ("cleanup.policy", "delete".to_owned()),
-        ("durable.acks", "true".to_owned()),
-        ("max.message.bytes", "1048588".to_owned()),
-        ("message.timestamp.type", "LogAppendTime".to_owned()),
-        ("min.insync.replicas", "1".to_owned()),
-        ("retention.bytes", "-1".to_owned()),
-        ("retention.ms", retention_ms.to_string()),
-        ("unclean.leader.election.enable", "false".to_owned()),
-    ]
+fn layout(node: &Node) -> Layout {
+    (internal_topics::AUDIT_TOPIC.layout)(&node.config())
 }
 
 async fn create(node: &Node) -> Result<(), String> {
-    let brokers = i16::try_from(active_brokers(node).max(1)).unwrap_or(i16::MAX);
-    let configs = configs(node).map(|(name, value)| ConfigEntry {
-        name: name.into(),
-        value: Some(value.into()),
-    });
-    let topic = CreatableTopic {
-        name: AUDIT_TOPIC.to_owned(),
-        num_partitions: 1,
-        replication_factor: node.config().offsets_topic_replication_factor.min(brokers),
-        assignments: Vec::new(),
-        configs: configs.into(),
-    };
+    let topic = node.creatable_internal_topic(&internal_topics::AUDIT_TOPIC);
     let created = node.make_topic(topic).await;
     created.map_err(|error| format!("cannot create the topic: {error}"))
 }
@@ -230,7 +208,7 @@ async fn configure(node: &Node) -> bool {
     let image = node.metadata();
     let current = image.configs(ConfigResourceType::Topic, AUDIT_TOPIC);
     let mut ops = Vec::new();
-    for (name, value) in configs(node) {
+    for (name, value) in layout(node).configs {
         if current.get(name).is_none_or(|set| set.as_str() != value) {
             ops.push(AlterConfigOp {
                 name: name.into(),

@@ -176,7 +176,8 @@ fn all(asked: &Asked<'_>) -> Result<(), String> {
         let disks = facts::troubled_disks(client).await;
         let tiered = facts::offloading_topics(client, &disks.0).await;
         let of_disks = disk::explain_tiered(&disks.0, &disks.1, &tiered);
-        let findings = cluster::explain_with_disks(&brokers, &partitions, of_disks);
+        let mut findings = cluster::explain_with_disks(&brokers, &partitions, of_disks);
+        findings.extend(facts::missing_replicas(client, None).await);
         let findings = damage::explain(facts::damage_on_brokers(client, &brokers).await, findings);
         let findings = facts::with_low_space(client, &brokers, &disks.0, findings).await;
         let findings = facts::with_retention_hold(client, findings).await;
@@ -189,7 +190,8 @@ fn all(asked: &Asked<'_>) -> Result<(), String> {
 fn partitions(asked_for: &str, asked: &Asked<'_>) -> Result<(), String> {
     tell(asked, async |client| {
         let facts = facts::partitions(client, asked_for).await?;
-        let findings = facts.iter().flat_map(partition::explain).collect();
+        let mut findings: Vec<Finding> = facts.iter().flat_map(partition::explain).collect();
+        findings.extend(facts::missing_replicas(client, Some(asked_for)).await);
         let findings = damage::explain(facts::damage_in_partitions(client, &facts).await, findings);
         let findings = tiers::explain(facts::tier_problems_in(client, &facts).await, findings);
         Ok(behind_quorum(client, findings, partition::well(asked_for)).await)

@@ -174,7 +174,8 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     let disks = hide_topics(facts::troubled_disks(&client).await, viewer);
     let tiered = facts::offloading_topics(&client, &disks.0).await;
     let of_disks = disk::explain_tiered(&disks.0, &disks.1, &tiered);
-    let findings = cluster::explain_with_disks(&brokers, &partitions, of_disks);
+    let mut findings = cluster::explain_with_disks(&brokers, &partitions, of_disks);
+    findings.extend(facts::missing_replicas(&client, None).await);
     let damaged = facts::damage_on_brokers(&client, &brokers).await;
     let findings = with_damage(viewer, damaged, findings);
     let findings = facts::with_low_space(&client, &brokers, &disks.0, findings).await;

@@ -21,17 +21,13 @@ use dohle_base::config::ConfigOverrides;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 
-pub const CONSUMER_OFFSETS: &str = "__consumer_offsets";
-pub const TRANSACTION_STATE: &str = "__transaction_state";
-pub const SHARE_GROUP_STATE: &str = "__share_group_state";
+pub use dohle_base::internal_topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
+
 pub const MAX_NAME_LENGTH: usize = 249;
 
 /// Kept by the coordinators, not by users.
 pub fn is_internal(name: &str) -> bool {
-    matches!(
-        name,
-        CONSUMER_OFFSETS | TRANSACTION_STATE | SHARE_GROUP_STATE
-    )
+    dohle_base::internal_topics::of_coordinator(name).is_some()
 }
 
 /// In Kafka's words when it cannot be a topic's name.

@@ -14,6 +14,8 @@ pub mod diagnostics;
 pub mod disk;
 pub mod group;
 #[doc(hidden)]
+pub mod internal_topics;
+#[doc(hidden)]
 pub mod lag;
 pub mod low_space;
 pub mod partition;

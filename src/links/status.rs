@@ -16,7 +16,6 @@ use dohle_client::ClientError;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::source::{absent, why_taken};
 use dohle_controller::links::{Link, LinkedTopic, MirrorState, Note, Returns, Trouble};
-use dohle_controller::topics::is_internal;
 use dohle_replication::cutover::SourceEnd;
 use dohle_replication::link_lifecycle::blocker::Blocker;
 use dohle_replication::link_lifecycle::sealing;
@@ -198,8 +197,7 @@ async fn ask(node: &Node, link: &Link) -> Result<Asked, String> {
 fn left_behind(image: &MetadataImage, source: &Source) -> Option<String> {
     let names = image.topics().map(|topic| &*topic.name);
     let local = names.filter(|name| {
-        !is_internal(name)
-            && *name != dohle_security::audit_topic::AUDIT_TOPIC
+        dohle_base::internal_topics::may_be_mirrored(name)
             && image.links().topic(name).is_none()
             && source.id(name).is_none()
     });

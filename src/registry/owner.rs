@@ -8,9 +8,9 @@ use crate::peer::{self, PATIENCE};
 use crate::{Registry, unavailable};
 use dohle_base::config::schema_options::{SchemaOptions, WRITABLE};
 use dohle_base::config::topic;
+use dohle_base::internal_topics::SCHEMAS_TOPIC;
 use dohle_controller::command::{
-    AlterConfigOp, AlterResourceConfigs, ConfigEntry, CreatableTopic, IncrementalAlterConfigs,
-    OpType,
+    AlterConfigOp, AlterResourceConfigs, IncrementalAlterConfigs, OpType,
 };
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::{Command, ConfigResource, MetadataImage, Reply};
@@ -46,31 +46,7 @@ pub(crate) fn require_writable(image: &MetadataImage) -> Result<(), Error> {
 
 /// Succeeds if the topic exists afterward, even if another client created it.
 pub(crate) async fn create_topic(node: &Node) -> Result<(), Error> {
-    let live = node
-        .metadata()
-        .brokers()
-        .filter(|broker| broker.is_active())
-        .count();
-    let live = i16::try_from(live.max(1)).unwrap_or(i16::MAX);
-    let configs = [
-        ("cleanup.policy", "compact"),
-        ("durable.acks", "true"),
-        // Room for the largest schema after JSON escaping.
-        ("max.message.bytes", "8388608"),
-        ("unclean.leader.election.enable", "false"),
-        (WRITABLE, "true"),
-    ];
-    let configs = configs.map(|(name, value)| ConfigEntry {
-        name: name.into(),
-        value: Some(value.into()),
-    });
-    let topic = CreatableTopic {
-        name: TOPIC.to_owned(),
-        num_partitions: 1,
-        replication_factor: node.config().offsets_topic_replication_factor.min(live),
-        assignments: Vec::new(),
-        configs: configs.into(),
-    };
+    let topic = node.creatable_internal_topic(&SCHEMAS_TOPIC);
     let created = node.make_topic(topic).await;
     created.map_err(|error| {
         unavailable(format!(

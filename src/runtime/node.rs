@@ -15,7 +15,6 @@ use crate::clients::denials::Denials;
 use crate::clock::wall_clock;
 use crate::coordinators::group_coordinator::GroupCoordinators;
 use crate::coordinators::group_lag::GroupLag;
-use crate::coordinators::internal_topics;
 use crate::coordinators::producer_id_manager::ProducerIdManager;
 use crate::coordinators::share_coordinator::ShareCoordinators;
 use crate::coordinators::share_partitions::SharePartitions;
@@ -332,11 +331,11 @@ impl Node {
 
     /// The settings for creating a topic automatically. Internal topics and those in `create.topics` have their own.
     pub fn creatable_topic(&self, name: &str) -> CreatableTopic {
-        let live = || self.metadata().brokers().filter(|b| b.is_active()).count();
         let config = self.config();
         let declared = dohle_base::config::declared_topics::of(&config);
         let declared = declared.iter().find(|topic| topic.name == name);
-        internal_topics::creatable(name, &config, live)
+        dohle_base::internal_topics::of_coordinator(name)
+            .map(|topic| self.creatable_internal_topic(topic))
             .or_else(|| declared.map(dohle_controller::declared_topics::creatable))
             .unwrap_or_else(|| CreatableTopic::with_defaults(name))
     }

@@ -2,7 +2,7 @@
 
 use crate::{Operation, ResourceType};
 
-pub const AUDIT_TOPIC: &str = "__dohle_audit";
+pub const AUDIT_TOPIC: &str = dohle_base::internal_topics::AUDIT;
 
 /// Whether this operation is forbidden to all clients, including super users.
 pub fn is_forbidden(operation: Operation, (kind, name): (ResourceType, &str)) -> bool {

@@ -21,12 +21,13 @@ const BIRD: &str = r#"{"name":"jackdaw","weight":220}"#;
 const BIRD_SCHEMA: &str = r#"{"type":"record","name":"Bird","fields":[{"name":"name","type":"string"},{"name":"weight","type":"int"}]}"#;
 
 pub fn listed() -> Vec<Test> {
-    let scenarios: [(&str, &[&str], OnBroker); 11] = [
+    let scenarios: [(&str, &[&str], OnBroker); 12] = [
         ("python", &["python3"], python),
         ("node", &["node", "npm"], node),
         ("franz_go", &["go"], franz_go),
         ("validation", &[], validation),
         ("foreign_topic", &[], foreign_topic),
+        ("the_topic_grows_with_the_cluster", &[], growth),
         ("commands", &[], commands::lifecycle),
         ("import", &[], commands::import),
         ("console", &[], commands::console),
@@ -163,6 +164,32 @@ fn validation(_: &str) -> Result<()> {
 }
 
 /// The keys of Confluent, of old Karapace releases, and of Redpanda.
+/// The topic was created on a single broker.
+fn growth(_: &str) -> Result<()> {
+    use crate::ensemble::{Cluster, Nodes as _};
+
+    let cluster = Cluster::start(1, &[])?;
+    let at = cluster.address(1);
+    register(&cluster.http(1), "orders-value", r#""string""#)?;
+    let rebalance = |is_on| {
+        crate::requests::set_broker_config(&at, 1, "auto.rebalance.enable", is_on, wait::SOON)
+    };
+    ensure!(rebalance("false")? == 0, "rebalancing is still enabled");
+    let second = cluster.join(2, crate::broker::free_port()?, &[])?;
+    let explain = || dohle(&second, "explain").unwrap_or_else(|error| format!("{error:#}"));
+    wait::until("the missing replica is reported", wait::SOON, || {
+        Ok(explain()
+            .contains("_schemas has only 1 of 3 replicas")
+            .then_some(()))
+    })?;
+    rebalance("true")?;
+    crate::spoken::shown(&second.address, "_schemas", |partition| {
+        partition.in_sync == 2
+    })?;
+    ensure!(!explain().contains("_schemas"), "{}", explain());
+    Ok(())
+}
+
 fn foreign_topic(_: &str) -> Result<()> {
     let keys = [
         r#"{"keytype":"SCHEMA","subject":"s0","version":1,"magic":1}"#,

@@ -10,8 +10,10 @@ use serde::Serialize;
 use crate::RequestContext;
 use dohle_explain::damage;
 use dohle_explain::diagnostics::{Question, TAG};
+use dohle_explain::internal_topics;
 use dohle_explain::tiers::{self, Query, Subject};
 use dohle_explain::{low_space, stalled_disk, traffic};
+use dohle_runtime::coordinators::internal_topics::missing_replicas;
 use dohle_runtime::monitoring::tiers::remote_usages;
 use dohle_runtime::storage::disk_monitor;
 use dohle_runtime::storage::repairs::status::damaged_replicas;
@@ -36,6 +38,12 @@ pub fn answer(ctx: &RequestContext, asked: &BTreeMap<i32, Bytes>) -> BTreeMap<i3
     {
         let dirs = json(disk_monitor::low_space(&ctx.node));
         fields.extend(dirs.map(|dirs| (low_space::TAG, dirs.into())));
+    }
+    if asked.contains_key(&internal_topics::TAG)
+        && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
+    {
+        let topics = json(missing_replicas(&ctx.node));
+        fields.extend(topics.map(|topics| (internal_topics::TAG, topics.into())));
     }
     if asked.contains_key(&damage::TAG) {
         fields.extend(damaged(ctx).map(|replicas| (damage::TAG, replicas.into())));

@@ -309,7 +309,7 @@ option_table! {
         offsets_retention_check_interval_ms: i64 = "offsets.retention.check.interval.ms" "600000" AtLeast(1), Ms, ReadOnly, [] "How often to check for expired committed offsets.";
         offsets_commit_timeout_ms: i32 = "offsets.commit.timeout.ms" "5000" AtLeast(1), Ms, ReadOnly, [] "How long an offset commit waits for replication before it times out.";
         offsets_topic_num_partitions: i32 = "offsets.topic.num.partitions" "50" AtLeast(1), None, ReadOnly, [] "The number of partitions of __consumer_offsets.";
-        offsets_topic_replication_factor: i16 = "offsets.topic.replication.factor" "3" AtLeast(1), None, ReadOnly, [] "The replication factor of __consumer_offsets, capped at the number of brokers.";
+        offsets_topic_replication_factor: i16 = "offsets.topic.replication.factor" "3" AtLeast(1), None, ReadOnly, [] "The replication factor of __consumer_offsets, _schemas and __dohle_audit, capped at the number of brokers.";
         offsets_topic_compression_codec: i32 = "offsets.topic.compression.codec" "0" Between(0, 4), None, ReadOnly, [] "The compression codec for __consumer_offsets: 0 (none), 1 (gzip), 2 (snappy), 3 (lz4) or 4 (zstd).";
         offsets_topic_segment_bytes: i32 = "offsets.topic.segment.bytes" "104857600" AtLeast(1), Bytes, ReadOnly, [] "The segment size of __consumer_offsets.";
         metadata_log_max_record_bytes_between_snapshots: i64 = "metadata.log.max.record.bytes.between.snapshots" "20971520" AtLeast(1), Bytes, ReadOnly, [] "The amount of data written to the metadata log before a new snapshot is taken.";

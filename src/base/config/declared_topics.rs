@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::topic_policy::{COORDINATOR_TOPICS, TopicRules};
+use super::topic_policy::TopicRules;
 use super::value::{ConfigType, OptionValue, Refusal, trim, without_unit};
 use super::{BrokerConfig, ConfigOverrides, topic};
 
@@ -154,7 +154,7 @@ fn check_name(name: &str) -> Result<(), String> {
             "a topic name consists of 1 to {MAX_NAME_LENGTH} ASCII letters, digits, dots, underscores and dashes"
         ));
     }
-    if COORDINATOR_TOPICS.contains(&name) || name == "__cluster_metadata" {
+    if crate::internal_topics::of_coordinator(name).is_some() || name == "__cluster_metadata" {
         return Err("an internal topic cannot be declared".to_owned());
     }
     Ok(())

@@ -9,14 +9,7 @@ use super::options::InvalidConfig;
 use super::schema_options::SchemaOptions;
 use super::value::{ConfigType, OptionValue, Refusal, Unit, trim, without_unit};
 use super::{BrokerConfig, ConfigOverrides, OptionSpec, TopicConfig, topic};
-
-/// Topics that the broker creates with settings that it depends on.
-pub(super) const COORDINATOR_TOPICS: [&str; 3] = [
-    "__consumer_offsets",
-    "__transaction_state",
-    "__share_group_state",
-];
-const SERVICE_TOPICS: [&str; 2] = ["_schemas", "__dohle_audit"];
+use crate::internal_topics;
 
 /// A setting that a rule forbids.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -226,8 +219,7 @@ pub struct TopicRules<'a>(pub &'a BrokerConfig);
 impl TopicRules<'_> {
     pub fn exempts(self, topic: &str) -> bool {
         let pattern = self.0.services().topic_policy_exempt_pattern.as_ref();
-        COORDINATOR_TOPICS.contains(&topic)
-            || SERVICE_TOPICS.contains(&topic)
+        internal_topics::find(topic).is_some()
             || pattern.is_some_and(|pattern| pattern.matches(topic))
     }
 

@@ -7,6 +7,7 @@ mod damage;
 mod dead_letters;
 mod disk;
 mod group;
+mod internal_topics;
 mod low_space;
 mod partition;
 mod retention;
@@ -31,6 +32,8 @@ pub use dead_letters::dead_letters;
 pub use disk::disk_summary;
 pub use disk::{disks, troubled_disks};
 pub use group::{LOOK_FOR, any_group, group};
+#[doc(hidden)]
+pub use internal_topics::missing_replicas;
 #[doc(hidden)]
 pub use low_space::with_low_space;
 pub use partition::{partitions, troubled};

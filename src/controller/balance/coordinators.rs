@@ -1,7 +1,7 @@
-//! Adjusts the replication factor of the coordinators' internal topics to the size of the cluster.
+//! Adjusts the replication factor of dohle's own topics (`base/internal_topics.rs`) to the size of the cluster.
 //!
 //! An internal topic is created on first use, with at most one replica per broker that exists at that time. It gets the missing replicas
-//! when brokers join, so that coordinator state survives the loss of a machine. `min.insync.replicas`, which was capped at the replica
+//! when brokers join, so that its records survive the loss of a machine. `min.insync.replicas`, which was capped at the replica
 //! count, is raised with it. If a draining broker's replica has no other broker to go to, the replication factor is reduced instead.
 
 use std::collections::BTreeMap;
@@ -14,11 +14,55 @@ use crate::delta::ConfigResource;
 use crate::image::MetadataImage;
 use crate::records::ConfigResourceType;
 use crate::topic_image::PartitionState;
-use crate::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
+use dohle_base::config::BrokerConfig;
+use dohle_base::internal_topics::{self, InternalTopic};
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 const MIN_ISR: &str = "min.insync.replicas";
-const TOPICS: [&str; 3] = [CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_GROUP_STATE];
+
+/// The existing internal topics whose replicas dohle chooses.
+fn managed(image: &MetadataImage) -> impl Iterator<Item = &'static InternalTopic> {
+    internal_topics::ALL.iter().copied().filter(|topic| {
+        image.topic(topic.name).is_some()
+            && topic.is_managed(image.configs(ConfigResourceType::Topic, topic.name))
+    })
+}
+
+fn is_managed(image: &MetadataImage, name: &str) -> bool {
+    managed(image).any(|topic| topic.name == name)
+}
+
+/// The next step toward the configured replication of the internal topics.
+#[doc(hidden)]
+pub fn grow(image: &MetadataImage, config: &BrokerConfig, at_once: usize) -> Option<Command> {
+    let layouts = || managed(image).map(|topic| (topic.name, (topic.layout)(config)));
+    let wanted = layouts().map(|(name, layout)| (name, layout.replication_factor));
+    missing_copies(image, &wanted.collect::<Vec<_>>(), at_once).or_else(|| {
+        layouts().find_map(|(name, layout)| missing_min_isr(image, name, layout.min_isr?))
+    })
+}
+
+/// The internal topics that have fewer replicas than configured although a broker could hold another, each with its lowest replica
+/// count and its configured replication factor.
+#[doc(hidden)]
+pub fn lacking_replicas(
+    image: &MetadataImage,
+    config: &BrokerConfig,
+) -> Vec<(&'static str, usize, usize)> {
+    let lacking = managed(image).filter_map(|topic| {
+        let wanted = usize::try_from((topic.layout)(config).replication_factor).ok()?;
+        let states = image.topic(topic.name)?.partitions();
+        let replicas = states.map(|(_, state)| &state.replicas).filter(|replicas| {
+            replicas.len() < wanted && next_replica(image, replicas, &BTreeMap::new()).is_some()
+        });
+        Some((
+            topic.name,
+            replicas.map(|replicas| replicas.len()).min()?,
+            wanted,
+        ))
+    });
+    lacking.collect()
+}
 
 /// More replicas for at most so many partitions at a time, whoever has others copied. `wanted`: topics, and how many replicas
 /// each is to have where there are as many brokers.
@@ -80,7 +124,7 @@ pub fn spare_copies(
         let min_isr = configs.get(MIN_ISR);
         let min_isr: Option<usize> = min_isr.and_then(|min| min.as_str().trim().parse().ok());
         let in_sync = left.iter().filter(|id| state.isr.contains(id)).count();
-        if !TOPICS.contains(&&*topic.name) || in_sync < min_isr.unwrap_or(1) {
+        if !is_managed(image, &topic.name) || in_sync < min_isr.unwrap_or(1) {
             return None;
         }
         let change = Reassignment {
@@ -105,7 +149,7 @@ pub fn without_spare(
 ) -> Vec<(NodeId, TopicId, PartitionId)> {
     let is_other = |(_, id, _): &(NodeId, TopicId, PartitionId)| {
         let topic = image.topic_by_id(*id);
-        topic.is_none_or(|topic| !TOPICS.contains(&&*topic.name))
+        topic.is_none_or(|topic| !is_managed(image, &topic.name))
     };
     if spare_copies(image, &stuck).is_some() {
         stuck.clear();
@@ -174,6 +218,43 @@ mod tests {
     use crate::command::ConfigEntry;
     use crate::records::{BrokerChangeRecord, PartitionChangeRecord, Record};
     use crate::testing::{cluster_of, commit, make, registration, run, topic};
+    use dohle_base::config::schema_options::WRITABLE;
+    use dohle_base::internal_topics::{AUDIT, CONSUMER_OFFSETS, SCHEMAS};
+
+    #[test]
+    fn every_internal_topic_grows_except_the_schemas_of_another_registry() {
+        let config = BrokerConfig::default();
+        let own = internal_topics::ALL.iter().map(|topic| (topic.name, true));
+        for (name, is_own) in own.chain([(SCHEMAS, false), (&AUDIT[1..], false)]) {
+            let mut image = cluster_of(&[(1, None)]);
+            make(&mut image, vec![topic(name, 1, 1)]);
+            if name == SCHEMAS && is_own {
+                let writable = crate::records::ConfigRecord {
+                    resource_type: ConfigResourceType::Topic,
+                    resource_name: name.into(),
+                    key: WRITABLE.into(),
+                    value: Some("true".into()),
+                };
+                commit(&mut image, &[Record::Config(writable)]);
+            }
+            assert_eq!(
+                lacking_replicas(&image, &config),
+                [],
+                "{name} on one broker"
+            );
+            for id in [2, 3] {
+                run(&mut image, Command::RegisterBroker(registration(id, None)));
+            }
+            let expected = Vec::from_iter(is_own.then_some((name, 1, 3)));
+            assert_eq!(lacking_replicas(&image, &config), expected);
+            let command = grow(&image, &config, 5);
+            assert_eq!(command.is_some(), is_own, "{name}");
+            if let Some(command) = command {
+                run(&mut image, command);
+            }
+            assert_eq!(lacking_replicas(&image, &config), [], "{name}");
+        }
+    }
 
     #[test]
     fn the_copies_that_have_to_be_in_sync_follow_those_that_are_there() {

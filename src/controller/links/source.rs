@@ -29,9 +29,8 @@ impl LinkedTopic {
 
 fn is_wanted(image: &MetadataImage, (link, wanted): (&Link, &TopicPattern), topic: &str) -> bool {
     // Kafka does not flag its tiered storage metadata as internal.
-    let is_internal = crate::topics::is_internal(topic)
-        || topic == "__remote_log_metadata"
-        || topic == dohle_security::audit_topic::AUDIT_TOPIC;
+    let is_internal =
+        !dohle_base::internal_topics::may_be_mirrored(topic) || topic == "__remote_log_metadata";
     !is_internal && wanted.matches(topic) && !image.links().was_deleted(&link.name, topic)
 }
 

@@ -450,7 +450,11 @@ fn concerns_groups(delta: &MetadataDelta) -> bool {
 
 /// `__consumer_offsets` as it is made when the first group is looked for.
 pub fn offsets_topic(config: &BrokerConfig, live_brokers: usize) -> CreatableTopic {
-    internal_topics::offsets(config, live_brokers)
+    internal_topics::creatable(
+        &dohle_base::internal_topics::OFFSETS_TOPIC,
+        config,
+        live_brokers,
+    )
 }
 
 #[cfg(test)]

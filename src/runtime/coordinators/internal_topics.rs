@@ -1,4 +1,4 @@
-//! Creates the coordinators' internal topics on first use, with their partition counts, replication factors and configs.
+//! Creates the topics of `base/internal_topics.rs` on first use, and reports those that lack replicas.
 //!
 //! Kafka refuses to create these topics if there are fewer brokers than the replication factor. dohle uses the available brokers instead,
 //! so a single node works without configuration.
@@ -6,88 +6,53 @@
 use crate::node::Node;
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
+use dohle_base::internal_topics::InternalTopic;
+use dohle_controller::balance::coordinators::lacking_replicas;
 use dohle_controller::command::{
     ApiError, Command, ConfigEntry, CreatableTopic, CreateTopics, Reply,
 };
-use dohle_controller::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
+use dohle_explain::internal_topics::MissingReplicas;
 
-pub(crate) fn offsets(config: &BrokerConfig, live_brokers: usize) -> CreatableTopic {
-    let copies = copies(config.offsets_topic_replication_factor, live_brokers);
-    let segment_bytes = config.offsets_topic_segment_bytes;
-    let options = vec![
-        ("cleanup.policy", "compact".to_owned()),
-        ("compression.type", "producer".to_owned()),
-        ("segment.bytes", segment_bytes.to_string()),
-    ];
-    let size = (config.offsets_topic_num_partitions, copies);
-    made(CONSUMER_OFFSETS, size, options)
-}
-
-fn copies(wanted: i16, live_brokers: usize) -> i16 {
-    let live = i16::try_from(live_brokers.max(1)).unwrap_or(i16::MAX);
-    wanted.min(live)
-}
-
-fn made(
-    name: &str,
-    (num_partitions, replication_factor): (i32, i16),
-    options: Vec<(&str, String)>,
+pub(crate) fn creatable(
+    topic: &InternalTopic,
+    config: &BrokerConfig,
+    live_brokers: usize,
 ) -> CreatableTopic {
-    let entries = options.into_iter().map(|(name, value)| ConfigEntry {
+    let mut layout = (topic.layout)(config);
+    let live = i16::try_from(live_brokers.max(1)).unwrap_or(i16::MAX);
+    let replication_factor = layout.replication_factor.min(live);
+    if let Some(min_isr) = layout.min_isr {
+        let min_isr = min_isr.min(replication_factor.into());
+        layout
+            .configs
+            .push(("min.insync.replicas", min_isr.to_string()));
+    }
+    layout.configs.sort();
+    let entries = layout.configs.into_iter().map(|(name, value)| ConfigEntry {
         name: name.into(),
         value: Some(value.into()),
     });
     CreatableTopic {
-        name: name.to_owned(),
-        num_partitions,
+        name: topic.name.to_owned(),
+        num_partitions: layout.partitions,
         replication_factor,
         assignments: Vec::new(),
         configs: entries.collect(),
     }
 }
 
-/// `None`: it is a topic like any other.
-pub(crate) fn creatable(
-    name: &str,
-    config: &BrokerConfig,
-    live_brokers: impl Fn() -> usize,
-) -> Option<CreatableTopic> {
-    let copies = |wanted| copies(wanted, live_brokers());
-    let made = |num_partitions, replication_factor, options| {
-        made(name, (num_partitions, replication_factor), options)
-    };
-    Some(match name {
-        CONSUMER_OFFSETS => offsets(config, live_brokers()),
-        TRANSACTION_STATE => {
-            let copies = copies(config.transaction_state_log_replication_factor);
-            let min_isr = config.transaction_state_log_min_isr.min(copies.into());
-            let segment_bytes = config.transaction_state_log_segment_bytes;
-            let options = vec![
-                ("cleanup.policy", "compact".to_owned()),
-                ("compression.type", "uncompressed".to_owned()),
-                ("min.insync.replicas", min_isr.to_string()),
-                ("segment.bytes", segment_bytes.to_string()),
-                ("unclean.leader.election.enable", "false".to_owned()),
-            ];
-            made(config.transaction_state_log_num_partitions, copies, options)
-        }
-        SHARE_GROUP_STATE => {
-            let copies = copies(config.share_coordinator_state_topic_replication_factor);
-            let min_isr = config.share_coordinator_state_topic_min_isr.min(copies);
-            let segment_bytes = config.share_coordinator_state_topic_segment_bytes;
-            let options = vec![
-                ("cleanup.policy", "delete".to_owned()),
-                ("compression.type", "producer".to_owned()),
-                ("min.insync.replicas", min_isr.to_string()),
-                // Its coordinator deletes what it has written anew.
-                ("retention.ms", "-1".to_owned()),
-                ("segment.bytes", segment_bytes.to_string()),
-            ];
-            let partitions = config.share_coordinator_state_topic_num_partitions;
-            made(partitions, copies, options)
-        }
-        _ => return None,
-    })
+/// For `dohle explain`.
+#[doc(hidden)]
+pub fn missing_replicas(node: &Node) -> Vec<MissingReplicas> {
+    let config = node.config();
+    let lacking = lacking_replicas(&node.metadata(), &config).into_iter();
+    let missing = lacking.map(|(topic, replicas, wanted)| MissingReplicas {
+        topic: topic.to_owned(),
+        replicas,
+        wanted,
+        is_rebalancing_enabled: config.auto_rebalance_enable,
+    });
+    missing.collect()
 }
 
 /// Clients ask again.
@@ -113,6 +78,13 @@ fn why_not_made(reply: Reply) -> ApiError {
 }
 
 impl Node {
+    /// The settings for creating an internal topic on the brokers that are active now.
+    #[doc(hidden)]
+    pub fn creatable_internal_topic(&self, topic: &InternalTopic) -> CreatableTopic {
+        let live = self.metadata().brokers().filter(|b| b.is_active()).count();
+        creatable(topic, &self.config(), live)
+    }
+
     /// Makes an internal topic unless it is there.
     pub async fn make_internal_topic(&self, name: &str) -> Result<(), ApiError> {
         match self.metadata().topic(name) {
@@ -152,6 +124,9 @@ impl Node {
 mod tests {
     use super::*;
     use dohle_base::config::Origin;
+    use dohle_base::internal_topics::{
+        CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE, find,
+    };
 
     #[test]
     fn each_has_its_own_options_and_fits_the_brokers_there_are() {
@@ -175,7 +150,7 @@ mod tests {
             (SHARE_GROUP_STATE, 4, shares),
         ] {
             for (live, copies) in [(0, 1), (1, 1), (2, 2), (5, 3)] {
-                let topic = creatable(name, &config, || live).unwrap();
+                let topic = creatable(find(name).unwrap(), &config, live);
                 let made = (topic.num_partitions, topic.replication_factor);
                 assert_eq!(made, (partitions, copies), "{name} on {live}");
                 let entries = topic.configs.iter();
@@ -187,7 +162,6 @@ mod tests {
                 assert_eq!(set.join(" "), expected, "{name} on {live}");
             }
         }
-        assert!(creatable("t", &config, || 1).is_none());
     }
 
     #[test]

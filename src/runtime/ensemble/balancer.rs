@@ -17,14 +17,13 @@ use crate::clock::monotonic_clock;
 use crate::long_work;
 use crate::node::Node;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
-use dohle_controller::balance::coordinators::{missing_copies, missing_min_isr, spare_copies};
+use dohle_controller::balance::coordinators::{grow, spare_copies};
 use dohle_controller::balance::elections::Elections;
 use dohle_controller::balance::steps::{self, Steps, Task};
 use dohle_controller::command::{Command, MarkBrokers, Reply};
 use dohle_controller::disk_health;
 use dohle_controller::elect_leaders::without_candidates;
 use dohle_controller::image::MetadataImage;
-use dohle_controller::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Of the time that planning takes: a large cluster is planned for more seldom.
@@ -139,29 +138,7 @@ impl Balancer {
         let config = self.node.config();
         let enabled = config.auto_rebalance_enable;
         let at_once = usize::try_from(config.auto_rebalance_partitions_at_once).unwrap_or(1);
-        let wanted = [
-            (CONSUMER_OFFSETS, config.offsets_topic_replication_factor),
-            (
-                TRANSACTION_STATE,
-                config.transaction_state_log_replication_factor,
-            ),
-            (
-                SHARE_GROUP_STATE,
-                config.share_coordinator_state_topic_replication_factor,
-            ),
-        ];
-        let min_isr = [
-            (TRANSACTION_STATE, config.transaction_state_log_min_isr),
-            (
-                SHARE_GROUP_STATE,
-                config.share_coordinator_state_topic_min_isr.into(),
-            ),
-        ];
-        let missing = missing_copies(&image, &wanted, at_once).or_else(|| {
-            let mut topics = min_isr.into_iter();
-            topics.find_map(|(name, wanted)| missing_min_isr(&image, name, wanted))
-        });
-        if let Some(command) = missing.filter(|_| enabled) {
+        if let Some(command) = grow(&image, &config, at_once).filter(|_| enabled) {
             submit(&self.node, command).await;
             return;
         }

@@ -1,0 +1,32 @@
+//! Asks a broker for the internal topics that lack replicas.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use super::soon;
+use crate::{Client, To};
+use dohle_explain::Finding;
+use dohle_explain::internal_topics::{MissingReplicas, TAG, explain};
+use dohle_protocol::messages::DescribeClusterRequest;
+
+/// The findings for one topic, or for all.
+pub fn missing_replicas<'a>(
+    client: &'a Client,
+    topic: Option<&'a str>,
+) -> BoxFuture<'a, Vec<Finding>> {
+    Box::pin(async move {
+        let mut missing = ask(client).await.unwrap_or_default();
+        missing.retain(|one| topic.is_none_or(|topic| one.topic == topic));
+        missing.iter().map(explain).collect()
+    })
+}
+
+/// `None` from Apache Kafka and from earlier releases.
+async fn ask(client: &Client) -> Option<Vec<MissingReplicas>> {
+    let request = DescribeClusterRequest::default()
+        .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
+    let response = soon(client.ask(To::Any, &request)).await.ok()?;
+    serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
+}
