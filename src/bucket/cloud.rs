@@ -18,7 +18,9 @@ use tokio::runtime::Handle;
 
 use crate::failure::{Failure, Operation, classify};
 use crate::transport::take_failure;
-use crate::{BucketError, ErrorKind, Listing, MAX_LISTED, Object, UPLOAD_SUFFIX, blocking};
+use crate::{
+    BucketError, ErrorKind, Listing, MAX_LISTED, Object, RetryPolicy, UPLOAD_SUFFIX, blocking,
+};
 
 const RETRY_DELAYS_MS: [u64; 4] = [50, 200, 600, 1200];
 /// No retry starts later than this after the first attempt.
@@ -68,6 +70,8 @@ pub(crate) struct Cloud {
     clients: Arc<Clients>,
     url: Arc<str>,
     prefix: Arc<str>,
+    /// Replaces the short retries.
+    pub(crate) retries: Option<Arc<dyn RetryPolicy>>,
 }
 
 impl Cloud {
@@ -76,6 +80,7 @@ impl Cloud {
             clients: Arc::new(clients),
             url,
             prefix: prefix.into(),
+            retries: None,
         }
     }
 
@@ -93,7 +98,7 @@ impl Cloud {
         attempt: impl Fn(Arc<dyn Store>) -> Attempt<T> + Send,
     ) -> Result<T, BucketError> {
         let started = Instant::now();
-        let mut delays = RETRY_DELAYS_MS.into_iter();
+        let mut retries = 0;
         loop {
             let store = self.clients.current();
             let (future, runtime) = (attempt(Arc::clone(&store)), Handle::current());
@@ -114,13 +119,12 @@ impl Cloud {
                 continue;
             }
             let error = explain(&error, failure, operation);
-            let may_retry =
-                error.kind() == ErrorKind::Unavailable && started.elapsed() < RETRY_WINDOW;
-            let Some(delay) = delays.next().filter(|_| may_retry) else {
+            let Some(delay) = self.retry_delay(&error, retries, started.elapsed()) else {
                 let message = format!("cannot {} {}/{key}: {error}", operation.verb(), self.url);
                 return Err(BucketError::new(error.kind(), message));
             };
-            tokio::time::sleep(Duration::from_millis(delay)).await;
+            retries += 1;
+            tokio::time::sleep(delay).await;
         }
     }
 
@@ -133,6 +137,24 @@ impl Cloud {
             dohle_base::info!(url = %self.url, "the bucket requires checksums; adding them to all uploads");
         }
         !Arc::ptr_eq(rejected, &clients.current())
+    }
+
+    fn retry_delay(
+        &self,
+        error: &BucketError,
+        retries: u32,
+        elapsed: Duration,
+    ) -> Option<Duration> {
+        if error.kind() != ErrorKind::Unavailable {
+            return None;
+        }
+        if let Some(policy) = &self.retries {
+            return policy.delay(error, retries, elapsed);
+        }
+        let delay = RETRY_DELAYS_MS
+            .get(retries as usize)
+            .filter(|_| elapsed < RETRY_WINDOW);
+        delay.copied().map(Duration::from_millis)
     }
 
     pub(crate) async fn put(&self, key: &str, data: Bytes) -> Result<(), BucketError> {

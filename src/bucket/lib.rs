@@ -60,6 +60,12 @@ impl Listing {
     }
 }
 
+/// Decides about a request that failed with `ErrorKind::Unavailable`.
+pub trait RetryPolicy: Send + Sync {
+    /// The delay before the next attempt, or `None` to fail. `elapsed` counts from the first attempt.
+    fn delay(&self, error: &BucketError, retries: u32, elapsed: Duration) -> Option<Duration>;
+}
+
 #[derive(Clone)]
 enum Backend {
     Cloud(Cloud),
@@ -122,6 +128,14 @@ impl Bucket {
             }
         };
         Ok(Self { url, backend })
+    }
+
+    /// By default, a request is retried for a few seconds. Requests to a folder never are.
+    pub fn with_retries(mut self, policy: Arc<dyn RetryPolicy>) -> Self {
+        if let Backend::Cloud(cloud) = &mut self.backend {
+            cloud.retries = Some(policy);
+        }
+        self
     }
 
     /// The URL, without a trailing slash. It never contains a secret.

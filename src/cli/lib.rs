@@ -36,6 +36,7 @@ mod reassign;
 mod record_schemas;
 mod registry_connection;
 mod restore;
+mod restore_progress;
 mod retention;
 mod schemas;
 mod selection;

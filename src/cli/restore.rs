@@ -4,12 +4,17 @@ use clap::Args;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::TimestampMs;
 use dohle_broker::import::check_target;
-use dohle_broker::import::restore::{Archive, RestorePlan, restore};
+use dohle_broker::import::restore::{
+    Archive, Request, Restore, RestorePlan, Restored, complete_staged,
+};
 use serde_json::{Value, json};
 
 use super::{NodeArgs, println_line};
 use crate::output::{OutputArgs, Rows};
+use crate::restore_progress::{showing, size};
 use crate::terminal::{check_output, plain};
+
+const COMPLETE: &str = "restore complete; start this node with the same options, and any other nodes with empty log directories";
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
@@ -89,19 +94,63 @@ fn warn_of_missing_users(config: &BrokerConfig, plan: &RestorePlan, output: Outp
     }
 }
 
+fn print_needs(restore: &Restore<'_>, output: OutputArgs) -> Result<(), String> {
+    let mut notes = Vec::new();
+    if let Some(logs) = restore.resumed_logs() {
+        notes.push(format!(
+            "resuming the interrupted restore; the logs of {logs} partitions are complete"
+        ));
+    }
+    if let Some(directory) = &restore.abandoned {
+        notes.push(format!("an interrupted restore in log.dirs cannot be resumed with these arguments and options, so it is discarded; delete {directory} in the bucket if it exists"));
+    }
+    let space = restore.disk_space()?;
+    notes.push(format!(
+        "disk space: the restore needs {} in log.dirs, and {} are free",
+        size(space.needed),
+        size(space.available)
+    ));
+    if let bytes @ 1.. = restore.copied_bytes() {
+        notes.push(format!(
+            "the restore copies {} of tiered segments within the bucket",
+            size(bytes)
+        ));
+    }
+    print_notes(&notes, output);
+    Ok(())
+}
+
 pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), String> {
     if !args.dry_run {
+        if complete_staged(config)? {
+            print_notes(
+                &[COMPLETE, crate::retention::NEXT_STEP].map(str::to_owned),
+                args.output,
+            );
+            return check_output();
+        }
         check_target(config)?;
     }
     let archive = Archive::open(config)?;
     // The archive's connections may depend on this runtime, so it lives until the end.
     let runtime = dohle_runtime::build(1).map_err(|error| error.to_string())?;
-    let mut plan = runtime.block_on(archive.plan(args.cluster.as_deref(), &args.topic))?;
-    print_plan(&plan, args.output);
-    print_notes(&plan.metadata.saved.keep_retention(config), args.output);
-    warn_of_missing_users(config, &plan, args.output);
+    let request = Request {
+        cluster: args.cluster.as_deref(),
+        topics: &args.topic,
+        take_over: args.take_over,
+        is_dry_run: args.dry_run,
+    };
+    let planned = || runtime.block_on(Restore::plan(config, &archive, request));
+    let mut restore = showing(&archive.status, planned)?;
+    print_plan(&restore.plan, args.output);
+    print_notes(
+        &restore.plan.metadata.saved.keep_retention(config),
+        args.output,
+    );
+    warn_of_missing_users(config, &restore.plan, args.output);
+    print_needs(&restore, args.output)?;
     if args.take_over && !args.force {
-        let stopped = runtime.block_on(archive.check_stopped(&plan));
+        let stopped = runtime.block_on(archive.check_stopped(&restore.plan));
         stopped.map_err(|error| format!("{error}\n--take-over would destroy records of a running cluster. Restore without --take-over, or add --force if that cluster will never run again"))?;
     }
     if args.dry_run {
@@ -112,7 +161,15 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
     }
     let log_levels = dohle_base::logging::init("error", config.log_format);
     let log_levels = log_levels.map_err(|error| format!("log.level: {error}"))?;
-    let restored = restore(config, &archive, &plan, args.take_over, log_levels)?;
+    let restored = showing(&archive.status, || {
+        restore.run(runtime.handle(), log_levels)
+    })?;
+    print_result(&restore.plan, &restored, args);
+    check_output()
+}
+
+fn print_result(plan: &RestorePlan, restored: &Restored, args: &RestoreArgs) {
+    print_notes(&restored.notes, args.output);
     let mut rows = Rows::new(&[
         "cluster_id",
         "directory",
@@ -133,8 +190,6 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
         ),
         false => format!("the new cluster does not use {}", plan.cluster),
     };
-    let next = "restore complete; start this node with the same options, and any other nodes with empty log directories";
-    print_notes(&[ownership, next.to_owned()], args.output);
+    print_notes(&[ownership, COMPLETE.to_owned()], args.output);
     print_notes(&[crate::retention::NEXT_STEP.to_owned()], args.output);
-    check_output()
 }

@@ -1,19 +1,18 @@
 //! The task that keeps the backup in the bucket current. Each broker backs up the partitions that it leads, and one broker backs up the metadata.
 
-use std::collections::{BTreeSet, HashMap};
+mod partitions;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 
-use crate::store::{Operation, Store, blocking};
-use crate::uploader::Uploader;
+use self::partitions::is_writing;
+use crate::store::Store;
 use dohle_base::config::topic::resolve;
-use dohle_base::disk::storage::read_exact_at;
 use dohle_base::metrics::{Samples, table};
-use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
+use dohle_base::types::{NodeId, TimestampMs};
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::tiers::cluster_directory;
 use dohle_controller::{MetadataImage, TopicImage};
@@ -22,15 +21,15 @@ use dohle_runtime::Node;
 use dohle_runtime::monitoring::log_limit::Repeated;
 use dohle_tiering::backup::heartbeat::Heartbeat;
 use dohle_tiering::backup::metadata::{self, SavedMetadata};
-use dohle_tiering::backup::writer::{Source, Writer};
-use dohle_tiering::{ErrorKind, TierError, TierKey, backup};
+use dohle_tiering::backup::writer::Writer;
+use dohle_tiering::backup::{BackupStore as _, index};
+use dohle_tiering::{ErrorKind, TierError, backup};
 
 const MIN_INTERVAL_MS: u64 = 100;
 /// A new leader starts, and a failed backup is retried, after this fraction of the interval.
 const TICKS_PER_INTERVAL: u32 = 10;
 const MAX_TICK: Duration = Duration::from_secs(30);
-const MAX_CONCURRENT_PARTITIONS: usize = 8;
-/// The backups of deleted topics are deleted in this many rounds, because an upload can complete after the deletion.
+/// The backups of deleted topics and inactive brokers are looked for in this many rounds, because an upload can complete after the deletion.
 const PURGE_ROUNDS: u32 = 3;
 
 /// The times up to which the parts of the backup that this broker writes are current.
@@ -70,55 +69,15 @@ impl BackupStatus {
     }
 }
 
-impl Source for Uploader {
-    async fn read(&self, offset: Offset) -> Result<Vec<u8>, TierError> {
-        let uploader = self.clone();
-        let data = blocking(move || {
-            let Some(slice) = uploader.read_local(offset)? else {
-                return Ok(Vec::new());
-            };
-            let mut data = vec![0; slice.len as usize];
-            match read_exact_at(&*slice.file, &mut data, slice.position) {
-                Ok(()) => Ok(data),
-                Err(error) => Err(TierError::new(
-                    ErrorKind::Local,
-                    format!("cannot read the local log: {error}"),
-                )),
-            }
-        })
-        .await?;
-        self.store.wait_for_copy_quota(data.len()).await;
-        Ok(data)
-    }
-}
-
-/// A covered partition that this broker leads.
-struct Term {
-    reign: LeaderEpoch,
-    /// Distinguishes the term from earlier ones, whose rounds may still be running.
-    zxid: u64,
-    /// `None` while a round is running.
-    writer: Option<Writer>,
-    /// When the last successful round began; `None` before the first one.
-    saved_at: Option<Instant>,
-    current_until: TimestampMs,
-}
-
-/// The outcome of a round.
-struct Round {
-    key: TierKey,
-    zxid: u64,
-    writer: Writer,
-    saved: Option<(Instant, TimestampMs)>,
-}
-
 #[derive(Default)]
 struct MetadataState {
     saved: Option<SavedMetadata>,
     saved_at: Option<Instant>,
-    /// The directories of the covered partitions.
-    covered: Option<BTreeSet<String>>,
+    /// The directories that are in use, and the brokers that write their own backups.
+    covered: Option<(BTreeSet<String>, BTreeSet<NodeId>)>,
     purges: u32,
+    /// The writers of the other brokers that still have objects.
+    retiring: BTreeMap<NodeId, Writer>,
 }
 
 #[derive(Clone)]
@@ -225,123 +184,58 @@ impl Backup {
             state.saved = Some(saved);
         }
         *self.status.metadata.lock() = Some(now);
-        let mut covered = BTreeSet::from([metadata::directory(&cluster)]);
+        self.clean_up(state, image).await
+    }
+
+    /// Deletes the objects that no broker is responsible for: those of deleted topics in format 1, and the superseded ones of inactive brokers.
+    async fn clean_up(
+        &self,
+        state: &mut MetadataState,
+        image: &MetadataImage,
+    ) -> Result<(), TierError> {
+        let (cluster, store) = (cluster_directory(image), &*self.store);
+        let mut used = BTreeSet::from([
+            metadata::directory(&cluster),
+            index::index_directory(&cluster),
+            index::pack_directory(&cluster),
+        ]);
         for topic in self.covered_topics(image) {
             for (index, _) in topic.partitions() {
-                covered.insert(backup::partition_directory(&cluster, (topic.id, index)));
+                used.insert(backup::partition_directory(&cluster, (topic.id, index)));
             }
         }
+        let brokers = image.brokers().map(|broker| broker.id);
+        let writing: BTreeSet<NodeId> = brokers.filter(|id| is_writing(image, *id)).collect();
+        state.retiring.retain(|broker, _| !writing.contains(broker));
+        let covered = (used, writing);
         if state.covered.as_ref() != Some(&covered) {
             (state.covered, state.purges) = (Some(covered.clone()), PURGE_ROUNDS);
         }
         if state.purges > 0 {
-            let listing = self.store.bucket.list(&backup::directory(&cluster)).await;
-            for directory in self.store.count(Operation::List, listing)?.directories {
-                if !covered.contains(&directory) {
-                    backup::purge(&*self.store, &directory, applied).await?;
+            for directory in store.directories(&backup::directory(&cluster)).await? {
+                if !covered.0.contains(&directory) {
+                    backup::purge(store, &directory, image.applied().0).await?;
                 }
+            }
+            for broker in &index::brokers(store, &cluster).await? - &covered.1 {
+                state
+                    .retiring
+                    .entry(broker)
+                    .or_insert_with(|| Writer::new(&cluster, broker));
             }
             state.purges -= 1;
         }
+        let mut retired = Vec::new();
+        for (broker, writer) in &mut state.retiring {
+            let (round, source) = self.empty_round(image);
+            match writer.retire(&source, &round).await {
+                Ok(is_retired) => retired.extend(is_retired.then_some(*broker)),
+                Err(error) => self
+                    .status
+                    .log_failure(&backup::directory(&cluster), &error),
+            }
+        }
+        state.retiring.retain(|broker, _| !retired.contains(broker));
         Ok(())
     }
-
-    async fn run_partitions(&self) {
-        let mut terms: HashMap<TierKey, Term> = HashMap::new();
-        let mut rounds: JoinSet<Round> = JoinSet::new();
-        let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_PARTITIONS));
-        loop {
-            let image = self.next_image().await;
-            while let Some(joined) = rounds.try_join_next() {
-                let Ok(round) = joined else { continue };
-                if let Some(term) = terms
-                    .get_mut(&round.key)
-                    .filter(|term| term.zxid == round.zxid)
-                {
-                    term.writer = Some(round.writer);
-                    if let Some((at, time)) = round.saved {
-                        (term.saved_at, term.current_until) = (Some(at), time);
-                    }
-                }
-            }
-            terms = self.start_rounds(&image, terms, &mut rounds, &permits);
-            *self.status.partitions.lock() = terms.values().map(|term| term.current_until).min();
-        }
-    }
-
-    /// Returns the current terms.
-    fn start_rounds(
-        &self,
-        image: &MetadataImage,
-        mut previous: HashMap<TierKey, Term>,
-        rounds: &mut JoinSet<Round>,
-        permits: &Arc<Semaphore>,
-    ) -> HashMap<TierKey, Term> {
-        let covered = self.covered_topics(image).into_iter();
-        let covered: HashMap<TopicId, Arc<TopicImage>> =
-            covered.map(|topic| (topic.id, topic)).collect();
-        let (cluster, mut terms) = (cluster_directory(image), HashMap::new());
-        for partition in self.node.partitions.all() {
-            let key = partition.tier_key();
-            let state = covered.get(&key.0).and_then(|topic| topic.partition(key.1));
-            let Some(reign) = state
-                .filter(|state| state.leader == self.node.id)
-                .map(|state| state.reign())
-            else {
-                continue;
-            };
-            let known = previous.remove(&key).filter(|term| term.reign == reign);
-            let mut term = known.unwrap_or_else(|| Term {
-                reign,
-                zxid: image.applied().0,
-                writer: Some(Writer::new(
-                    backup::partition_directory(&cluster, key),
-                    image.applied().0,
-                )),
-                saved_at: None,
-                current_until: self.node.now(),
-            });
-            let is_due = self.is_due(term.saved_at);
-            if let Some(writer) = term.writer.take_if(|_| is_due) {
-                let uploader = Uploader {
-                    node: Arc::clone(&self.node),
-                    store: Arc::clone(&self.store),
-                    partition,
-                    leader_epoch: reign,
-                };
-                let round = Round {
-                    key,
-                    zxid: term.zxid,
-                    writer,
-                    saved: None,
-                };
-                rounds.spawn(run_round(
-                    round,
-                    uploader,
-                    Arc::clone(permits),
-                    Arc::clone(&self.status),
-                ));
-            }
-            terms.insert(key, term);
-        }
-        terms
-    }
-}
-
-async fn run_round(
-    mut round: Round,
-    uploader: Uploader,
-    permits: Arc<Semaphore>,
-    status: Arc<BackupStatus>,
-) -> Round {
-    let _permit = permits.acquire().await;
-    let started = Instant::now();
-    let Some(view) = uploader.partition.backup_view(uploader.node.now()) else {
-        return round;
-    };
-    match round.writer.run(&uploader, &view).await {
-        Ok(()) => round.saved = Some((started, view.now)),
-        Err(error) => status.log_failure(round.writer.directory(), &error),
-    }
-    round
 }

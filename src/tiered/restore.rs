@@ -1,30 +1,35 @@
-//! The bucket as `dohle restore` uses it: finds the backups, plans the restore, and downloads or copies records.
+//! The bucket as `dohle restore` uses it: finds the backups, and plans the restore. `transfer` downloads and copies the records.
+
+mod planning;
+mod retries;
+mod status;
+mod transfer;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use arc_swap::ArcSwap;
-use bytes::BytesMut;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use crate::store::{Operation, Store};
+use self::planning::{MAX_LOOKS, Planner};
+pub use self::status::{Phase, Report, Status};
+pub use self::transfer::{Copies, Original};
+use crate::limiter::Limiter;
+use crate::store::Store;
 use dohle_base::config::BrokerConfig;
-use dohle_base::types::{NodeId, PartitionId, TimestampMs, TopicPartition};
-use dohle_bucket::{Bucket, PART_BYTES, Upload};
+use dohle_base::types::{PartitionId, TimestampMs};
+use dohle_bucket::Bucket;
 use dohle_controller::topics::CONSUMER_OFFSETS;
-use dohle_protocol::record_batch::Batches;
+use dohle_tiering::ErrorKind;
 use dohle_tiering::backup::heartbeat::Heartbeat;
 use dohle_tiering::backup::metadata::{self, LoadedMetadata, SavedMetadata, SavedTopic};
+use dohle_tiering::backup::progress::Progress;
 use dohle_tiering::backup::recovery::PartitionPlan;
-use dohle_tiering::builder::{SegmentBuilder, SegmentFacts};
-use dohle_tiering::list::Segment;
 use dohle_tiering::objects::Objects;
-use dohle_tiering::table::SegmentTable;
-use dohle_tiering::{ErrorKind, TierError, TierHead, backup, layout};
 
-const CONCURRENT_LISTINGS: usize = 16;
-const CONCURRENT_COPIES: usize = 4;
+const CONCURRENT_PLANS: usize = 64;
 /// An error message lists at most this many topics of a cluster.
 const MAX_LISTED_TOPICS: usize = 50;
 
@@ -45,6 +50,9 @@ pub struct RestorePlan {
     pub last_heartbeat: Option<TimestampMs>,
     /// The topic of the group offsets is the last one.
     pub topics: Vec<TopicPlan>,
+    /// The damage among the brokers' indexes.
+    warnings: Vec<String>,
+    planner: Planner,
 }
 
 /// How recent one kind of data is.
@@ -107,6 +115,7 @@ impl RestorePlan {
         let mut notes: Vec<String> = skipped
             .map(|error| format!("{error}; using an earlier generation"))
             .collect();
+        notes.extend(self.warnings.iter().cloned());
         for TopicPlan { topic, partitions } in &self.topics {
             notes.extend(partitions.iter().flat_map(|plan| plan.warnings.clone()));
             let empty = partitions
@@ -155,6 +164,8 @@ fn age(time: TimestampMs, now: TimestampMs) -> String {
 #[derive(Debug)]
 pub struct Archive {
     store: Store,
+    copy_memory: Limiter,
+    pub status: Status,
 }
 
 impl Archive {
@@ -169,19 +180,22 @@ impl Archive {
                 "the directory {root} does not exist; check remote.log.storage.url"
             ));
         }
+        let status = Status::default();
+        let bucket = bucket.with_retries(status.retries.clone());
         let store = Store::new(bucket, Arc::new(ArcSwap::from_pointee(config.clone())));
-        Ok(Self { store })
+        Ok(Self {
+            store,
+            copy_memory: Limiter::default(),
+            status,
+        })
     }
 
     /// The directories of the clusters that have a backup.
     async fn clusters(&self) -> Result<Vec<String>, String> {
         let (bucket, mut clusters) = (&self.store.bucket, Vec::new());
-        for directory in bucket
-            .list("")
-            .await
-            .map_err(|error| error.to_string())?
-            .directories
-        {
+        let listing = bucket.list("").await.map_err(|error| error.to_string())?;
+        self.status.retries.has_responded.store(true, Relaxed);
+        for directory in listing.directories {
             let metadata = metadata::directory(&directory);
             let keys = self.store.list(&metadata, &metadata, 1).await;
             if !keys.map_err(|error| error.to_string())?.is_empty() {
@@ -191,7 +205,7 @@ impl Archive {
         Ok(clusters)
     }
 
-    async fn heartbeat(&self, cluster: &str) -> Result<Option<Heartbeat>, String> {
+    pub async fn heartbeat(&self, cluster: &str) -> Result<Option<Heartbeat>, String> {
         let loaded = Heartbeat::load(&self.store, cluster).await;
         loaded.map_err(|error| error.to_string())
     }
@@ -231,7 +245,7 @@ impl Archive {
     }
 
     /// `wanted` is a cluster id, or the name of a cluster's directory.
-    async fn find_cluster(&self, wanted: Option<&str>) -> Result<String, String> {
+    pub async fn find_cluster(&self, wanted: Option<&str>) -> Result<String, String> {
         let (bucket, clusters) = (&self.store.bucket, self.clusters().await?);
         let matches = |directory: &&String| {
             let name = directory.trim_end_matches('/');
@@ -266,34 +280,37 @@ impl Archive {
         Err(message)
     }
 
-    /// Also verifies that each segment without a `.log` object is an adopted one.
-    async fn load_partition(
-        &self,
-        directory: String,
-        tier: Option<String>,
-    ) -> Result<PartitionPlan, TierError> {
-        let plan = PartitionPlan::load(&self.store, directory, tier).await?;
-        let tier = plan.tier.clone().unwrap_or_default();
-        for segment in &plan.without_log {
-            if self.store.get_table(&tier, segment).await?.source.is_none() {
-                let key = layout::segment_key(&tier, segment.start, segment.id, layout::LOG);
-                let message = format!("the object {key} is missing");
-                return Err(TierError::new(ErrorKind::Missing, message));
+    /// A running cluster may delete a generation between the listing and the download.
+    async fn load_metadata(&self, cluster: &str) -> Result<LoadedMetadata, String> {
+        let mut loaded = metadata::load(&self.store, cluster).await;
+        for _ in 1..MAX_LOOKS {
+            let error = loaded
+                .as_ref()
+                .map_or_else(Some, |loaded| loaded.skipped.first());
+            if error.is_none_or(|error| error.kind != ErrorKind::Missing) {
+                break;
             }
+            loaded = metadata::load(&self.store, cluster).await;
         }
-        Ok(plan)
+        loaded.map_err(|error| error.to_string())
     }
 
-    /// Checks that all of dohle's objects exist, but downloads no records. No `topics` means the whole cluster.
+    /// Checks that all of dohle's objects exist, but downloads no records. `cluster` is the cluster's directory. No `topics` means the whole cluster.
+    /// The plan agrees with the steps in `progress`.
     pub async fn plan(
         &self,
-        cluster: Option<&str>,
+        cluster: String,
         topics: &[String],
+        progress: &Progress,
     ) -> Result<RestorePlan, String> {
-        let cluster = self.find_cluster(cluster).await?;
-        let metadata = metadata::load(&self.store, &cluster)
-            .await
-            .map_err(|error| error.to_string())?;
+        let metadata = match progress.start.as_ref().map(|start| start.metadata.clone()) {
+            Some((time, saved)) => LoadedMetadata {
+                time,
+                saved,
+                skipped: Vec::new(),
+            },
+            None => self.load_metadata(&cluster).await?,
+        };
         let mut selected = metadata.saved.topics.clone();
         if let Some(name) = topics
             .iter()
@@ -308,22 +325,10 @@ impl Archive {
             topics.is_empty() || topics.contains(&topic.name) || topic.name == CONSUMER_OFFSETS
         });
         selected.sort_by_key(|topic| topic.name == CONSUMER_OFFSETS);
-        let mut plans = Vec::new();
-        for topic in selected {
-            let loads = topic.partitions.iter().zip(0..).map(|(saved, index)| {
-                let directory =
-                    backup::partition_directory(&cluster, (topic.id, PartitionId(index)));
-                self.load_partition(directory, saved.tier.clone())
-            });
-            let loaded: Result<Vec<PartitionPlan>, TierError> = stream::iter(loads)
-                .buffered(CONCURRENT_LISTINGS)
-                .try_collect()
-                .await;
-            let partitions = loaded.map_err(|error| {
-                format!("topic {}: {error}. If the cluster is still running, retry; otherwise, restore the other topics with --topic", topic.name)
-            })?;
-            plans.push(TopicPlan { topic, partitions });
-        }
+        let planner = Planner::new(&cluster);
+        let catalog = planner.catalog(&self.store, None).await;
+        let warnings = catalog.map_err(|error| error.to_string())?.warnings.clone();
+        let plans = self.plan_topics(&planner, selected, progress).await?;
         let last_heartbeat = self.heartbeat(&cluster).await?.map(|last| last.time);
         Ok(RestorePlan {
             cluster,
@@ -331,139 +336,44 @@ impl Archive {
             is_whole: topics.is_empty(),
             metadata,
             topics: plans,
+            warnings,
+            planner,
         })
     }
 
-    /// Passes the verified batches of the local log to `append`, in order. They may overlap.
-    pub async fn download(
+    async fn plan_topics(
         &self,
-        plan: &PartitionPlan,
-        append: &mut dyn FnMut(&[u8]) -> Result<(), String>,
-    ) -> Result<(), String> {
-        let (tier, mut end) = (plan.tier.as_deref().unwrap_or_default(), plan.local_start());
-        for segment in &plan.downloaded {
-            let table = self.store.get_table(tier, segment).await;
-            let table = table.map_err(|error| error.to_string())?;
-            for chunk in &table.chunks {
-                let data = self.store.get_chunk(tier, segment, &table, *chunk).await;
-                append(&data.map_err(|error| error.to_string())?)?;
-            }
-            end = segment.end;
-        }
-        let pieces = plan.manifest.iter().flat_map(|manifest| manifest.pieces());
-        for piece in pieces.filter(|piece| piece.end > end) {
-            let data = piece.load(&self.store, &plan.directory).await;
-            append(&data.map_err(|error| match error.kind {
-                ErrorKind::Damaged => {
-                    format!(
-                        "{error}; move that object out of the bucket to use the previous generation"
-                    )
-                }
-                _ => error.to_string(),
-            })?)?;
-        }
-        Ok(())
-    }
-
-    /// Creates the restored tier in `directory`. Unless that is the original directory, it copies the segments there.
-    pub async fn restore_tier(
-        &self,
-        (topic, index): (&SavedTopic, PartitionId),
-        plan: &PartitionPlan,
-        directory: String,
-    ) -> Result<TierHead, TierError> {
-        let mut segments = plan.remote.clone();
-        if let Some(from) = plan.tier.as_deref().filter(|from| *from != directory) {
-            let copies = plan.remote.iter().map(|segment| {
-                self.copy_segment((topic, index), (from, directory.as_str()), segment)
-            });
-            segments = stream::iter(copies)
-                .buffered(CONCURRENT_COPIES)
-                .try_collect()
-                .await?;
-        }
-        plan.store_list(&self.store, directory, &segments, rand::random())
-            .await
-    }
-
-    /// Builds the table anew, so that the copy of an adopted segment does not depend on Kafka's objects.
-    async fn copy_segment(
-        &self,
-        (topic, index): (&SavedTopic, PartitionId),
-        (from, to): (&str, &str),
-        segment: &Segment,
-    ) -> Result<Segment, TierError> {
-        let table = self.store.get_table(from, segment).await?;
-        let [log, indexes, manifest] = layout::segment_keys(to, segment.start, segment.id);
-        let mut unfinished = None;
-        let copied = self
-            .copy_log((from, log.as_str()), segment, &table, &mut unfinished)
-            .await;
-        if let Some(upload) = unfinished {
-            upload.abort().await;
-        }
-        let built = copied?.finish(&SegmentFacts {
-            id: segment.id,
-            partition: TopicPartition {
-                topic: topic.name.as_str().into(),
-                partition: index,
-            },
-            topic_id: topic.id,
-            broker: NodeId::NONE,
-            now: dohle_runtime::wall_clock(),
-            written: segment.retention_timestamp,
-            last_epoch: segment.last_epoch,
-            aborted: table.aborted,
-            producer_snapshot: Vec::new(),
-        });
-        self.store.put(&indexes, built.indexes).await?;
-        self.store.put(&manifest, built.manifest).await?;
-        Ok(built.segment)
-    }
-
-    /// Copies the batches from the directory `from` to the object `key`. `upload` is set while an upload in parts is unfinished.
-    async fn copy_log(
-        &self,
-        (from, key): (&str, &str),
-        segment: &Segment,
-        table: &SegmentTable,
-        upload: &mut Option<Upload>,
-    ) -> Result<SegmentBuilder, TierError> {
-        let (store, mut buffer) = (&self.store, BytesMut::new());
-        let mut builder = SegmentBuilder::new(segment.start..segment.end);
-        for chunk in &table.chunks {
-            let data = store.get_chunk(from, segment, table, *chunk).await?;
-            store.wait_for_copy_quota(data.len()).await;
-            for (header, batch) in Batches::new(&data).map_while(Result::ok) {
-                // An adopted object can begin before its segment.
-                if builder
-                    .next_offset()
-                    .is_some_and(|next| header.next_offset() > next)
-                    && builder.add(batch)? > 0
-                {
-                    buffer.extend_from_slice(batch);
-                }
-            }
-            while buffer.len() > PART_BYTES {
-                if upload.is_none() {
-                    *upload =
-                        Some(store.count(Operation::Put, store.bucket.start_upload(key).await)?);
-                }
-                if let Some(parts) = upload.as_mut() {
-                    store.count(
-                        Operation::Put,
-                        parts.write(buffer.split_to(PART_BYTES).freeze()).await,
-                    )?;
-                }
+        planner: &Planner,
+        topics: Vec<SavedTopic>,
+        progress: &Progress,
+    ) -> Result<Vec<TopicPlan>, String> {
+        let mut loads = Vec::new();
+        for topic in &topics {
+            for (saved, index) in topic.partitions.iter().zip(0..) {
+                let key = (topic.id, PartitionId(index));
+                loads.push(async move {
+                    let plan = match progress.logs.get(&key) {
+                        Some(log) => Ok(log.plan.clone()),
+                        None => Box::pin(planner.plan(&self.store, key, saved.tier.as_ref(), None)).await,
+                    };
+                    self.status.on_partition();
+                    plan.map_err(|error| match error.is_loss() {
+                        true => format!("topic {}: {error}. Recover the object, or restore the other topics with --topic", topic.name),
+                        false => format!("topic {}: {error}", topic.name),
+                    })
+                });
             }
         }
-        if let Some(parts) = upload.as_mut() {
-            store.count(Operation::Put, parts.write(buffer.split().freeze()).await)?;
-        }
-        match upload.take() {
-            Some(parts) => store.count(Operation::Put, parts.complete().await)?,
-            None => store.put(key, buffer.freeze()).await?,
-        }
-        Ok(builder)
+        self.status.begin(Phase::Planning, loads.len(), 0);
+        let plans: Vec<PartitionPlan> = stream::iter(loads)
+            .buffered(CONCURRENT_PLANS)
+            .try_collect()
+            .await?;
+        let mut plans = plans.into_iter();
+        let with_plans = |topic: SavedTopic| TopicPlan {
+            partitions: plans.by_ref().take(topic.partitions.len()).collect(),
+            topic,
+        };
+        Ok(topics.into_iter().map(with_plans).collect())
     }
 }

@@ -15,6 +15,7 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::{Samples, table};
 use dohle_bucket::{Bucket, BucketError};
 use dohle_runtime::monotonic_clock;
+use dohle_tiering::backup::BackupStore;
 use dohle_tiering::list::Segment;
 use dohle_tiering::objects::Objects;
 use dohle_tiering::pace::Pace;
@@ -213,6 +214,17 @@ impl Store {
             value(&counters.downloaded_bytes),
         );
         samples.push(table::REMOTE_DAMAGED, &[], value(&counters.damaged));
+    }
+}
+
+impl BackupStore for Store {
+    async fn directories(&self, directory: &str) -> Result<Vec<String>, TierError> {
+        let listing = self.count(Operation::List, self.bucket.list(directory).await)?;
+        Ok(listing.directories)
+    }
+
+    async fn get_part(&self, key: &str, range: Range<u64>) -> Result<Bytes, TierError> {
+        self.get_range(key, range).await
     }
 }
 

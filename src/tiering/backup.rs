@@ -4,26 +4,49 @@
 //! | --- | --- |
 //! | `heartbeat` | the time at which the cluster was last running (`heartbeat`) |
 //! | `metadata/GENERATION.metadata` | the metadata without secrets (`metadata`) |
-//! | `TOPICID.INDEX/GENERATION.claim` | announces a new writer (`writer`) |
-//! | `TOPICID.INDEX/GENERATION.manifest` | the pieces of one generation of a partition (`manifest`) |
-//! | `TOPICID.INDEX/GENERATION.NUMBER.piece` | record batches, unchanged |
+//! | `v2-indexes/BROKER.GENERATION.claim` | announces a new writer of a broker's objects (`writer`) |
+//! | `v2-indexes/BROKER.GENERATION.index` | the manifests of a broker's partitions (`index`) |
+//! | `v2-packs/BROKER.GENERATION.NUMBER.pack` | unchanged record batches of many partitions (`packer`) |
+//! | `TOPICID.INDEX/GENERATION.claim`, `.manifest`, `.NUMBER.piece` | format 1, which is only read and deleted |
+//!
+//! A broker that writes format 1 deletes the objects in unknown directories whose names start with a generation. Names of format 2 never do.
 
+pub mod catalog;
 pub mod heartbeat;
+pub mod index;
 pub mod manifest;
+mod merging;
 pub mod metadata;
+mod packer;
+pub mod progress;
 pub mod recovery;
 pub mod writer;
 
+use std::ops::Range;
+
+use bytes::Bytes;
 use minicbor::{Decode, Encode};
 
 use crate::objects::Objects;
 use crate::sweep::PAGE_KEYS;
-use crate::{TierError, TierKey};
+use crate::{ErrorKind, TierError, TierKey};
 use dohle_base::config::TopicConfig;
 use dohle_controller::topics::TRANSACTION_STATE;
 
 /// The newest generation, and one to fall back to.
 const KEPT_GENERATIONS: usize = 2;
+
+/// The requests that only the backup needs.
+pub trait BackupStore: Objects {
+    /// The subdirectories of `directory`, as complete keys.
+    fn directories(&self, directory: &str) -> impl Future<Output = Result<Vec<String>, TierError>>;
+
+    fn get_part(
+        &self,
+        key: &str,
+        range: Range<u64>,
+    ) -> impl Future<Output = Result<Bytes, TierError>>;
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Generation {
@@ -65,15 +88,19 @@ pub fn directory(cluster: &str) -> String {
     format!("{cluster}backup/")
 }
 
+/// The directory of a partition in format 1.
 pub fn partition_directory(cluster: &str, (topic, index): TierKey) -> String {
     format!("{}{topic}.{index}/", directory(cluster))
 }
 
-async fn list_all(store: &impl Objects, directory: &str) -> Result<Vec<String>, TierError> {
+/// The sorted keys that start with `prefix`, which is a directory or the start of the names in one.
+async fn list_all(store: &impl Objects, prefix: &str) -> Result<Vec<String>, TierError> {
+    let directory = prefix.trim_end_matches(|letter| letter != '/');
     let mut keys: Vec<String> = Vec::new();
     loop {
-        let after = keys.last().map_or(directory, String::as_str).to_owned();
-        let page = store.list(directory, &after, PAGE_KEYS).await?;
+        let after = keys.last().map_or(prefix, String::as_str).to_owned();
+        let mut page = store.list(directory, &after, PAGE_KEYS).await?;
+        page.retain(|key| key.starts_with(prefix));
         let is_last = page.len() < PAGE_KEYS;
         keys.extend(page);
         if is_last {
@@ -82,7 +109,11 @@ async fn list_all(store: &impl Objects, directory: &str) -> Result<Vec<String>, 
     }
 }
 
-/// Deletes the backup of a partition that the metadata at the zxid `applied` does not cover. Keeps it if a writer had newer metadata.
+fn missing(key: &str) -> TierError {
+    TierError::new(ErrorKind::Missing, format!("the object {key} is missing"))
+}
+
+/// Deletes a partition's objects of format 1, which are obsolete at the zxid `applied`. Keeps them if a writer had newer metadata.
 pub async fn purge(store: &impl Objects, directory: &str, applied: u64) -> Result<(), TierError> {
     let mut keys = list_all(store, directory).await?;
     keys.retain(|key| Generation::of(directory, key).is_some());
@@ -98,5 +129,7 @@ fn newest(directory: &str, keys: &[String]) -> Option<Generation> {
         .max()
 }
 
+#[cfg(test)]
+mod testing;
 #[cfg(test)]
 mod tests;

@@ -3,34 +3,45 @@
 //! As in an import, a temporary node creates the topics in a staging directory. After it has stopped, the logs are downloaded, and the remaining
 //! metadata is appended in the way of `dohle standalone`, which also raises the leader epochs. The new cluster has a cluster mark of its own, and thus
 //! its own directory in the bucket.
+//!
+//! Every step after the creation of the topics can be repeated, so the same command resumes an interrupted restore.
 
 mod commits;
 mod new_log;
+mod partitions;
+mod placement;
+mod progress_file;
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
 
-use self::commits::{Commits, LogEnds};
-use self::new_log::{NewLog, WrittenLog, write_checkpoints};
+use self::new_log::{WrittenLog, write_checkpoints};
+use self::partitions::{Partition, Workers};
+pub use self::placement::DiskSpace;
+use self::placement::Disks;
+use self::progress_file::ProgressFile;
+pub use self::progress_file::complete_staged;
 use super::metadata::{MAX_IN_FLIGHT, submit};
-use super::{Result, alone, begin, check_target, finish};
-use dohle_base::config::{self, BrokerConfig, ConfigOverrides};
+use super::{Result, alone, at, begin, check_target};
+use dohle_base::config::{self, BrokerConfig, ConfigOverrides, Origin, TopicConfig};
+use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use dohle_base::logging::LogLevels;
-use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, TopicPartition, Zxid};
+use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
 use dohle_controller::command::{Command, ConfigEntry};
 use dohle_controller::links::{LinkCommand, MirrorTopic};
 use dohle_controller::records::{ConfigRecord, ConfigResourceType, ProducerIdsRecord};
-use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_controller::{MetadataImage, Record, tiers};
-use dohle_log::LogConfig;
 use dohle_runtime::ensemble::standalone::RecoveredNode;
-use dohle_tiered::restore::TopicPlan;
-pub use dohle_tiered::restore::{Archive, RestorePlan};
-use dohle_tiering::backup::recovery::{LogTail, PartitionPlan};
+pub use dohle_tiered::restore::{Archive, Phase, Report, RestorePlan, Status};
+use dohle_tiered::restore::{Original, TopicPlan};
+use dohle_tiering::backup::progress::{Progress, Start, Step};
 
 /// The temporary node may have issued producer ids too. The first controller of the restored cluster skips a random number in addition.
 const SKIPPED_PRODUCER_IDS: i64 = 1 << 32;
@@ -46,77 +57,306 @@ pub struct Restored {
     pub aborted_transactions: usize,
     /// The group offsets that were beyond the end of their partition.
     pub clamped_offsets: usize,
+    /// What the original cluster deleted, or was found damaged, after the plan was made.
+    pub notes: Vec<String>,
 }
 
-struct Restore<'a> {
+#[derive(Debug, Clone, Copy)]
+pub struct Request<'a> {
+    /// A cluster id, or the name of a cluster's directory.
+    pub cluster: Option<&'a str>,
+    /// None means the whole cluster.
+    pub topics: &'a [String],
+    /// The new cluster owns the original remote tiers instead of copies.
+    pub take_over: bool,
+    /// The log directories are not touched, so the restore cannot be run.
+    pub is_dry_run: bool,
+}
+
+/// A restore that has been planned.
+pub struct Restore<'a> {
+    config: &'a BrokerConfig,
     archive: &'a Archive,
-    plan: &'a RestorePlan,
-    config: BrokerConfig,
     take_over: bool,
-    dirs: &'a [PathBuf],
-    /// The metadata of the temporary node.
-    image: Arc<MetadataImage>,
-    logs: Vec<WrittenLog>,
-    ends: LogEnds,
-    highest_producer: ProducerId,
-    result: Restored,
+    command: Vec<u8>,
+    /// The progress of the same command, if it was interrupted.
+    resumed: Option<ProgressFile>,
+    /// The bucket directory of a different restore that was interrupted in the same log directories.
+    pub abandoned: Option<String>,
+    pub plan: RestorePlan,
 }
 
-/// Creates the log directories of `config`. With `take_over`, the new cluster owns the original remote tiers instead of copies. Blocks.
-pub fn restore(
+fn staging_dirs(config: &BrokerConfig) -> Vec<PathBuf> {
+    config
+        .log_dirs
+        .iter()
+        .map(|dir| dir.join(IMPORTING))
+        .collect()
+}
+
+/// A digest of everything that the completed steps depend on.
+async fn command_digest(
     config: &BrokerConfig,
     archive: &Archive,
-    plan: &RestorePlan,
-    take_over: bool,
-    log_levels: Arc<LogLevels>,
-) -> Result<Restored> {
-    check_target(config)?;
-    let mut dirs = Vec::new();
-    for dir in &config.log_dirs {
-        dirs.push(begin(dir, 0)?);
-    }
-    let cluster_id = match &config.cluster_id {
-        Some(id) => id.clone(),
-        None if plan.is_whole => plan.metadata.saved.cluster_id.clone(),
-        // Kafka's tools would take an id that starts with a dash for a flag.
-        None => TopicId(uuid::Uuid::from_u128(rand::random::<u128>() >> 1)).to_string(),
+    cluster: &str,
+    request: Request<'_>,
+) -> Result<Vec<u8>> {
+    // If the original cluster has run again, it may have deleted the segments that a takeover has listed.
+    let heartbeat = match request.take_over {
+        true => Some(archive.heartbeat(cluster).await?.map(|last| last.time.0)),
+        false => None,
     };
-    let temporary = alone(config, &dirs, &cluster_id)?;
-    let configs = saved_configs(plan);
-    let runtime = || dohle_runtime::build(2).map_err(|error| error.to_string());
-    let image =
-        runtime()?.block_on(create_topics(temporary.clone(), plan, &configs, log_levels))?;
-    let directory = tiers::cluster_directory(&image);
-    let cluster_wide = configs
-        .get(&(ConfigResourceType::Broker, ""))
-        .cloned()
-        .unwrap_or_default();
-    let mut restore = Restore {
-        archive,
-        plan,
-        config: config.with_dynamic(&cluster_wide, &ConfigOverrides::new()),
-        take_over,
-        dirs: &dirs,
-        image,
-        logs: Vec::new(),
-        ends: LogEnds::new(),
-        highest_producer: plan.metadata.saved.next_producer_id,
-        result: Restored {
+    let mut topics = request.topics.to_vec();
+    topics.sort();
+    let users = config.scram_first_users.as_ref().map(|users| users.text());
+    let url = &config.services().remote_log_storage_url;
+    let node = (config.node_id, &config.cluster_id, &config.log_dirs, users);
+    let command = format!("{:?}", (url, cluster, topics, heartbeat, node));
+    Ok(
+        ring::digest::digest(&ring::digest::SHA256, command.as_bytes())
+            .as_ref()
+            .to_vec(),
+    )
+}
+
+impl<'a> Restore<'a> {
+    /// Reads the backup, but no records.
+    pub async fn plan(
+        config: &'a BrokerConfig,
+        archive: &'a Archive,
+        request: Request<'_>,
+    ) -> Result<Self> {
+        let earlier = if request.is_dry_run {
+            None
+        } else {
+            ProgressFile::find(config)?
+        };
+        let cluster = archive.find_cluster(request.cluster).await?;
+        let command = command_digest(config, archive, &cluster, request).await?;
+        let start = earlier
+            .as_ref()
+            .and_then(|file| file.progress.start.as_ref());
+        let is_intact = staging_dirs(config)
+            .iter()
+            .all(|dir| dir.join(META_PROPERTIES).exists());
+        let resumes = is_intact && start.is_some_and(|start| start.command == command);
+        let abandoned = start
+            .filter(|_| !resumes)
+            .map(|start| start.directory.clone());
+        let (resumed, nothing) = (earlier.filter(|_| resumes), Progress::default());
+        let progress = resumed.as_ref().map_or(&nothing, |file| &file.progress);
+        let plan = archive.plan(cluster, request.topics, progress).await?;
+        Ok(Self {
+            config,
+            archive,
+            take_over: request.take_over,
+            command,
+            resumed,
+            abandoned,
+            plan,
+        })
+    }
+
+    /// The number of partitions whose logs an interrupted restore has completed; `None` for a new restore.
+    pub fn resumed_logs(&self) -> Option<usize> {
+        self.resumed.as_ref().map(|file| file.progress.logs.len())
+    }
+
+    /// The size of the records of each log that is still to be downloaded.
+    fn log_sizes(&self) -> Vec<u64> {
+        let mut sizes = Vec::new();
+        for TopicPlan { topic, partitions } in &self.plan.topics {
+            for (plan, index) in partitions.iter().zip(0..) {
+                let key = (topic.id, PartitionId(index));
+                let is_done = self
+                    .resumed
+                    .as_ref()
+                    .is_some_and(|file| file.progress.logs.contains_key(&key));
+                sizes.extend((!is_done).then(|| plan.local_bytes()));
+            }
+        }
+        sizes
+    }
+
+    pub fn disk_space(&self) -> Result<DiskSpace> {
+        Ok(Disks::of(self.config, self.resumed.is_some())?.space(&self.log_sizes()))
+    }
+
+    /// The size of the tiered segments that are copied within the bucket.
+    pub fn copied_bytes(&self) -> u64 {
+        let plans = self.plan.topics.iter().flat_map(|topic| &topic.partitions);
+        plans
+            .filter(|_| !self.take_over)
+            .map(|plan| plan.remote_bytes())
+            .sum()
+    }
+
+    fn temporary_config(&self, cluster_id: &str) -> Result<BrokerConfig> {
+        let mut temporary = alone(self.config, &staging_dirs(self.config), cluster_id)?;
+        let journal = self.config.log_durable_journal_bytes.to_string();
+        let set = temporary.set_static("log.durable.journal.bytes", &journal, Origin::CommandLine);
+        set.map_err(|error| error.to_string())?;
+        Ok(temporary)
+    }
+
+    /// Creates the staging directories and the topics.
+    fn begin(&self, configs: &Configs<'_>, log_levels: Arc<LogLevels>) -> Result<ProgressFile> {
+        let (config, plan) = (self.config, &self.plan);
+        check_target(config)?;
+        for dir in &config.log_dirs {
+            begin(dir, 0)?;
+        }
+        if let Err(refusal) = Disks::of(config, false)?.place(&self.log_sizes()) {
+            for dir in staging_dirs(config) {
+                fs::remove_dir(&dir).map_err(at(&dir))?;
+            }
+            return Err(refusal);
+        }
+        let mut file = ProgressFile::open(config)?;
+        let cluster_id = match &config.cluster_id {
+            Some(id) => id.clone(),
+            None if plan.is_whole => plan.metadata.saved.cluster_id.clone(),
+            // Kafka's tools would take an id that starts with a dash for a flag.
+            None => TopicId(uuid::Uuid::from_u128(rand::random::<u128>() >> 1)).to_string(),
+        };
+        let temporary = self.temporary_config(&cluster_id)?;
+        let runtime = dohle_runtime::build(2).map_err(|error| error.to_string())?;
+        let image = runtime.block_on(create_topics(temporary, plan, configs, log_levels))?;
+        file.append(Step::Start(Box::new(Start {
+            command: self.command.clone(),
             cluster_id,
-            directory: directory.clone(),
-            ..Restored::default()
-        },
-    };
-    let records = runtime()?.block_on(restore.run(&configs));
-    let records = records.map_err(|error| format!("{error}\nthe restore is incomplete; delete {directory} in the bucket if it exists, and retry"))?;
-    write_checkpoints(&dirs, &restore.logs)?;
-    let appended = open_stopped(&temporary)?.stand_alone_with(records);
-    appended.map_err(|error| error.to_string())?;
-    // The first directory has the metadata, so no node starts before all are complete.
-    for (unfinished, dir) in dirs.iter().zip(&config.log_dirs).rev() {
-        finish(unfinished, dir)?;
+            directory: tiers::cluster_directory(&image),
+            metadata: (plan.metadata.time, plan.metadata.saved.clone()),
+        })))?;
+        Ok(file)
     }
-    Ok(restore.result)
+
+    /// Creates the log directories. Blocks, and sends its requests on `runtime`.
+    pub fn run(&mut self, runtime: &Handle, log_levels: Arc<LogLevels>) -> Result<Restored> {
+        let resumed = self.resumed.take();
+        let (config, archive, plan) = (self.config, self.archive, &self.plan);
+        let configs = saved_configs(plan);
+        archive.status.begin(Phase::Topics, 0, 0);
+        let file = resumed.map_or_else(|| self.begin(&configs, log_levels), Ok)?;
+        let start = file
+            .progress
+            .start
+            .as_ref()
+            .ok_or("the restore has not begun")?;
+        let (cluster_id, directory) = (start.cluster_id.clone(), start.directory.clone());
+        let temporary = self.temporary_config(&cluster_id)?;
+        let image = open_stopped(&temporary)?
+            .image()
+            .map_err(|error| error.to_string())?;
+        let (dirs, topic_configs) = (staging_dirs(config), self.topic_configs(&configs));
+        let partitions = partitions(plan, &topic_configs);
+        let workers = Workers {
+            archive,
+            runtime,
+            config,
+            dirs: &dirs,
+            file: Mutex::new(file),
+            failure: OnceLock::new(),
+        };
+        let written = workers.write_logs(&partitions);
+        let written =
+            written.and_then(|()| workers.write_tiers(&partitions, &image, self.take_over));
+        written.map_err(|error| {
+            format!("{error}
+the restore is incomplete; run the same command again to resume it. To abandon it, empty log.dirs and delete {directory} in the bucket")
+        })?;
+        archive.status.begin(Phase::Finishing, 0, 0);
+        let file = workers.file.into_inner();
+        let mut restored = Restored {
+            cluster_id,
+            directory,
+            ..Restored::default()
+        };
+        write_checkpoints(
+            &dirs,
+            &summarize(&partitions, &file.progress, &mut restored),
+        )?;
+        let records = remaining_records(plan, &image, &file.progress);
+        let appended = open_stopped(&temporary)?.stand_alone_with(records);
+        appended.map_err(|error| error.to_string())?;
+        file.complete(config)?;
+        Ok(restored)
+    }
+
+    /// In the order of the plan's topics.
+    fn topic_configs(&self, configs: &Configs<'_>) -> Vec<TopicConfig> {
+        let cluster_wide = configs
+            .get(&(ConfigResourceType::Broker, ""))
+            .cloned()
+            .unwrap_or_default();
+        let config = self
+            .config
+            .with_dynamic(&cluster_wide, &ConfigOverrides::new());
+        let resolve = |one: &TopicPlan| {
+            config::topic::resolve(&config, &topic_config(configs, &one.topic.name))
+        };
+        self.plan.topics.iter().map(resolve).collect()
+    }
+}
+
+fn partitions<'a>(backup: &'a RestorePlan, configs: &'a [TopicConfig]) -> Vec<Partition<'a>> {
+    let mut all = Vec::new();
+    for (TopicPlan { topic, partitions }, config) in backup.topics.iter().zip(configs) {
+        for (plan, index) in partitions.iter().zip(0..) {
+            let original = Original {
+                backup,
+                topic,
+                index: PartitionId(index),
+            };
+            all.push(Partition {
+                original,
+                plan,
+                config,
+            });
+        }
+    }
+    all
+}
+
+/// Adds the results of the partitions to `restored`, and returns their logs.
+fn summarize(
+    partitions: &[Partition<'_>],
+    progress: &Progress,
+    restored: &mut Restored,
+) -> Vec<WrittenLog> {
+    let mut logs = Vec::new();
+    for partition in partitions {
+        let (key, name, planned) = (partition.original.key(), partition.name(), partition.plan);
+        let Some(log) = progress.logs.get(&key) else {
+            continue;
+        };
+        restored.aborted_transactions += log.aborted_transactions;
+        restored.clamped_offsets += log.clamped_offsets;
+        let warnings = log
+            .plan
+            .warnings
+            .iter()
+            .filter(|one| !planned.warnings.contains(one));
+        restored.notes.extend(warnings.cloned());
+        let start = progress
+            .tiers
+            .get(&key)
+            .map_or(log.plan.log_start, |head| head.start);
+        let subject = format!("partition {}-{}", name.topic, name.partition);
+        if log.plan.end() < planned.end() {
+            restored.notes.push(format!("{subject} ends at offset {} instead of {}: its backup was deleted during the restore", log.plan.end(), planned.end()));
+        } else if start > planned.log_start {
+            restored.notes.push(format!("{subject} starts at offset {start} instead of {}: the earlier records expired or were deleted during the restore", planned.log_start));
+        }
+        logs.push(WrittenLog {
+            dir: log.dir,
+            name,
+            start: log.plan.local_start(),
+            end: log.end,
+            is_compacted: partition.config.cleanup_policy.compact,
+        });
+    }
+    logs
 }
 
 type Configs<'a> = BTreeMap<(ConfigResourceType, &'a str), ConfigOverrides>;
@@ -194,119 +434,47 @@ async fn create_topics(
     created.map(|()| image)
 }
 
-impl Restore<'_> {
-    /// Writes the logs and the remote tiers, and returns the remaining metadata.
-    async fn run(&mut self, configs: &Configs<'_>) -> Result<Vec<Record>> {
-        let plan = self.plan;
-        for TopicPlan { topic, partitions } in &plan.topics {
-            let resolved =
-                config::topic::resolve(&self.config, &topic_config(configs, &topic.name));
-            for (partition, index) in partitions.iter().zip(0..) {
-                let name = TopicPartition {
-                    topic: topic.name.as_str().into(),
-                    partition: PartitionId(index),
-                };
-                let log = NewLog::new(
-                    self.dirs,
-                    self.logs.len(),
-                    (name, topic.id),
-                    LogConfig::from(&resolved),
-                    partition,
-                )?;
-                let written = self.write_log(log, partition).await;
-                written.map_err(|error| format!("partition {}-{index}: {error}", topic.name))?;
-            }
+/// The metadata that the temporary node, whose metadata is `image`, has not created.
+fn remaining_records(
+    plan: &RestorePlan,
+    image: &MetadataImage,
+    progress: &Progress,
+) -> Vec<Record> {
+    let mut records = plan.metadata.saved.records.clone();
+    records.retain(|record| match record {
+        Record::Config(record) if record.resource_type == ConfigResourceType::Topic => {
+            image.topic(&record.resource_name).is_some()
         }
-        let mut records = plan.metadata.saved.records.clone();
-        records.retain(|record| match record {
-            Record::Config(record) if record.resource_type == ConfigResourceType::Topic => {
-                self.image.topic(&record.resource_name).is_some()
-            }
-            _ => true,
-        });
-        for topic in &plan.topics {
-            records.extend(self.restore_tiers(topic).await?);
-        }
-        let highest = self.highest_producer.max(self.image.next_producer_id());
-        records.push(Record::ProducerIds(ProducerIdsRecord {
-            broker: NodeId::NONE,
-            broker_epoch: Zxid::ZERO,
-            next_producer_id: ProducerId(highest.0.saturating_add(SKIPPED_PRODUCER_IDS)),
-        }));
-        Ok(records)
-    }
-
-    async fn write_log(&mut self, mut log: NewLog, plan: &PartitionPlan) -> Result<()> {
-        let name = log.name().clone();
-        let has_commits = &*name.topic == CONSUMER_OFFSETS;
-        // For single topics, only the groups' offsets in those topics are restored.
-        let keeps_records = !has_commits || self.plan.is_whole;
-        let (mut tail, mut commits) = (LogTail::new(plan.local_start()), Commits::default());
-        let mut append = |data: &[u8]| -> Result<()> {
-            let batches = tail.accept(data);
-            if has_commits {
-                commits.replay(&batches)?;
-            }
-            match keeps_records {
-                true => log.append(&batches),
-                false => Ok(()),
-            }
-        };
-        self.archive.download(plan, &mut append).await?;
-        let now = dohle_runtime::wall_clock();
-        if keeps_records {
-            let markers = tail.abort_open(now);
-            self.result.aborted_transactions += markers.len();
-            log.append(&markers.concat())?;
-        }
-        let (batches, clamped) = commits.corrections(&self.ends, !keeps_records, &tail, now);
-        log.append(&batches)?;
-        self.result.clamped_offsets += clamped;
-        self.highest_producer = self.highest_producer.max(tail.highest_producer);
-        let written = log.close()?;
-        self.ends
-            .insert((name.topic, name.partition.0), written.end);
-        self.logs.push(written);
-        Ok(())
-    }
-
-    async fn restore_tiers(
-        &self,
-        TopicPlan { topic, partitions }: &TopicPlan,
-    ) -> Result<Vec<Record>> {
-        let mut records = Vec::new();
-        for (plan, index) in partitions.iter().zip(0..) {
-            let key = (topic.id, PartitionId(index));
-            let directory = match &plan.tier {
-                Some(original) if self.take_over => original.clone(),
-                Some(_) => tiers::partition_directory(&self.image, &topic.name, key),
-                None => continue,
-            };
-            let head = self
-                .archive
-                .restore_tier((topic, key.1), plan, directory)
-                .await;
-            let head = head.map_err(|error| {
-                let advice = match error.is_loss() {
-                    true => "; recover the object, restore the other topics with --topic, or use --take-over, which does not read this segment",
-                    false => "",
-                };
-                format!("partition {}-{index}: {error}{advice}", topic.name)
-            })?;
-            records.push(tiers::record(key, Some(&head)));
-        }
+        _ => true,
+    });
+    for TopicPlan { topic, .. } in &plan.topics {
+        let keys = (topic.id, PartitionId(0))..=(topic.id, PartitionId(i32::MAX));
+        let mut heads = progress.tiers.range(keys).peekable();
         // The backup of the metadata can be older than the tier. Without this option, the leader would delete the tier.
-        if !records.is_empty() {
-            records.insert(
-                0,
-                Record::Config(ConfigRecord {
-                    resource_type: ConfigResourceType::Topic,
-                    resource_name: topic.name.clone(),
-                    key: "remote.storage.enable".into(),
-                    value: Some("true".into()),
-                }),
-            );
+        if heads.peek().is_some() {
+            records.push(Record::Config(ConfigRecord {
+                resource_type: ConfigResourceType::Topic,
+                resource_name: topic.name.clone(),
+                key: "remote.storage.enable".into(),
+                value: Some("true".into()),
+            }));
         }
-        Ok(records)
+        records.extend(heads.map(|(key, head)| tiers::record(*key, Some(head))));
     }
+    let known = plan
+        .metadata
+        .saved
+        .next_producer_id
+        .max(image.next_producer_id());
+    let highest = progress
+        .logs
+        .values()
+        .map(|log| log.highest_producer)
+        .fold(known, ProducerId::max);
+    records.push(Record::ProducerIds(ProducerIdsRecord {
+        broker: NodeId::NONE,
+        broker_epoch: Zxid::ZERO,
+        next_producer_id: ProducerId(highest.0.saturating_add(SKIPPED_PRODUCER_IDS)),
+    }));
+    records
 }

@@ -186,7 +186,7 @@ Until min.insync.replicas replicas are in sync, the newest records cannot be rea
     }
 
     /// The metadata once the whole log is committed.
-    fn image(&self) -> Result<MetadataImage, RecordsError> {
+    pub fn image(&self) -> Result<MetadataImage, RecordsError> {
         let recovered = &self.inspection.recovered;
         let body = self.inspection.snapshot.as_deref().unwrap_or_default();
         let mut image = MetadataImage::from_snapshot(body, recovered.snapshot)?;

@@ -3,16 +3,15 @@
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
 
-use super::Generation;
+use super::index::PackId;
+use super::{BackupStore, Generation, missing};
 use crate::objects::Objects;
-use crate::{ErrorKind, TierError, sealed};
+use crate::{TierError, sealed};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 
-pub(super) const SUFFIX: &str = ".manifest";
-/// A segment that has grown by this many pieces is uploaded again in large ones.
-const MAX_PIECES: usize = 4096;
+const SUFFIX: &str = ".manifest";
 
-/// An object with whole batches.
+/// Whole batches of one segment: a part of a pack, or in format 1 an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Piece {
     #[n(0)]
@@ -24,20 +23,35 @@ pub struct Piece {
     pub end: Offset,
     #[n(3)]
     pub bytes: u64,
-    /// The CRC32C of the object.
+    /// The CRC32C of the piece.
     #[n(4)]
     pub checksum: u32,
+    /// The position in the pack; `None` in format 1.
+    #[n(5)]
+    pub position: Option<u64>,
 }
 
 impl Piece {
-    pub(super) fn key(&self, directory: &str) -> String {
-        self.generation
-            .key(directory, &format!(".{}.piece", self.number))
+    pub(super) fn pack(&self) -> PackId {
+        PackId(self.generation, self.number)
     }
 
-    pub async fn load(&self, store: &impl Objects, directory: &str) -> Result<Bytes, TierError> {
-        let key = self.key(directory);
-        let data = store.get(&key).await?;
+    fn key(&self, prefix: &str) -> String {
+        match self.position {
+            Some(_) => self.pack().key(prefix),
+            None => self
+                .generation
+                .key(prefix, &format!(".{}.piece", self.number)),
+        }
+    }
+
+    /// `prefix` is the common start of the keys of the manifest's pieces.
+    pub async fn load(&self, store: &impl BackupStore, prefix: &str) -> Result<Bytes, TierError> {
+        let key = self.key(prefix);
+        let data = match self.position {
+            Some(start) => store.get_part(&key, start..start + self.bytes).await?,
+            None => store.get(&key).await?,
+        };
         match data.len() as u64 == self.bytes && crc32c::crc32c(&data) == self.checksum {
             true => Ok(data),
             false => Err(TierError::damaged(&key, "checksum mismatch")),
@@ -109,40 +123,35 @@ impl Manifest {
         self.segments.iter().flat_map(|copy| &copy.pieces)
     }
 
-    /// `keys` is the sorted listing of `directory`.
-    pub(super) fn check_complete(&self, directory: &str, keys: &[String]) -> Result<(), TierError> {
-        let mut needed = self.pieces().map(|piece| piece.key(directory));
-        match needed.find(|key| keys.binary_search(key).is_err()) {
-            Some(key) => Err(TierError::new(
-                ErrorKind::Missing,
-                format!("the object {key} is missing"),
-            )),
-            None => Ok(()),
-        }
+    /// `keys` is a sorted listing that includes `prefix`.
+    pub(super) fn check_complete(&self, prefix: &str, keys: &[String]) -> Result<(), TierError> {
+        let mut needed = self.pieces().map(|piece| piece.key(prefix));
+        let absent = needed.find(|key| keys.binary_search(key).is_err());
+        absent.map_or(Ok(()), |key| Err(missing(&key)))
     }
 }
 
-/// Returns up to `count` complete generations, newest first, and the errors of those that were skipped.
+/// Returns the newest complete manifest of format 1 that is newer than `after`, and the errors of those that were skipped.
 pub(super) async fn load_complete(
     store: &impl Objects,
     directory: &str,
     keys: &[String],
-    count: usize,
-) -> Result<(Vec<Manifest>, Vec<TierError>), TierError> {
-    let (mut complete, mut skipped) = (Vec::new(), Vec::new());
+    after: Option<Generation>,
+) -> Result<(Option<Manifest>, Vec<TierError>), TierError> {
+    let mut skipped = Vec::new();
     for key in keys.iter().rev() {
-        if complete.len() >= count || !key.ends_with(SUFFIX) {
+        if !key.ends_with(SUFFIX) || Generation::of(directory, key) <= after {
             continue;
         }
         let loaded = store.get(key).await;
         let loaded = loaded.and_then(|bytes| sealed::open::<Manifest>(key, &bytes));
         match loaded.and_then(|one| one.check_complete(directory, keys).map(|()| one)) {
-            Ok(manifest) => complete.push(manifest),
+            Ok(manifest) => return Ok((Some(manifest), skipped)),
             Err(error) if error.is_loss() => skipped.push(error),
             Err(error) => return Err(error),
         }
     }
-    Ok((complete, skipped))
+    Ok((None, skipped))
 }
 
 /// A snapshot of a partition that this broker leads.
@@ -170,10 +179,14 @@ impl BackupView {
         found.map(|(epoch, _)| *epoch)
     }
 
+    /// The offset up to which the backup needs the records of a segment.
+    pub(super) fn target(&self, copy: &SegmentCopy) -> Offset {
+        copy.shape.end.min(self.bounds.end)
+    }
+
     fn can_reuse(&self, copy: &SegmentCopy, shape: &SegmentShape) -> bool {
         let can_only_grow = !self.is_compacted || self.segments.last() == Some(shape);
-        let has_grown =
-            can_only_grow && shape.end >= copy.shape.end && copy.pieces.len() < MAX_PIECES;
+        let has_grown = can_only_grow && shape.end >= copy.shape.end;
         (copy.shape == *shape || has_grown)
             && copy.end <= self.bounds.end
             && copy.last_epoch == self.epoch_before(copy.end)

@@ -5,8 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use super::list_all;
-use super::manifest::{self, Manifest};
+use minicbor::{Decode, Encode};
+
+use super::catalog::Found;
+use super::manifest::Manifest;
+use super::{list_all, missing};
 use crate::list::{self, ListEdit, Root, Segment};
 use crate::objects::Objects;
 use crate::{ErrorKind, ObjectId, TierError, TierHead, layout};
@@ -17,22 +20,31 @@ use dohle_protocol::record_batch::{Batches, stored_prefix};
 /// A former owner of the directory that is still running can never reach the restored revision, so it notices the takeover.
 const SKIPPED_REVISIONS: u64 = 1 << 32;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct PartitionPlan {
-    /// The directory of the partition's backup.
-    pub directory: String,
+    /// The common start of the keys of the manifest's pieces.
+    #[n(0)]
+    pub prefix: String,
+    #[n(1)]
     pub manifest: Option<Manifest>,
     /// The directory of the remote tier.
+    #[n(2)]
     pub tier: Option<String>,
     /// The highest revision of any object in the remote tier.
+    #[n(3)]
     pub revision: u64,
+    #[n(4)]
     pub log_start: Offset,
     /// The segments of the restored tier.
+    #[n(5)]
     pub remote: Vec<Segment>,
     /// The tiered segments with which the local log starts.
+    #[n(6)]
     pub downloaded: Vec<Segment>,
     /// The segments without a `.log` object in the tier's directory. Only their tables can show whether they are adopted or lost.
+    #[n(7)]
     pub without_log: Vec<Segment>,
+    #[n(8)]
     pub warnings: Vec<String>,
 }
 
@@ -58,13 +70,8 @@ fn check_segments(directory: &str, keys: &[String], segments: &[Segment]) -> Res
         let is_own = keys.binary_search(&manifest).is_ok();
         [indexes].into_iter().chain(is_own.then_some(log))
     });
-    match needed.find(|key| keys.binary_search(key).is_err()) {
-        Some(key) => Err(TierError::new(
-            ErrorKind::Missing,
-            format!("the object {key} is missing"),
-        )),
-        None => Ok(()),
-    }
+    let absent = needed.find(|key| keys.binary_search(key).is_err());
+    absent.map_or(Ok(()), |key| Err(missing(&key)))
 }
 
 /// The ids of the roots, newest first, and the highest revision of any object.
@@ -82,18 +89,22 @@ impl PartitionPlan {
     /// `tier` is the directory that the backup of the metadata names. Downloads no records.
     pub async fn load(
         store: &impl Objects,
-        directory: String,
+        found: Found,
         tier: Option<String>,
     ) -> Result<Self, TierError> {
-        let keys = list_all(store, &directory).await?;
-        let (mut complete, skipped) = manifest::load_complete(store, &directory, &keys, 1).await?;
-        let manifest = complete.pop();
+        let Found {
+            prefix,
+            manifest,
+            skipped,
+            warnings,
+        } = found;
         if let (None, Some(error)) = (&manifest, skipped.first()) {
             return Err(error.clone());
         }
         let bounds = manifest.as_ref().map(|manifest| manifest.bounds.clone());
         let mut plan = Self {
-            directory,
+            prefix,
+            warnings,
             manifest,
             tier: bounds
                 .as_ref()
@@ -105,12 +116,6 @@ impl PartitionPlan {
             ..Self::default()
         };
         plan.warn_of(&skipped);
-        if plan.manifest.is_none() && keys.iter().any(|key| key.ends_with(".piece")) {
-            plan.warnings.push(format!(
-                "{} has records but no manifest, so they are not restored; either the manifests were deleted, or the first backup was interrupted",
-                plan.directory
-            ));
-        }
         plan.load_tier(store).await?;
         if let Some(start) = bounds.as_ref().map(|bounds| bounds.start) {
             plan.check_gap(start)?;
@@ -190,6 +195,55 @@ impl PartitionPlan {
         self.remote.last().map_or(self.log_start, |last| last.end)
     }
 
+    /// The offset after the last record of the restored log.
+    pub fn end(&self) -> Offset {
+        let tiered = self
+            .downloaded
+            .last()
+            .map_or(self.local_start(), |last| last.end);
+        let saved = self.manifest.as_ref().map(|manifest| manifest.bounds.end);
+        saved.map_or(tiered, |saved| saved.max(tiered))
+    }
+
+    /// The size of the records that are downloaded into the local log.
+    pub fn local_bytes(&self) -> u64 {
+        let tiered = self
+            .downloaded
+            .last()
+            .map_or(self.local_start(), |last| last.end);
+        let pieces = self.manifest.iter().flat_map(Manifest::pieces);
+        let pieces = pieces.filter(|piece| piece.end > tiered);
+        let segments = self.downloaded.iter().map(|segment| segment.bytes);
+        segments.chain(pieces.map(|piece| piece.bytes)).sum()
+    }
+
+    pub fn remote_bytes(&self) -> u64 {
+        self.remote.iter().map(|segment| segment.bytes).sum()
+    }
+
+    /// Whether a download of this plan that has reached `offset` can take the remaining records from the plan `newer`.
+    ///
+    /// In a compacted topic, `newer` must still have the tombstones and markers that apply to the downloaded records. They are kept for `delete_retention_ms`.
+    pub fn can_continue(&self, newer: &Self, offset: Offset, delete_retention_ms: i64) -> bool {
+        let Some((old, new)) = self.manifest.as_ref().zip(newer.manifest.as_ref()) else {
+            return false;
+        };
+        old.leader_epoch == new.leader_epoch
+            && newer.log_start <= offset
+            && newer.end() >= self.end()
+            && new.time.0.saturating_sub(old.time.0) < delete_retention_ms
+    }
+
+    /// The segments of the tier that end at or before `end`, if the last one ends exactly there.
+    pub fn segments_until(&self, end: Offset) -> Option<Vec<Segment>> {
+        let all = self.remote.iter().chain(&self.downloaded);
+        let segments: Vec<Segment> = all.filter(|one| one.start < end).copied().collect();
+        segments
+            .last()
+            .is_none_or(|last| last.end == end)
+            .then_some(segments)
+    }
+
     pub fn last_epoch(&self) -> LeaderEpoch {
         let tiered = self
             .downloaded
@@ -200,7 +254,8 @@ impl PartitionPlan {
         tiered.max(saved).unwrap_or(LeaderEpoch::UNKNOWN)
     }
 
-    /// Stores the list of the restored tier in `directory`, and returns its head. `segments` are the copies of `remote` in that directory.
+    /// Stores the list of the restored tier in `directory`, and returns its head. `segments` are in that directory: the copies of `remote`, or of its
+    /// newest part if the rest has expired.
     pub async fn store_list(
         &self,
         store: &impl Objects,
@@ -208,15 +263,27 @@ impl PartitionPlan {
         segments: &[Segment],
         random: u64,
     ) -> Result<TierHead, TierError> {
+        let first = segments
+            .first()
+            .map_or(self.local_start(), |first| first.start);
+        let is_whole = self
+            .remote
+            .first()
+            .is_none_or(|planned| planned.start >= first);
+        let start = if is_whole {
+            self.log_start
+        } else {
+            first.max(self.log_start)
+        };
         let mut head = TierHead {
             directory,
             revision: self.revision + SKIPPED_REVISIONS,
-            start: self.log_start,
+            start,
             list: None,
             is_retired: false,
         };
         let root = Root {
-            start: self.log_start,
+            start,
             ..Root::default()
         };
         let mut edit = ListEdit::new(&head, root, random);

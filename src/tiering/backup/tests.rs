@@ -1,248 +1,32 @@
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::rc::Rc;
-
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 
+use super::catalog::Catalog;
 use super::heartbeat::Heartbeat;
-use super::manifest::{BackupView, Bounds, SegmentShape};
+use super::manifest::{Bounds, Manifest, Piece, SegmentCopy, SegmentShape};
 use super::metadata::{self, SavedMetadata};
+use super::progress::{Progress, Step};
 use super::recovery::{LogTail, PartitionPlan};
-use super::writer::{Source, Writer};
+use super::testing::{self, Broker, CLUSTER, key, ready, writer};
 use super::*;
 use crate::list::Segment;
-use crate::{ErrorKind, ObjectId, layout};
-use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, Zxid};
+use crate::{ObjectId, layout, sealed};
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, Zxid};
 use dohle_controller::records::{ConfigRecord, ConfigResourceType};
 use dohle_controller::security_image::{SecurityRecord, ServerKeyRecord};
 use dohle_controller::{MetadataDelta, MetadataImage, Record};
-use dohle_protocol::batch_builder::BatchBuilder;
-use dohle_protocol::compression::Compression;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::Batches;
 
-const DIRECTORY: &str = "c/backup/t.0/";
-const SEGMENT_RECORDS: i64 = 10;
-
-/// A broker with one batch at each offset. Clones share the bucket.
-#[derive(Clone, Default)]
-struct Broker {
-    objects: Rc<RefCell<BTreeMap<String, Bytes>>>,
-    requests: Cell<usize>,
-    /// The request with this number fails, after it has taken effect.
-    failing: Cell<Option<usize>>,
-    reads: Cell<usize>,
-    offsets: Vec<i64>,
-}
-
-fn ready<T>(future: impl Future<Output = T>) -> T {
-    future.now_or_never().unwrap()
-}
-
 fn batch(offset: i64, producer: Option<i64>) -> Vec<u8> {
-    let mut builder =
-        BatchBuilder::new(Offset(offset), Compression::None).leader_epoch(LeaderEpoch(0));
-    if let Some(id) = producer {
-        builder = builder
-            .producer(ProducerId(id), ProducerEpoch(0), 0)
-            .transactional(true);
-    }
-    builder.append(TimestampMs(1), None, Some(b"value".as_slice()), &[]);
-    builder.build()
+    testing::batch(offset, producer, b"value")
 }
 
-impl Broker {
-    fn count(&self) -> Result<(), TierError> {
-        self.requests.set(self.requests.get() + 1);
-        match self.failing.get() == Some(self.requests.get()) {
-            true => Err(TierError::new(ErrorKind::Store, "timeout")),
-            false => Ok(()),
-        }
-    }
-
-    fn save(&self, writer: &mut Writer) -> Result<(), TierError> {
-        let end = self.offsets.last().map_or(0, |last| last + 1);
-        let segments = (0..=end / SEGMENT_RECORDS).map(|number| SegmentShape {
-            start: Offset(number * SEGMENT_RECORDS),
-            end: Offset(end.min((number + 1) * SEGMENT_RECORDS)),
-            bytes: self
-                .offsets
-                .iter()
-                .filter(|offset| **offset / SEGMENT_RECORDS == number)
-                .count() as u64,
-        });
-        let view = BackupView {
-            now: TimestampMs(end),
-            leader_epoch: LeaderEpoch(0),
-            is_compacted: true,
-            bounds: Bounds {
-                log_start: Offset(0),
-                start: Offset(0),
-                stable: Offset(end),
-                end: Offset(end),
-                tier: None,
-            },
-            segments: segments.collect(),
-            epochs: vec![(LeaderEpoch(0), Offset(0))],
-        };
-        ready(writer.run(self, &view))
-    }
-
-    fn grow(&mut self, end: i64, writer: &mut Writer) -> Result<(), TierError> {
-        self.offsets = (0..end).collect();
-        self.save(writer)
-    }
-
-    fn keys(&self, suffix: &str) -> Vec<String> {
-        let objects = self.objects.borrow();
-        objects
-            .keys()
-            .filter(|key| key.ends_with(suffix))
-            .cloned()
-            .collect()
-    }
-
-    fn restored(&self) -> Result<Vec<i64>, TierError> {
-        let plan = ready(PartitionPlan::load(self, DIRECTORY.to_owned(), None))?;
-        let (mut tail, mut log) = (LogTail::new(plan.local_start()), Vec::new());
-        for piece in plan.manifest.iter().flat_map(|manifest| manifest.pieces()) {
-            log.extend(tail.accept(&ready(piece.load(self, DIRECTORY))?));
-        }
-        Ok(Batches::new(&log)
-            .map(|batch| batch.unwrap().0.base_offset.0)
-            .collect())
-    }
+fn offsets(end: i64) -> Result<Vec<i64>, TierError> {
+    Ok((0..end).collect())
 }
 
-impl Objects for Broker {
-    async fn put(&self, key: &str, data: Bytes) -> Result<(), TierError> {
-        self.objects.borrow_mut().insert(key.to_owned(), data);
-        self.count()
-    }
-
-    async fn get(&self, key: &str) -> Result<Bytes, TierError> {
-        self.count()?;
-        let found = self.objects.borrow().get(key).cloned();
-        found.ok_or_else(|| TierError::new(ErrorKind::Missing, key))
-    }
-
-    async fn list(
-        &self,
-        directory: &str,
-        after: &str,
-        limit: usize,
-    ) -> Result<Vec<String>, TierError> {
-        self.count()?;
-        let keys = self.keys("").into_iter();
-        Ok(keys
-            .filter(|key| key.starts_with(directory) && key.as_str() > after)
-            .take(limit)
-            .collect())
-    }
-
-    async fn delete(&self, keys: Vec<String>) -> Result<(), TierError> {
-        self.objects
-            .borrow_mut()
-            .retain(|key, _| !keys.contains(key));
-        self.count()
-    }
-}
-
-impl Source for Broker {
-    async fn read(&self, offset: Offset) -> Result<Vec<u8>, TierError> {
-        self.reads.set(self.reads.get() + 1);
-        let offsets = self.offsets.iter().filter(|one| **one >= offset.0);
-        Ok(offsets.flat_map(|one| batch(*one, None)).collect())
-    }
-}
-
-fn new_writer(term: u64) -> Writer {
-    Writer::new(DIRECTORY.to_owned(), term)
-}
-
-#[test]
-fn only_changes_are_uploaded() {
-    let (mut broker, mut writer) = (Broker::default(), new_writer(1));
-    broker.grow(25, &mut writer).unwrap();
-    let before = broker.requests.get();
-    broker.save(&mut writer).unwrap();
-    assert_eq!((broker.requests.get(), broker.reads.take()), (before, 3));
-
-    broker.grow(27, &mut writer).unwrap();
-    assert_eq!(broker.reads.take(), 1, "only the active segment has grown");
-    broker.offsets.retain(|offset| !(3..8).contains(offset));
-    broker.save(&mut writer).unwrap();
-    assert_eq!(
-        broker.reads.take(),
-        1,
-        "only the first segment was compacted"
-    );
-    broker.save(&mut new_writer(2)).unwrap();
-    assert_eq!(broker.reads.take(), 0, "a new leader reuses everything");
-    assert_eq!(broker.restored().unwrap(), broker.offsets);
-    assert_eq!(
-        (broker.keys(".manifest").len(), broker.keys(".claim").len()),
-        (2, 1)
-    );
-}
-
-#[test]
-fn a_failure_at_any_request_leaves_a_complete_generation_and_no_orphan() {
-    for failing in 1..8 {
-        let (mut broker, mut writer) = (Broker::default(), new_writer(1));
-        broker.grow(5, &mut writer).unwrap();
-        broker.failing.set(Some(broker.requests.get() + failing));
-        let _ = broker.grow(25, &mut writer);
-        broker.failing.set(None);
-        assert!([5, 25].contains(&broker.restored().unwrap().len()));
-        broker.save(&mut writer).unwrap();
-        broker.grow(26, &mut writer).unwrap();
-        assert_eq!(broker.restored().unwrap(), broker.offsets);
-        assert_eq!(broker.keys(".piece").len(), 4, "request {failing}");
-    }
-}
-
-#[test]
-fn a_replaced_or_emptied_broker_does_not_destroy_the_backup() {
-    let (mut old, mut old_writer) = (Broker::default(), new_writer(1));
-    old.grow(15, &mut old_writer).unwrap();
-    let mut new = old.clone();
-    new.grow(17, &mut new_writer(2)).unwrap();
-    for removed in 0..3 {
-        old.offsets.retain(|offset| *offset != removed);
-        assert_eq!(
-            old.save(&mut old_writer).unwrap_err().kind,
-            ErrorKind::NewerObjects
-        );
-    }
-    let emptied = old.grow(2, &mut new_writer(3));
-    assert_eq!(emptied.unwrap_err().kind, ErrorKind::NewerObjects);
-    ready(purge(&old, DIRECTORY, 2)).unwrap();
-    assert_eq!(new.restored().unwrap(), new.offsets);
-    ready(purge(&old, DIRECTORY, 3)).unwrap();
-    assert!(new.keys("").is_empty());
-}
-
-#[test]
-fn damage_is_named_or_the_previous_generation_is_used() {
-    let (mut broker, mut writer) = (Broker::default(), new_writer(1));
-    broker.grow(3, &mut writer).unwrap();
-    broker.grow(5, &mut writer).unwrap();
-    let pieces = broker.keys(".piece");
-    ready(broker.put(&pieces[1], Bytes::from_static(b"x"))).unwrap();
-    assert!(broker.restored().unwrap_err().message.contains(&pieces[1]));
-    ready(broker.delete(vec![pieces[1].clone()])).unwrap();
-    assert_eq!(broker.restored().unwrap(), [0, 1, 2]);
-    ready(broker.delete(vec![pieces[0].clone()])).unwrap();
-    assert!(broker.restored().unwrap_err().message.contains(&pieces[0]));
-}
-
-#[test]
-fn segments_beyond_the_stable_offset_of_the_backup_are_downloaded() {
-    let mut broker = Broker::default();
-    broker.grow(15, &mut new_writer(1)).unwrap();
-    let segment = |start: i64| Segment {
+fn segment(start: i64) -> Segment {
+    Segment {
         id: ObjectId {
             revision: 7,
             random: start.unsigned_abs(),
@@ -255,7 +39,455 @@ fn segments_beyond_the_stable_offset_of_the_backup_are_downloaded() {
         first_epoch: LeaderEpoch(0),
         last_epoch: LeaderEpoch(0),
         table_bytes: 1,
+    }
+}
+
+/// Stores the first partition as a leader of the previous release would.
+fn store_format_1(broker: &Broker, term: u64, end: i64) {
+    let (directory, generation) = (
+        partition_directory(CLUSTER, key(0)),
+        Generation { term, sequence: 1 },
+    );
+    let data: Vec<u8> = (0..end)
+        .flat_map(|offset| broker.batch(key(0), offset))
+        .collect();
+    let (start, end, bytes) = (Offset(0), Offset(end), data.len() as u64);
+    let piece = Piece {
+        generation,
+        number: 1,
+        end,
+        bytes,
+        checksum: crc32c::crc32c(&data),
+        position: None,
     };
+    let manifest = Manifest {
+        generation,
+        time: TimestampMs(0),
+        leader_epoch: LeaderEpoch(0),
+        bounds: Bounds {
+            log_start: start,
+            start,
+            stable: end,
+            end,
+            tier: None,
+        },
+        segments: vec![SegmentCopy {
+            shape: SegmentShape { start, end, bytes },
+            end,
+            last_epoch: None,
+            pieces: vec![piece],
+        }],
+    };
+    ready(broker.put(&generation.key(&directory, ".1.piece"), data.into())).unwrap();
+    ready(broker.put(
+        &generation.key(&directory, ".manifest"),
+        sealed::seal(&manifest),
+    ))
+    .unwrap();
+}
+
+#[test]
+fn only_changes_are_uploaded() {
+    let (mut broker, mut first) = (Broker::default(), writer(1));
+    broker.grow(25, &mut first).unwrap();
+    let before = broker.requests.get();
+    broker.save(&mut first).unwrap();
+    assert_eq!((broker.requests.get(), broker.reads.take()), (before, 3));
+
+    broker.grow(27, &mut first).unwrap();
+    assert_eq!(broker.reads.take(), 1, "only the active segment has grown");
+    broker
+        .logs
+        .get_mut(&key(0))
+        .unwrap()
+        .retain(|offset| !(3..8).contains(offset));
+    broker.save(&mut first).unwrap();
+    assert_eq!(
+        broker.reads.take(),
+        1,
+        "only the first segment was compacted"
+    );
+    broker.applied = 2;
+    broker.save(&mut writer(1)).unwrap();
+    assert_eq!(
+        broker.reads.take(),
+        0,
+        "a restarted broker reuses everything"
+    );
+    assert_eq!(broker.restored(0).unwrap(), broker.logs[&key(0)]);
+    assert_eq!(
+        (broker.keys(".index").len(), broker.keys(".claim").len()),
+        (2, 1)
+    );
+}
+
+#[test]
+fn requests_grow_with_bytes_and_not_with_partitions() {
+    let requests_of_a_round = |partitions: usize, padding_bytes: usize| {
+        let (mut broker, mut writer) = (Broker::default(), writer(1));
+        for padding_bytes in [0, 0, padding_bytes] {
+            broker.padding_bytes = padding_bytes;
+            broker.requests.set(0);
+            (0..partitions).for_each(|number| broker.append(number));
+            broker.save(&mut writer).unwrap();
+        }
+        broker.requests.get()
+    };
+    // A pack, an index, two listings and a deletion.
+    assert_eq!(requests_of_a_round(1, 0), 5);
+    assert_eq!(requests_of_a_round(2000, 0), 5);
+    assert_eq!(requests_of_a_round(7, 8 << 20), 11);
+}
+
+#[test]
+fn pieces_packs_and_repeated_uploads_stay_few() {
+    const ROUNDS: usize = 300;
+    // Either all partitions change in every round, or each partition changes once.
+    for is_once in [false, true] {
+        let (mut broker, mut writer) = (
+            Broker {
+                segment_records: 1000,
+                ..Broker::default()
+            },
+            writer(1),
+        );
+        for round in 0..ROUNDS {
+            let changed = if is_once { round..round + 1 } else { 0..3 };
+            changed.for_each(|number| broker.append(number));
+            broker.save(&mut writer).unwrap();
+            assert!(broker.keys(".pack").len() <= 20, "round {round}");
+        }
+        let pieces = broker
+            .plan(key(0), None)
+            .unwrap()
+            .manifest
+            .unwrap()
+            .pieces()
+            .count();
+        let bytes =
+            broker.logs.values().map(Vec::len).sum::<usize>() * broker.batch(key(0), 0).len();
+        let stored: usize = broker
+            .keys(".pack")
+            .iter()
+            .map(|key| broker.objects.borrow()[key].len())
+            .sum();
+        assert!(
+            pieces <= 12 && stored <= 3 * bytes,
+            "{pieces} pieces, {stored} of {bytes} bytes"
+        );
+        assert!(
+            broker.uploaded_bytes.get() <= 8 * bytes,
+            "{:?} of {bytes}",
+            broker.uploaded_bytes
+        );
+        assert_eq!(broker.restored(2).unwrap(), broker.logs[&key(2)]);
+    }
+}
+
+#[test]
+fn a_failure_at_any_request_leaves_a_complete_generation_and_no_orphan() {
+    for failing in 1..8 {
+        let (mut broker, mut writer) = (Broker::default(), writer(1));
+        broker.grow(5, &mut writer).unwrap();
+        broker.failing.set(Some(broker.requests.get() + failing));
+        let _ = broker.grow(25, &mut writer);
+        broker.failing.set(None);
+        assert!([5, 25].contains(&broker.restored(0).unwrap().len()));
+        broker.save(&mut writer).unwrap();
+        broker.grow(26, &mut writer).unwrap();
+        assert_eq!(broker.restored(0), offsets(26));
+        assert_eq!(broker.keys(".pack").len(), 2, "request {failing}");
+    }
+}
+
+#[test]
+fn a_replaced_or_emptied_broker_does_not_destroy_the_backup() {
+    // The successor is another broker, or another process of the same one.
+    for successor in [1, 2] {
+        let (mut old, mut old_writer) = (Broker::default(), writer(1));
+        old.grow(15, &mut old_writer).unwrap();
+        let mut new = Broker {
+            applied: 2,
+            ..old.clone()
+        };
+        new.grow(17, &mut writer(successor)).unwrap();
+        for end in 18..22 {
+            assert_eq!(old.grow(end, &mut old_writer).is_err(), successor == 1);
+        }
+        assert_eq!(
+            old.save(&mut writer(3)).unwrap_err().kind,
+            ErrorKind::NewerObjects
+        );
+        old.applied = 3;
+        assert_eq!(
+            old.grow(2, &mut writer(4)).unwrap_err().kind,
+            ErrorKind::NewerObjects
+        );
+        assert_eq!(new.restored(0), offsets(17));
+    }
+}
+
+#[test]
+fn a_former_leader_keeps_its_backup_until_it_is_superseded() {
+    let (mut old, mut old_writer) = (Broker::default(), writer(1));
+    old.grow(15, &mut old_writer).unwrap();
+    let mut new = Broker {
+        applied: 2,
+        ..old.clone()
+    };
+    (old.logs, old.applied) = (Default::default(), 2);
+    let mut retire = |old: &mut Broker| {
+        old.now += 10;
+        ready(old_writer.retire(&*old, &old.round())).unwrap()
+    };
+    assert!(!retire(&mut old) && !retire(&mut old));
+    assert_eq!(old.restored(0), offsets(15));
+    new.grow(17, &mut writer(2)).unwrap();
+    assert!(retire(&mut old));
+    assert!(new.keys("").iter().all(|key| key.contains("/2.")));
+    assert_eq!(new.restored(0), offsets(17));
+}
+
+#[test]
+fn deleted_records_leave_shared_packs() {
+    let (mut broker, mut writer) = (Broker::default(), writer(1));
+    broker.append(1);
+    broker.grow(25, &mut writer).unwrap();
+    broker.logs.remove(&key(1));
+    broker.deleted.push(key(1));
+    for is_left in [true, false] {
+        broker.save(&mut writer).unwrap();
+        assert_eq!(broker.has_records_of(key(1)), is_left);
+    }
+    let (shared, compacted) = (broker.keys(".pack"), broker.logs.get_mut(&key(0)).unwrap());
+    compacted.remove(0);
+    broker.save(&mut writer).unwrap();
+    broker.now += 24 * 3_600_000;
+    (0..2).for_each(|_| broker.save(&mut writer).unwrap());
+    assert!(!broker.keys(".pack").contains(&shared[0]));
+    assert_eq!(broker.restored(0).unwrap(), broker.logs[&key(0)]);
+}
+
+#[test]
+fn a_large_or_unreadable_partition_does_not_delay_the_others() {
+    let (mut broker, mut writer) = (
+        Broker {
+            max_reads: 4,
+            ..Broker::default()
+        },
+        writer(1),
+    );
+    broker.logs.insert(key(0), (0..90).collect());
+    for (round, is_complete) in [(1, false), (2, false), (3, true)] {
+        broker.append(1);
+        assert_eq!(broker.save(&mut writer).is_ok(), is_complete);
+        assert_eq!(
+            (broker.reads.take(), broker.restored(1)),
+            (4, offsets(round))
+        );
+        assert_eq!(
+            broker.restored(0),
+            offsets(if is_complete { 90 } else { 0 })
+        );
+    }
+    // The first is only read for merging.
+    broker.max_reads = usize::MAX;
+    for (offset, failures) in [(0, 0), (8, 1)] {
+        broker.unreadable = Some((key(1), offset));
+        (0..2).for_each(|number| broker.append(number));
+        assert_eq!(broker.run(&mut writer).unwrap().failures.len(), failures);
+        while broker.logs[&key(1)].len() < 8 {
+            broker.append(1);
+            broker.save(&mut writer).unwrap();
+        }
+    }
+    assert_eq!(
+        (broker.restored(0), broker.restored(1)),
+        (offsets(92), offsets(8))
+    );
+}
+
+#[test]
+fn the_newer_format_is_restored_across_an_upgrade_and_a_rollback() {
+    let (mut broker, mut upgraded) = (
+        Broker {
+            applied: 2,
+            ..Broker::default()
+        },
+        writer(1),
+    );
+    store_format_1(&broker, 1, 5);
+    assert_eq!(broker.restored(0), offsets(5));
+    assert_eq!(
+        broker.grow(4, &mut upgraded).unwrap_err().kind,
+        ErrorKind::NewerObjects
+    );
+    broker.grow(7, &mut upgraded).unwrap();
+    assert_eq!(
+        (broker.restored(0), broker.keys(".piece").len()),
+        (offsets(7), 1)
+    );
+    broker.save(&mut upgraded).unwrap();
+    assert!(broker.keys(".piece").is_empty() && broker.keys(".manifest").is_empty());
+
+    // The previous release purges the directories that it does not know.
+    for directory in ready(broker.directories(&directory(CLUSTER))).unwrap() {
+        ready(purge(&broker, &directory, 3)).unwrap();
+    }
+    assert_eq!(broker.restored(0), offsets(7));
+    store_format_1(&broker, 3, 9);
+    assert_eq!(broker.restored(0), offsets(9));
+    ready(purge(&broker, &partition_directory(CLUSTER, key(0)), 2)).unwrap();
+    assert_eq!(broker.restored(0), offsets(9));
+    ready(broker.delete([broker.keys(".manifest"), broker.keys(".index")].concat())).unwrap();
+    assert!(broker.plan(key(0), None).unwrap().warnings[0].contains("no manifest"));
+    assert!(ready(Catalog::load(&broker, CLUSTER)).unwrap().warnings[0].contains("no index"));
+}
+
+#[test]
+fn damage_is_named_or_the_previous_generation_is_used() {
+    let (mut broker, mut writer) = (Broker::default(), writer(1));
+    broker.grow(3, &mut writer).unwrap();
+    broker.grow(5, &mut writer).unwrap();
+    let (packs, indexes, intact) = (
+        broker.keys(".pack"),
+        broker.keys(".index"),
+        broker.objects.borrow().clone(),
+    );
+    let damage = |key: &str| ready(broker.put(key, vec![0; 1000].into())).unwrap();
+    damage(&indexes[1]);
+    assert_eq!(broker.restored(0), offsets(3));
+    damage(&indexes[0]);
+    assert!(
+        broker
+            .restored(0)
+            .unwrap_err()
+            .message
+            .contains(&indexes[1])
+    );
+
+    *broker.objects.borrow_mut() = intact;
+    damage(&packs[1]);
+    assert!(broker.restored(0).unwrap_err().message.contains(&packs[1]));
+    ready(broker.delete(vec![packs[1].clone()])).unwrap();
+    assert_eq!(broker.restored(0), offsets(3));
+    ready(broker.delete(vec![packs[0].clone()])).unwrap();
+    assert!(broker.restored(0).unwrap_err().message.contains(&packs[0]));
+
+    assert_eq!(
+        broker.grow(6, &mut writer).unwrap_err().kind,
+        ErrorKind::Missing
+    );
+    broker.save(&mut writer).unwrap();
+    assert_eq!(
+        broker.restored(0),
+        offsets(6),
+        "the lost pieces are uploaded again"
+    );
+}
+
+/// Three brokers with stale metadata, restarts, compaction and failing requests.
+#[test]
+fn a_confirmed_backup_survives_random_leader_changes() {
+    for seed in 1..=12_u64 {
+        let mut state = seed;
+        let mut below = |limit: usize| {
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (state >> 33) as usize % limit
+        };
+        let mut cluster = Broker::default();
+        let (mut brokers, mut writers) = (vec![cluster.clone(); 3], [0, 1, 2].map(writer));
+        let (mut leaders, mut confirmed) = ([0, 1, 2, 0], [0; 4]);
+        for _ in 0..150 {
+            let (number, at) = (below(4), below(3));
+            cluster.append(number);
+            cluster.now += 3;
+            match below(10) {
+                0 => {
+                    (leaders[number], cluster.applied, cluster.reign) =
+                        (at, cluster.applied + 1, cluster.reign + 1)
+                }
+                1 => (writers[at], cluster.applied) = (writer(at as i32), cluster.applied + 1),
+                2 => cluster.logs.get_mut(&key(number)).unwrap().retain({
+                    let end = confirmed[number] / 10 * 10 - 1;
+                    move |offset| *offset >= end || offset % 2 == 1
+                }),
+                _ => {}
+            }
+            let is_informed = below(4) > 0;
+            if is_informed {
+                brokers[at] = cluster.clone();
+                brokers[at]
+                    .logs
+                    .retain(|led, _| (0..4).any(|one| key(one) == *led && leaders[one] == at));
+            }
+            let broker = &brokers[at];
+            broker
+                .failing
+                .set(Some(broker.requests.get() + 1 + below(40)));
+            let is_saved = broker.save(&mut writers[at]).is_ok();
+            for (number, confirmed) in confirmed.iter_mut().enumerate() {
+                let restored = cluster.restored(number).unwrap();
+                let end = restored.last().map_or(0, |last| last + 1);
+                let log = cluster.logs.get(&key(number)).cloned().unwrap_or_default();
+                assert!(end >= *confirmed, "seed {seed}");
+                assert!(
+                    log.iter()
+                        .all(|offset| *offset >= end || restored.contains(offset)),
+                    "seed {seed}"
+                );
+                if is_saved && is_informed && leaders[number] == at {
+                    assert_eq!(restored, log, "seed {seed}");
+                }
+                *confirmed = end;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_download_continues_only_from_a_plan_with_the_same_history() {
+    let (mut broker, mut writer) = (Broker::default(), writer(1));
+    broker.grow(5, &mut writer).unwrap();
+    let old = broker.plan(key(0), None).unwrap();
+    broker.now = 100;
+    broker.grow(9, &mut writer).unwrap();
+    let mut new = broker.plan(key(0), None).unwrap();
+    assert!(old.can_continue(&new, Offset(2), 101));
+    assert!(
+        !old.can_continue(&new, Offset(2), 100),
+        "a tombstone may be gone"
+    );
+    assert!(
+        !new.can_continue(&old, Offset(2), 101),
+        "records are missing at the end"
+    );
+    new.log_start = Offset(3);
+    assert!(
+        !old.can_continue(&new, Offset(2), 101),
+        "records are missing in the middle"
+    );
+}
+
+#[test]
+fn a_torn_progress_file_keeps_its_complete_steps() {
+    let [first, second] = [0, 10].map(|start| Step::Copy(key(0), segment(start)).to_bytes());
+    let file = [first.as_slice(), &second].concat();
+    for length in first.len()..=file.len() {
+        let (progress, intact) = Progress::read(&file[..length]);
+        let is_whole = length == file.len();
+        assert_eq!(intact, if is_whole { length } else { first.len() });
+        assert_eq!(progress.copy_of(key(0), &segment(0)), Some(segment(0)));
+        assert_eq!(progress.copy_of(key(0), &segment(10)).is_some(), is_whole);
+    }
+}
+
+#[test]
+fn segments_beyond_the_stable_offset_of_the_backup_are_downloaded() {
+    let mut broker = Broker::default();
+    broker.grow(15, &mut writer(1)).unwrap();
     let original = PartitionPlan {
         remote: vec![segment(0), segment(10)],
         revision: 7,
@@ -268,30 +500,25 @@ fn segments_beyond_the_stable_offset_of_the_backup_are_downloaded() {
     }
     let head =
         ready(original.store_list(&broker, "c/t/0/".to_owned(), &original.remote, 0)).unwrap();
-    let plan = ready(PartitionPlan::load(
-        &broker,
-        DIRECTORY.to_owned(),
-        Some(head.directory),
-    ))
-    .unwrap();
+    let load = || broker.plan(key(0), Some("c/t/0/")).unwrap();
+    let plan = load();
     assert!(head.revision > plan.revision);
     assert_eq!(
         (plan.remote, plan.downloaded),
         (vec![segment(0)], vec![segment(10)])
     );
 
-    let load = || {
-        let tier = Some("c/t/0/".to_owned());
-        ready(PartitionPlan::load(&broker, DIRECTORY.to_owned(), tier)).unwrap()
-    };
     assert!(load().without_log.is_empty() && load().warnings.is_empty());
     let [log, _, manifest] = layout::segment_keys("c/t/0/", Offset(0), segment(0).id);
     ready(broker.delete(vec![log, manifest])).unwrap();
     assert_eq!(load().without_log, [segment(0)]);
     ready(broker.delete([broker.keys(".root"), broker.keys(".copy")].concat())).unwrap();
     assert!(load().warnings[0].contains("no segment list"));
-    ready(broker.delete(broker.keys(".manifest"))).unwrap();
-    assert!(load().warnings[0].contains("no manifest"));
+
+    for (remaining, start) in [(&[segment(10)][..], 10), (&[], 20)] {
+        let head = ready(original.store_list(&broker, "d/".to_owned(), remaining, 0)).unwrap();
+        assert_eq!((head.start, head.end()), (Offset(start), Offset(20)));
+    }
 }
 
 #[test]

@@ -1,202 +1,556 @@
-//! Writes the generations of one partition's backup during one leadership term.
+//! Writes the generations of one broker's backup. A round with changes uploads packs and one index, however many partitions have changed.
 //!
-//! A writer stores a claim *before* it looks for a generation to continue, and looks for newer claims *after* it has stored a manifest and before it
-//! deletes anything. So either a replaced writer sees the claim and stops, or its successor sees that manifest and needs none of the deleted pieces.
+//! A writer stores a claim *before* it looks for a generation to continue, and looks for newer claims *after* it has stored an index and before it
+//! deletes anything. So either a replaced writer sees the claim and stops, or its successor sees that index and needs none of the deleted packs.
+//!
+//! The manifest of a partition that the broker no longer leads stays in the index until another broker has a newer and complete one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
+use futures_util::future::join_all;
 
-use super::manifest::{self, BackupView, Manifest, Piece, SegmentCopy};
-use super::{Generation, KEPT_GENERATIONS, list_all, newest};
-use crate::builder::SegmentBuilder;
+use super::catalog::Catalog;
+use super::index::{self, Index, Pack, PackId, index_directory, pack_directory};
+use super::manifest::{BackupView, Manifest};
+use super::merging::{Usage, rewritten_packs};
+use super::packer::{Packer, Update};
+use super::{
+    BackupStore, Generation, KEPT_GENERATIONS, list_all, missing, newest, partition_directory,
+    purge,
+};
 use crate::objects::Objects;
-use crate::{ErrorKind, TierError, sealed};
-use dohle_base::types::Offset;
+use crate::{ErrorKind, TierError, TierKey, sealed};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs, TopicId};
 
-/// A piece ends with the read that reaches this size.
-const PIECE_BYTES: usize = 6 << 20;
+/// The number of partitions whose objects of format 1 are read or deleted at the same time.
+const CONCURRENT_PARTITIONS: usize = 16;
 
-pub trait Source: Objects {
-    /// Reads local batches from `offset` on, within the copy quota. The last batch may be incomplete. Empty if the log has no further records.
-    fn read(&self, offset: Offset) -> impl Future<Output = Result<Vec<u8>, TierError>>;
+pub trait Source: BackupStore {
+    /// Reads local batches from `offset` on. The last batch may be incomplete. Empty if the log has no further records.
+    fn read(
+        &self,
+        key: TierKey,
+        offset: Offset,
+    ) -> impl Future<Output = Result<Vec<u8>, TierError>>;
+
+    /// Whether the round has used up its time. A large upload then pauses, so that it does not delay the backup of the other partitions.
+    fn is_round_over(&self) -> bool;
+}
+
+/// A covered partition that the broker leads.
+#[derive(Debug)]
+pub struct Leadership {
+    /// The first epoch of the leadership term.
+    pub reign: LeaderEpoch,
+    /// `None` if the log is not ready.
+    pub view: Option<BackupView>,
+}
+
+/// The input of a round.
+#[derive(Debug, Default)]
+pub struct Round {
+    /// The zxid of the metadata from which `covered` and `led` are taken.
+    pub applied: u64,
+    pub now: TimestampMs,
+    /// How long the pieces of a partition are kept after its leadership has moved, in case it returns.
+    pub handover_ms: i64,
+    pub covered: BTreeSet<TopicId>,
+    pub led: BTreeMap<TierKey, Leadership>,
+}
+
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// The partitions with a view whose backup is not current.
+    pub failures: BTreeMap<TierKey, TierError>,
+    /// The backup continues if deletion fails.
+    pub cleanup: Option<TierError>,
+}
+
+/// A leadership term whose predecessor has been looked up.
+#[derive(Debug)]
+struct Term {
+    reign: LeaderEpoch,
+    /// The end of the predecessor's backup.
+    floor: Offset,
+    /// The number of stored indexes with a manifest of this term.
+    indexes: usize,
+    has_format_1: bool,
+}
+
+/// The broker's objects in the bucket.
+#[derive(Debug)]
+struct Stored {
+    index: Index,
+    /// The kept generations and their packs, newest first.
+    kept: Vec<(Generation, Vec<PackId>)>,
+    /// The previous generation may have records whose deletion is due, so another index follows even without a change.
+    has_overdue_fallback: bool,
 }
 
 #[derive(Debug)]
 pub struct Writer {
-    directory: String,
+    cluster: String,
+    /// The prefixes of the broker's keys.
+    indexes: String,
+    packs: String,
     /// The last generation that this writer has used, or tried to.
     generation: Generation,
-    /// The complete generations, newest first. `None` until the first round, and after a failure.
-    kept: Option<Vec<Manifest>>,
+    /// `None` until the first round, and after a failure.
+    stored: Option<Stored>,
+    terms: BTreeMap<TierKey, Term>,
+    /// Since when the broker has not led a partition in its index.
+    released: BTreeMap<TierKey, TimestampMs>,
 }
 
 impl Writer {
-    pub fn new(directory: String, term: u64) -> Self {
+    /// `cluster` is the cluster's directory.
+    pub fn new(cluster: &str, broker: NodeId) -> Self {
         Self {
-            directory,
-            generation: Generation { term, sequence: 0 },
-            kept: None,
+            cluster: cluster.to_owned(),
+            indexes: index::prefix(&index_directory(cluster), broker),
+            packs: index::prefix(&pack_directory(cluster), broker),
+            generation: Generation {
+                term: 0,
+                sequence: 0,
+            },
+            stored: None,
+            terms: BTreeMap::new(),
+            released: BTreeMap::new(),
         }
-    }
-
-    pub fn directory(&self) -> &str {
-        &self.directory
     }
 
     fn claim_key(&self) -> String {
         let first = Generation {
-            term: self.generation.term,
             sequence: 0,
+            ..self.generation
         };
-        first.key(&self.directory, ".claim")
+        first.key(&self.indexes, ".claim")
     }
 
-    /// Brings the backup up to `view`. Sends no request if the partition has not changed since the last round.
-    pub async fn run(&mut self, source: &impl Source, view: &BackupView) -> Result<(), TierError> {
-        if view.log_end() == Offset::ZERO {
+    /// Brings the backup up to `round`. Sends no request if nothing has changed since the last round.
+    pub async fn run(&mut self, source: &impl Source, round: &Round) -> Result<Outcome, TierError> {
+        let mut stored = match self.stored.take() {
+            Some(stored) => stored,
+            None => self.open(source, round.applied).await?,
+        };
+        let (mut index, mut outcome) = (stored.index.clone(), Outcome::default());
+        let drops_topic = drop_uncovered(&mut index, round);
+        self.hand_over(source, round, &mut index, &mut outcome)
+            .await?;
+        let saved = self.upload(source, round, &mut index, &mut outcome).await?;
+        index.drop_unused_packs();
+        let needs_fallback = |term: &Term| term.has_format_1 && term.indexes == 1;
+        if index != stored.index
+            || stored.has_overdue_fallback
+            || self.terms.values().any(needs_fallback)
+        {
+            let key = self.generation.key(&self.indexes, index::SUFFIX);
+            source.put(&key, sealed::seal(&index)).await?;
+            let keys = self.list(source).await?;
+            // If a reused pack is gone, the next round uploads its pieces again.
+            let mut needed = index.packs.keys().map(|id| id.key(&self.packs));
+            if let Some(key) = needed.find(|key| keys.binary_search(key).is_err()) {
+                return Err(missing(&key));
+            }
+            stored
+                .kept
+                .insert(0, (self.generation, index.packs.keys().copied().collect()));
+            stored.kept.truncate(KEPT_GENERATIONS);
+            let is_overdue = |(id, pack): (&PackId, &Pack)| {
+                round.now >= pack.deadline && !index.packs.contains_key(id)
+            };
+            stored.has_overdue_fallback = drops_topic || stored.index.packs.iter().any(is_overdue);
+            stored.index = index;
+            for (key, term) in &mut self.terms {
+                term.indexes += usize::from(term.indexes > 0 || saved.contains(key));
+            }
+            outcome.cleanup = source.delete(self.garbage(keys, &stored)).await.err();
+        }
+        self.stored = Some(stored);
+        let purged = self.purge_format_1(source, round.applied).await;
+        outcome.cleanup = outcome.cleanup.or(purged.err());
+        Ok(outcome)
+    }
+
+    /// Runs a round for a broker that is not active at `round.applied`, and leads nothing. Returns true once all of its objects are deleted.
+    pub async fn retire(&mut self, source: &impl Source, round: &Round) -> Result<bool, TierError> {
+        let outcome = self.run(source, round).await?;
+        outcome.cleanup.map_or(Ok(()), Err)?;
+        let Some(mut stored) = self
+            .stored
+            .take_if(|stored| stored.index.manifests.is_empty())
+        else {
+            return Ok(false);
+        };
+        // The empty index goes last. If the broker returns meanwhile, it therefore reuses nothing.
+        stored.kept.truncate(1);
+        let keys = self.list(source).await?;
+        source.delete(self.garbage(keys, &stored)).await?;
+        let last = stored
+            .kept
+            .first()
+            .map(|(last, _)| last.key(&self.indexes, index::SUFFIX));
+        source
+            .delete(last.into_iter().chain([self.claim_key()]).collect())
+            .await?;
+        Ok(true)
+    }
+
+    async fn open(&mut self, store: &impl Objects, applied: u64) -> Result<Stored, TierError> {
+        self.generation = self.generation.max(Generation {
+            term: applied,
+            sequence: 0,
+        });
+        store
+            .put(&self.claim_key(), sealed::seal(&self.generation.term))
+            .await?;
+        let keys = self.list(store).await?;
+        let found = newest(&self.indexes, &keys).max(newest(&self.packs, &keys));
+        self.generation = found.map_or(self.generation, |found| found.max(self.generation));
+        let (intact, skipped) = index::load(store, &self.indexes, &keys).await?;
+        if !skipped.is_empty() {
+            self.terms.values_mut().for_each(|term| term.indexes = 0);
+        }
+        let kept = intact
+            .iter()
+            .map(|(generation, one)| (*generation, one.packs.keys().copied().collect()));
+        let kept = kept.collect();
+        let mut indexes = intact.into_iter().map(|(_, one)| one);
+        let (mut index, previous) = (
+            indexes.next().unwrap_or_default(),
+            indexes.next().unwrap_or_default(),
+        );
+        let has_overdue_fallback = previous
+            .manifests
+            .keys()
+            .any(|key| !index.manifests.contains_key(key));
+        let is_complete = |manifest: &Manifest| manifest.check_complete(&self.packs, &keys).is_ok();
+        for (key, fallback) in previous.manifests {
+            if index
+                .manifests
+                .get(&key)
+                .is_some_and(|newer| !is_complete(newer))
+                && is_complete(&fallback)
+            {
+                index.manifests.insert(key, fallback);
+            }
+        }
+        for (id, pack) in previous.packs {
+            index.packs.entry(id).or_insert(pack);
+        }
+        index
+            .packs
+            .retain(|id, _| keys.binary_search(&id.key(&self.packs)).is_ok());
+        index.drop_unused_packs();
+        let stored = Stored {
+            index,
+            kept,
+            has_overdue_fallback,
+        };
+        // The next generation retries a failed deletion, and reports the error. Damaged indexes stay until then, so that a restore notices them.
+        if skipped.is_empty() {
+            let _ = store.delete(self.garbage(keys, &stored)).await;
+        }
+        Ok(stored)
+    }
+
+    /// The broker's keys, sorted. Fails if a later writer exists.
+    async fn list(&self, store: &impl Objects) -> Result<Vec<String>, TierError> {
+        // In this order, the listing has no pack of a writer whose claim it lacks.
+        let packs = list_all(store, &self.packs).await?;
+        let mut keys = list_all(store, &self.indexes).await?;
+        if newest(&self.indexes, &keys).is_some_and(|found| found.term > self.generation.term) {
+            return Err(newer_writer(&format!("{}*", self.indexes)));
+        }
+        keys.extend(packs);
+        Ok(keys)
+    }
+
+    fn garbage(&self, mut keys: Vec<String>, stored: &Stored) -> Vec<String> {
+        let mut needed = BTreeSet::from([self.claim_key()]);
+        for (generation, packs) in &stored.kept {
+            needed.insert(generation.key(&self.indexes, index::SUFFIX));
+            needed.extend(packs.iter().map(|id| id.key(&self.packs)));
+        }
+        let is_own = |key: &str| {
+            Generation::of(&self.indexes, key)
+                .or(Generation::of(&self.packs, key))
+                .is_some()
+        };
+        keys.retain(|key| is_own(key) && !needed.contains(key));
+        keys
+    }
+
+    /// Begins the terms of new leaderships, and drops the manifests that other brokers have superseded.
+    async fn hand_over(
+        &mut self,
+        store: &impl BackupStore,
+        round: &Round,
+        index: &mut Index,
+        outcome: &mut Outcome,
+    ) -> Result<(), TierError> {
+        let led = &round.led;
+        self.terms
+            .retain(|key, term| led.get(key).is_some_and(|led| led.reign == term.reign));
+        index.drafts.retain(|key, _| led.contains_key(key));
+        self.released
+            .retain(|key, _| index.manifests.contains_key(key) && !led.contains_key(key));
+        let mut keys: Vec<TierKey> = views(round).map(|(key, _)| key).collect();
+        keys.retain(|key| !self.terms.contains_key(key));
+        for key in index.manifests.keys().filter(|key| !led.contains_key(key)) {
+            let since = self.released.entry(*key).or_insert(round.now);
+            keys.extend((round.now.0.saturating_sub(since.0) >= round.handover_ms).then_some(*key));
+        }
+        if keys.is_empty() {
             return Ok(());
         }
-        let mut kept = match self.kept.take() {
-            Some(kept) => kept,
-            None => self.open(source).await?,
-        };
-        if let Some(error) = kept
-            .first()
-            .and_then(|last| self.check_progress(last, view).err())
-        {
-            self.kept = Some(kept);
-            return Err(error);
-        }
-        // The start moves back if the tier was discarded, and the previous generation then lacks the first records.
-        let previous = kept
-            .first()
-            .filter(|last| last.bounds.start <= view.bounds.start);
-        let previous = previous.map(|last| last.segments.as_slice());
-        let mut segments = view.reusable(previous.unwrap_or_default());
-        let is_unchanged = kept
-            .first()
-            .is_some_and(|last| last.bounds == view.bounds && last.segments == segments);
-        if !is_unchanged {
-            self.generation.sequence += 1;
-            let mut number = 0;
-            for copy in &mut segments {
-                self.complete(source, view, copy, &mut number).await?;
+        let catalog = Catalog::load(store, &self.cluster).await?;
+        for keys in keys.chunks(CONCURRENT_PARTITIONS) {
+            let mut lookups = Vec::new();
+            for key in keys {
+                lookups.push(catalog.find(store, *key));
             }
+            for (key, found) in keys.iter().zip(join_all(lookups).await) {
+                let newest = found?.manifest.map(|one| (one.generation, one.bounds.end));
+                let Some(led) = led.get(key) else {
+                    let own = index.manifests.get(key).zip(newest);
+                    if own.is_some_and(|(own, (generation, end))| {
+                        generation > own.generation && end >= own.bounds.end
+                    }) {
+                        index.manifests.remove(key);
+                    }
+                    continue;
+                };
+                if newest.is_some_and(|(generation, _)| generation.term > round.applied) {
+                    outcome.failures.insert(*key, newer_writer("the partition"));
+                    continue;
+                }
+                let term = Term {
+                    reign: led.reign,
+                    floor: newest.map_or(Offset::ZERO, |(_, end)| end),
+                    indexes: 0,
+                    has_format_1: catalog.has_format_1(*key),
+                };
+                self.terms.insert(*key, term);
+            }
+        }
+        Ok(())
+    }
+
+    /// The next generation of each partition that can have one, the cheapest first.
+    fn updates<'a>(
+        &self,
+        round: &'a Round,
+        index: &Index,
+        outcome: &mut Outcome,
+    ) -> Vec<Update<'a>> {
+        let mut updates = Vec::new();
+        for (key, view) in views(round) {
+            let Some(term) = self.terms.get(&key) else {
+                continue;
+            };
+            let last = index.manifests.get(&key);
+            let end = last.map_or(term.floor, |last| last.bounds.end.max(term.floor));
+            if let Err(error) = check_progress(end, view) {
+                outcome.failures.insert(key, error);
+                continue;
+            }
+            // The start moves back if the tier was discarded, and the previous generation then lacks the first records.
+            let previous = index.drafts.get(&key).or(last);
+            let previous = previous.filter(|previous| previous.bounds.start <= view.bounds.start);
+            let mut previous = previous
+                .map(|previous| previous.segments.clone())
+                .unwrap_or_default();
+            previous.retain(|copy| {
+                copy.pieces
+                    .iter()
+                    .all(|piece| index.packs.contains_key(&piece.pack()))
+            });
+            let segments = view.reusable(&previous);
+            let is_current =
+                last.is_some_and(|last| last.bounds == view.bounds && last.segments == segments);
+            updates.push(Update {
+                key,
+                view,
+                segments,
+                has_changed: !is_current || term.indexes == 0,
+            });
+        }
+        updates.sort_by_cached_key(Update::missing_bytes);
+        updates
+    }
+
+    /// Uploads the packs of the next generation, and updates `index`. Returns the partitions with a new manifest.
+    async fn upload(
+        &mut self,
+        source: &impl Source,
+        round: &Round,
+        index: &mut Index,
+        outcome: &mut Outcome,
+    ) -> Result<BTreeSet<TierKey>, TierError> {
+        let updates = self.updates(round, index, outcome);
+        let has_changes = updates.iter().any(|update| update.has_changed);
+        let rewritten = rewritten_packs(
+            &index.packs,
+            &usage(index, &updates),
+            round.now,
+            has_changes,
+        );
+        self.generation.sequence += 1;
+        let mut packer = Packer::new(source, &self.packs, self.generation, round.now);
+        let mut saved = BTreeSet::new();
+        for mut update in updates {
+            if !update.has_changed
+                && !update
+                    .kept_pieces()
+                    .any(|piece| rewritten.contains(&piece.pack()))
+            {
+                continue;
+            }
+            let added = packer.add(&mut update, &rewritten).await;
+            let Update {
+                key,
+                view,
+                segments,
+                has_changed,
+            } = update;
+            let last = index.manifests.get(&key);
+            if !has_changed && last.is_some_and(|last| last.segments == segments) {
+                continue;
+            }
+            let sequence = last.map_or(0, |last| last.generation.sequence) + 1;
             let manifest = Manifest {
-                generation: self.generation,
+                generation: Generation {
+                    term: round.applied,
+                    sequence,
+                },
                 time: view.now,
                 leader_epoch: view.leader_epoch,
                 bounds: view.bounds.clone(),
                 segments,
             };
-            let key = self.generation.key(&self.directory, manifest::SUFFIX);
-            source.put(&key, sealed::seal(&manifest)).await?;
-            let keys = self.list(source).await?;
-            // If a reused piece is gone, the next round starts from the last complete generation.
-            manifest.check_complete(&self.directory, &keys)?;
-            kept.insert(0, manifest);
-            kept.truncate(KEPT_GENERATIONS);
-            source.delete(self.garbage(keys, &kept)).await?;
+            match added {
+                Ok(()) => {
+                    index.drafts.remove(&key);
+                    index.manifests.insert(key, manifest);
+                    saved.insert(key);
+                }
+                Err(error) => {
+                    // A failure that repeats must not cause an index in every round.
+                    if index
+                        .drafts
+                        .get(&key)
+                        .is_none_or(|draft| draft.segments != manifest.segments)
+                    {
+                        index.drafts.insert(key, manifest);
+                    }
+                    outcome.failures.insert(key, error);
+                }
+            }
         }
-        self.kept = Some(kept);
-        Ok(())
+        index.packs.extend(packer.finish().await?);
+        Ok(saved)
     }
 
-    /// A generation never ends before its predecessor.
-    fn check_progress(&self, last: &Manifest, view: &BackupView) -> Result<(), TierError> {
-        let (end, log_end) = (last.bounds.end, view.log_end());
-        if log_end < end {
-            let message = format!(
-                "the backup in {} ends at offset {end}, but the log ends at {log_end}; the backup is kept until the log reaches that offset, \
-                 so restore the lost records now if you need them",
-                self.directory
-            );
-            return Err(TierError::new(ErrorKind::NewerObjects, message));
-        }
-        match view.bounds.end < end {
-            true => Err(TierError::new(
-                ErrorKind::NotCommitted,
-                "the high watermark has not caught up yet",
-            )),
-            false => Ok(()),
-        }
-    }
-
-    async fn open(&mut self, store: &impl Objects) -> Result<Vec<Manifest>, TierError> {
-        store
-            .put(&self.claim_key(), sealed::seal(&self.generation.term))
-            .await?;
-        let keys = self.list(store).await?;
-        self.generation = newest(&self.directory, &keys)
-            .map_or(self.generation, |found| found.max(self.generation));
-        let (kept, _) =
-            manifest::load_complete(store, &self.directory, &keys, KEPT_GENERATIONS).await?;
-        // The backup must continue even if deletion is not permitted. The next generation retries it and reports the error.
-        let _ = store.delete(self.garbage(keys, &kept)).await;
-        Ok(kept)
-    }
-
-    /// Fails if a later writer exists.
-    async fn list(&self, store: &impl Objects) -> Result<Vec<String>, TierError> {
-        let keys = list_all(store, &self.directory).await?;
-        if newest(&self.directory, &keys).is_some_and(|found| found.term > self.generation.term) {
-            let message = format!(
-                "the backup in {} has a newer writer; this broker was replaced as the leader, or a copy of this cluster uses the same bucket",
-                self.directory
-            );
-            return Err(TierError::new(ErrorKind::NewerObjects, message));
-        }
-        Ok(keys)
-    }
-
-    fn garbage(&self, mut keys: Vec<String>, kept: &[Manifest]) -> Vec<String> {
-        let directory = self.directory.as_str();
-        let mut needed = BTreeSet::from([self.claim_key()]);
-        for one in kept {
-            needed.insert(one.generation.key(directory, manifest::SUFFIX));
-            needed.extend(one.pieces().map(|piece| piece.key(directory)));
-        }
-        keys.retain(|key| Generation::of(directory, key).is_some() && !needed.contains(key));
-        keys
-    }
-
-    /// Uploads the committed records that `copy` lacks. `number` counts the pieces of the generation.
-    async fn complete(
-        &self,
+    /// Deletes the objects of format 1 of the partitions that are in all kept generations.
+    async fn purge_format_1(
+        &mut self,
         source: &impl Source,
-        view: &BackupView,
-        copy: &mut SegmentCopy,
-        number: &mut u64,
+        applied: u64,
     ) -> Result<(), TierError> {
-        let end = copy.shape.end.min(view.bounds.end);
-        // The builder verifies the batches, and finds the end of the range.
-        let mut builder = SegmentBuilder::new(copy.end..end);
-        let mut data: Vec<u8> = Vec::new();
-        while let Some(offset) = builder.next_offset() {
-            let mut batches = source.read(offset).await?;
-            let accepted = builder.add(&batches)?;
-            if accepted == 0 {
-                builder.skip_rest();
-            }
-            batches.truncate(accepted);
-            data.append(&mut batches);
-            let next = builder.next_offset();
-            if data.len() >= PIECE_BYTES || (next.is_none() && !data.is_empty()) {
-                *number += 1;
-                let piece = Piece {
-                    generation: self.generation,
-                    number: *number,
-                    end: next.unwrap_or(end),
-                    bytes: data.len() as u64,
-                    checksum: crc32c::crc32c(&data),
-                };
-                let data = Bytes::from(std::mem::take(&mut data));
-                source.put(&piece.key(&self.directory), data).await?;
-                copy.pieces.push(piece);
+        let mut due: Vec<(String, &mut Term)> = Vec::new();
+        for (key, term) in &mut self.terms {
+            if term.has_format_1 && term.indexes >= KEPT_GENERATIONS {
+                due.push((partition_directory(&self.cluster, *key), term));
             }
         }
-        (copy.end, copy.last_epoch) = (end, view.epoch_before(end));
+        for due in due.chunks_mut(CONCURRENT_PARTITIONS) {
+            let mut purges = Vec::new();
+            for (directory, _) in &*due {
+                purges.push(purge(source, directory, applied));
+            }
+            join_all(purges)
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()?;
+            due.iter_mut()
+                .for_each(|(_, term)| term.has_format_1 = false);
+            if source.is_round_over() {
+                break;
+            }
+        }
         Ok(())
     }
+}
+
+/// The partitions that are ready, and have ever had a record.
+fn views(round: &Round) -> impl Iterator<Item = (TierKey, &BackupView)> {
+    let ready = round
+        .led
+        .iter()
+        .filter_map(|(key, led)| Some((*key, led.view.as_ref()?)));
+    ready.filter(|(_, view)| view.log_end() > Offset::ZERO)
+}
+
+/// Drops the manifests of deleted topics, unless their writer had newer metadata. Their packs become due for rewriting. Returns whether there were any.
+fn drop_uncovered(index: &mut Index, round: &Round) -> bool {
+    let mut has_dropped = false;
+    for manifests in [&mut index.manifests, &mut index.drafts] {
+        manifests.retain(|(topic, _), manifest| {
+            if round.covered.contains(topic) || manifest.generation.term > round.applied {
+                return true;
+            }
+            for piece in manifest.pieces() {
+                index
+                    .packs
+                    .entry(piece.pack())
+                    .and_modify(|pack| pack.deadline = round.now);
+            }
+            has_dropped = true;
+            false
+        });
+    }
+    has_dropped
+}
+
+fn usage(index: &Index, updates: &[Update<'_>]) -> BTreeMap<PackId, Usage> {
+    let mut usage: BTreeMap<PackId, Usage> = BTreeMap::new();
+    for piece in updates.iter().flat_map(Update::kept_pieces) {
+        usage.entry(piece.pack()).or_default().movable += piece.bytes;
+    }
+    let updated: BTreeSet<TierKey> = updates.iter().map(|update| update.key).collect();
+    let others = index
+        .manifests
+        .iter()
+        .filter(|(key, _)| !updated.contains(key));
+    for piece in others.flat_map(|(_, manifest)| manifest.pieces()) {
+        usage.entry(piece.pack()).or_default().pinned += piece.bytes;
+    }
+    usage
+}
+
+/// A generation never ends before its predecessor, which ends at `end`.
+fn check_progress(end: Offset, view: &BackupView) -> Result<(), TierError> {
+    let log_end = view.log_end();
+    if log_end < end {
+        let message = format!(
+            "the backup ends at offset {end}, but the log ends at {log_end}; the backup is kept until the log reaches that offset, \
+             so restore the lost records now if you need them"
+        );
+        return Err(TierError::new(ErrorKind::NewerObjects, message));
+    }
+    match view.bounds.end < end {
+        true => Err(TierError::new(
+            ErrorKind::NotCommitted,
+            "the high watermark has not caught up yet",
+        )),
+        false => Ok(()),
+    }
+}
+
+fn newer_writer(backup: &str) -> TierError {
+    let message = format!(
+        "the backup of {backup} has a newer writer; this broker was replaced, or a copy of this cluster uses the same bucket"
+    );
+    TierError::new(ErrorKind::NewerObjects, message)
 }

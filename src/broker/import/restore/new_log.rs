@@ -1,7 +1,7 @@
 //! Writes a restored partition's local log as a follower would, so that it gets its indexes and its producer state.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::import::kafka_log::CHECKPOINTS;
@@ -10,11 +10,8 @@ use dohle_base::disk::storage::RealStorage;
 use dohle_base::types::{LeaderEpoch, Offset, TopicId, TopicPartition};
 use dohle_log::{LogConfig, OpenLog, PartitionLog};
 use dohle_protocol::record_batch::BatchHeader;
-use dohle_tiering::backup::recovery::PartitionPlan;
 
 pub(super) struct NewLog {
-    /// The log directory.
-    parent: PathBuf,
     dir: PathBuf,
     options: OpenLog,
     /// The local log start offset. The first batch may begin before it.
@@ -24,30 +21,30 @@ pub(super) struct NewLog {
 }
 
 pub(super) struct WrittenLog {
-    parent: PathBuf,
-    name: TopicPartition,
-    start: Offset,
+    /// The position of the log directory in `log.dirs`.
+    pub(super) dir: usize,
+    pub(super) name: TopicPartition,
+    pub(super) start: Offset,
     pub(super) end: Offset,
-    is_compacted: bool,
+    pub(super) is_compacted: bool,
+}
+
+fn sync(path: &Path) -> Result<()> {
+    fs::File::open(path)
+        .and_then(|file| file.sync_all())
+        .map_err(at(path))
 }
 
 impl NewLog {
-    /// `number` counts the logs, and spreads them over `dirs`.
+    /// Replaces the contents of `dir`.
     pub(super) fn new(
-        dirs: &[PathBuf],
-        number: usize,
+        dir: PathBuf,
         (name, topic_id): (TopicPartition, TopicId),
         config: LogConfig,
-        plan: &PartitionPlan,
-    ) -> Result<Self> {
-        let folder = format!("{}-{}", name.topic, name.partition);
-        // The temporary node may have created the partition's directory.
-        let existing = dirs.iter().find(|dir| dir.join(&folder).is_dir());
-        let parent = existing.or_else(|| dirs.get(number.checked_rem(dirs.len())?));
-        let parent = parent.ok_or("log.dirs is empty")?.clone();
-        Ok(Self {
-            dir: parent.join(folder),
-            parent,
+        start: Offset,
+    ) -> Self {
+        Self {
+            dir,
             options: OpenLog {
                 topic_partition: name,
                 topic_id,
@@ -57,13 +54,9 @@ impl NewLog {
                 clean: false,
                 has_journal: false,
             },
-            start: plan.local_start(),
+            start,
             log: None,
-        })
-    }
-
-    pub(super) fn name(&self) -> &TopicPartition {
-        &self.options.topic_partition
+        }
     }
 
     /// Returns the log, which is created at `base` if it does not exist yet.
@@ -100,7 +93,8 @@ impl NewLog {
         Ok(())
     }
 
-    pub(super) fn close(mut self) -> Result<WrittenLog> {
+    /// Makes the log durable, and returns its end offset.
+    pub(super) fn close(mut self) -> Result<Offset> {
         let mut log = self.take_log(self.start)?;
         let end = log.log_end_offset();
         log.on_high_watermark_updated(end);
@@ -109,22 +103,18 @@ impl NewLog {
         work.run().map_err(at(&self.dir))?;
         log.finish_flush(point);
         log.close_clean().map_err(at(&self.dir))?;
-        Ok(WrittenLog {
-            is_compacted: self.options.config.cleanup_policy.compact,
-            parent: self.parent,
-            name: self.options.topic_partition,
-            start: self.start,
-            end,
-        })
+        sync(&self.dir.join("partition.metadata"))?;
+        self.dir.ancestors().take(2).try_for_each(sync)?;
+        Ok(end)
     }
 }
 
 pub(super) fn write_checkpoints(dirs: &[PathBuf], logs: &[WrittenLog]) -> Result<()> {
-    for dir in dirs {
+    for (position, dir) in dirs.iter().enumerate() {
         for (kind, file) in CHECKPOINTS.iter().enumerate() {
             let lines = logs
                 .iter()
-                .filter(|log| log.parent == *dir)
+                .filter(|log| log.dir == position)
                 .filter_map(|log| {
                     // In the order of `CHECKPOINTS`.
                     let offsets = [

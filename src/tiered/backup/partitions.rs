@@ -1,0 +1,246 @@
+//! Runs the rounds that back up the partitions which this broker leads. `dohle_tiering::backup::writer` makes the decisions.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::Backup;
+use crate::store::{Store, blocking};
+use crate::uploader::Uploader;
+use dohle_base::disk::storage::read_exact_at;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs};
+use dohle_controller::MetadataImage;
+use dohle_controller::tiers::cluster_directory;
+use dohle_tiering::backup::writer::{Leadership, Outcome, Round, Source, Writer};
+use dohle_tiering::backup::{self, BackupStore};
+use dohle_tiering::objects::Objects;
+use dohle_tiering::{ErrorKind, TierError, TierKey};
+
+/// A round may take one interval, and at least this long.
+const MIN_ROUND_TIME: Duration = Duration::from_secs(10);
+/// Long enough for a restart and the next election of preferred leaders, with the default options.
+const HANDOVER_INTERVALS: i64 = 3;
+
+/// The store and the local logs during one round.
+pub(super) struct RoundSource {
+    store: Arc<Store>,
+    logs: HashMap<TierKey, Uploader>,
+    started: Instant,
+    limit: Duration,
+}
+
+impl Objects for RoundSource {
+    async fn put(&self, key: &str, data: Bytes) -> Result<(), TierError> {
+        self.store.wait_for_copy_quota(data.len()).await;
+        self.store.put(key, data).await
+    }
+
+    async fn get(&self, key: &str) -> Result<Bytes, TierError> {
+        self.store.get(key).await
+    }
+
+    async fn list(
+        &self,
+        directory: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<String>, TierError> {
+        self.store.list(directory, after, limit).await
+    }
+
+    async fn delete(&self, keys: Vec<String>) -> Result<(), TierError> {
+        self.store.delete(keys).await
+    }
+}
+
+impl BackupStore for RoundSource {
+    async fn directories(&self, directory: &str) -> Result<Vec<String>, TierError> {
+        self.store.directories(directory).await
+    }
+
+    async fn get_part(&self, key: &str, range: Range<u64>) -> Result<Bytes, TierError> {
+        self.store.get_part(key, range).await
+    }
+}
+
+impl Source for RoundSource {
+    async fn read(&self, key: TierKey, offset: Offset) -> Result<Vec<u8>, TierError> {
+        let uploader = self.logs.get(&key).cloned();
+        let uploader = uploader
+            .ok_or_else(|| TierError::new(ErrorKind::NotCommitted, "the leader has changed"))?;
+        blocking(move || {
+            let Some(slice) = uploader.read_local(offset)? else {
+                return Ok(Vec::new());
+            };
+            let mut data = vec![0; slice.len as usize];
+            match read_exact_at(&*slice.file, &mut data, slice.position) {
+                Ok(()) => Ok(data),
+                Err(error) => Err(TierError::new(
+                    ErrorKind::Local,
+                    format!("cannot read the local log: {error}"),
+                )),
+            }
+        })
+        .await
+    }
+
+    fn is_round_over(&self) -> bool {
+        self.started.elapsed() >= self.limit
+    }
+}
+
+/// A covered partition that this broker leads.
+struct Term {
+    reign: LeaderEpoch,
+    /// The last round has saved the partition.
+    is_saved: bool,
+    current_until: TimestampMs,
+}
+
+/// Whether the broker writes its own part of the backup. Otherwise, the broker that saves the metadata cleans that part up.
+pub(super) fn is_writing(image: &MetadataImage, broker: NodeId) -> bool {
+    image.broker(broker).is_some_and(|broker| !broker.fenced)
+}
+
+impl Backup {
+    /// A round without any partition.
+    pub(super) fn empty_round(&self, image: &MetadataImage) -> (Round, RoundSource) {
+        let interval_ms = self.node.config().services().remote_log_backup_interval_ms;
+        let round = Round {
+            applied: image.applied().0,
+            now: self.node.now(),
+            handover_ms: interval_ms.saturating_mul(HANDOVER_INTERVALS),
+            covered: self
+                .covered_topics(image)
+                .iter()
+                .map(|topic| topic.id)
+                .collect(),
+            led: BTreeMap::new(),
+        };
+        let source = RoundSource {
+            store: Arc::clone(&self.store),
+            logs: HashMap::new(),
+            started: Instant::now(),
+            limit: self.period.max(MIN_ROUND_TIME),
+        };
+        (round, source)
+    }
+
+    pub(super) async fn run_partitions(&self) {
+        let (mut writer, mut saved_at) = (None, None);
+        let mut terms: HashMap<TierKey, Term> = HashMap::new();
+        loop {
+            let image = self.next_image().await;
+            let (mut round, mut source) = self.empty_round(&image);
+            source.logs = self.led_partitions(&image, &round);
+            terms.retain(|key, term| {
+                source
+                    .logs
+                    .get(key)
+                    .is_some_and(|log| log.leader_epoch == term.reign)
+            });
+            for (key, log) in &source.logs {
+                terms.entry(*key).or_insert(Term {
+                    reign: log.leader_epoch,
+                    is_saved: false,
+                    current_until: round.now,
+                });
+            }
+            self.publish(&terms);
+            if !is_writing(&image, self.node.id) {
+                (writer, saved_at) = (None, None);
+                continue;
+            }
+            let is_ready = |key: &TierKey| {
+                source
+                    .logs
+                    .get(key)
+                    .is_some_and(|log| log.partition.backup_view(round.now).is_some())
+            };
+            if !self.is_due(saved_at)
+                && !terms
+                    .iter()
+                    .any(|(key, term)| !term.is_saved && is_ready(key))
+            {
+                continue;
+            }
+            for (key, log) in &source.logs {
+                let view = log.partition.backup_view(round.now);
+                round.led.insert(
+                    *key,
+                    Leadership {
+                        reign: log.leader_epoch,
+                        view,
+                    },
+                );
+            }
+            let cluster = cluster_directory(&image);
+            let current = writer.get_or_insert_with(|| Writer::new(&cluster, self.node.id));
+            saved_at = match current.run(&source, &round).await {
+                Ok(outcome) => {
+                    self.on_outcome(&image, &round, &outcome, &mut terms);
+                    Some(source.started)
+                }
+                Err(error) => {
+                    self.status
+                        .log_failure(&backup::directory(&cluster), &error);
+                    None
+                }
+            };
+            self.publish(&terms);
+        }
+    }
+
+    fn led_partitions(&self, image: &MetadataImage, round: &Round) -> HashMap<TierKey, Uploader> {
+        let mut led = HashMap::new();
+        for partition in self.node.partitions.all() {
+            let key = partition.tier_key();
+            let topic = image
+                .topic_by_id(key.0)
+                .filter(|_| round.covered.contains(&key.0));
+            let state = topic.and_then(|topic| topic.partition(key.1));
+            if let Some(state) = state.filter(|state| state.leader == self.node.id) {
+                let uploader = Uploader {
+                    node: Arc::clone(&self.node),
+                    store: Arc::clone(&self.store),
+                    partition,
+                    leader_epoch: state.reign(),
+                };
+                led.insert(key, uploader);
+            }
+        }
+        led
+    }
+
+    fn on_outcome(
+        &self,
+        image: &MetadataImage,
+        round: &Round,
+        outcome: &Outcome,
+        terms: &mut HashMap<TierKey, Term>,
+    ) {
+        for (key, term) in terms {
+            let has_view = round.led.get(key).is_some_and(|led| led.view.is_some());
+            term.is_saved = has_view && !outcome.failures.contains_key(key);
+            if term.is_saved {
+                term.current_until = round.now;
+            }
+        }
+        let directory = backup::directory(&cluster_directory(image));
+        for ((topic, index), error) in &outcome.failures {
+            let topic = image.topic_by_id(*topic).map_or("", |topic| &*topic.name);
+            let error = TierError::new(error.kind, format!("partition {topic}-{index}: {error}"));
+            self.status.log_failure(&directory, &error);
+        }
+        if let Some(error) = &outcome.cleanup {
+            self.status.log_failure(&directory, error);
+        }
+    }
+
+    fn publish(&self, terms: &HashMap<TierKey, Term>) {
+        *self.status.partitions.lock() = terms.values().map(|term| term.current_until).min();
+    }
+}

@@ -1,0 +1,107 @@
+//! Plans the restore of single partitions from a bucket that a running cluster may be changing.
+//!
+//! An object that vanishes between a listing and its download looks like damage. Damage therefore counts only if a second look finds the same.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::sync::Mutex;
+
+use crate::store::Store;
+use dohle_tiering::backup::catalog::Catalog;
+use dohle_tiering::backup::recovery::PartitionPlan;
+use dohle_tiering::{ErrorKind, TierError, TierKey, layout};
+
+/// The last look counts even if it differs from the one before.
+pub(super) const MAX_LOOKS: usize = 20;
+
+/// The backup of one cluster.
+#[derive(Debug)]
+pub(super) struct Planner {
+    cluster: String,
+    /// The newest catalog, and when its loading began.
+    catalog: Mutex<Option<(Instant, Arc<Catalog>)>>,
+}
+
+impl Planner {
+    pub(super) fn new(cluster: &str) -> Self {
+        Self {
+            cluster: cluster.to_owned(),
+            catalog: Mutex::new(None),
+        }
+    }
+
+    /// A catalog that is not older than `since`. Concurrent callers share one.
+    pub(super) async fn catalog(
+        &self,
+        store: &Store,
+        since: Option<Instant>,
+    ) -> Result<Arc<Catalog>, TierError> {
+        let mut newest = self.catalog.lock().await;
+        if let Some((_, catalog)) = newest.as_ref().filter(|(at, _)| Some(*at) >= since) {
+            return Ok(Arc::clone(catalog));
+        }
+        let started = Instant::now();
+        let mut catalog = Catalog::load(store, &self.cluster).await?;
+        for _ in 1..MAX_LOOKS {
+            if catalog.warnings.is_empty() {
+                break;
+            }
+            let earlier =
+                std::mem::replace(&mut catalog, Catalog::load(store, &self.cluster).await?);
+            if earlier.warnings == catalog.warnings {
+                break;
+            }
+        }
+        let catalog = Arc::new(catalog);
+        *newest = Some((started, Arc::clone(&catalog)));
+        Ok(catalog)
+    }
+
+    /// `tier` is the directory of the partition's remote tier. The plan is not older than `since`.
+    pub(super) async fn plan(
+        &self,
+        store: &Store,
+        key: TierKey,
+        tier: Option<&String>,
+        since: Option<Instant>,
+    ) -> Result<PartitionPlan, TierError> {
+        let damage = |plan: &Result<PartitionPlan, TierError>| match plan {
+            Ok(plan) => plan.warnings.clone(),
+            Err(error) => Vec::from_iter(error.is_loss().then(|| error.to_string())),
+        };
+        let (mut plan, mut earlier) = (self.look(store, key, tier, since).await, Vec::new());
+        for _ in 1..MAX_LOOKS {
+            let found = damage(&plan);
+            if found.is_empty() || found == earlier {
+                break;
+            }
+            (plan, earlier) = (
+                self.look(store, key, tier, Some(Instant::now())).await,
+                found,
+            );
+        }
+        plan
+    }
+
+    /// Also verifies that each segment without a `.log` object is an adopted one.
+    async fn look(
+        &self,
+        store: &Store,
+        key: TierKey,
+        tier: Option<&String>,
+        since: Option<Instant>,
+    ) -> Result<PartitionPlan, TierError> {
+        let found = self.catalog(store, since).await?.find(store, key).await?;
+        let plan = PartitionPlan::load(store, found, tier.cloned()).await?;
+        let tier = plan.tier.clone().unwrap_or_default();
+        for segment in &plan.without_log {
+            if store.get_table(&tier, segment).await?.source.is_none() {
+                let key = layout::segment_key(&tier, segment.start, segment.id, layout::LOG);
+                let message = format!("the object {key} is missing");
+                return Err(TierError::new(ErrorKind::Missing, message));
+            }
+        }
+        Ok(plan)
+    }
+}

@@ -1,0 +1,145 @@
+//! Finds the newest backup of a partition among the indexes of all brokers, and the objects of format 1.
+//!
+//! A manifest's generation starts with a zxid at which its writer led the partition, in both formats. A stale leader's manifest therefore loses.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+
+use super::index::{self, index_directory, pack_directory};
+use super::manifest::{self, Manifest};
+use super::{BackupStore, list_all, partition_directory};
+use crate::objects::Objects;
+use crate::{TierError, TierKey};
+use dohle_base::types::NodeId;
+
+#[derive(Debug)]
+pub struct Catalog {
+    cluster: String,
+    /// Includes the directories of the partitions that have objects of format 1.
+    directories: BTreeSet<String>,
+    /// Newest first.
+    manifests: BTreeMap<TierKey, Vec<(NodeId, Manifest)>>,
+    /// The sorted keys of all packs.
+    packs: Vec<String>,
+    /// The error of a broker that has no intact index. Any partition may have been in it.
+    lost_index: Option<TierError>,
+    /// The damage that cannot be attributed to a partition.
+    pub warnings: Vec<String>,
+}
+
+/// The backup of one partition.
+#[derive(Debug, Default)]
+pub struct Found {
+    /// The common start of the keys of the manifest's pieces.
+    pub prefix: String,
+    /// The newest complete generation.
+    pub manifest: Option<Manifest>,
+    /// The errors of newer generations.
+    pub skipped: Vec<TierError>,
+    pub warnings: Vec<String>,
+}
+
+impl Catalog {
+    /// `cluster` is the cluster's directory. Sends two requests per broker, and three listings.
+    pub async fn load(store: &impl BackupStore, cluster: &str) -> Result<Self, TierError> {
+        // In this order, objects of format 1 cannot be superseded unnoticed, and the listing has the packs of all loaded indexes.
+        let directories = store.directories(&super::directory(cluster)).await?;
+        let (indexes, packs) = (index_directory(cluster), pack_directory(cluster));
+        let keys = list_all(store, &indexes).await?;
+        let owners = index::owners(&indexes, &keys);
+        let prefixes: Vec<String> = owners
+            .iter()
+            .map(|one| index::prefix(&indexes, *one))
+            .collect();
+        let mut loads = Vec::new();
+        for prefix in &prefixes {
+            loads.push(index::load(store, prefix, &keys));
+        }
+        let loaded = join_all(loads).await;
+        let mut catalog = Self {
+            cluster: cluster.to_owned(),
+            directories: directories.into_iter().collect(),
+            manifests: BTreeMap::new(),
+            packs: list_all(store, &packs).await?,
+            lost_index: None,
+            warnings: Vec::new(),
+        };
+        let mut without_index = index::owners(&packs, &catalog.packs);
+        for (broker, loaded) in owners.into_iter().zip(loaded) {
+            let (intact, skipped) = loaded?;
+            if !intact.is_empty() || !skipped.is_empty() {
+                without_index.remove(&broker);
+            }
+            if let Some(error) = skipped.first().filter(|_| intact.is_empty()) {
+                let advice = format!(
+                    "broker {broker} has no intact index. To restore without its partitions, move its indexes out of the bucket"
+                );
+                catalog.lost_index =
+                    Some(TierError::new(error.kind, format!("{error}, and {advice}")));
+            }
+            let warnings = skipped
+                .iter()
+                .map(|error| format!("{error}; using an earlier generation"));
+            catalog.warnings.extend(warnings);
+            for (key, manifest) in intact.into_iter().flat_map(|(_, index)| index.manifests) {
+                catalog
+                    .manifests
+                    .entry(key)
+                    .or_default()
+                    .push((broker, manifest));
+            }
+        }
+        for manifests in catalog.manifests.values_mut() {
+            manifests.sort_by_key(|(_, manifest)| std::cmp::Reverse(manifest.generation));
+            manifests.dedup();
+        }
+        catalog.warnings.extend(without_index.into_iter().map(|broker| {
+            format!("{packs} has records of broker {broker} but no index, so they are not restored; either the indexes were deleted, or the first backup was interrupted")
+        }));
+        Ok(catalog)
+    }
+
+    pub(super) fn has_format_1(&self, key: TierKey) -> bool {
+        self.directories
+            .contains(&partition_directory(&self.cluster, key))
+    }
+
+    /// Sends requests only if the partition has objects of format 1.
+    pub async fn find(&self, store: &impl Objects, key: TierKey) -> Result<Found, TierError> {
+        let (mut found, mut incomplete) = (Found::default(), Vec::new());
+        for (broker, manifest) in self.manifests.get(&key).into_iter().flatten() {
+            let prefix = index::prefix(&pack_directory(&self.cluster), *broker);
+            match manifest.check_complete(&prefix, &self.packs) {
+                Ok(()) => {
+                    (found.prefix, found.manifest) = (prefix, Some(manifest.clone()));
+                    break;
+                }
+                Err(error) => incomplete.push((manifest.generation, error)),
+            }
+        }
+        if self.has_format_1(key) {
+            let directory = partition_directory(&self.cluster, key);
+            let keys = list_all(store, &directory).await?;
+            let after = found.manifest.as_ref().map(|manifest| manifest.generation);
+            let (newer, skipped) = manifest::load_complete(store, &directory, &keys, after).await?;
+            found.skipped = skipped;
+            if newer.is_some() {
+                (found.prefix, found.manifest) = (directory, newer);
+            } else if found.manifest.is_none() {
+                found.warnings.push(format!(
+                    "{directory} has no manifest, so its records are not restored; either the manifests were deleted, or the first backup was interrupted"
+                ));
+            }
+        }
+        let used = found.manifest.as_ref().map(|manifest| manifest.generation);
+        incomplete.retain(|(generation, _)| Some(*generation) > used);
+        found
+            .skipped
+            .extend(incomplete.into_iter().map(|(_, error)| error));
+        if found.manifest.is_none() {
+            found.skipped.extend(self.lost_index.clone());
+        }
+        Ok(found)
+    }
+}

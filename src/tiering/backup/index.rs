@@ -1,0 +1,108 @@
+//! One generation of a broker's backup: the manifests of its partitions, and the packs that they use.
+//!
+//! An index names only packs of its own broker, so a broker deletes packs without asking any other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use minicbor::{Decode, Encode};
+
+use super::manifest::{Manifest, Piece};
+use super::{Generation, KEPT_GENERATIONS, list_all};
+use crate::objects::Objects;
+use crate::{TierError, TierKey, sealed};
+use dohle_base::types::{NodeId, TimestampMs};
+
+pub(super) const SUFFIX: &str = ".index";
+
+/// `cluster` is the cluster's directory.
+pub fn index_directory(cluster: &str) -> String {
+    format!("{}v2-indexes/", super::directory(cluster))
+}
+
+pub fn pack_directory(cluster: &str) -> String {
+    format!("{}v2-packs/", super::directory(cluster))
+}
+
+/// The common start of the keys of a broker's objects in `directory`.
+pub(super) fn prefix(directory: &str, broker: NodeId) -> String {
+    format!("{directory}{}.", broker.0)
+}
+
+/// The brokers that wrote `keys`, which are in `directory`.
+pub(super) fn owners(directory: &str, keys: &[String]) -> BTreeSet<NodeId> {
+    let owner = |key: &String| {
+        let (broker, _) = key.strip_prefix(directory)?.split_once('.')?;
+        broker.parse().ok().map(NodeId)
+    };
+    keys.iter().filter_map(owner).collect()
+}
+
+/// The brokers that have an index or a claim.
+pub async fn brokers(store: &impl Objects, cluster: &str) -> Result<BTreeSet<NodeId>, TierError> {
+    let directory = index_directory(cluster);
+    Ok(owners(&directory, &list_all(store, &directory).await?))
+}
+
+/// The generation that uploaded a pack, and the pack's number in it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(super) struct PackId(#[n(0)] pub(super) Generation, #[n(1)] pub(super) u64);
+
+impl PackId {
+    pub(super) fn key(self, prefix: &str) -> String {
+        self.0.key(prefix, &format!(".{}.pack", self.1))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Pack {
+    #[n(0)]
+    pub(super) bytes: u64,
+    /// From this time on, the pack is rewritten if it has any unused bytes.
+    #[n(1)]
+    pub(super) deadline: TimestampMs,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Index {
+    #[n(0)]
+    pub(super) manifests: BTreeMap<TierKey, Manifest>,
+    /// Manifests whose upload did not fit into one round. A restore ignores them.
+    #[n(1)]
+    pub(super) drafts: BTreeMap<TierKey, Manifest>,
+    #[n(2)]
+    pub(super) packs: BTreeMap<PackId, Pack>,
+}
+
+impl Index {
+    pub(super) fn pieces(&self) -> impl Iterator<Item = &Piece> {
+        let manifests = self.manifests.values().chain(self.drafts.values());
+        manifests.flat_map(Manifest::pieces)
+    }
+
+    pub(super) fn drop_unused_packs(&mut self) {
+        let used: BTreeSet<PackId> = self.pieces().map(Piece::pack).collect();
+        self.packs.retain(|id, _| used.contains(id));
+    }
+}
+
+/// Returns a broker's newest intact indexes, newest first, and the errors of those that were skipped. `keys` is a sorted listing that includes `prefix`.
+pub(super) async fn load(
+    store: &impl Objects,
+    prefix: &str,
+    keys: &[String],
+) -> Result<(Vec<(Generation, Index)>, Vec<TierError>), TierError> {
+    let (mut intact, mut skipped) = (Vec::new(), Vec::new());
+    for key in keys.iter().rev() {
+        let is_wanted = key.ends_with(SUFFIX) && intact.len() < KEPT_GENERATIONS;
+        let Some(generation) = Generation::of(prefix, key).filter(|_| is_wanted) else {
+            continue;
+        };
+        let loaded = store.get(key).await;
+        match loaded.and_then(|bytes| sealed::open::<Index>(key, &bytes)) {
+            Ok(index) => intact.push((generation, index)),
+            Err(error) if error.is_loss() => skipped.push(error),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok((intact, skipped))
+}

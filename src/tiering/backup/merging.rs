@@ -1,0 +1,65 @@
+//! Decides which pieces are read from the local log and uploaded again, so that their number and the number of packs stay small.
+//!
+//! Small things are merged as soon as together they are `GROWTH` times the largest of them. Their number is then logarithmic in the number of rounds,
+//! and so is the number of times that a record is uploaded.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::index::{Pack, PackId};
+use super::manifest::Piece;
+use super::packer::PACK_BYTES;
+use dohle_base::types::TimestampMs;
+
+const GROWTH: u64 = 4;
+/// Larger pieces are not merged.
+const SMALL_PIECE_BYTES: u64 = 1 << 20;
+/// One round rewrites at most this many packs.
+const MAX_REWRITTEN_PACKS: usize = 64;
+
+/// The number of sizes at the end of `sizes` that are merged.
+fn merged_count(sizes: impl DoubleEndedIterator<Item = u64>, small: u64) -> usize {
+    let (mut total, mut merged) = (0, 0);
+    for (size, count) in sizes.rev().take_while(|size| *size < small).zip(1..) {
+        total += size;
+        if size * GROWTH <= total {
+            merged = count;
+        }
+    }
+    merged
+}
+
+/// The number of pieces at the start of a growing segment that are not merged.
+pub(super) fn kept_pieces(pieces: &[Piece]) -> usize {
+    pieces.len() - merged_count(pieces.iter().map(|piece| piece.bytes), SMALL_PIECE_BYTES)
+}
+
+/// The bytes of a pack that the next generation needs.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Usage {
+    /// Of partitions that the broker can read now.
+    pub(super) movable: u64,
+    pub(super) pinned: u64,
+}
+
+/// The packs whose pieces move to new packs. Unless the round `has_changes`, these are only the packs beyond their deadline.
+pub(super) fn rewritten_packs(
+    packs: &BTreeMap<PackId, Pack>,
+    usage: &BTreeMap<PackId, Usage>,
+    now: TimestampMs,
+    has_changes: bool,
+) -> BTreeSet<PackId> {
+    let (mut rewritten, mut others) = (Vec::new(), Vec::new());
+    for (id, usage) in usage.iter().filter(|(_, usage)| usage.movable > 0) {
+        let Some(pack) = packs.get(id) else { continue };
+        let used = usage.movable + usage.pinned;
+        if (used < pack.bytes && now >= pack.deadline) || (has_changes && used * 2 < pack.bytes) {
+            rewritten.push(*id);
+        } else if has_changes && usage.pinned == 0 {
+            others.push((used, *id));
+        }
+    }
+    others.sort_by_key(|pack| std::cmp::Reverse(*pack));
+    let merged = merged_count(others.iter().map(|(used, _)| *used), PACK_BYTES as u64 / 2);
+    rewritten.extend(others.iter().rev().take(merged).map(|(_, id)| *id));
+    rewritten.into_iter().take(MAX_REWRITTEN_PACKS).collect()
+}

@@ -1,0 +1,227 @@
+//! Reads the records of many partitions into the packs of one generation, and uploads the packs.
+//!
+//! It holds at most `CONCURRENT_PACKS` packs in memory. After a failed upload, every call fails, because pieces in that pack were already handed out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::Generation;
+use super::index::{Pack, PackId};
+use super::manifest::{BackupView, Piece, SegmentCopy};
+use super::merging::kept_pieces;
+use super::writer::Source;
+use crate::builder::SegmentBuilder;
+use crate::{ErrorKind, TierError, TierKey};
+use dohle_base::types::{Offset, TimestampMs};
+
+/// A pack ends with the read that reaches this size.
+pub(super) const PACK_BYTES: usize = 8 << 20;
+const CONCURRENT_PACKS: usize = 6;
+/// Deleted records stay in a pack for at most this long after its upload.
+const MAX_GARBAGE_MS: i64 = 24 * 3_600_000;
+
+/// The next generation of one partition.
+pub(super) struct Update<'a> {
+    pub(super) key: TierKey,
+    pub(super) view: &'a BackupView,
+    pub(super) segments: Vec<SegmentCopy>,
+    /// The partition needs a new manifest even if no pack is rewritten.
+    pub(super) has_changed: bool,
+}
+
+impl Update<'_> {
+    /// The number of pieces at the start of `copy` that this round does not merge.
+    fn kept(view: &BackupView, copy: &SegmentCopy) -> usize {
+        match copy.end < view.target(copy) {
+            true => kept_pieces(&copy.pieces),
+            false => copy.pieces.len(),
+        }
+    }
+
+    pub(super) fn kept_pieces(&self) -> impl Iterator<Item = &Piece> {
+        let segments = self.segments.iter();
+        segments.flat_map(|copy| copy.pieces.iter().take(Self::kept(self.view, copy)))
+    }
+
+    /// An estimate of the bytes that are not in the backup yet.
+    pub(super) fn missing_bytes(&self) -> u64 {
+        let growing = self
+            .segments
+            .iter()
+            .filter(|copy| copy.end < self.view.target(copy));
+        let missing = growing.map(|copy| {
+            let copied = copy.pieces.iter().map(|piece| piece.bytes).sum();
+            copy.shape.bytes.saturating_sub(copied)
+        });
+        missing.sum()
+    }
+}
+
+pub(super) struct Packer<'a, S> {
+    source: &'a S,
+    prefix: &'a str,
+    deadline: TimestampMs,
+    /// The pack that is being filled.
+    id: PackId,
+    data: Vec<u8>,
+    full: Vec<(String, Bytes)>,
+    packs: BTreeMap<PackId, Pack>,
+    failure: Option<TierError>,
+}
+
+impl<'a, S: Source> Packer<'a, S> {
+    pub(super) fn new(
+        source: &'a S,
+        prefix: &'a str,
+        generation: Generation,
+        now: TimestampMs,
+    ) -> Self {
+        Self {
+            source,
+            prefix,
+            deadline: TimestampMs(now.0.saturating_add(MAX_GARBAGE_MS)),
+            id: PackId(generation, 1),
+            data: Vec::new(),
+            full: Vec::new(),
+            packs: BTreeMap::new(),
+            failure: None,
+        }
+    }
+
+    /// Adds the missing records of a partition, merges its small pieces, and moves its pieces out of the packs `rewritten`.
+    /// After an error, `update` has the pieces that were added so far.
+    pub(super) async fn add(
+        &mut self,
+        update: &mut Update<'_>,
+        rewritten: &BTreeSet<PackId>,
+    ) -> Result<(), TierError> {
+        let (key, view) = (update.key, update.view);
+        for copy in &mut update.segments {
+            self.rewrite((key, view), copy, rewritten).await;
+            let mut missing = copy.end..view.target(copy);
+            let added = self.copy(key, &mut missing, &mut copy.pieces).await;
+            (copy.end, copy.last_epoch) = (missing.start, view.epoch_before(missing.start));
+            added?;
+        }
+        Ok(())
+    }
+
+    /// Pieces that cannot be read again stay where they are, so damage on the local disk neither stops nor spoils the backup.
+    async fn rewrite(
+        &mut self,
+        (key, view): (TierKey, &BackupView),
+        copy: &mut SegmentCopy,
+        rewritten: &BTreeSet<PackId>,
+    ) {
+        let kept = Update::kept(view, copy);
+        let mut runs: Vec<(bool, Vec<Piece>)> = Vec::new();
+        for (at, piece) in std::mem::take(&mut copy.pieces).into_iter().enumerate() {
+            let moves = at >= kept || rewritten.contains(&piece.pack());
+            match runs.last_mut().filter(|run| run.0 == moves) {
+                Some((_, run)) => run.push(piece),
+                None => runs.push((moves, vec![piece])),
+            }
+        }
+        let mut start = copy.shape.start.max(view.bounds.start);
+        for (moves, old) in runs {
+            let end = old.last().map_or(start, |last| last.end);
+            let (mut range, mut new) = (start..end, Vec::new());
+            let is_moved = moves && self.copy(key, &mut range, &mut new).await.is_ok();
+            copy.pieces.extend(if is_moved { new } else { old });
+            start = end;
+        }
+    }
+
+    /// Appends the records in `offsets` to `pieces`, and advances the start of `offsets`.
+    async fn copy(
+        &mut self,
+        key: TierKey,
+        offsets: &mut Range<Offset>,
+        pieces: &mut Vec<Piece>,
+    ) -> Result<(), TierError> {
+        // The builder verifies the batches, and finds the end of the range.
+        let mut builder = SegmentBuilder::new(offsets.clone());
+        while let Some(offset) = builder.next_offset() {
+            self.failure.clone().map_or(Ok(()), Err)?;
+            if self.source.is_round_over() {
+                let reason = "the upload continues in the next round";
+                return Err(TierError::new(ErrorKind::NotCommitted, reason));
+            }
+            let mut batches = self.source.read(key, offset).await?;
+            batches.truncate(builder.add(&batches)?);
+            if batches.is_empty() {
+                builder.skip_rest();
+            }
+            offsets.start = builder.next_offset().unwrap_or(offsets.end);
+            self.append(&batches, offsets.start, pieces);
+            if self.data.len() >= PACK_BYTES {
+                self.close_pack();
+            }
+            if self.full.len() >= CONCURRENT_PACKS {
+                self.upload().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Extends the last piece if `batches` directly follow it in the pack.
+    fn append(&mut self, batches: &[u8], end: Offset, pieces: &mut Vec<Piece>) {
+        if batches.is_empty() {
+            return;
+        }
+        let (position, bytes) = (self.data.len() as u64, batches.len() as u64);
+        let is_adjacent = |last: &&mut Piece| {
+            last.pack() == self.id
+                && last.position.map(|start| start + last.bytes) == Some(position)
+        };
+        match pieces.last_mut().filter(is_adjacent) {
+            Some(last) => {
+                (last.end, last.bytes) = (end, last.bytes + bytes);
+                last.checksum = crc32c::crc32c_append(last.checksum, batches);
+            }
+            None => pieces.push(Piece {
+                generation: self.id.0,
+                number: self.id.1,
+                end,
+                bytes,
+                checksum: crc32c::crc32c(batches),
+                position: Some(position),
+            }),
+        }
+        self.data.extend_from_slice(batches);
+    }
+
+    fn close_pack(&mut self) {
+        let data = Bytes::from(std::mem::take(&mut self.data).into_boxed_slice());
+        let pack = Pack {
+            bytes: data.len() as u64,
+            deadline: self.deadline,
+        };
+        self.packs.insert(self.id, pack);
+        self.full.push((self.id.key(self.prefix), data));
+        self.id.1 += 1;
+    }
+
+    async fn upload(&mut self) {
+        let (full, mut uploads) = (std::mem::take(&mut self.full), Vec::new());
+        for (key, data) in &full {
+            uploads.push(self.source.put(key, data.clone()));
+        }
+        let failure = join_all(uploads).await.into_iter().find_map(Result::err);
+        self.failure = self.failure.take().or(failure);
+    }
+
+    /// Uploads the remaining packs, and returns all of them.
+    pub(super) async fn finish(mut self) -> Result<BTreeMap<PackId, Pack>, TierError> {
+        if !self.data.is_empty() {
+            self.close_pack();
+        }
+        if self.failure.is_none() {
+            self.upload().await;
+        }
+        self.failure.map_or(Ok(self.packs), Err)
+    }
+}

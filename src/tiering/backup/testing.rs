@@ -1,0 +1,308 @@
+//! Brokers with partitions in memory, which share a bucket that counts and fails requests.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+
+use super::BackupStore;
+use super::catalog::Catalog;
+use super::manifest::{BackupView, Bounds, SegmentShape};
+use super::recovery::{LogTail, PartitionPlan};
+use super::writer::{Leadership, Outcome, Round, Source, Writer};
+use crate::objects::Objects;
+use crate::{ErrorKind, TierError, TierKey};
+use dohle_base::types::{
+    LeaderEpoch, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs, TopicId,
+};
+use dohle_protocol::batch_builder::BatchBuilder;
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::Batches;
+
+pub const CLUSTER: &str = "c/";
+
+pub fn ready<T>(future: impl Future<Output = T>) -> T {
+    future.now_or_never().unwrap()
+}
+
+pub fn batch(offset: i64, producer: Option<i64>, value: &[u8]) -> Vec<u8> {
+    let mut builder =
+        BatchBuilder::new(Offset(offset), Compression::None).leader_epoch(LeaderEpoch(0));
+    if let Some(id) = producer {
+        builder = builder
+            .producer(ProducerId(id), ProducerEpoch(0), 0)
+            .transactional(true);
+    }
+    builder.append(TimestampMs(1), None, Some(value), &[]);
+    builder.build()
+}
+
+/// Each partition has its own topic.
+pub fn key(number: usize) -> TierKey {
+    (
+        TopicId(uuid::Uuid::from_u128(number as u128 + 1)),
+        PartitionId(0),
+    )
+}
+
+/// Clones share the bucket.
+#[derive(Clone)]
+pub struct Broker {
+    pub objects: Rc<RefCell<BTreeMap<String, Bytes>>>,
+    pub requests: Cell<usize>,
+    pub uploaded_bytes: Cell<usize>,
+    /// The request with this number fails, after it has taken effect.
+    pub failing: Cell<Option<usize>>,
+    pub reads: Cell<usize>,
+    /// The round is over once `reads` has reached this number.
+    pub max_reads: usize,
+    pub unreadable: Option<(TierKey, i64)>,
+    /// The offsets of the partitions that the broker leads. Each has one batch.
+    pub logs: BTreeMap<TierKey, Vec<i64>>,
+    pub deleted: Vec<TierKey>,
+    pub segment_records: i64,
+    pub padding_bytes: usize,
+    pub applied: u64,
+    pub reign: i32,
+    pub now: i64,
+}
+
+impl Default for Broker {
+    fn default() -> Self {
+        Self {
+            objects: Rc::default(),
+            requests: Cell::new(0),
+            uploaded_bytes: Cell::new(0),
+            failing: Cell::new(None),
+            reads: Cell::new(0),
+            max_reads: usize::MAX,
+            unreadable: None,
+            logs: BTreeMap::new(),
+            deleted: Vec::new(),
+            segment_records: 10,
+            padding_bytes: 0,
+            applied: 1,
+            reign: 0,
+            now: 0,
+        }
+    }
+}
+
+pub fn writer(broker: i32) -> Writer {
+    Writer::new(CLUSTER, NodeId(broker))
+}
+
+impl Broker {
+    fn count(&self) -> Result<(), TierError> {
+        self.requests.set(self.requests.get() + 1);
+        match self.failing.get() == Some(self.requests.get()) {
+            true => Err(TierError::new(ErrorKind::Store, "timeout")),
+            false => Ok(()),
+        }
+    }
+
+    fn view(&self, offsets: &[i64]) -> BackupView {
+        let (end, size) = (
+            offsets.last().map_or(0, |last| last + 1),
+            self.segment_records,
+        );
+        let segments = (0..=end / size).map(|number| SegmentShape {
+            start: Offset(number * size),
+            end: Offset(end.min((number + 1) * size)),
+            bytes: 100
+                * offsets
+                    .iter()
+                    .filter(|offset| **offset / size == number)
+                    .count() as u64,
+        });
+        BackupView {
+            now: TimestampMs(self.now),
+            leader_epoch: LeaderEpoch(0),
+            is_compacted: true,
+            bounds: Bounds {
+                log_start: Offset(0),
+                start: Offset(0),
+                stable: Offset(end),
+                end: Offset(end),
+                tier: None,
+            },
+            segments: segments.collect(),
+            epochs: vec![(LeaderEpoch(0), Offset(0))],
+        }
+    }
+
+    pub fn round(&self) -> Round {
+        let covered = (0..self.logs.len().max(16))
+            .map(key)
+            .filter(|key| !self.deleted.contains(key));
+        let led = self.logs.iter().map(|(key, offsets)| {
+            (
+                *key,
+                Leadership {
+                    reign: LeaderEpoch(self.reign),
+                    view: Some(self.view(offsets)),
+                },
+            )
+        });
+        Round {
+            applied: self.applied,
+            now: TimestampMs(self.now),
+            handover_ms: 10,
+            covered: covered.map(|key| key.0).collect(),
+            led: led.collect(),
+        }
+    }
+
+    pub fn run(&self, writer: &mut Writer) -> Result<Outcome, TierError> {
+        ready(writer.run(self, &self.round()))
+    }
+
+    /// Fails if any partition does.
+    pub fn save(&self, writer: &mut Writer) -> Result<(), TierError> {
+        self.run(writer)?
+            .failures
+            .into_values()
+            .next()
+            .map_or(Ok(()), Err)
+    }
+
+    /// Replaces the first partition's log, and saves it.
+    pub fn grow(&mut self, end: i64, writer: &mut Writer) -> Result<(), TierError> {
+        self.logs.insert(key(0), (0..end).collect());
+        self.save(writer)
+    }
+
+    pub fn append(&mut self, number: usize) {
+        let log = self.logs.entry(key(number)).or_default();
+        log.push(log.last().map_or(0, |last| last + 1));
+    }
+
+    pub fn keys(&self, suffix: &str) -> Vec<String> {
+        let objects = self.objects.borrow();
+        objects
+            .keys()
+            .filter(|key| key.ends_with(suffix))
+            .cloned()
+            .collect()
+    }
+
+    /// Whether any object has a record of the partition.
+    pub fn has_records_of(&self, key: TierKey) -> bool {
+        let (objects, mark) = (self.objects.borrow(), key.0.to_string());
+        objects
+            .values()
+            .any(|object| String::from_utf8_lossy(object).contains(&mark))
+    }
+
+    pub fn plan(&self, key: TierKey, tier: Option<&str>) -> Result<PartitionPlan, TierError> {
+        let found = ready(ready(Catalog::load(self, CLUSTER))?.find(self, key))?;
+        ready(PartitionPlan::load(self, found, tier.map(str::to_owned)))
+    }
+
+    pub fn restored(&self, number: usize) -> Result<Vec<i64>, TierError> {
+        let plan = self.plan(key(number), None)?;
+        let (mut tail, mut log) = (LogTail::new(plan.local_start()), Vec::new());
+        for piece in plan.manifest.iter().flat_map(|manifest| manifest.pieces()) {
+            log.extend(tail.accept(&ready(piece.load(self, &plan.prefix))?));
+        }
+        let offsets: Vec<i64> = Batches::new(&log)
+            .map(|one| one.unwrap().0.base_offset.0)
+            .collect();
+        assert!(
+            log == offsets
+                .iter()
+                .flat_map(|offset| self.batch(key(number), *offset))
+                .collect::<Vec<u8>>()
+        );
+        Ok(offsets)
+    }
+
+    pub fn batch(&self, key: TierKey, offset: i64) -> Vec<u8> {
+        let mut value = key.0.to_string().into_bytes();
+        value.extend(vec![0; self.padding_bytes]);
+        batch(offset, None, &value)
+    }
+}
+
+impl Objects for Broker {
+    async fn put(&self, key: &str, data: Bytes) -> Result<(), TierError> {
+        if key.ends_with(".pack") {
+            self.uploaded_bytes
+                .set(self.uploaded_bytes.get() + data.len());
+        }
+        self.objects.borrow_mut().insert(key.to_owned(), data);
+        self.count()
+    }
+
+    async fn get(&self, key: &str) -> Result<Bytes, TierError> {
+        self.count()?;
+        let found = self.objects.borrow().get(key).cloned();
+        found.ok_or_else(|| TierError::new(ErrorKind::Missing, key))
+    }
+
+    async fn list(
+        &self,
+        directory: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<String>, TierError> {
+        self.count()?;
+        let keys = self.keys("").into_iter();
+        Ok(keys
+            .filter(|key| key.starts_with(directory) && key.as_str() > after)
+            .take(limit)
+            .collect())
+    }
+
+    async fn delete(&self, keys: Vec<String>) -> Result<(), TierError> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        self.objects
+            .borrow_mut()
+            .retain(|key, _| !keys.contains(key));
+        self.count()
+    }
+}
+
+impl BackupStore for Broker {
+    async fn directories(&self, directory: &str) -> Result<Vec<String>, TierError> {
+        self.count()?;
+        let child = |key: &String| {
+            Some(format!(
+                "{directory}{}/",
+                key.strip_prefix(directory)?.split_once('/')?.0
+            ))
+        };
+        Ok(self.keys("").iter().filter_map(child).collect())
+    }
+
+    async fn get_part(&self, key: &str, range: Range<u64>) -> Result<Bytes, TierError> {
+        let object = self.get(key).await?;
+        let part = object.get(range.start as usize..range.end as usize);
+        part.map(Bytes::copy_from_slice)
+            .ok_or_else(|| TierError::damaged(key, "too short"))
+    }
+}
+
+impl Source for Broker {
+    async fn read(&self, key: TierKey, offset: Offset) -> Result<Vec<u8>, TierError> {
+        if self.unreadable == Some((key, offset.0)) {
+            return Err(TierError::new(ErrorKind::Local, "unreadable"));
+        }
+        self.reads.set(self.reads.get() + 1);
+        let offsets = self.logs[&key].iter().filter(|one| **one >= offset.0);
+        let offsets = offsets.take(self.segment_records as usize);
+        Ok(offsets
+            .map(|one| self.batch(key, *one))
+            .collect::<Vec<_>>()
+            .concat())
+    }
+
+    fn is_round_over(&self) -> bool {
+        self.reads.get() >= self.max_reads
+    }
+}
