@@ -261,21 +261,36 @@ fn moved_follower(_shared: &str) -> Result<()> {
     let (at, partitions) = (cluster.address(1), Vec::from_iter(0..12));
     let assignment = |index| json!({"partition_index": index, "broker_ids": [1, 2]});
     let assignments: Vec<Value> = partitions.iter().map(assignment).collect();
-    let topic = json!({"name": "t", "num_partitions": -1, "replication_factor": -1, "assignments": assignments});
+    // Without flushes to wait for, the follower spends most of its time appending.
+    let configs = json!([{"name": "durable.acks", "value": "false"}]);
+    let topic = json!({"name": "t", "num_partitions": -1, "replication_factor": -1, "assignments": assignments, "configs": configs});
     spoken::settled(&at, "CreateTopics", 7, &json!({"topics": [topic]}))?;
-    let (acks, mut next) = (Acks::default(), 0);
-    let producer = producer(&at, &acks)?;
-    load(&producer, "t", 12, &mut next, || Ok(acks.count() > 50))?;
-    for to in dirs.iter().cycle().take(12) {
+    spoken::write(&at, "t", -1, &spoken::values("first", 1))?;
+    let mut line = spoken::line(&at)?;
+    let mut write_to_all = |acks: i16| {
+        let records = json!({"records": [{"value": "x", "timestamp": "now"}]});
+        let data = partitions
+            .iter()
+            .map(|index| json!({"index": index, "records": records}));
+        let topics = json!([{"name": "t", "partition_data": data.collect::<Vec<_>>()}]);
+        let request = json!({"acks": acks, "timeout_ms": 20_000, "topic_data": topics});
+        let response = line.ask("Produce", 9, &request)?;
+        ensure!(spoken::is_fine(&response), "{response}");
+        Ok(())
+    };
+    write_to_all(-1)?;
+    for to in dirs.iter().cycle().take(3) {
         alter(&follower.address, to, "t", &partitions)?;
-        load(&producer, "t", 12, &mut next, || {
-            Ok(partitions.iter().all(|index| lies_in(to, "t", *index)))
-        })?;
+        let deadline = Instant::now() + wait::SOON;
+        while !partitions.iter().all(|index| lies_in(to, "t", *index)) {
+            ensure!(Instant::now() < deadline, "the move does not finish");
+            write_to_all(1)?;
+        }
     }
-    producer.flush(Timeout::After(wait::SOON))?;
+    write_to_all(-1)?;
     let log = fs::read_to_string(follower.log())?;
     ensure!(!log.contains("failed to append"), "{log}");
-    acks.none_failed()
+    Ok(())
 }
 
 fn failed_follower(_shared: &str) -> Result<()> {

@@ -45,9 +45,7 @@ pub fn yields_space() -> Result<()> {
         LARGE_SEGMENT_RECORDS + 2,
     );
     topic.write_and_offload(0..end)?;
-    wait_for("only two records are local", true, || {
-        Ok(topic.local_segments(&mount.0.join("data"))?.len() == 1)
-    })?;
+    wait_for("the segment is deleted", true, || Ok(free()? > 122 * MIB))?;
     let without_cache = free()?;
     topic.read(0..end)?;
     ensure!(

@@ -179,44 +179,14 @@ impl ReplicaFetchers {
                 reign: state.reign(),
                 epoch: state.leader_epoch,
             };
-            self.assign(table, partition, told);
+            table.tasks.entry(task).or_insert_with(|| {
+                let (sender, changes) = mpsc::unbounded_channel();
+                let task = Task::new(self.parts.clone(), task, changes);
+                table.running.spawn_on(task.run(), &self.runtime);
+                sender
+            });
+            table.assign(partition, told, &self.table);
         }
-    }
-
-    fn assign(&self, table: &mut Table, partition: Arc<Partition>, told: AssignedState) {
-        let key = (partition.topic_id, partition.index);
-        let known = table.followed.get(&key).copied();
-        if known == Some(told) {
-            return;
-        }
-        table.tasks.entry(told.task).or_insert_with(|| {
-            let (sender, changes) = mpsc::unbounded_channel();
-            let task = Task::new(self.parts.clone(), told.task, changes);
-            table.running.spawn_on(task.run(), &self.runtime);
-            sender
-        });
-        let is_same_task = known.is_some_and(|known| known.task == told.task);
-        let change = if known.is_none_or(|known| known.reign != told.reign) {
-            table.handovers.remove(&key);
-            if !is_same_task {
-                table.unfollow(key);
-            }
-            Change::Follow(partition)
-        } else if is_same_task {
-            Change::GoOn(partition)
-        } else {
-            let handover = Handover {
-                table: Arc::downgrade(&self.table),
-                partition,
-                reign: told.reign,
-            };
-            table.send(key, Change::Release(handover));
-            table.handovers.insert(key, told.reign);
-            table.followed.insert(key, told);
-            return;
-        };
-        table.followed.insert(key, told);
-        table.send(key, change);
     }
 
     /// Each log directory has its own tasks, so that a slow disk does not pause the fetches for other disks.
@@ -270,6 +240,37 @@ impl ReplicaFetchers {
 }
 
 impl Table {
+    /// `this` is the lock around the table, which the old task of a handover needs.
+    fn assign(&mut self, partition: Arc<Partition>, told: AssignedState, this: &Arc<Mutex<Self>>) {
+        let key = (partition.topic_id, partition.index);
+        let known = self.followed.get(&key).copied();
+        if known == Some(told) {
+            return;
+        }
+        let is_same_task = known.is_some_and(|known| known.task == told.task);
+        let change = if known.is_none_or(|known| known.reign != told.reign) {
+            self.handovers.remove(&key);
+            if !is_same_task {
+                self.unfollow(key);
+            }
+            Change::Follow(partition)
+        } else if is_same_task {
+            Change::GoOn(partition)
+        } else {
+            let handover = Handover {
+                table: Arc::downgrade(this),
+                partition,
+                reign: told.reign,
+            };
+            self.send(key, Change::Release(handover));
+            self.handovers.insert(key, told.reign);
+            self.followed.insert(key, told);
+            return;
+        };
+        self.followed.insert(key, told);
+        self.send(key, change);
+    }
+
     /// Does nothing if the partition is not followed. Nor during a handover, which ends with the new task reading the partition's state.
     fn send(&self, partition: FollowedPartition, change: Change) {
         let told = self
@@ -294,3 +295,6 @@ fn spread((topic, index): (TopicId, PartitionId), tasks: usize) -> usize {
     let at = topic.0.as_u128() as usize;
     at.wrapping_add(usize::try_from(index.0).unwrap_or(0)) % tasks
 }
+
+#[cfg(test)]
+mod tests;
