@@ -260,13 +260,21 @@ fn share_files(config: &BrokerConfig) -> FileShares {
 impl Broker {
     /// Resolves when the metadata or the logs cannot go on (their disk failed): the node must stop.
     pub async fn failed(&self) -> String {
-        tokio::select! {
+        let dirs = self.node.partitions.log_dirs();
+        let why = tokio::select! {
             biased;
-            why = self.node.partitions.log_dirs().failed() => why,
-            stopped = self.node.metadata.stopped() => match stopped {
-                Some(error) => error.to_string(),
-                None => "the metadata service has stopped".to_owned(),
-            },
-        }
+            why = dirs.failed() => why,
+            stopped = self.node.metadata.stopped() => {
+                // The metadata log may be the first to notice that its whole log directory is gone.
+                dirs.fail_displaced();
+                match (dirs.places().first(), stopped) {
+                    (Some(first), _) if !first.dir.is_online() => dirs.failed().await,
+                    (_, Some(error)) => error.to_string(),
+                    (_, None) => "the metadata service has stopped".to_owned(),
+                }
+            }
+        };
+        dohle_runtime::ensemble::metadata_repair::rescue(&self.node);
+        why
     }
 }

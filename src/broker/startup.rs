@@ -61,6 +61,7 @@ pub(crate) async fn start_node(
     let image = join(&metadata, http).await?;
     is_wanted(config, image.cluster_id())?;
     let directories = logs.claim(me, Some(image.cluster_id()))?;
+    metadata_repair::discard_rescued(&logs);
     logs.copy_identities(&RealStorage);
     live.store(Arc::new(dynamic(config, &image, me)));
 

@@ -16,6 +16,8 @@ use dohle_runtime::replicas::partitions::Partitions;
 impl Broker {
     /// A clean stop. Blocks on the disk.
     pub async fn stop(self) {
+        // Checkpoints must not be written into a directory that has replaced one of this node's.
+        self.node.partitions.log_dirs().fail_displaced();
         self.hand_over().await;
         self.node.transactions.retire();
         self.node.groups.retire();

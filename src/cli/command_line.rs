@@ -170,9 +170,10 @@ fn values<T: Clone + Send + Sync + 'static>(levels: &[(&str, &ArgMatches)], flag
 fn selectors(command: &mut Command) -> (Kind, NodeArgs) {
     use std::mem::take;
     match command {
-        Command::Client(ClientCommand::Log(log)) => match log.node() {
-            Some(node) => (Kind::RunningNode, take(node)),
-            None => (Kind::Client, NodeArgs::default()),
+        Command::Client(ClientCommand::Log(log)) => match (log.is_local(), log.node()) {
+            (true, Some(node)) => (Kind::LocalNode, take(node)),
+            (false, Some(node)) => (Kind::RunningNode, take(node)),
+            (_, None) => (Kind::Client, NodeArgs::default()),
         },
         Command::Client(_) => (Kind::Client, NodeArgs::default()),
         Command::Link(link) => (Kind::RunningNode, take(link.action.node())),

@@ -26,6 +26,7 @@ mod import;
 mod kafka;
 mod link;
 mod log;
+mod log_adopt;
 mod log_damage;
 mod name_completion;
 mod output;
@@ -139,9 +140,9 @@ enum Command {
         #[command(flatten)]
         options: NodeArgs,
     },
-    /// Make a stopped node the only voter, after the other voters are permanently lost
+    /// Make a stopped node the only voter, after a restore or after the other voters are permanently lost
     ///
-    /// First reports what may be lost. If the node has no data, it bootstraps a new cluster without contacting the other voters.
+    /// Also recovers damaged or missing metadata. First reports what may be lost. If the node has no data, it bootstraps a new cluster without contacting the other voters.
     Standalone {
         /// Apply the change. Without this flag, only the report is printed
         #[arg(long)]
@@ -279,6 +280,7 @@ fn run_locally(command: Option<Command>, config: BrokerConfig) -> Result<(), Str
             Ok(())
         }
         Some(Command::Standalone { yes, .. }) => standalone::run(&config, yes),
+        Some(Command::Client(ClientCommand::Log(log))) => log::run_on_node(log, &config),
         Some(Command::Import(args)) => import::run(config, &args),
         Some(Command::Restore(args)) => restore::run(&config, &args),
         _ => Err(wrong_target()),

@@ -1,4 +1,4 @@
-//! `dohle log`: the sizes of logs and the deletion of old records. `verify` and `skip` are in `log_damage`.
+//! `dohle log`: the sizes of logs and the deletion of old records. `verify` and `skip` are in `log_damage`, and `adopt` is in `log_adopt`.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use dohle_client::log_position::Moment;
 use dohle_client::{Client, Range, Refusal};
 use serde_json::json;
 
-use super::{NodeArgs, log_damage, wrong_target};
+use super::{NodeArgs, log_adopt, log_damage, wrong_target};
 use crate::connect::{Failure, all_well};
 use crate::output::{OutputArgs, Rows};
 use crate::selection::Cluster;
@@ -54,9 +54,18 @@ enum Action {
     ///
     /// Run it against the broker with the damaged replica. It shows the offsets that will be lost, and asks for confirmation.
     Skip(log_damage::Skip),
+    /// Turn the stray directories of a stopped broker back into topics
+    ///
+    /// The broker must be the only voter. It shows the topics, and asks for confirmation.
+    Adopt(log_adopt::Adopt),
 }
 
 impl Log {
+    /// Whether the command changes the log directories of a stopped node.
+    pub fn is_local(&self) -> bool {
+        matches!(self.action, Action::Adopt(_))
+    }
+
     pub fn is_offline(&self) -> bool {
         matches!(&self.action, Action::Verify(verify) if verify.offline)
     }
@@ -71,6 +80,7 @@ impl Log {
         match &mut self.action {
             Action::Verify(verify) => Some(&mut verify.node),
             Action::Skip(skip) => Some(&mut skip.node),
+            Action::Adopt(adopt) => Some(&mut adopt.node),
             Action::Dirs { .. } | Action::Sizes { .. } | Action::Trim { .. } => None,
         }
     }
@@ -81,13 +91,14 @@ pub fn run_on_node(log: Log, config: &BrokerConfig) -> Result<(), String> {
     match log.action {
         Action::Verify(verify) => log_damage::verify(verify, config),
         Action::Skip(skip) => log_damage::skip(skip, config),
+        Action::Adopt(adopt) => log_adopt::run(adopt, config),
         Action::Dirs { .. } | Action::Sizes { .. } | Action::Trim { .. } => Err(wrong_target()),
     }
 }
 
 pub fn run(log: Log, cluster: &Cluster) -> Result<(), String> {
     match log.action {
-        Action::Verify(_) | Action::Skip(_) => Err(wrong_target()),
+        Action::Verify(_) | Action::Skip(_) | Action::Adopt(_) => Err(wrong_target()),
         Action::Dirs { output } => cluster.run(async |client| {
             dirs(&read(client).await?).print(output);
             Ok(())

@@ -1,4 +1,4 @@
-//! `dohle standalone`: makes a stopped node the only voter after the other voters are permanently lost.
+//! `dohle standalone`: makes a stopped node the only voter after the other voters or its own metadata are lost.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -10,21 +10,29 @@ use super::{as_owner, print_text, println_line};
 
 /// Nothing is written before it is confirmed.
 pub(crate) fn run(config: &BrokerConfig, confirmed: bool) -> Result<(), String> {
-    // Files that root wrote would keep the server's own user out.
-    let of_another = |dir: &&PathBuf| dir.metadata().is_ok_and(|found| found.uid() != 0);
-    if let Some(dir) = config.log_dirs.first().filter(of_another)
-        && rustix::process::geteuid().is_root()
-    {
-        let words: Vec<_> = std::env::args_os().skip(1).collect();
-        return as_owner::run(dir, &words);
+    if let Some(outcome) = rerun_as_owner(config) {
+        return outcome;
     }
     let survivor = RecoveredNode::open(config).map_err(|error| error.to_string())?;
     print_text(&survivor.describe());
     if !confirmed {
         return Err("nothing was changed: confirm with --yes".to_owned());
     }
+    let has_cluster = survivor.has_cluster();
     survivor.stand_alone().map_err(|error| error.to_string())?;
     println_line(&format!("done; you can now start node {}", config.node_id));
-    println_line(crate::retention::NEXT_STEP);
+    if has_cluster {
+        println_line(crate::retention::NEXT_STEP);
+    }
     Ok(())
+}
+
+/// Runs the command again as the owner of the log directories, if it was started by root. Files that root writes would lock out the node's own user.
+pub(crate) fn rerun_as_owner(config: &BrokerConfig) -> Option<Result<(), String>> {
+    let of_another = |dir: &&PathBuf| dir.metadata().is_ok_and(|found| found.uid() != 0);
+    let dir = config.log_dirs.first().filter(of_another)?;
+    let words: Vec<_> = std::env::args_os().skip(1).collect();
+    rustix::process::geteuid()
+        .is_root()
+        .then(|| as_owner::run(dir, &words))
 }

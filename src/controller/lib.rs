@@ -39,6 +39,8 @@ pub mod releases;
 mod replay;
 pub mod request_target;
 pub mod restore;
+#[doc(hidden)]
+pub mod salvage;
 pub mod schema;
 pub mod security_changes;
 pub mod security_image;

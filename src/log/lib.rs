@@ -21,6 +21,8 @@ pub use directory::claim::Admitted;
 pub use directory::journal::{Journal, JournalError};
 pub use directory::journal_preparation::Urgency;
 pub use directory::log_manager::{LogManager, OpenError, ZAB_DIR};
+#[doc(hidden)]
+pub use directory::replica_store::inventory::LogFolder;
 pub use directory::replica_store::{
     CheckpointDraft, CheckpointKind, CutLog, FoundLog, ReplicaStore,
 };

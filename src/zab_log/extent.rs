@@ -13,11 +13,12 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{ZabLog, ZabLogError, snapshot};
 use crate::segment::{crc_of, u32_at, u64_at};
+use dohle_base::disk::identity::is_displaced;
 use dohle_base::disk::storage::{File, OpenMode, Storage, write_privately};
 use dohle_base::types::Zxid;
 use dohle_zab::lost_proposals::{Cause, Position, SuspectedLoss};
@@ -211,6 +212,12 @@ impl ZabLog {
             self.flush_extent()?;
         }
         Ok(())
+    }
+
+    /// The path of the file, if it was deleted or replaced.
+    pub(crate) fn displaced_extent(&self) -> Option<PathBuf> {
+        let (open, path) = (self.extent.as_ref()?, self.dir.join(EXTENT));
+        is_displaced(&*open.file, &path).then_some(path)
     }
 
     /// Whether a power cut would set the file back.

@@ -7,16 +7,22 @@
 //!
 //! A crash leaves the history as it was before or after a write, except that an interrupted truncation may be only partly applied.
 //!
-//! At startup, `inspection` and `repair` handle any damage. The node then opens the log and tracks its `extent`.
+//! At startup, `inspection` and `repair` handle any damage. The node then opens the log and tracks its `extent`. While it runs,
+//! `presence` notices deleted files. `salvage` and `rescue` serve `dohle standalone`.
 
 mod epoch_files;
 mod extent;
 mod file_names;
 pub mod inspection;
+mod presence;
 mod read_only;
 pub mod recovery;
 pub mod repair;
+#[doc(hidden)]
+pub mod rescue;
 mod rewrite;
+#[doc(hidden)]
+pub mod salvage;
 pub mod segment;
 pub mod snapshot;
 mod spares;
@@ -97,6 +103,8 @@ struct OpenSegment {
     stamp: Stamp,
     /// Up to where the file was written, with batches or zeroes.
     written: u64,
+    /// The position and the header of the last batch that this process wrote.
+    last_batch: Option<(u64, [u8; segment::BATCH_HEADER_LEN])>,
 }
 
 impl ZabLog {
@@ -331,6 +339,7 @@ impl OpenSegment {
             writer: BlockWriter::behind(file, so_far),
             stamp,
             written,
+            last_batch: None,
         })
     }
 
@@ -346,6 +355,7 @@ impl OpenSegment {
     fn append(&mut self, proposals: &[Proposal], preallocated: usize) -> io::Result<()> {
         let mut batch = Vec::new();
         segment::encode_batch(self.stamp, proposals, &mut batch);
+        self.last_batch = batch.first_chunk().map(|header| (self.position(), *header));
         self.writer.push(&batch);
         let end = self.position() + batch.len() as u64;
         let zeroes = if end > self.written {

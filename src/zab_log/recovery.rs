@@ -28,8 +28,8 @@ pub enum ZabLogError {
     Io { path: PathBuf, source: io::Error },
     #[error(
         "the metadata in {} is damaged: {why}. If the cluster has other voters, start this node with ensemble.voters set \
-         to resynchronize from them. Otherwise restore {} from a backup, or run dohle standalone \
-         to continue with the intact part and lose the later changes",
+         to resynchronize from them. Otherwise run dohle standalone, which reports what it can recover, or \
+         restore {} from a backup",
         path.display(), dir.parent().unwrap_or(dir).display()
     )]
     Damaged {

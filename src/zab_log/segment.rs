@@ -20,7 +20,7 @@ use dohle_zab::{Proposal, ProposalKind};
 pub const HEADER_LEN: usize = 32;
 const MAGIC: &[u8; 8] = b"dohlezab";
 const VERSION: u32 = 3;
-const BATCH_HEADER_LEN: usize = 16;
+pub(crate) const BATCH_HEADER_LEN: usize = 16;
 const MARKER: u32 = 0x4841_5442;
 pub(crate) const ALIGNMENT: usize = 8;
 /// A batch above this cannot be written: a payload's length has 30 bits.
@@ -30,8 +30,8 @@ const KIND_SHIFT: u32 = 30;
 /// By what a segment knows its own batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
-    salt: u32,
-    marker: u32,
+    pub(crate) salt: u32,
+    pub(crate) marker: u32,
 }
 
 impl Stamp {
@@ -39,6 +39,11 @@ impl Stamp {
         // Never zero, as what is behind the last batch may be.
         let marker = (MARKER ^ salt) | 1;
         Self { salt, marker }
+    }
+
+    /// The stamps that can have this marker.
+    pub(crate) fn with_marker(marker: u32) -> [Self; 2] {
+        [0, 1].map(|bit| Self::new(marker ^ MARKER ^ bit))
     }
 }
 
@@ -175,7 +180,7 @@ pub fn scan(segment: &[u8], stamp: Stamp) -> Scanned {
 }
 
 /// The position behind the batch at `position` when it is good; its proposals go into `into`.
-fn batch_at(
+pub(crate) fn batch_at(
     segment: &[u8],
     position: usize,
     stamp: Stamp,

@@ -21,7 +21,7 @@ use crate::segment::{crc_of, u32_at, u64_at};
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at, write_privately};
 use dohle_zab::{Snapshot, Voters};
 
-const HEADER_LEN: usize = 44;
+pub(crate) const HEADER_LEN: usize = 44;
 const HEADER_LEN_V1: usize = 40;
 const MAGIC: &[u8; 8] = b"dohlesnp";
 const VERSION: u32 = 2;

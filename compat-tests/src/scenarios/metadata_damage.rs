@@ -41,7 +41,7 @@ fn create(address: &str, name: &str) -> Result<()> {
     })
 }
 
-fn copy(from: &Path, to: &Path) -> Result<()> {
+pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
     if to.exists() {
         fs::remove_dir_all(to)?;
     }
@@ -104,6 +104,7 @@ fn only_voter(_shared: &str) -> Result<()> {
     let mut broker = Broker::start(&[])?;
     create(&broker.address, "first-topic")?;
     create(&broker.address, "second-topic")?;
+    broker.client_command(&["produce", "second-topic", "record"])?;
     broker.end(Signal::TERM)?;
     let path = truncate_log(&broker.data_dir(), "second-topic")?;
     broker.spawn()?;
@@ -116,7 +117,7 @@ fn only_voter(_shared: &str) -> Result<()> {
     broker.launch()?;
     let topics = requests::topics(&broker.address, wait::SOON)?;
     ensure!(
-        topics.contains("first-topic") && !topics.contains("second-topic"),
+        topics.contains("first-topic") && topics.contains("second-topic"),
         "{topics:?}"
     );
     Ok(())

@@ -438,6 +438,7 @@ async fn the_import_follows_the_configuration_of_the_new_node() {
     let image = Arc::clone(&broker.node.metadata());
     broker.stop().await;
     let value = |kind, name, key| image.configs(kind, name).get(key).map(|its| its.as_str());
+    assert!(image.is_retention_held());
     assert_eq!(value(Group, "jobs", lock), Some("300000"));
     assert_eq!(value(Broker, "", "min.insync.replicas"), Some("2"));
     for (name, id) in colliding {

@@ -13,7 +13,7 @@ const COMMANDS: &[(Kind, &str)] = &[
          transactions describe x|log dirs|log sizes|log trim t --before end|explain|explain group g|explain partition t|\
          explain broker 1|explain disk|explain retention t|explain client c|explain clients|\
          schemas list|schemas get s|schemas register s f|schemas check s f|schemas diff s|schemas delete s|schemas import u|\
-         brokers|topics truncate t|schemas take-over",
+         brokers|topics truncate t|schemas take-over|retention status|retention resume",
     ),
     (
         Kind::RunningNode,
@@ -21,7 +21,7 @@ const COMMANDS: &[(Kind, &str)] = &[
     ),
     (
         Kind::LocalNode,
-        "run|config|check node.toml|standalone|import --from d|restore",
+        "run|config|check node.toml|standalone|import --from d|restore|log adopt",
     ),
     (Kind::StartCluster, "cluster"),
     (

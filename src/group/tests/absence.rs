@@ -181,3 +181,21 @@ fn a_consumer_has_its_whole_session_again_when_it_can_be_heard() {
         }
     }
 }
+
+#[test]
+fn no_offset_expires_while_retention_is_on_hold() {
+    let mut harness = Harness::new(config());
+    let retention_ms = harness.config.offsets_retention_ms.unsigned_abs();
+    let mut image = cluster_of(&[(1, None)]);
+    make(&mut image, vec![topic("t", 1, 1)]);
+    let mut held = image.clone();
+    let hold = dohle_controller::restore::hold_retention();
+    dohle_controller::testing::commit(&mut held, &[hold]);
+    harness.command(Command::Metadata(Arc::new(held)));
+    commit(&mut harness, "t", image.topic_id("t").unwrap());
+    harness.advance(2 * retention_ms);
+    assert_eq!(fetched(&mut harness, None), ["t"]);
+    harness.command(Command::Metadata(Arc::new(image)));
+    harness.advance(retention_ms);
+    assert!(fetched(&mut harness, None).is_empty());
+}

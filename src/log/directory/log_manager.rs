@@ -46,7 +46,8 @@ pub enum OpenError {
     Kafkas { dir: PathBuf, found: &'static str },
     #[error(
         "log.dirs: {} contains logs of cluster {cluster} but no cluster metadata (the zab directory). If another directory \
-         has the metadata, list that one first. If these are Apache Kafka logs, dohle cannot use them in place: give dohle its own \
+         has the metadata, list that one first. If the metadata is lost, run dohle standalone to recover the topics from their \
+         directories. If these are Apache Kafka logs, dohle cannot use them in place: give dohle its own \
          directory, and migrate the data with dohle import for a stopped Kafka cluster or dohle link for a running one", .dir.display()
     )]
     NoMetadata { dir: PathBuf, cluster: String },
@@ -58,7 +59,7 @@ pub enum OpenError {
     #[error(
         "log.dirs: {} is empty, but {} contains this node's logs for cluster {cluster}. The first log directory \
          should contain the cluster metadata. Do not modify {}. If the disk for {} is not mounted, mount it; if it was wiped or \
-         replaced, restore it from a backup. Then start the node again. Neither directory was modified", .first.display(), .logs.display(), .logs.display(), .first.display()
+         replaced, restore it from a backup, or run dohle standalone to recover the remaining topics. Then start the node again. Neither directory was modified", .first.display(), .logs.display(), .logs.display(), .first.display()
     )]
     Emptied {
         first: PathBuf,

@@ -1,12 +1,17 @@
-//! The first step of a start: repairs `meta.properties` and the ZAB directory, and reports what was damaged.
+//! The first step of a start: repairs `meta.properties` and the ZAB directory, and reports what was damaged. Also the last step of a
+//! node whose storage has failed: saving the metadata that is still in memory.
 
 use crate::ensemble::zab_peer::ZabPeerError;
-use dohle_base::disk::storage::Storage;
+use crate::node::Node;
+use dohle_base::disk::storage::{RealStorage, Storage};
 use dohle_base::metrics::Metrics;
 use dohle_base::types::NodeId;
 use dohle_log::{LogManager, OpenError, ZAB_DIR};
+use dohle_zab::{Snapshot, Voter, Voters};
 use dohle_zab_log::inspection::inspect;
 use dohle_zab_log::repair::{Source, repair};
+use dohle_zab_log::salvage::ReadableSnapshot;
+use dohle_zab_log::{ZabLogError, rescue};
 
 /// To be called before `forget_lost_vote` and `claim`. `plain` is the unwatched storage: a file that cannot be read is
 /// damage to repair, not a reason to take the log directory offline.
@@ -25,6 +30,18 @@ pub fn run<E: From<OpenError> + From<ZabPeerError>>(
         return Ok(());
     };
     let inspection = inspect(plain, &dir).map_err(ZabPeerError::from)?;
+    if !has_peers && plain.exists(&dir) {
+        let last = inspection.recovered.last_zxid();
+        let is_emptied = inspection.files.is_empty() && logs.known_cluster()?.is_some();
+        let is_outdated = rescued(logs).is_some_and(|rescued| rescued.zxid > last);
+        // A start would create another cluster, without ACLs and users, or turn the newer topics into strays.
+        if is_emptied || is_outdated {
+            let why = "the metadata log is missing, or older than the one that this node last used";
+            let (path, why) = (dir.clone(), why.to_owned());
+            let error = ZabLogError::Damaged { path, dir, why };
+            return Err(ZabPeerError::from(error).into());
+        }
+    }
     let source = if has_peers {
         Source::Peers
     } else {
@@ -48,4 +65,42 @@ pub fn run<E: From<OpenError> + From<ZabPeerError>>(
         }
     }
     Ok(())
+}
+
+/// Saves the metadata in the first log directory that is still usable, for `dohle standalone`. Blocks on the disk.
+#[doc(hidden)]
+pub fn rescue(node: &Node) {
+    let (image, logs) = (node.newest_metadata(), node.partitions.logs());
+    let Some(dir) = logs.dirs().iter().find(|dir| dir.is_online()) else {
+        return;
+    };
+    let snapshot = Snapshot {
+        zxid: image.applied(),
+        voters: Voters::new([(node.id, Voter::default())]),
+        body: image.to_snapshot().into(),
+    };
+    match rescue::write(&RealStorage, dir.path(), &snapshot) {
+        Ok(()) => {
+            let file = dir.path().join(rescue::FILE);
+            dohle_base::warn!(file = %file.display(), "saved the metadata from memory, in case dohle standalone needs it");
+        }
+        Err(error) => dohle_base::error!(%error, "cannot save the metadata from memory"),
+    }
+}
+
+/// The newest metadata that `rescue` has saved.
+pub(crate) fn rescued(logs: &LogManager) -> Option<ReadableSnapshot> {
+    let online = logs.dirs().iter().filter(|dir| dir.is_online());
+    let files = online.filter_map(|dir| rescue::read(&RealStorage, dir.path()));
+    files.max_by_key(|file| file.zxid)
+}
+
+/// To be called once the metadata log is up to date again.
+#[doc(hidden)]
+pub fn discard_rescued(logs: &LogManager) {
+    for dir in logs.dirs().iter().filter(|dir| dir.is_online()) {
+        if let Err(error) = rescue::remove(&RealStorage, dir.path()) {
+            dohle_base::warn!(%error, "cannot delete an outdated copy of the metadata");
+        }
+    }
 }

@@ -1,22 +1,34 @@
 //! `dohle standalone`: opens a stopped node's disk, describes its contents and what may be lost, and after confirmation makes the node the
 //! only voter.
+//!
+//! An intact metadata log is continued. A damaged one is replaced by a snapshot of everything that `history` could read. In both cases, `adoption` adds
+//! the partition directories that the metadata lacks.
 
-use std::fmt::Write as _;
+mod adoption;
+mod history;
+mod report;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dohle_base::config::BrokerConfig;
+#[doc(hidden)]
+pub use self::adoption::{AdoptError, Adoption, Selection};
+use self::history::{Condition, History, Sources};
+use super::metadata_repair;
 use dohle_base::config::broker::absolute;
+use dohle_base::config::{AuthorizerClass, BrokerConfig};
 use dohle_base::disk::storage::{RealStorage, Storage};
-use dohle_base::types::{NodeId, TopicId, Zxid};
-use dohle_controller::snapshot::{RecordsError, decode_records, encode_records};
-use dohle_controller::{MetadataDelta, MetadataImage, Record, restore};
-use dohle_log::{LogManager, OpenError, ZAB_DIR};
+use dohle_base::types::{NodeId, Zxid};
+use dohle_controller::records::DirectoryId;
+use dohle_controller::salvage::Draft;
+use dohle_controller::snapshot::encode_records;
+use dohle_controller::{MetadataImage, Record, restore};
+use dohle_log::{Admitted, LogFolder, LogManager, OpenError, ZAB_DIR};
 use dohle_zab::standalone::stand_alone;
-use dohle_zab::{Proposal, ProposalKind, Voters, Write};
+use dohle_zab::{Proposal, Recovered, Snapshot, Voters, Write};
 use dohle_zab_log::inspection::{Inspection, inspect};
 use dohle_zab_log::repair::{Source, repair};
-use dohle_zab_log::{ZabLog, ZabLogError};
+use dohle_zab_log::{ZabLog, ZabLogError, rescue};
 
 const RECORDS_PER_PROPOSAL: usize = 1000;
 
@@ -39,11 +51,12 @@ pub use self::RecoveredNode as Survivor;
 #[derive(Debug)]
 pub struct RecoveredNode {
     node: NodeId,
-    directory: TopicId,
+    config: BrokerConfig,
     cluster: Option<String>,
-    named: Vec<i32>,
     dir: PathBuf,
     inspection: Inspection,
+    history: History,
+    folders: Vec<LogFolder>,
     /// Holds the locks.
     logs: LogManager,
 }
@@ -53,88 +66,66 @@ impl RecoveredNode {
         let node = NodeId(config.node_id);
         let storage: Arc<dyn Storage> = Arc::new(RealStorage);
         let log_dirs = config.log_dirs.iter().map(|dir| absolute(dir));
-        let logs = LogManager::open(storage, log_dirs.collect())?;
+        let logs = LogManager::open(storage, log_dirs.collect())?.admitting(Admitted {
+            other_files: config.log_dirs_allow_other_files,
+            lost_metadata: false,
+        });
         logs.restore_identities(&RealStorage, node)?;
-        let directories = logs.claim(node, None)?;
-        let (first, directory) = (logs.dirs().first(), directories.first());
-        let (Some(first), Some(directory)) = (first, directory) else {
-            return Err(StandaloneError::NoDirectory);
-        };
+        match logs.claim(node, None) {
+            // The directories are claimed after the confirmation, because the first one may only be unmounted.
+            Ok(_) | Err(OpenError::NoMetadata { .. } | OpenError::Emptied { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let first = logs.dirs().first().ok_or(StandaloneError::NoDirectory)?;
         let dir = first.path().join(ZAB_DIR);
+        let (cluster, inspection) = (logs.known_cluster()?, inspect(&RealStorage, &dir)?);
+        let sources = Sources {
+            logs: &logs,
+            dir: &dir,
+            inspection: &inspection,
+            cluster: cluster.as_deref(),
+        };
+        let history = History::read(&sources, config)?;
+        let found = history.draft.image.cluster_id();
+        if let Some(wanted) = cluster.clone().filter(|wanted| wanted != found) {
+            let (what, found) = ("cluster", found.to_owned());
+            return Err(OpenError::Foreign {
+                dir,
+                what,
+                found,
+                wanted,
+            }
+            .into());
+        }
+        let mut folders = Vec::new();
+        for store in logs.stores().iter().filter(|store| store.dir().is_online()) {
+            folders.extend(
+                store
+                    .inventory()
+                    .map_err(OpenError::at(store.dir().path()))?,
+            );
+        }
         Ok(Self {
             node,
-            directory: *directory,
-            cluster: logs.known_cluster()?,
-            named: config.ensemble_voters.iter().map(|v| v.node).collect(),
-            inspection: inspect(&RealStorage, &dir)?,
+            config: config.clone(),
+            cluster,
             dir,
+            inspection,
+            history,
+            folders,
             logs,
         })
     }
 
-    /// What is there, and what is given up.
-    pub fn describe(&self) -> String {
-        let node = self.node;
-        let mut text = String::new();
-        // Writing to a string cannot fail.
-        for finding in &self.inspection.findings {
-            let (path, why) = (finding.path.display(), &finding.why);
-            let _ = writeln!(text, "{path} is damaged: {why}.");
-        }
-        if self.inspection.doubt.is_some() {
-            text.push_str(
-                "Only the intact part of the metadata is kept. Later changes are lost.\n",
-            );
-        }
-        let _ = match self.inspection.recovered.newest_voters() {
-            Some(voters) => self.describe_member(&voters, &mut text),
-            None => {
-                let others = self.named.iter().filter(|other| **other != node.0);
-                let others: Vec<String> = others.map(ToString::to_string).collect();
-                match others.is_empty() {
-                    true => writeln!(
-                        text,
-                        "Node {node} has an empty disk. It will bootstrap a new cluster."
-                    ),
-                    false => writeln!(
-                        text,
-                        "Node {node} has an empty disk. It will bootstrap a new cluster without asking the other voters ({}). If one of \
-                         them already belongs to a cluster, there will be two clusters, and you will have to discard the records of one.",
-                        others.join(", ")
-                    ),
-                }
-            }
-        };
-        text
+    /// Whether the node continues a cluster instead of bootstrapping one. Retention is then put on hold.
+    #[doc(hidden)]
+    pub fn has_cluster(&self) -> bool {
+        !self.history.draft.image.cluster_id().is_empty()
     }
 
-    fn describe_member(&self, voters: &Voters, text: &mut String) -> std::fmt::Result {
-        let node = self.node;
-        let last = self.inspection.recovered.last_zxid();
-        let cluster = match &self.cluster {
-            Some(cluster) => format!("cluster {cluster}"),
-            None => "a cluster that has no id yet".to_owned(),
-        };
-        let voters: Vec<String> = voters.nodes().map(|voter| voter.to_string()).collect();
-        writeln!(
-            text,
-            "Node {node} has the metadata of {cluster} up to change {}.{}. The voters are {}; from now on, node {node} will be the only voter.",
-            last.epoch(),
-            last.counter(),
-            voters.join(", ")
-        )?;
-        text.push_str(
-            "\
-You may lose:
-  * changes to topics, options, users and other metadata that the other voters committed but that are not on this disk
-  * records that exist only on the other nodes. A partition whose replica on this node was out of sync has no leader until you run an
-    unclean election (kafka-leader-election.sh --election-type unclean)
-Do not start the other voters with their current disks: they would continue as a separate cluster without this node. Erase those disks
-first. The nodes then rejoin, replicate all data, and become voters once they have caught up.
-Until min.insync.replicas replicas are in sync, the newest records cannot be read, groups are blocked, and acks=all writes are rejected.
-",
-        );
-        Ok(())
+    fn is_open_without_acls(&self) -> bool {
+        self.config.authorizer_class_name == AuthorizerClass::Standard
+            && self.config.allow_everyone_if_no_acl_found
     }
 
     /// The next start leads alone.
@@ -144,34 +135,55 @@ Until min.insync.replicas replicas are in sync, the newest records cannot be rea
 
     /// Also appends `more` to the metadata, without validation.
     #[doc(hidden)]
-    pub fn stand_alone_with(self, more: Vec<Record>) -> Result<(), StandaloneError> {
-        let chance = rand::random();
-        let writes = stand_alone(
-            &self.inspection.recovered,
-            self.node,
-            self.directory.0,
-            chance,
-        );
-        let mut writes = writes.ok_or(StandaloneError::Epochs)?;
-        let image = self.image().map_err(|error| ZabLogError::Io {
-            path: self.dir.clone(),
-            source: std::io::Error::other(error),
-        })?;
-        let mut records = restore::skip_leader_epochs(&image, chance);
-        records.extend(more);
-        if !image.cluster_id().is_empty() {
-            records.push(restore::hold_retention());
+    pub fn stand_alone_with(self, mut more: Vec<Record>) -> Result<(), StandaloneError> {
+        let mut draft = self.recovered();
+        draft.add(restore::skip_leader_epochs(&draft.image, rand::random()));
+        more.extend(self.has_cluster().then(restore::hold_retention));
+        self.commit(draft, more)
+    }
+
+    /// The metadata that `stand_alone` continues from.
+    #[doc(hidden)]
+    pub fn image(&self) -> Result<MetadataImage, StandaloneError> {
+        Ok(self.recovered().image)
+    }
+
+    /// The history, completed from the partition directories.
+    fn recovered(&self) -> Draft {
+        let mut draft = self.history.draft.clone();
+        if self.has_cluster() {
+            self.adopt_logs(&mut draft);
         }
-        for write in &mut writes {
-            if let Write::Append(proposals) = write
-                && let Some(last) = proposals.last().map(|last| last.zxid)
-            {
-                for (chunk, number) in records.chunks(RECORDS_PER_PROPOSAL).zip(1u64..) {
-                    let mut payload = Vec::new();
-                    encode_records(chunk, &mut payload);
-                    proposals.push(Proposal::data(Zxid(last.0 + number), payload));
-                }
+        if self.history.has_loss() {
+            draft.resolve_dangling_references();
+            if self.is_open_without_acls() {
+                draft.close_unprotected_resources();
             }
+        }
+        draft
+    }
+
+    /// Begins an epoch in which this node is the only voter, with the records that were added to `draft`, followed by `more`.
+    fn commit(self, mut draft: Draft, more: Vec<Record>) -> Result<(), StandaloneError> {
+        let directories = self.logs.claim(self.node, self.cluster.as_deref())?;
+        let directory = directories.first().ok_or(StandaloneError::NoDirectory)?;
+        let newest = Recovered {
+            accepted_epoch: self.inspection.recovered.accepted_epoch,
+            snapshot: self.history.last,
+            ..Recovered::default()
+        };
+        let writes = stand_alone(&newest, self.node, directory.0, rand::random());
+        let mut writes = writes.ok_or(StandaloneError::Epochs)?;
+        if self.history.condition == Condition::Intact {
+            draft.added.extend(more);
+            append(&mut writes, &draft.added);
+        } else {
+            draft.register(
+                self.node,
+                directories.iter().map(|id| DirectoryId(id.0)).collect(),
+            );
+            draft.add(more);
+            self.install(&mut writes, &draft)?;
         }
         repair(
             &RealStorage,
@@ -182,20 +194,49 @@ Until min.insync.replicas replicas are in sync, the newest records cannot be rea
         let mut opened = ZabLog::open(Arc::clone(self.logs.storage()), &self.dir, rand::random())?;
         opened.log.track_extent(&opened.recovered)?;
         opened.log.persist(&writes)?;
-        Ok(opened.log.flush_extent()?)
+        opened.log.flush_extent()?;
+        metadata_repair::discard_rescued(&self.logs);
+        Ok(())
     }
 
-    /// The metadata once the whole log is committed.
-    pub fn image(&self) -> Result<MetadataImage, RecordsError> {
-        let recovered = &self.inspection.recovered;
-        let body = self.inspection.snapshot.as_deref().unwrap_or_default();
-        let mut image = MetadataImage::from_snapshot(body, recovered.snapshot)?;
-        let proposals = recovered.proposals.iter();
-        for proposal in proposals.filter(|proposal| proposal.kind == ProposalKind::Data) {
-            let records = decode_records(&proposal.payload)?;
-            image.replay_all(proposal.zxid, &records, &mut MetadataDelta::default())?;
+    /// Replaces the change of voters in `writes` by a snapshot with those voters. The snapshot is also saved outside the metadata directory, because the
+    /// repair removes the files that it was salvaged from before it is installed.
+    fn install(&self, writes: &mut [Write], draft: &Draft) -> Result<(), ZabLogError> {
+        for write in writes {
+            if let Write::Append(proposals) = write
+                && let Some(change) = proposals.last()
+            {
+                let voters = Voters::decode(&change.payload);
+                let snapshot = Snapshot {
+                    zxid: change.zxid,
+                    voters: voters
+                        .map_err(|error| ZabLogError::damaged(&self.dir, error.to_string()))?,
+                    body: draft.image.to_snapshot().into(),
+                };
+                rescue::write(
+                    &RealStorage,
+                    self.dir.parent().unwrap_or(&self.dir),
+                    &snapshot,
+                )?;
+                *write = Write::Install(snapshot);
+            }
         }
-        Ok(image)
+        Ok(())
+    }
+}
+
+/// Adds `records` after the change of voters in `writes`, in the same atomic write.
+fn append(writes: &mut [Write], records: &[Record]) {
+    for write in writes {
+        if let Write::Append(proposals) = write
+            && let Some(last) = proposals.last().map(|last| last.zxid)
+        {
+            for (chunk, number) in records.chunks(RECORDS_PER_PROPOSAL).zip(1u64..) {
+                let mut payload = Vec::new();
+                encode_records(chunk, &mut payload);
+                proposals.push(Proposal::data(Zxid(last.0 + number), payload));
+            }
+        }
     }
 }
 
@@ -221,7 +262,7 @@ mod tests {
         assert!(RecoveredNode::open(&config).is_err(), "one at a time");
         survivor.stand_alone().unwrap();
         let survivor = RecoveredNode::open(&config).unwrap();
-        let voters = survivor.inspection.recovered.newest_voters().unwrap();
+        let voters = survivor.history.voters.clone().unwrap();
         assert_eq!(voters.nodes().collect::<Vec<_>>(), [NodeId(1)]);
         let told = survivor.describe();
         assert!(told.contains("The voters are 1; from now on"), "{told}");

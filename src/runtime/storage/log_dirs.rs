@@ -2,9 +2,10 @@
 //!
 //! A partition in a failed directory returns an error immediately, based on the directory's flag. This module's thread then takes the
 //! directory's other partitions offline, wakes their waiters, and notifies the controller. If the metadata directory or the last online
-//! directory fails, the node is told to stop. This module owns no files.
+//! directory fails, the node is told to stop. A directory that is deleted, unmounted or replaced counts as failed.
 
 use std::collections::HashMap;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,6 +14,9 @@ use tokio::sync::watch;
 
 use super::flusher::Flusher;
 use crate::replicas::partitions::Partitions;
+use dohle_base::disk::identity::is_displaced;
+use dohle_base::disk::log_dir::META_PROPERTIES;
+use dohle_base::disk::storage::{File, OpenMode};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_controller::command::ApiError;
@@ -39,6 +43,8 @@ const PREFERRED_AT_MOST: usize = 10_000;
 pub struct LogDirs {
     /// As configured; the first holds the metadata.
     places: Vec<Place>,
+    /// The `meta.properties` of each directory. While it is open, no other file can get its inode number.
+    identities: Vec<(Arc<LogDir>, Arc<dyn File>)>,
     fatal: watch::Sender<Option<String>>,
     /// Where AlterReplicaLogDirs wants logs that do not exist yet.
     preferred: Mutex<HashMap<TopicPartition, Arc<LogDir>>>,
@@ -55,8 +61,15 @@ impl LogDirs {
             }
         };
         let places = logs.stores().iter().map(place).collect();
+        let identified = logs.dirs().iter().filter(|dir| dir.id().is_some());
+        let identities = identified.filter_map(|dir| {
+            let path = dir.path().join(META_PROPERTIES);
+            let file = logs.storage().open(&path, OpenMode::Read).ok()?;
+            Some((Arc::clone(dir), file))
+        });
         Self {
             places,
+            identities: identities.collect(),
             fatal: watch::Sender::new(None),
             preferred: Mutex::default(),
         }
@@ -64,6 +77,19 @@ impl LogDirs {
 
     pub fn places(&self) -> &[Place] {
         &self.places
+    }
+
+    /// Takes the directories offline that are no longer at their path. Writes to their open files would still succeed. Blocks on the disk.
+    #[doc(hidden)]
+    pub fn fail_displaced(&self) {
+        for (dir, file) in &self.identities {
+            if dir.is_online() && is_displaced(&**file, &dir.path().join(META_PROPERTIES)) {
+                let error = io::Error::other(
+                    "its meta.properties is no longer the file that this node opened",
+                );
+                dir.fail("the directory was deleted, unmounted or replaced", &error);
+            }
+        }
     }
 
     /// Of a path below one of them.

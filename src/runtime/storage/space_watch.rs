@@ -1,4 +1,4 @@
-//! A thread that monitors the free space in the log directories.
+//! A thread that monitors the free space in the log directories, and checks that they still exist.
 //!
 //! A produce request only reads the state that this thread publishes. When a directory falls below its minimum free space, produce requests
 //! are rejected, and segments past retention are deleted immediately. So are files awaiting delayed deletion, which is safe because readers
@@ -25,6 +25,7 @@ pub fn run(node: &Arc<Node>, stop: &MaintenanceStop) {
     let mut relieved = Instant::now();
     loop {
         let now = Instant::now();
+        node.partitions.log_dirs().fail_displaced();
         let next = look(&node.partitions, &node.config(), now - looked);
         looked = now;
         if now - relieved >= RELIEVE_INTERVAL || next.became_full {

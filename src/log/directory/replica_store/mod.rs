@@ -15,6 +15,7 @@
 mod checkpoints;
 mod cuts;
 mod folders;
+pub(crate) mod inventory;
 mod moves;
 mod start;
 mod strays;

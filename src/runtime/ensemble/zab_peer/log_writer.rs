@@ -20,6 +20,8 @@ const FLUSH_BYTES: usize = 16 << 20;
 const EXTENT_IDLE: Duration = Duration::from_millis(100);
 /// Under constant load it lags no longer than this.
 const EXTENT_MAX_LAG: Duration = Duration::from_secs(1);
+/// How often the files are checked for deletion.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 enum Work {
     Persist(Persist),
@@ -99,9 +101,9 @@ impl Drop for LogWriter {
 }
 
 fn run(mut log: ZabLog, queue: &Receiver<Work>, metrics: &Metrics, told: impl Fn(Written)) {
-    let mut lagging_since = Instant::now();
+    let (mut lagging_since, mut checked) = (Instant::now(), Instant::now());
     loop {
-        let first = match next_work(&mut log, queue, &mut lagging_since) {
+        let first = match next_work(&mut log, queue, &mut lagging_since, &mut checked) {
             Ok(Some(work)) => work,
             Ok(None) => return,
             Err(error) => return told(Written::Failed(error)),
@@ -150,11 +152,12 @@ fn run(mut log: ZabLog, queue: &Receiver<Work>, metrics: &Metrics, told: impl Fn
     }
 }
 
-/// `None` once the queue is closed. Flushes the file `extent` while it waits.
+/// `None` once the queue is closed. Flushes the file `extent` and checks the files while it waits.
 fn next_work(
     log: &mut ZabLog,
     queue: &Receiver<Work>,
     lagging_since: &mut Instant,
+    checked: &mut Instant,
 ) -> Result<Option<Work>, ZabLogError> {
     if log.has_unflushed_extent() {
         if lagging_since.elapsed() < EXTENT_MAX_LAG {
@@ -165,7 +168,16 @@ fn next_work(
         }
         log.flush_extent()?;
     }
-    let work = queue.recv().ok();
+    let work = loop {
+        if checked.elapsed() >= CHECK_INTERVAL {
+            log.check_files()?;
+            *checked = Instant::now();
+        }
+        match queue.recv_timeout(CHECK_INTERVAL.saturating_sub(checked.elapsed())) {
+            Err(RecvTimeoutError::Timeout) => {}
+            received => break received.ok(),
+        }
+    };
     *lagging_since = Instant::now();
     Ok(work)
 }
@@ -191,7 +203,10 @@ fn flush(
         return Ok(());
     };
     let started = Instant::now();
+    // Before, so that no new file is created in a directory that has replaced this one. After, so that no lost write is acknowledged.
+    log.check_open_file()?;
     log.persist(writes)?;
+    log.check_open_file()?;
     metrics.metadata_persisted(started.elapsed());
     metrics.metadata_log_bytes(log.bytes_since_snapshot());
     for write in writes.drain(..) {

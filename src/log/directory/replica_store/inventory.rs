@@ -1,0 +1,164 @@
+//! Lists the partition directories of a stopped broker without opening their logs, and turns a stray back into a log.
+
+use std::io;
+use std::path::PathBuf;
+
+use super::ReplicaStore;
+use super::folders::{Named, holds_only_a_log, named};
+use crate::directory::checkpoint::{
+    self, CLEAN_SHUTDOWN, LEADER_EPOCHS, PARTITION_METADATA, PartitionMetadata,
+};
+use crate::directory::journal_replay;
+use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST, read_manifest};
+use dohle_base::disk::storage::{File, OpenMode, read_exact_at, write_atomically};
+use dohle_base::types::{LeaderEpoch, TopicId, TopicPartition};
+use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES};
+
+/// The directory of a log or of a stray.
+#[derive(Debug, Clone)]
+pub struct LogFolder {
+    pub path: PathBuf,
+    pub name: TopicPartition,
+    /// Zero if the directory does not record it.
+    pub topic_id: TopicId,
+    pub last_epoch: LeaderEpoch,
+    pub bytes: u64,
+    pub is_stray: bool,
+    /// According to the cleaner checkpoint, which has no entries for strays.
+    pub was_compacted: bool,
+    segments: Vec<PathBuf>,
+}
+
+fn header_at(file: &dyn File, position: u64) -> Option<BatchHeader> {
+    let mut bytes = [0; HEADER_BYTES];
+    read_exact_at(file, &mut bytes, position).ok()?;
+    BatchHeader::parse(&bytes).ok()
+}
+
+impl ReplicaStore {
+    #[doc(hidden)]
+    pub fn inventory(&self) -> io::Result<Vec<LogFolder>> {
+        let storage = &*self.storage;
+        let checkpoints = self.read_checkpoints()?;
+        let mut folders = Vec::new();
+        for entry in storage
+            .list(self.path())?
+            .into_iter()
+            .filter(|entry| entry.is_dir)
+        {
+            let (name, is_stray) = match named(&entry.name) {
+                Named::Log(name) => (Some(name), false),
+                Named::Stray => {
+                    let log = entry.name.rsplit_once('.');
+                    (
+                        log.and_then(|(log, _)| checkpoint::parse_directory_name(log)),
+                        true,
+                    )
+                }
+                _ => (None, false),
+            };
+            let Some(name) = name else { continue };
+            let path = self.path().join(&entry.name);
+            let mut files = storage.list(&path)?;
+            let manifest = read_manifest(storage, &path, false)?;
+            let owner = manifest.as_ref().map(|manifest| manifest.owner);
+            let owner =
+                owner.or_else(|| checkpoint::read_partition_metadata(storage, &path).ok()?);
+            if owner.is_none() && (files.is_empty() || !holds_only_a_log(&files)) {
+                continue;
+            }
+            let owner = owner.unwrap_or_default();
+            files.retain(|file| file.name.ends_with(".log") && file.len > 0);
+            let segments: Vec<PathBuf> = files.iter().map(|file| path.join(&file.name)).collect();
+            let mut epochs = checkpoint::read_epochs(storage, &path.join(LEADER_EPOCHS))?;
+            epochs.extend(manifest.into_iter().flat_map(|manifest| manifest.epochs));
+            // A crash can leave both lists incomplete.
+            let newest = segments
+                .last()
+                .and_then(|path| storage.open(path, OpenMode::Read).ok());
+            let newest = newest
+                .filter(|_| epochs.is_empty())
+                .and_then(|file| header_at(&*file, 0));
+            let epochs = epochs.iter().map(|(epoch, _)| *epoch);
+            let last_epoch = epochs.chain(newest.map(|header| header.leader_epoch)).max();
+            folders.push(LogFolder {
+                was_compacted: !is_stray
+                    && checkpoints
+                        .of(&name, owner.after_checkpoint)
+                        .cleaned
+                        .is_some(),
+                topic_id: owner.topic_id,
+                last_epoch: last_epoch.unwrap_or(LeaderEpoch::UNKNOWN),
+                bytes: files.iter().map(|file| file.len).sum(),
+                path,
+                name,
+                is_stray,
+                segments,
+            });
+        }
+        Ok(folders)
+    }
+
+    /// Whether compaction has removed records. Reads the batch headers up to the first gap.
+    #[doc(hidden)]
+    pub fn has_offset_gaps(&self, folder: &LogFolder) -> io::Result<bool> {
+        let mut next = None;
+        for segment in &folder.segments {
+            let file = self.storage.open(segment, OpenMode::Read)?;
+            let mut position = 0;
+            while let Some(header) = header_at(&*file, position) {
+                let is_thinned = (1..=header.last_offset_delta).contains(&header.records_count);
+                if is_thinned || next.is_some_and(|next| header.base_offset > next) {
+                    return Ok(true);
+                }
+                next = Some(header.next_offset());
+                position += header.size_in_bytes().max(HEADER_BYTES) as u64;
+            }
+            if position < file.len()? {
+                // The offsets after a damaged batch prove nothing.
+                next = None;
+            }
+        }
+        Ok(false)
+    }
+
+    /// Makes the directory the log of `name`, in the topic `topic_id`. The next start recovers it, as after a crash.
+    #[doc(hidden)]
+    pub fn reinstate(
+        &self,
+        folder: &LogFolder,
+        name: &TopicPartition,
+        topic_id: TopicId,
+    ) -> io::Result<()> {
+        let (storage, dir) = (&*self.storage, self.path());
+        let marker = dir.join(CLEAN_SHUTDOWN);
+        if storage.exists(&marker) {
+            journal_replay::discard(storage, dir)?;
+            storage.remove_file(&marker)?;
+            storage.sync_dir(dir)?;
+        }
+        // The checkpoints may have entries of another log with this name.
+        let after_checkpoint = self.read_checkpoints()?.last_number();
+        let owner = PartitionMetadata {
+            topic_id,
+            after_checkpoint,
+        };
+        if let Some(mut manifest) = read_manifest(storage, &folder.path, false)? {
+            manifest.owner = owner;
+            // `read_manifest` prefers this file, so it is replaced first.
+            let next = folder.path.join(NEXT_MANIFEST);
+            write_atomically(storage, &next, &manifest.encode())?;
+            storage.rename(&next, &folder.path.join(MANIFEST))?;
+        }
+        write_atomically(
+            storage,
+            &folder.path.join(PARTITION_METADATA),
+            owner.to_string().as_bytes(),
+        )?;
+        storage.rename(
+            &folder.path,
+            &dir.join(format!("{}-{}", name.topic, name.partition)),
+        )?;
+        storage.sync_dir(dir)
+    }
+}

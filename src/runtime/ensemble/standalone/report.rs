@@ -1,0 +1,136 @@
+//! The report that `dohle standalone` prints before it changes anything: what the disk contains, what is recovered, and what is lost.
+
+use dohle_controller::salvage::PLACEHOLDER_PRINCIPAL;
+
+use super::RecoveredNode;
+use super::history::Condition;
+
+const OTHER_VOTERS: &str = "\
+You may lose:
+  * changes to topics, options, users and other metadata that the other voters committed but that are not on this disk
+  * records that exist only on the other nodes. A partition whose replica on this node was out of sync has no leader until you run an
+    unclean election (kafka-leader-election.sh --election-type unclean)
+Do not start the other voters with their current disks: they would continue as a separate cluster without this node. Erase those disks
+first. The nodes then rejoin, replicate all data, and become voters once they have caught up.
+Until min.insync.replicas replicas are in sync, the newest records cannot be read, groups are blocked, and acks=all writes are rejected.";
+
+fn listed(nodes: impl Iterator<Item = i32>) -> String {
+    nodes
+        .map(|node| node.to_string())
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+impl RecoveredNode {
+    /// Describes the disk, and what `stand_alone` recovers and gives up.
+    pub fn describe(&self) -> String {
+        let findings = self.inspection.findings.iter();
+        let mut lines: Vec<String> = findings
+            .map(|one| format!("{} is damaged: {}.", one.path.display(), one.why))
+            .collect();
+        let corrected = self.history.corrected.iter();
+        lines.extend(
+            corrected.map(|path| format!("A flipped bit in {} can be corrected.", path.display())),
+        );
+        lines.extend(self.describe_membership());
+        let adopted = self.adopt_logs(&mut self.history.draft.clone());
+        if !adopted.is_empty() {
+            lines.push("These partition directories are not in the metadata:".to_owned());
+            lines.extend(adopted.iter().map(|line| format!("  * {line}")));
+        }
+        lines.extend(self.describe_loss());
+        let strays = self.folders.iter().filter(|folder| folder.is_stray).count();
+        if strays > 0 {
+            lines.push(format!("Stray directories: {strays}. To serve their records again, run `dohle log adopt` afterward."));
+        }
+        lines.join("\n") + "\n"
+    }
+
+    fn describe_membership(&self) -> Vec<String> {
+        let (node, last) = (self.node, self.history.last);
+        let named = self.config.ensemble_voters.iter().map(|voter| voter.node);
+        let others = listed(named.filter(|other| *other != node.0));
+        let cluster = match &self.cluster {
+            Some(cluster) => format!("cluster {cluster}"),
+            None => "a cluster that has no id yet".to_owned(),
+        };
+        let found = format!(
+            "Node {node} has the metadata of {cluster} up to change {}.{}.",
+            last.epoch(),
+            last.counter()
+        );
+        let (line, has_others) = match (&self.history.voters, self.history.condition) {
+            (None, Condition::Intact) if others.is_empty() => (
+                format!("Node {node} has an empty disk. It will bootstrap a new cluster."),
+                false,
+            ),
+            (None, Condition::Intact) => (
+                format!(
+                    "Node {node} has an empty disk. It will bootstrap a new cluster without asking the other voters ({others}). If one of \
+                     them already belongs to a cluster, there will be two clusters, and you will have to discard the records of one."
+                ),
+                false,
+            ),
+            (_, Condition::Missing) => (
+                format!(
+                    "Node {node} belongs to {cluster}, but {} has none of its metadata. If a disk is not mounted, or if another voter or a \
+                     backup has the metadata, use that instead of this command.",
+                    self.dir.display()
+                ),
+                !others.is_empty(),
+            ),
+            (None, _) => (
+                format!("{found} From now on, node {node} will be the only voter."),
+                !others.is_empty(),
+            ),
+            (Some(voters), _) => (
+                format!(
+                    "{found} The voters are {}; from now on, node {node} will be the only voter.",
+                    listed(voters.nodes().map(|voter| voter.0))
+                ),
+                !voters.nodes().eq([node]),
+            ),
+        };
+        [line]
+            .into_iter()
+            .chain(has_others.then(|| OTHER_VOTERS.to_owned()))
+            .collect()
+    }
+
+    fn describe_loss(&self) -> Vec<String> {
+        let security = self.history.draft.image.security();
+        let mut lines = vec![match self.history.condition {
+            Condition::Intact => return Vec::new(),
+            Condition::Recovered => return vec!["All of this node's metadata can be recovered.".to_owned()],
+            Condition::Incomplete => format!(
+                "Some metadata changes cannot be recovered:\n  * Options, ACLs, users, quotas and cluster links may be missing or outdated, and \
+                 deleted ones may return. Review them before clients connect. Recovered ACLs: {}; SCRAM credentials: {}.",
+                security.acls().iter().count(),
+                security.scram_users().count()
+            ),
+            Condition::Missing => "The metadata cannot be recovered:\n  * All dynamic options, ACLs, SCRAM users, delegation tokens, quotas and \
+                                   cluster links are lost. Create them again."
+                .to_owned(),
+        }];
+        lines.push("  * Adopted topics have unlimited retention. Set their options again, and check their cleanup.policy.".to_owned());
+        if security.server_key().is_none() {
+            lines.push(
+                "  * The users in scram.first.users are created again at the next start."
+                    .to_owned(),
+            );
+        }
+        if self.is_open_without_acls() {
+            lines.push(format!(
+                "  * allow.everyone.if.no.acl.found would open the resources whose ACLs are lost, so ACLs for {PLACEHOLDER_PRINCIPAL} suspend it. \
+                 Restore your ACLs as one of the super.users, and then remove these."
+            ));
+        }
+        if self.history.has_new_mark && self.config.services().remote_log_storage_system_enable {
+            lines.push(
+                "  * Records that exist only in the object store may be unavailable. They are not deleted: `dohle restore` recovers them from the backup."
+                    .to_owned(),
+            );
+        }
+        lines
+    }
+}

@@ -1,0 +1,56 @@
+//! The file `metadata.rescued`: a snapshot of the metadata outside the ZAB directory.
+//!
+//! A node that loses its metadata files while it runs saves its image there before it exits. `dohle standalone` continues from the file, and uses it
+//! to make its own repair atomic. The file has the format of a snapshot. Earlier releases ignore it.
+
+use std::path::Path;
+
+use crate::file_names::Place;
+use crate::salvage::ReadableSnapshot;
+use crate::segment::u64_at;
+use crate::{ZabLogError, snapshot};
+use dohle_base::disk::storage::{Storage, write_privately};
+use dohle_base::types::Zxid;
+use dohle_zab::Snapshot;
+
+pub const FILE: &str = "metadata.rescued";
+
+pub fn write(
+    storage: &dyn Storage,
+    log_dir: &Path,
+    snapshot: &Snapshot,
+) -> Result<(), ZabLogError> {
+    let path = log_dir.join(FILE);
+    write_privately(storage, &path, &snapshot::encode(0, snapshot))
+        .map_err(|error| ZabLogError::io(&path, error))
+}
+
+/// `None` if the file is missing or damaged.
+pub fn read(storage: &dyn Storage, log_dir: &Path) -> Option<ReadableSnapshot> {
+    let bytes = snapshot::read_file(storage, &log_dir.join(FILE)).ok()?;
+    let zxid = Zxid(u64_at(&bytes, 16)?);
+    let (_, body) = snapshot::decode(
+        Place {
+            generation: 0,
+            zxid,
+        },
+        &bytes,
+    )
+    .ok()?;
+    Some(ReadableSnapshot {
+        zxid,
+        body,
+        is_corrected: false,
+    })
+}
+
+/// The deletion need not be durable: a file that is no newer than the log has no effect.
+pub fn remove(storage: &dyn Storage, log_dir: &Path) -> Result<(), ZabLogError> {
+    let path = log_dir.join(FILE);
+    match storage.exists(&path) {
+        true => storage
+            .remove_file(&path)
+            .map_err(|error| ZabLogError::io(&path, error)),
+        false => Ok(()),
+    }
+}
