@@ -65,7 +65,7 @@ pub struct Restored {
 pub struct Request<'a> {
     /// A cluster id, or the name of a cluster's directory.
     pub cluster: Option<&'a str>,
-    /// None means the whole cluster.
+    /// Empty for the whole cluster.
     pub topics: &'a [String],
     /// The new cluster owns the original remote tiers instead of copies.
     pub take_over: bool,

@@ -20,6 +20,8 @@ use dohle_base::types::{Offset, TimestampMs};
 /// A pack ends with the read that reaches this size.
 pub(super) const PACK_BYTES: usize = 8 << 20;
 const CONCURRENT_PACKS: usize = 6;
+/// A partition gets this many reads for merging, and as many for new records, even if the round is over. No partition therefore starves.
+const GUARANTEED_READS: usize = 3;
 /// Deleted records stay in a pack for at most this long after its upload.
 const MAX_GARBAGE_MS: i64 = 24 * 3_600_000;
 
@@ -70,6 +72,8 @@ pub(super) struct Packer<'a, S> {
     full: Vec<(String, Bytes)>,
     packs: BTreeMap<PackId, Pack>,
     failure: Option<TierError>,
+    /// The reads that the current partition has used.
+    reads: usize,
 }
 
 impl<'a, S: Source> Packer<'a, S> {
@@ -88,6 +92,7 @@ impl<'a, S: Source> Packer<'a, S> {
             full: Vec::new(),
             packs: BTreeMap::new(),
             failure: None,
+            reads: 0,
         }
     }
 
@@ -99,8 +104,12 @@ impl<'a, S: Source> Packer<'a, S> {
         rewritten: &BTreeSet<PackId>,
     ) -> Result<(), TierError> {
         let (key, view) = (update.key, update.view);
+        self.reads = 0;
         for copy in &mut update.segments {
             self.rewrite((key, view), copy, rewritten).await;
+        }
+        self.reads = 0;
+        for copy in &mut update.segments {
             let mut missing = copy.end..view.target(copy);
             let added = self.copy(key, &mut missing, &mut copy.pieces).await;
             (copy.end, copy.last_epoch) = (missing.start, view.epoch_before(missing.start));
@@ -146,7 +155,8 @@ impl<'a, S: Source> Packer<'a, S> {
         let mut builder = SegmentBuilder::new(offsets.clone());
         while let Some(offset) = builder.next_offset() {
             self.failure.clone().map_or(Ok(()), Err)?;
-            if self.source.is_round_over() {
+            self.reads += 1;
+            if self.reads > GUARANTEED_READS && self.source.is_round_over() {
                 let reason = "the upload continues in the next round";
                 return Err(TierError::new(ErrorKind::NotCommitted, reason));
             }

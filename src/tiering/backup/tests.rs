@@ -290,8 +290,8 @@ fn a_large_or_unreadable_partition_does_not_delay_the_others() {
             offsets(if is_complete { 90 } else { 0 })
         );
     }
-    // The first is only read for merging.
-    broker.max_reads = usize::MAX;
+    // Small changes are saved even if the round is over at once. Offset 0 is only read for merging.
+    broker.max_reads = 0;
     for (offset, failures) in [(0, 0), (8, 1)] {
         broker.unreadable = Some((key(1), offset));
         (0..2).for_each(|number| broker.append(number));
