@@ -9,7 +9,7 @@ use clap::Args;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::disk::storage::RealStorage;
 use dohle_explain::damage::{
-    DamagedFile, DamagedReplica, JobReport, OffsetRange, RepairState, Scope,
+    DamagedFile, DamagedReplica, JobReport, OffsetRange, Outcome, RepairState, Scope,
 };
 use serde_json::json;
 
@@ -54,6 +54,9 @@ pub(crate) struct Skip {
     /// Skip only the damaged ranges within these offsets
     #[arg(long, value_name = "FIRST-LAST")]
     offsets: Option<OffsetRange>,
+    /// Commit or abort the transactions whose outcome is lost with the damaged range
+    #[arg(long, value_name = "commit|abort")]
+    transactions: Option<Outcome>,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -196,7 +199,7 @@ pub(crate) fn verify(args: Verify, config: &BrokerConfig) -> Result<(), String> 
         })),
         None if rows.is_empty() => {}
         None => problems.push(
-            "damage found. Start the broker to repair the files from other replicas. If no other replica exists, restore the files from a backup".to_owned(),
+            "damage found. Start the broker to repair the files from other replicas or the remote tier. If neither exists, restore the files from a backup".to_owned(),
         ),
     }
     if !args.output.json {
@@ -313,16 +316,26 @@ pub(crate) fn skip(args: Skip, config: &BrokerConfig) -> Result<(), String> {
     }
     if let Some(state @ RepairState::Waiting(_)) = replica.as_ref().map(|one| &one.state) {
         println_line(&format!(
-            "Warning: {state}. The records are repaired automatically if a replica with a good copy becomes reachable."
+            "Warning: {state}. The records are repaired automatically once a good copy is reachable. Skip them only if that copy is permanently lost."
+        ));
+    }
+    println_line(
+        "Backups were not searched. In a compacted topic, a key can return to an earlier value, even if it was deleted.",
+    );
+    if let Some(outcome) = args.transactions {
+        println_line(&format!(
+            "Transactions whose outcome is unknown will {outcome}, including their records outside these offsets."
         ));
     }
     if !args.yes && !is_confirmed()? {
         return Err("nothing was skipped: confirm with --yes".to_owned());
     }
+    let outcome = args.transactions.map(|outcome| format!("/{outcome}"));
+    let outcome = outcome.unwrap_or_default();
     for (offsets, _) in ranges {
         let report = run_job(
             &session,
-            &format!("POST /logs/skip/{offsets}?{}", query(&scope)),
+            &format!("POST /logs/skip/{offsets}{outcome}?{}", query(&scope)),
             |_| {},
         )?;
         for skipped in &report.skipped {

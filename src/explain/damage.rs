@@ -12,6 +12,35 @@ pub const TAG: i32 = 9419;
 const EXPLAINED_REPLICAS: usize = 10;
 const EXPLAINED_FILES: usize = 5;
 
+/// Stands for the object store in a list of brokers.
+pub const OBJECT_STORE: i32 = -2;
+
+/// How a transaction ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    Commit,
+    Abort,
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Commit => "commit",
+            Self::Abort => "abort",
+        })
+    }
+}
+
+impl std::str::FromStr for Outcome {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut all = [Self::Commit, Self::Abort].into_iter();
+        let found = all.find(|outcome| outcome.to_string() == text);
+        found.ok_or("expected commit or abort")
+    }
+}
+
 /// Both ends are inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OffsetRange {
@@ -70,7 +99,7 @@ impl fmt::Display for DamagedFile {
 #[serde(rename_all = "snake_case")]
 pub enum RepairState {
     Repairing,
-    /// These brokers may have a copy, and cannot be reached.
+    /// These brokers, or `OBJECT_STORE`, may have a copy, and cannot be reached.
     Waiting(Vec<i32>),
     NoCopy,
     /// Holds the error.
@@ -96,8 +125,11 @@ impl fmt::Display for RepairState {
         match self {
             Self::Repairing => f.write_str("the repair is in progress"),
             Self::Waiting(brokers) => {
-                let brokers: Vec<String> =
-                    brokers.iter().map(|id| format!("broker {id}")).collect();
+                let name = |id: &i32| match *id {
+                    OBJECT_STORE => "the object store".to_owned(),
+                    id => format!("broker {id}"),
+                };
+                let brokers: Vec<String> = brokers.iter().map(name).collect();
                 write!(
                     f,
                     "{} may have a good copy but cannot be reached",
@@ -127,18 +159,20 @@ impl DamagedReplica {
             partition,
             ..
         } = self;
-        let skip =
-            format!("`dohle log skip --topic {topic} --partition {partition}` on broker {broker}");
-        match self.state {
+        match &self.state {
             RepairState::Repairing => {
                 format!("wait for the repair, and check the disk of broker {broker}")
             }
-            RepairState::Waiting(_) => format!(
-                "start the unreachable brokers; if they are permanently lost, discard the damaged records with {skip}"
+            RepairState::Waiting(sources) if sources == &[OBJECT_STORE] => format!(
+                "run `dohle check` with the configuration of broker {broker} to test the store; the repair resumes automatically"
             ),
+            RepairState::Waiting(_) => {
+                "start or reconnect the unreachable brokers; the repair resumes automatically"
+                    .to_owned()
+            }
             RepairState::NoCopy => {
                 format!(
-                    "restore the file from a backup, or discard the damaged records with {skip}"
+                    "restore the file from a backup, or, if no backup has the damaged records, discard them with `dohle log skip --topic {topic} --partition {partition}` on broker {broker}"
                 )
             }
             RepairState::Failing(_) => format!(
@@ -285,7 +319,7 @@ mod tests {
         let expected = "\
 the replica of t-0 on broker 2 is damaged, and no replica has a good copy
   /d/t-0/0.log, offsets 30-39
-  next: restore the file from a backup, or discard the damaged records with `dohle log skip --topic t --partition 0` on broker 2
+  next: restore the file from a backup, or, if no backup has the damaged records, discard them with `dohle log skip --topic t --partition 0` on broker 2
 ";
         assert_eq!(findings[0].to_string(), expected);
         assert_eq!(findings.len(), EXPLAINED_REPLICAS + 1);
@@ -293,6 +327,16 @@ the replica of t-0 on broker 2 is damaged, and no replica has a good copy
             findings[EXPLAINED_REPLICAS].evidence,
             ["at least 21 in all"]
         );
+    }
+
+    #[test]
+    fn no_skip_is_advised_while_a_copy_may_exist() {
+        for sources in [vec![3], vec![OBJECT_STORE], vec![OBJECT_STORE, 3]] {
+            let has_store = sources.contains(&OBJECT_STORE);
+            let text = replica(RepairState::Waiting(sources)).finding().to_string();
+            assert!(!text.contains("skip"), "{text}");
+            assert_eq!(text.contains("the object store"), has_store, "{text}");
+        }
     }
 
     #[test]

@@ -88,12 +88,19 @@ fn without_leader(facts: &PartitionFacts) -> Finding {
     let others: Vec<i32> = others.filter(|id| facts.is_there(id)).copied().collect();
     let mut evidence = missing(facts, &whole);
     if evidence.is_empty() {
+        let (_, remedies) = outages(facts, &facts.replicas);
         return Finding {
             cause: format!("{name} has no leader: no replica is known to have all of its records"),
             evidence: missing(facts, &facts.replicas),
-            next: format!(
-                "check the active controller's log for the cause; `{unclean}` elects one of the remaining replicas, but records may be lost"
-            ),
+            next: match remedies.is_empty() {
+                true => format!(
+                    "check the active controller's log for the cause; `{unclean}` elects one of the remaining replicas, but records may be lost"
+                ),
+                false => format!(
+                    "{}, because any replica may have the most records; then run `dohle explain {name}` again",
+                    remedies.join(", and ")
+                ),
+            },
         };
     }
     let (waits_for, has) = (

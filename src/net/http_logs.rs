@@ -5,6 +5,7 @@
 //! | `GET /logs/damage?topic=&partition=` | the damaged replicas | Describe on the cluster |
 //! | `POST /logs/verify?topic=&partition=` | a job id | Alter on the cluster |
 //! | `POST /logs/skip/<first>-<last>?topic=&partition=` | a job id | Alter on the cluster, and Delete on the topic as for DeleteRecords |
+//! | `POST /logs/skip/<first>-<last>/<commit or abort>?topic=&partition=` | the same, with an outcome for undecided transactions | the same |
 //! | `GET /logs/jobs/<id>` | the job's report | Describe on the cluster |
 //!
 //! `http::check_access` checks Alter. Topics that the user may not describe are left out, as if they did not exist.
@@ -32,6 +33,7 @@ pub(crate) fn routes() -> Router<HttpState> {
         .route("/logs/damage", get(damage))
         .route("/logs/verify", post(verify))
         .route("/logs/skip/{offsets}", post(skip))
+        .route("/logs/skip/{offsets}/{outcome}", post(skip))
         .route("/logs/jobs/{id}", get(job))
 }
 
@@ -124,17 +126,18 @@ async fn verify(operator: Operator, Query(scope): Query<Scope>) -> Response {
 
 async fn skip(
     operator: Operator,
-    Path(offsets): Path<String>,
+    Path(parts): Path<Vec<String>>,
     Query(scope): Query<Scope>,
 ) -> Response {
-    let (Ok(offsets), Some(_), Some(_)) = (
-        offsets.parse::<OffsetRange>(),
+    let (Some(Ok(offsets)), Ok(undecided), Some(_), Some(_)) = (
+        parts.first().map(|offsets| offsets.parse::<OffsetRange>()),
+        parts.get(1).map(|outcome| outcome.parse()).transpose(),
         &scope.topic,
         scope.partition,
     ) else {
         return error(
             StatusCode::BAD_REQUEST,
-            "expected /logs/skip/FIRST-LAST?topic=NAME&partition=NUMBER",
+            "expected /logs/skip/FIRST-LAST[/commit|/abort]?topic=NAME&partition=NUMBER",
         );
     };
     blocking(move || {
@@ -158,7 +161,7 @@ async fn skip(
             let message = format!("{scope} has no damaged range within offsets {offsets}");
             return error(StatusCode::CONFLICT, &message);
         }
-        operator.submit(Task::Skip(partition, offsets))
+        operator.submit(Task::Skip(partition, offsets, undecided))
     })
     .await
 }

@@ -104,6 +104,16 @@ impl Repair {
         }
     }
 
+    /// The status for operators. A log that is about to be copied again from a better replica needs no skip.
+    pub fn reported_status(&self) -> RepairStatus {
+        match self.status() {
+            RepairStatus::NoCopy if self.has_mismatch() && self.has_better_replica => {
+                RepairStatus::Repairing
+            }
+            status => status,
+        }
+    }
+
     /// Whether readers should stop retrying: no replica has a copy, and no other replica will take over.
     pub fn is_hopeless(&self) -> bool {
         self.status() == RepairStatus::NoCopy && !self.has_better_replica
@@ -305,6 +315,21 @@ mod tests {
                 recopies,
                 "{leader} {isr:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_mismatch_is_reported_as_a_loss_only_without_a_better_replica() {
+        for (leader, isr, status) in [
+            (2, &[1, 2][..], RepairStatus::Repairing),
+            (1, &[1], RepairStatus::NoCopy),
+        ] {
+            let mut repair = after(Shortfall {
+                mismatched: nodes(&[2]),
+                ..Shortfall::default()
+            });
+            repair.review(ME, &partition(leader, isr), Tick(0));
+            assert_eq!(repair.reported_status(), status);
         }
     }
 

@@ -98,7 +98,7 @@ impl Reader {
             .admit(&format!("{:?}", error.kind), Instant::now())
         {
             if error.is_loss() {
-                dohle_base::error!(directory, offset = offset.0, %error, suppressed, "cannot read a damaged object in the remote tier; restore the object, or skip its records with DeleteRecords");
+                dohle_base::error!(directory, offset = offset.0, %error, suppressed, "cannot read a damaged object in the remote tier; check remote.log.storage.url, and run `dohle explain` for the next steps");
             } else {
                 dohle_base::warn!(directory, offset = offset.0, %error, suppressed, "cannot read from the remote tier; consumers get a retriable error");
             }

@@ -25,7 +25,7 @@ use dohle_protocol::record_batch::{BatchError, BatchHeader, Batches, ensure_crc}
 
 /// A compressed batch is decompressed as a whole. One that becomes more, which no client makes by accident, must
 /// not take this server's memory, nor stand in the way of its log's compaction: it stays as it is.
-const MAX_DECOMPRESSED_BYTES: usize = if cfg!(test) { 1 << 20 } else { 256 << 20 };
+pub(super) const MAX_DECOMPRESSED_BYTES: usize = if cfg!(test) { 1 << 20 } else { 256 << 20 };
 
 /// Why a cleaning ended before its end.
 #[derive(Debug, thiserror::Error)]

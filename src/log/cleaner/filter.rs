@@ -10,6 +10,7 @@
 
 use std::collections::HashMap;
 
+use super::clean::MAX_DECOMPRESSED_BYTES;
 use super::offset_map::OffsetMap;
 use super::raw_record::{self, RawRecord};
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
@@ -228,6 +229,48 @@ impl FilterRules<'_> {
             || self.tombstones_stay
             || header.delete_horizon().is_none_or(|at| self.now < at)
     }
+}
+
+/// What `retain_records` shows of a record.
+pub(crate) struct KeyedRecord<'a> {
+    pub offset: Offset,
+    pub key: Option<&'a [u8]>,
+    pub has_value: bool,
+}
+
+/// The batch with only the records that `keep` accepts; `None` if it accepts all. An oversized batch is not opened.
+pub(crate) fn retain_records(
+    header: &BatchHeader,
+    batch: &[u8],
+    mut keep: impl FnMut(KeyedRecord<'_>) -> bool,
+) -> Result<Option<Vec<u8>>, BatchError> {
+    let (mut filter, mut plain, mut out) = (BatchFilter::default(), Vec::new(), Vec::new());
+    let records = records_of(header, batch, MAX_DECOMPRESSED_BYTES, &mut plain);
+    let Some(records) = unless_oversized(records)? else {
+        return Ok(None);
+    };
+    let mut rest = records;
+    for _ in 0..header.records_count {
+        let start = records.len() - rest.len();
+        let record = raw_record::next(&mut rest)?;
+        if keep(KeyedRecord {
+            offset: header.base_offset.plus(i64::from(record.offset_delta)),
+            key: record.key,
+            has_value: record.has_value,
+        }) {
+            filter.kept.push(Kept {
+                start,
+                end: records.len() - rest.len(),
+                timestamp_delta: record.timestamp_delta,
+            });
+        }
+    }
+    match filter.kept.len() {
+        all if usize::try_from(header.records_count) == Ok(all) => return Ok(None),
+        0 => write_empty(header, &mut out)?,
+        _ => filter.rewrite(header, records, header.delete_horizon(), &mut out)?,
+    };
+    Ok(Some(out))
 }
 
 /// `None` of a batch that becomes more than is decompressed.

@@ -19,6 +19,7 @@ mod throttle;
 mod transactions;
 
 pub use clean::{CleanError, Cleaner, CleanerStats, CleaningHost};
+pub(crate) use filter::retain_records;
 pub use select::{Cleanable, filthiest};
 pub(crate) use state::Cleaning;
 pub use state::CleaningPlan;

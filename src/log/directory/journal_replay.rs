@@ -16,7 +16,7 @@ use crate::partition::append::AppendError;
 use crate::partition::partition_log::PartitionLog;
 use dohle_base::disk::log_dir_storage::is_unreadable;
 use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at};
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs, TopicId};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use dohle_protocol::record_batch::Batches;
 
 /// Where a log's batches are.
@@ -295,21 +295,12 @@ fn repair_from_journal(log: &mut PartitionLog, entries: &[Journaled]) -> io::Res
     }) {
         log.prepare_repair(segment.base_offset)?;
         log.flush_now()?;
-        let Some(plan) = log.begin_repair(segment.base_offset, Offset::ZERO)? else {
+        let Some(plan) = log.begin_repair(segment.base_offset, Offset::ZERO, None)? else {
             continue;
         };
-        let swapped = plan
-            .run(&JournalSource(entries), None)
-            .and_then(|repaired| {
-                let new = repaired
-                    .segment
-                    .map(|new| log.swap_cleaned(new, TimestampMs(0)));
-                new.transpose().map_err(io::Error::other)
-            });
+        let repaired = plan.run(&JournalSource(entries), &mut |new| log.swap_now(new));
         log.end_repair();
-        if let Some(old) = swapped? {
-            log.storage.sync_dir(&log.dir)?;
-            old.remove(&*log.storage)?;
+        if repaired?.is_rewritten {
             dohle_base::warn!(partition = %log.topic_partition(), segment = segment.base_offset.0, "repaired damaged segment from the journal");
         }
     }

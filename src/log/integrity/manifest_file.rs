@@ -1,7 +1,8 @@
 //! When and how a log writes its manifest.
 //!
-//! Additions may be late: they are written by the flush that follows a roll, by the scrubber and at a clean shutdown. Removals are written
-//! first, before the log truncates, deletes or replaces anything that the manifest lists.
+//! Additions may be late: they are written by a log's first flush, by the flush that follows a roll, by the scrubber and at a clean shutdown.
+//! Removals are written first, before the log truncates, deletes or replaces anything that the manifest lists. A log gets a manifest file
+//! before its second segment, so recovery can tell a lost manifest from one that was not written yet.
 //!
 //! An update is written to `NEXT_MANIFEST` and renamed. A clean shutdown skips the rename, so a valid `NEXT_MANIFEST` is always the newer file.
 //! Both names end in `.tmp` because releases that do not maintain a manifest delete such files when they open a log. After a rollback and
@@ -34,6 +35,8 @@ pub(crate) fn read_manifest(
         let manifest = match read_small_file(storage, &path)? {
             SmallFile::Missing => continue,
             SmallFile::Unreadable => None,
+            // Created, but not written or not synced.
+            SmallFile::Bytes(bytes) if bytes.iter().all(|byte| *byte == 0) => continue,
             SmallFile::Bytes(bytes) => Manifest::decode(&bytes),
         };
         if manifest.is_some() {
@@ -95,6 +98,8 @@ pub struct ManifestUpdate {
     dir: Arc<Path>,
     bytes: Vec<u8>,
     number: u64,
+    /// A log's first manifest is neither synced nor renamed: thousands of logs may have their first flush together.
+    is_first: bool,
     progress: Arc<Mutex<Progress>>,
 }
 
@@ -113,7 +118,12 @@ impl ManifestUpdate {
             return Ok(());
         }
         (progress.settled, progress.has_failed) = (self.number, true);
-        self.write_next()?.sync_data()?;
+        let file = self.write_next()?;
+        if self.is_first {
+            progress.has_failed = false;
+            return Ok(());
+        }
+        file.sync_data()?;
         let (storage, dir) = (&self.storage, &self.dir);
         storage.rename(&dir.join(NEXT_MANIFEST), &dir.join(MANIFEST))?;
         storage.sync_dir(dir)?;
@@ -187,6 +197,7 @@ impl PartitionLog {
             dir: Arc::clone(&self.dir),
             bytes: manifest.encode(),
             number: file.last_update,
+            is_first: false,
             progress: Arc::clone(&file.progress),
         }
     }
@@ -215,10 +226,27 @@ impl PartitionLog {
         is_due.then(|| self.prepare_manifest(self.flushed, false))
     }
 
-    /// The update for a flush up to `durable`. A log with one segment does without: thousands may have their first flush together.
+    /// The update for a flush up to `durable`.
     pub(crate) fn manifest_for_flush(&mut self, durable: Offset) -> Option<ManifestUpdate> {
-        let is_due = self.manifest.is_stale && self.segments.len() > 1;
-        is_due.then(|| self.prepare_manifest(durable, false))
+        let has_rolled = self.segments.len() > 1;
+        let is_due = match has_rolled {
+            true => self.manifest.is_stale,
+            false => self.manifest.listed_until.is_none() && durable > self.log_start,
+        };
+        is_due.then(|| ManifestUpdate {
+            is_first: !has_rolled,
+            ..self.prepare_manifest(durable, false)
+        })
+    }
+
+    /// Call before a roll. A new file stays empty until the next update.
+    pub(crate) fn ensure_manifest_file(&mut self) -> io::Result<()> {
+        if !self.storage.exists(&self.dir.join(MANIFEST)) {
+            let next = self.dir.join(NEXT_MANIFEST);
+            self.storage.open(&next, OpenMode::Create)?;
+            self.manifest.listed_until.get_or_insert(Offset::ZERO);
+        }
+        Ok(())
     }
 
     /// For a clean shutdown. The caller syncs the file and the folder.

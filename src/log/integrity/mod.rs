@@ -5,20 +5,26 @@
 //! the blocks and the checksums of the indexes beside Kafka's files (`manifest`), which also tells a missing file from a deleted one.
 //!
 //! `scan` compares a block with its bytes. `verify` decides which blocks a read has to check first. A block that fails is marked as
-//! damaged: reads of it return an error, and `repair` rewrites the segment with batches from other replicas. `unlisted` looks
-//! for losses where no manifest exists yet.
+//! damaged: reads of it return an error, and `repair` rewrites the segment with batches from other replicas. `compacted` fits those
+//! batches into a compacted log, and `skip` replaces the ones that no replica has. `unlisted` looks for losses where no manifest exists yet.
 //!
 //! Invariants: the log end never moves back below a block that the manifest lists; the manifest stops listing bytes before the log
 //! deletes or replaces them; damaged bytes stay on disk until they are replaced or an operator skips them.
 
 pub(crate) mod blocks;
+mod compacted;
 mod damage;
+pub(crate) mod lost_range;
 pub(crate) mod manifest;
 pub(crate) mod manifest_file;
 pub(crate) mod offline;
 mod repair;
 mod repair_source;
+mod repair_target;
+mod replica_reader;
 pub(crate) mod scan;
+mod skip;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod unlisted;
@@ -27,5 +33,7 @@ mod window;
 
 pub use damage::DamagedRange;
 pub(crate) use manifest_file::ManifestUpdate;
+pub use repair::Rewritten;
 pub use repair_source::{ReplicaAnswer, ReplicaSource};
+pub use skip::{Skip, Skipped};
 pub use verify::SegmentVerifier;

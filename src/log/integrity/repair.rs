@@ -3,74 +3,73 @@
 //! The new segment is swapped in like a compacted one, and a repair takes the cleaner's slot: retention waits for it, and a truncation or
 //! a move cancels it. The copy runs without the partition's lock. A range that cannot be refilled keeps its bytes and stays damaged.
 
-use std::collections::VecDeque;
-use std::io::{self, IoSlice};
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::blocks::{Block, BlockState, Blocks, Point};
-use super::repair_source::{Offer, ReplicaSource, Replicas, relabel, salvage};
+use super::blocks::{Block, BlockState, Point};
+use super::compacted::{CompactedLog, Pruner, Splice};
+use super::lost_range::LostRange;
+use super::repair_source::{Offer, ReplicaSource, Replicas, correct_marker, relabel, salvage};
+use super::repair_target::Target;
 use super::scan::{Depth, FoundBatch};
-use super::verify::SegmentVerifier;
-use super::window::{CHUNK_BYTES, PAGE_BYTES, Window};
+use super::skip::{Skip, SkipPlan, Skipped};
+use super::stored::{BEGINNING, Part, StoredSegment, aborted_in};
 use crate::cleaner::CleanedSegment;
-use crate::cleaner::swap::{CLEANED, remove_cleaned};
-use crate::partition::append_as_leader::marker_of;
+use crate::cleaner::swap::remove_cleaned;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::partition_log::PartitionLog;
-use crate::producers::producer_recovery::{invalid, record_producer};
 use crate::producers::producer_state_manager::ProducerStateManager;
-use crate::segment::log_segment::LogSegment;
-use crate::segment::transaction_index::{AbortedTxn, TransactionIndex};
-use dohle_base::disk::storage::{File, OpenMode, read_exact_at};
+use crate::segment::transaction_index::AbortedTxn;
+use dohle_base::disk::storage::{File, read_exact_at};
 use dohle_base::shortfall::Shortfall;
-use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
-use dohle_protocol::record_batch::{
-    BatchHeader, HEADER_BYTES, LOG_OVERHEAD, MAGIC, NO_SEQUENCE, compute_crc,
-};
-
-const WRITE_BYTES: usize = 1 << 20;
-
-/// Where the new segment's transaction index comes from.
-#[derive(Debug)]
-enum Aborts {
-    Kept(Vec<AbortedTxn>),
-    /// The old index is damaged. Holds the producers as of the segment's start.
-    Replayed(ProducerStateManager),
-}
+use dohle_base::types::{Offset, TimestampMs};
 
 /// Everything that the repair of one segment needs from its log.
 #[derive(Debug)]
 pub struct RepairPlan {
-    verifier: SegmentVerifier,
+    segment: StoredSegment,
     /// The log's own descriptor, which still reads a file that was deleted.
     file: Arc<dyn File>,
-    blocks: Blocks,
     has_damaged_index: bool,
-    aborts: Aborts,
-    /// Of the whole log, for a compacted one whose indexes are sound.
+    /// As of the segment's start, if `Target` needs them.
+    producers: Option<ProducerStateManager>,
+    compacted: Option<CompactedLog>,
+    /// From this segment on, for a compacted log whose indexes are sound.
     all_aborted: Option<Vec<AbortedTxn>>,
+    skip: Option<SkipPlan>,
     epochs: LeaderEpochCache,
     log_start: Offset,
     high_watermark: Offset,
-    is_compacted: bool,
     index_interval: u32,
-    last_written: Option<TimestampMs>,
 }
+
+/// A new segment, and what the log has to do before it is swapped in: see `PartitionLog::prepare_swap`.
+#[derive(Debug)]
+pub struct Rewritten {
+    segment: CleanedSegment,
+    /// The other replicas have deleted everything below.
+    log_start: Option<Offset>,
+    /// Transactions from this offset on may have another outcome than the log has assumed.
+    replay_from: Option<Offset>,
+}
+
+/// Swaps a new segment in, or deletes it and returns an error.
+pub type Swap<'a> = &'a mut dyn FnMut(Rewritten) -> io::Result<()>;
 
 #[derive(Debug, Default)]
 pub struct Repaired {
-    /// `None` if nothing could be improved.
-    pub segment: Option<CleanedSegment>,
-    /// The other replicas have deleted everything below. To be applied before the swap.
-    pub log_start: Option<Offset>,
-    pub skipped: Vec<Range<Offset>>,
+    /// False if nothing could be improved.
+    pub is_rewritten: bool,
+    pub skipped: Skipped,
     /// A suspected gap was accepted, because no replica has records there.
     pub has_accepted_gap: bool,
     /// Set if damage remains.
     pub shortfall: Option<Shortfall>,
+    log_start: Option<Offset>,
+    replay_from: Option<Offset>,
 }
 
 /// A part of the new segment that stands for damaged bytes.
@@ -80,9 +79,9 @@ enum Piece {
     Deleted(Offset),
     /// A suspected gap that no replica can fill.
     Gap(Range<Offset>),
-    Skipped(Range<Offset>),
-    /// Holds the old bytes to keep, where the offsets end, and the checksum that they should have.
-    StillDamaged(Range<u32>, Offset, Option<u32>),
+    /// Holds the old bytes and their offsets.
+    Skipped(Point, Block),
+    StillDamaged(Point, Block),
 }
 
 impl PartitionLog {
@@ -101,6 +100,7 @@ impl PartitionLog {
         &mut self,
         base_offset: Offset,
         high_watermark: Offset,
+        skip: Option<&Skip>,
     ) -> io::Result<Option<RepairPlan>> {
         let at = self
             .segments
@@ -115,48 +115,77 @@ impl PartitionLog {
         else {
             return Ok(None);
         };
-        let storage = &*self.storage;
-        // A gap may stand for a whole segment, whose transaction index is lost with it.
-        let has_gap = segment
-            .state()
-            .blocks
-            .iter_from(0)
-            .any(|(start, block)| block.is_suspected_gap(start));
-        let aborts = match segment.verified_aborted(storage)?.filter(|_| !has_gap) {
-            Some(aborted) => Aborts::Kept(aborted),
-            None => Aborts::Replayed(self.producers_before(base_offset)?),
-        };
-        let is_compacted = self.config.cleanup_policy.compact;
-        let knows_aborts = is_compacted && self.producers_unknown_from.is_none();
-        let mut all_aborted = knows_aborts.then(Vec::new);
-        for later in self.segments.iter().skip(at).take_while(|_| knows_aborts) {
-            let both = all_aborted.zip(later.verified_aborted(storage)?);
-            all_aborted = both.map(|(all, more)| [all, more].concat());
-        }
-        if storage.exists(&segment.path(".log")) {
+        let (stored, is_compacted) = (self.stored(segment)?, self.config.cleanup_policy.compact);
+        let needs_producers = stored.aborted.is_none() || skip.is_some();
+        let producers = needs_producers.then(|| self.producers_before(base_offset));
+        let needs_all = is_compacted || skip.is_some();
+        let all = self.segments.iter().filter(|_| needs_all);
+        let all: Vec<_> = all.map(|one| self.stored(one)).collect::<Result<_, _>>()?;
+        let (later, are_producers_known) = (
+            all.get(at..).unwrap_or_default(),
+            !self.are_producers_unknown(),
+        );
+        if self.storage.exists(&segment.path(".log")) {
             // An operator may have restored the file.
             segment.close_file();
         }
-        let file = segment.file(storage)?;
-        let verifier = segment.verifier(&self.storage, &self.epochs);
-        let state = segment.state();
+        let has_damaged_index = segment.state().damaged_index.is_some();
         let plan = RepairPlan {
-            verifier,
-            last_written: file.modified()?,
-            file,
-            blocks: state.blocks.clone(),
-            has_damaged_index: state.damaged_index.is_some(),
-            aborts,
-            all_aborted,
+            segment: stored,
+            file: segment.file(&*self.storage)?,
+            has_damaged_index,
+            producers: producers.transpose()?,
+            all_aborted: aborted_in(later).filter(|_| is_compacted && are_producers_known),
+            skip: skip.map(|skip| {
+                let producers = self.producers.clone();
+                SkipPlan::new(skip.clone(), producers, are_producers_known, later.to_vec())
+            }),
+            compacted: is_compacted.then(|| self.compacted_log(all)),
             epochs: self.epochs.clone(),
             log_start: self.log_start,
             high_watermark,
-            is_compacted,
             index_interval: self.config.index_interval_bytes,
         };
-        drop(state);
         self.cleaning.begin();
         Ok(Some(plan))
+    }
+
+    fn compacted_log(&self, segments: Vec<StoredSegment>) -> CompactedLog {
+        let producers = self.producers.entries().into_iter();
+        let last = producers.filter_map(|(_, entry)| Some(entry.batches.back()?.last_offset));
+        CompactedLog {
+            segments,
+            checkpoint: self.cleaner_checkpoint().unwrap_or(Offset::ZERO),
+            last_batches: last.chain([self.log_end.plus(-1)]).collect(),
+        }
+    }
+
+    /// Returns the segment for `swap_cleaned`. `restore_producers` must follow the swap.
+    pub fn prepare_swap(&mut self, new: Rewritten) -> io::Result<CleanedSegment> {
+        if self.may_go_on_cleaning() {
+            if let Some(log_start) = new.log_start {
+                self.delete_records_before(log_start)?;
+            }
+            if let Some(from) = new.replay_from {
+                self.forget_producers(new.segment.base_offset(), from)?;
+            }
+        }
+        Ok(new.segment)
+    }
+
+    /// A whole swap, while no other thread uses the log. Blocks on the disk.
+    pub(crate) fn swap_now(&mut self, new: Rewritten) -> io::Result<()> {
+        let segment = self.prepare_swap(new)?;
+        let old = self.swap_cleaned(segment, TimestampMs(0));
+        let old = old.map_err(io::Error::other)?;
+        self.storage.sync_dir(&self.dir)?;
+        old.remove(&*self.storage)
+    }
+
+    /// Deletes a new segment that will not be swapped in.
+    pub fn discard_rewritten(&self, base_offset: Offset) {
+        // The next start deletes whatever is left.
+        let _ = remove_cleaned(&*self.storage, &self.dir, base_offset);
     }
 
     pub fn end_repair(&mut self) {
@@ -164,49 +193,121 @@ impl PartitionLog {
     }
 }
 
+impl Rewritten {
+    pub fn base_offset(&self) -> Offset {
+        self.segment.base_offset()
+    }
+}
+
 impl RepairPlan {
-    /// Blocks on the disk and on the other replicas. Offsets in `skip` that no replica has are replaced with an empty batch.
-    pub fn run(
-        &self,
-        source: &dyn ReplicaSource,
-        skip: Option<&Range<Offset>>,
-    ) -> io::Result<Repaired> {
+    /// Blocks on the disk and on the other replicas. In a compacted log, `swap` may first receive earlier segments.
+    pub fn run(&self, source: &dyn ReplicaSource, swap: Swap<'_>) -> io::Result<Repaired> {
+        let (blocks, base_offset) = (&self.segment.blocks, self.segment.verifier.base_offset);
+        let last_damage = blocks.list().iter().rfind(|block| block.is_damaged());
+        let span = base_offset..last_damage.map_or(base_offset, |block| block.end.offset);
+        let splice = |log| Splice::new(log, source, &self.epochs, span);
         let mut refill = Refill {
             plan: self,
-            skip,
+            splice: self.compacted.as_ref().map(splice),
             replicas: Replicas {
                 source,
                 epochs: &self.epochs,
-                is_compacted: self.is_compacted,
+                is_compacted: self.compacted.is_some(),
                 aborted: self.all_aborted.as_deref(),
                 high_watermark: self.high_watermark,
                 shortfall: Shortfall::default(),
             },
         };
-        let mut repaired = Repaired::default();
+        let (mut repaired, mut is_sound) = (Repaired::default(), false);
         if refill.is_worthwhile()? {
-            refill
-                .rewrite(&mut repaired)
-                .inspect_err(|_| self.discard_copy())?;
+            let mut pruners = refill.pruners()?;
+            let [probe, pruner] = &mut pruners;
+            let rewritten = self
+                .prune_earlier_segments(probe, pruner, swap)
+                .and_then(|()| refill.rewrite(pruner, &mut repaired));
+            match (rewritten, probe.unreachable.or(pruner.unreachable)) {
+                (Ok(segment), _) => {
+                    is_sound = segment.segment.damaged_ranges().is_empty();
+                    repaired.is_rewritten = true;
+                    swap(Rewritten {
+                        segment,
+                        log_start: repaired.log_start,
+                        replay_from: repaired.replay_from,
+                    })?;
+                }
+                (Err(_), Some(replica)) => {
+                    repaired = Repaired::default();
+                    refill.replicas.shortfall.unreachable.insert(replica);
+                }
+                (Err(error), None) => return Err(error),
+            }
         }
-        let is_sound = repaired
-            .segment
-            .as_ref()
-            .is_some_and(|new| new.segment.damaged_ranges().is_empty());
         repaired.shortfall = (!is_sound).then_some(refill.replicas.shortfall);
         Ok(repaired)
     }
 
-    /// Deletes a new segment that will not be swapped in.
-    pub fn discard_copy(&self) {
-        let SegmentVerifier {
-            storage,
-            dir,
-            base_offset,
-            ..
-        } = &self.verifier;
-        // The next start deletes whatever is left.
-        let _ = remove_cleaned(&**storage, dir, *base_offset);
+    /// `probe` finds the segments that change, and `pruner` changes them.
+    fn prune_earlier_segments(
+        &self,
+        probe: &mut Pruner<'_>,
+        pruner: &mut Pruner<'_>,
+        swap: Swap<'_>,
+    ) -> io::Result<()> {
+        let Some(log) = self.compacted.as_ref().filter(|_| !probe.is_idle()) else {
+            return Ok(());
+        };
+        let end = self.segment.verifier.base_offset;
+        for old in &log.segments {
+            let is_earlier = old.verifier.base_offset < end;
+            let file = is_earlier.then(|| old.verifier.files().open(".log"));
+            let Some(file) = file.transpose()?.flatten() else {
+                continue;
+            };
+            let is_unchanged =
+                old.walk(
+                    Some(&*file),
+                    BEGINNING,
+                    Depth::Full,
+                    &mut |part| match part {
+                        Part::Batch(_, bytes) => Ok(probe.prune(bytes)?.is_none()),
+                        Part::Damage(..) => Ok(true),
+                    },
+                )?;
+            if is_unchanged {
+                continue;
+            }
+            let segment = self.write(old, &*file, |mut target| {
+                old.walk(Some(&*file), BEGINNING, Depth::Full, &mut |part| {
+                    match part {
+                        Part::Batch(_, bytes) => append_pruned(&mut target, pruner, bytes)?,
+                        Part::Damage(start, block) => target.keep_damaged(start, block)?,
+                    }
+                    Ok(true)
+                })?;
+                target.finish(old.aborted.is_some())
+            })?;
+            swap(Rewritten {
+                segment,
+                log_start: None,
+                replay_from: None,
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Writes a replacement for `old`, and deletes it again after an error.
+    fn write<'a>(
+        &self,
+        old: &'a StoredSegment,
+        file: &'a dyn File,
+        fill: impl FnOnce(Target<'a>) -> io::Result<CleanedSegment>,
+    ) -> io::Result<CleanedSegment> {
+        let written = Target::create(old, file, self.index_interval).and_then(fill);
+        written.inspect_err(|_| {
+            let old = &old.verifier;
+            // The next start deletes whatever is left.
+            let _ = remove_cleaned(&*old.storage, &old.dir, old.base_offset);
+        })
     }
 
     fn read(&self, batch: &FoundBatch) -> io::Result<Bytes> {
@@ -214,27 +315,72 @@ impl RepairPlan {
         read_exact_at(&*self.file, &mut bytes, u64::from(batch.position))?;
         Ok(bytes.into())
     }
+
+    fn add(
+        &self,
+        piece: Piece,
+        target: &mut Target<'_>,
+        pruner: &mut Pruner<'_>,
+        repaired: &mut Repaired,
+    ) -> io::Result<()> {
+        match piece {
+            Piece::Batches(batches) => {
+                let mut batches = batches.iter();
+                batches.try_for_each(|batch| append_pruned(target, pruner, batch))?;
+            }
+            Piece::Deleted(log_start) => repaired.log_start = Some(log_start),
+            Piece::Gap(offsets) => {
+                let file = self.segment.verifier.path(".log");
+                repaired.has_accepted_gap = true;
+                dohle_base::warn!(file = %file.display(), first = offsets.start.0, last = offsets.end.0 - 1, "no replica has these offsets; assuming that compaction or retention removed them");
+                if offsets.start <= repaired.log_start.unwrap_or(self.log_start) {
+                    repaired.log_start = Some(offsets.end);
+                }
+            }
+            Piece::Skipped(start, block) => {
+                let (Some(skip), Some(before)) = (&self.skip, &target.producers) else {
+                    return target.keep_damaged(start, block);
+                };
+                let lost = LostRange::read(&*self.file, start, block.end)?;
+                let new = skip.replace(&lost, before, &self.epochs)?;
+                repaired.skipped.undecided.extend(new.undecided);
+                if new.batches.is_empty() {
+                    return target.keep_damaged(start, block);
+                }
+                new.batches.iter().try_for_each(|one| target.append(one))?;
+                let from = repaired.replay_from.into_iter().chain(new.decided_from);
+                repaired.replay_from = from.min();
+                repaired.skipped.offsets.push(lost.offsets);
+            }
+            Piece::StillDamaged(start, block) => target.keep_damaged(start, block)?,
+        }
+        Ok(())
+    }
+}
+
+fn append_pruned(target: &mut Target<'_>, pruner: &mut Pruner<'_>, batch: &[u8]) -> io::Result<()> {
+    target.append(pruner.prune(batch)?.as_deref().unwrap_or(batch))
 }
 
 struct Refill<'a> {
     plan: &'a RepairPlan,
-    skip: Option<&'a Range<Offset>>,
     replicas: Replicas<'a>,
+    splice: Option<Splice<'a>>,
 }
 
 /// Receives the pieces of a damaged block, and returns whether it wants more.
 type Sink<'a> = &'a mut dyn FnMut(Piece) -> io::Result<bool>;
 
-impl Refill<'_> {
+impl<'a> Refill<'a> {
     /// Whether a rewrite would improve anything. Without this check, every retry would copy the whole segment.
     fn is_worthwhile(&mut self) -> io::Result<bool> {
-        let plan = self.plan;
-        for damaged in plan
+        let (plan, segment) = (self.plan, &self.plan.segment);
+        for damaged in segment
             .blocks
             .iter_from(0)
             .filter(|(_, block)| block.is_damaged())
         {
-            let (_, scanned) = plan.verifier.files().check(
+            let (_, scanned) = segment.verifier.files().check(
                 Some(&*plan.file),
                 damaged,
                 damaged.0.offset,
@@ -252,49 +398,78 @@ impl Refill<'_> {
                 return Ok(true);
             }
         }
-        Ok(plan.has_damaged_index && self.can_index(plan.blocks.has_damage()))
+        Ok(plan.has_damaged_index && self.can_index(segment.blocks.has_damage()))
     }
 
     /// Abort markers may be among the damaged batches. The transaction index waits for them as long as they may still turn up.
     fn can_index(&self, has_damage: bool) -> bool {
-        matches!(self.plan.aborts, Aborts::Kept(_))
+        self.plan.segment.aborted.is_some()
             || !has_damage
             || self.replicas.shortfall.unreachable.is_empty()
     }
 
-    fn rewrite(&mut self, repaired: &mut Repaired) -> io::Result<()> {
+    /// Rehearses the repair of a compacted log, to learn which sources are ahead of it.
+    fn pruners(&mut self) -> io::Result<[Pruner<'a>; 2]> {
         let plan = self.plan;
-        let mut target = Target::create(plan)?;
-        let mut queue: VecDeque<(Point, Block)> = plan.blocks.iter_from(0).collect();
-        while let Some(old) = queue.pop_front() {
-            if self.replicas.source.is_cancelled() {
-                return Err(io::ErrorKind::Interrupted.into());
-            }
-            let (_, scanned) =
-                plan.verifier
-                    .files()
-                    .check(Some(&*plan.file), old, old.0.offset, Depth::Full)?;
-            let (mut start, mut batches) = (old.0, scanned.batches.iter().peekable());
-            let mut window = Window::new(Some(&*plan.file), old.1.end.position, CHUNK_BYTES)?;
-            for part in scanned.blocks {
-                if part.is_damaged() {
-                    self.refill((start, part), &mut |piece| {
-                        target.add(piece, repaired).map(|()| true)
-                    })?;
-                }
-                while let Some(batch) = batches.next_if(|batch| batch.end() <= part.end.position) {
-                    let bytes = window.bytes(batch.position, batch.size)?;
-                    target.append(bytes.ok_or(io::ErrorKind::UnexpectedEof)?)?;
-                }
-                start = part.end;
-            }
-            if start.position < old.1.end.position {
-                queue.push_front((start, old.1));
-            }
+        if self.splice.is_some() {
+            let file = Some(&*plan.file);
+            plan.segment
+                .walk(file, BEGINNING, Depth::Full, &mut |part| {
+                    if let Part::Damage(start, block) = part {
+                        self.refill((start, block), &mut |_| Ok(true))?;
+                    }
+                    Ok(true)
+                })?;
         }
-        let can_index = self.can_index(target.segment.state().blocks.has_damage());
-        repaired.segment = Some(target.finish(can_index)?);
-        Ok(())
+        Ok([(); 2].map(|()| self.splice.as_mut().map(Splice::pruner).unwrap_or_default()))
+    }
+
+    fn rewrite(
+        &mut self,
+        pruner: &mut Pruner<'_>,
+        repaired: &mut Repaired,
+    ) -> io::Result<CleanedSegment> {
+        let (plan, old) = (self.plan, &self.plan.segment);
+        let placeholders = old.aborted.iter().flatten();
+        let placeholders = placeholders.filter(|txn| txn.is_placeholder());
+        repaired.replay_from = placeholders.map(|txn| txn.first_offset).min();
+        plan.write(old, &*plan.file, |mut target| {
+            target.producers.clone_from(&plan.producers);
+            old.walk(Some(&*plan.file), BEGINNING, Depth::Full, &mut |part| {
+                if self.replicas.source.is_cancelled() {
+                    return Err(io::ErrorKind::Interrupted.into());
+                }
+                match part {
+                    Part::Batch(_, bytes) => append_pruned(&mut target, pruner, bytes)?,
+                    Part::Damage(start, block) => self.refill((start, block), &mut |piece| {
+                        let added = plan.add(piece, &mut target, pruner, repaired);
+                        added.map(|()| true)
+                    })?,
+                }
+                Ok(true)
+            })?;
+            let can_index = self.can_index(target.has_damage());
+            target.finish(can_index)
+        })
+    }
+
+    /// Like `Replicas::ask`, with batches that fit this log's compaction.
+    fn ask(&mut self, from: Offset, (start, block): (Point, Block)) -> io::Result<Offer> {
+        let (wanted, end) = (from.max(self.plan.log_start), block.end.offset);
+        loop {
+            let is_suspected = block.is_suspected_gap(start);
+            let offer = self.replicas.ask(from, wanted, end, is_suspected);
+            let Some(splice) = &mut self.splice else {
+                return Ok(offer);
+            };
+            let Offer::Batches(replica, batches, reached) = offer else {
+                return Ok(offer);
+            };
+            if let Some((batches, reached)) = splice.adapt(replica, batches, wanted..reached)? {
+                return Ok(Offer::Batches(replica, batches, reached));
+            }
+            self.replicas.shortfall.unreachable.insert(replica);
+        }
     }
 
     /// Finds batches for one damaged block.
@@ -302,28 +477,27 @@ impl Refill<'_> {
         let (plan, end) = (self.plan, block.end.offset);
         let relabelled = || relabel(&*plan.file, (start, block), &plan.epochs);
         if block.checksum().is_some()
-            && let Some(batches) = relabelled()?
+            && let Some(batches) = relabelled()?.or_else(|| self.replicas.exact_copy(start, block))
         {
             return sink(Piece::Batches(batches)).map(drop);
         }
         let (mut next, mut salvaged) = (start.offset, None);
-        let is_suspected = block.is_suspected_gap(start);
         while next.max(plan.log_start) < end {
             let wanted = next.max(plan.log_start);
-            let (piece, reached) = match self.replicas.ask(next, wanted, end, is_suspected) {
-                Offer::Batches(batches, reached) => (Piece::Batches(batches), reached),
+            let (piece, reached) = match self.ask(next, (start, block))? {
+                Offer::Batches(_, batches, reached) => (Piece::Batches(batches), reached),
                 Offer::Deleted(log_start) => (Piece::Deleted(log_start), log_start),
                 Offer::Gap(until) => (Piece::Gap(wanted..until), until),
                 Offer::Nothing {
                     is_final: false, ..
-                } if self.skip.is_none() => {
-                    let checksum = block
-                        .checksum()
-                        .filter(|_| next == start.offset || is_suspected);
-                    (
-                        Piece::StillDamaged(start.position..block.end.position, end, checksum),
-                        end,
-                    )
+                } if plan.skip.is_none() => {
+                    let is_whole = next == start.offset || block.is_suspected_gap(start);
+                    let state = BlockState::Damaged(block.checksum().filter(|_| is_whole));
+                    let from = Point {
+                        offset: next,
+                        ..start
+                    };
+                    (Piece::StillDamaged(from, Block { state, ..block }), end)
                 }
                 Offer::Nothing { until, is_gap, .. } => {
                     // If another replica has the gap, the base offset behind it is correct.
@@ -337,7 +511,7 @@ impl Refill<'_> {
                         Some(local) => local,
                         none => none.insert(salvage(
                             &*plan.file,
-                            plan.verifier.base_offset,
+                            plan.segment.verifier.base_offset,
                             (start, block),
                             &plan.epochs,
                         )?),
@@ -363,205 +537,37 @@ impl Refill<'_> {
     ) -> io::Result<(Piece, Offset)> {
         let at = salvaged.partition_point(|batch| batch.header.next_offset() <= missing.start);
         let previous = at.checked_sub(1).and_then(|at| salvaged.get(at));
-        let from = previous.map_or(start.position, FoundBatch::end);
-        let (mut until, mut to) = (missing.end, block.end.position);
+        let from = Point {
+            position: previous.map_or(start.position, FoundBatch::end),
+            offset: missing.start,
+        };
+        let mut end = Point {
+            offset: missing.end,
+            ..block.end
+        };
         if let Some(next) = salvaged.get(at) {
-            let follows = next.position == from && next.header.base_offset < missing.end;
+            let follows = next.position == from.position && next.header.base_offset < missing.end;
             if follows || next.header.base_offset <= missing.start {
                 return Ok((
                     Piece::Batches(vec![self.plan.read(next)?]),
                     next.header.next_offset(),
                 ));
             }
-            (until, to) = (until.min(next.header.base_offset), next.position);
+            (end.position, end.offset) = (next.position, end.offset.min(next.header.base_offset));
         }
-        let piece = match self.skip {
-            _ if is_gap => Piece::Batches(Vec::new()),
-            Some(skip) if skip.start <= missing.start && until <= skip.end => {
-                Piece::Skipped(missing.start..until)
-            }
-            _ => {
-                let is_whole = missing.start == start.offset && until == block.end.offset;
-                Piece::StillDamaged(from..to, until, block.checksum().filter(|_| is_whole))
-            }
+        if is_gap {
+            return Ok((Piece::Batches(Vec::new()), end.offset));
+        }
+        if let Some(marker) = correct_marker(&*self.plan.file, from, end)? {
+            return Ok((Piece::Batches(vec![marker]), end.offset));
+        }
+        let is_whole = from.offset == start.offset && end.offset == block.end.offset;
+        let state = BlockState::Damaged(block.checksum().filter(|_| is_whole));
+        let skip = self.plan.skip.as_ref().map(|plan| &plan.skip.offsets);
+        let piece = match skip.is_some_and(|it| it.start <= from.offset && end.offset <= it.end) {
+            true => Piece::Skipped(from, Block { end, state }),
+            false => Piece::StillDamaged(from, Block { end, state }),
         };
-        Ok((piece, until))
+        Ok((piece, end.offset))
     }
-}
-
-/// The new segment, while it is written.
-struct Target<'a> {
-    plan: &'a RepairPlan,
-    segment: LogSegment,
-    file: Arc<dyn File>,
-    buffer: Vec<u8>,
-    written: u64,
-    aborted: Vec<AbortedTxn>,
-    producers: Option<ProducerStateManager>,
-}
-
-impl<'a> Target<'a> {
-    fn create(plan: &'a RepairPlan) -> io::Result<Self> {
-        let SegmentVerifier {
-            storage,
-            dir,
-            base_offset,
-            ..
-        } = &plan.verifier;
-        remove_cleaned(&**storage, dir, *base_offset)?;
-        let mut segment = LogSegment::new(Arc::clone(dir), *base_offset, 0);
-        segment.start_empty();
-        let (aborted, producers) = match &plan.aborts {
-            Aborts::Kept(aborted) => (aborted.clone(), None),
-            Aborts::Replayed(producers) => (Vec::new(), Some(producers.clone())),
-        };
-        Ok(Self {
-            plan,
-            file: storage.open(&segment.path(&format!(".log{CLEANED}")), OpenMode::Create)?,
-            segment,
-            buffer: Vec::new(),
-            written: 0,
-            aborted,
-            producers,
-        })
-    }
-
-    fn add(&mut self, piece: Piece, repaired: &mut Repaired) -> io::Result<()> {
-        match piece {
-            Piece::Batches(batches) => batches.iter().try_for_each(|batch| self.append(batch))?,
-            Piece::Deleted(log_start) => repaired.log_start = Some(log_start),
-            Piece::Gap(offsets) => {
-                let file = self.segment.path(".log");
-                repaired.has_accepted_gap = true;
-                dohle_base::warn!(file = %file.display(), first = offsets.start.0, last = offsets.end.0 - 1, "no replica has these offsets; assuming that compaction or retention removed them");
-                if offsets.start <= repaired.log_start.unwrap_or(self.plan.log_start) {
-                    repaired.log_start = Some(offsets.end);
-                }
-            }
-            Piece::Skipped(offsets) => {
-                let epoch = self.plan.epochs.epoch_of(offsets.start);
-                self.append(&empty_batch(
-                    &offsets,
-                    epoch.unwrap_or(LeaderEpoch::UNKNOWN),
-                ))?;
-                repaired.skipped.push(offsets);
-            }
-            Piece::StillDamaged(bytes, end, checksum) => self.keep_damaged(bytes, end, checksum)?,
-        }
-        Ok(())
-    }
-
-    fn append(&mut self, batch: &[u8]) -> io::Result<()> {
-        let header = BatchHeader::parse(batch).map_err(invalid)?;
-        if let Some(producers) = &mut self.producers {
-            let marker = marker_of(&header, batch).map_err(invalid)?;
-            self.aborted
-                .extend(record_producer(producers, &header, marker));
-        }
-        self.write(batch)?;
-        self.segment.record(&header, self.plan.index_interval);
-        Ok(())
-    }
-
-    /// Copies what exists of the damaged bytes. Unreadable pages become zeroes.
-    fn keep_damaged(
-        &mut self,
-        bytes: Range<u32>,
-        end: Offset,
-        checksum: Option<u32>,
-    ) -> io::Result<()> {
-        let mut window = Window::new(Some(&*self.plan.file), bytes.end, CHUNK_BYTES)?;
-        let kept = bytes.start..window.end().max(bytes.start);
-        for position in kept.clone().step_by(PAGE_BYTES as usize) {
-            let len = PAGE_BYTES.min(kept.end - position);
-            let zeroes = [0; PAGE_BYTES as usize];
-            self.write(
-                window
-                    .bytes(position, len)?
-                    .or(zeroes.get(..len as usize))
-                    .unwrap_or_default(),
-            )?;
-        }
-        self.segment.record_block(Block {
-            end: Point {
-                position: self.segment.size() + (kept.end - kept.start),
-                offset: end,
-            },
-            state: BlockState::Damaged(checksum.filter(|_| kept == bytes)),
-        });
-        Ok(())
-    }
-
-    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.written + (self.buffer.len() + bytes.len()) as u64 > i32::MAX as u64 {
-            return Err(io::Error::other("the repaired segment would exceed 2 GiB"));
-        }
-        self.buffer.extend_from_slice(bytes);
-        match self.buffer.len() >= WRITE_BYTES {
-            true => self.drain(),
-            false => Ok(()),
-        }
-    }
-
-    fn drain(&mut self) -> io::Result<()> {
-        self.file
-            .write_at(&mut [IoSlice::new(&self.buffer)], self.written)?;
-        self.written += self.buffer.len() as u64;
-        self.buffer.clear();
-        Ok(())
-    }
-
-    /// Returns when all files are durable.
-    fn finish(mut self, can_index: bool) -> io::Result<CleanedSegment> {
-        let storage = &*self.plan.verifier.storage;
-        self.drain()?;
-        // Records without timestamps are as old as their file.
-        if let Some(at) = self.plan.last_written {
-            self.file.set_modified(at)?;
-        }
-        let (mut index, path) = (
-            TransactionIndex::default(),
-            self.segment.path(&format!(".txnindex{CLEANED}")),
-        );
-        for aborted in self.aborted {
-            index.append(storage, &path, aborted)?;
-        }
-        self.segment.set_transaction_index(index);
-        if !can_index {
-            self.segment.mark_aborted_incomplete();
-        }
-        for file in self
-            .segment
-            .retire_as(storage, CLEANED)?
-            .iter()
-            .chain([&self.file])
-        {
-            file.sync_data()?;
-        }
-        Ok(CleanedSegment {
-            replaced: vec![(self.segment.base_offset(), self.plan.blocks.end().position)],
-            segment: self.segment,
-        })
-    }
-}
-
-/// A batch without records, as compaction leaves them. Consumers move past its offsets, and other replicas copy it.
-fn empty_batch(offsets: &Range<Offset>, leader_epoch: LeaderEpoch) -> [u8; HEADER_BYTES] {
-    let mut header = BatchHeader {
-        base_offset: offsets.start,
-        batch_length: (HEADER_BYTES - LOG_OVERHEAD) as i32,
-        leader_epoch,
-        magic: MAGIC,
-        crc: 0,
-        attributes: 0,
-        last_offset_delta: i32::try_from(offsets.end.0 - offsets.start.0 - 1).unwrap_or(i32::MAX),
-        base_timestamp: TimestampMs::NONE,
-        max_timestamp: TimestampMs::NONE,
-        producer_id: ProducerId::NONE,
-        producer_epoch: ProducerEpoch::NONE,
-        base_sequence: NO_SEQUENCE,
-        records_count: 0,
-    };
-    header.crc = compute_crc(&header.to_bytes()).unwrap_or(0);
-    header.to_bytes()
 }

@@ -8,8 +8,11 @@ use std::io;
 use bytes::Bytes;
 
 use super::blocks::{Block, Blocks, Point, add_to_checksum};
+use super::lost_range::MAX_MARKER_BYTES;
+use super::replica_reader::{Found, ReplicaReader};
 use super::scan::{Depth, FoundBatch, Unchecked, scan_unchecked};
 use super::window::{CHUNK_BYTES, Window};
+use crate::partition::append_as_leader::marker_of;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::segment::transaction_index::AbortedTxn;
 use dohle_base::disk::storage::File;
@@ -63,8 +66,8 @@ pub enum ReplicaAnswer {
 /// What the other replicas have to offer at one offset.
 #[derive(Debug)]
 pub(super) enum Offer {
-    /// Verified batches, and the offset up to which they are complete. There are none if compaction has removed them all.
-    Batches(Vec<Bytes>, Offset),
+    /// One replica's verified batches, and the offset up to which they are complete. There are none if compaction has removed them all.
+    Batches(NodeId, Vec<Bytes>, Offset),
     /// Retention or DeleteRecords has removed everything below this offset.
     Deleted(Offset),
     /// A suspected gap is no loss up to this offset.
@@ -104,7 +107,7 @@ impl Replicas<'_> {
                 ReplicaAnswer::Records { records, aborted } => {
                     match self.accept(&records, aborted, (from, wanted, end)) {
                         Some((batches, next)) if !batches.is_empty() || self.is_compacted => {
-                            return Offer::Batches(batches, next);
+                            return Offer::Batches(replica, batches, next);
                         }
                         Some((_, next)) => {
                             (until, is_gap) = (until.min(next), true);
@@ -147,6 +150,34 @@ impl Replicas<'_> {
                 is_final,
             },
         }
+    }
+
+    /// The very batches of a damaged block of a compacted log, if a replica has them.
+    pub fn exact_copy(&mut self, start: Point, block: Block) -> Option<Vec<Bytes>> {
+        let len = (block.end.position - start.position) as usize;
+        if !self.is_compacted || len == 0 {
+            return None;
+        }
+        for replica in self.source.replicas() {
+            let mut reader = ReplicaReader::new(self.source, replica, self.epochs);
+            let (mut batches, mut size, mut checksum) = (Vec::new(), 0, 0);
+            let mut next = start.offset;
+            while size < len && !self.shortfall.unreachable.contains(&replica) {
+                match reader.seek(next) {
+                    Found::Batch(header, batch) => {
+                        (next, size) = (header.next_offset(), size + batch.len());
+                        checksum = add_to_checksum(checksum, &header);
+                        batches.push(batch);
+                    }
+                    Found::Unreachable => drop(self.shortfall.unreachable.insert(replica)),
+                    Found::Unknown(_) | Found::End => break,
+                }
+            }
+            if size == len && Some(checksum) == block.checksum() {
+                return Some(batches);
+            }
+        }
+        None
     }
 
     /// The leading batches that fit into the damaged range, and the offset up to which they are complete. `None` if the first does not fit.
@@ -272,6 +303,36 @@ pub(super) fn relabel(
     Ok(fits
         .then_some(batches)
         .filter(|batches| !batches.is_empty()))
+}
+
+/// The transaction marker between two points, if one of its bytes is wrong. In a batch this short, the CRC identifies the byte.
+pub(super) fn correct_marker(
+    file: &dyn File,
+    start: Point,
+    end: Point,
+) -> io::Result<Option<Bytes>> {
+    let len = end.position.saturating_sub(start.position);
+    if len > MAX_MARKER_BYTES {
+        return Ok(None);
+    }
+    let mut window = Window::new(Some(file), end.position, len)?;
+    let damaged = window.bytes(start.position, len)?.unwrap_or_default();
+    let is_marker = |batch: &Vec<u8>| {
+        verify_crc(batch)
+            && BatchHeader::parse(batch).is_ok_and(|header| {
+                header.size_in_bytes() == batch.len()
+                    && (start.offset..end.offset).contains(&header.base_offset)
+                    && matches!(marker_of(&header, batch), Ok(Some(_)))
+            })
+    };
+    let mut candidates = (MAGIC_POSITION + 1..damaged.len()).flat_map(|at| {
+        (1..=u8::MAX).filter_map(move |error| {
+            let mut batch = damaged.to_vec();
+            *batch.get_mut(at)? ^= error;
+            Some(batch)
+        })
+    });
+    Ok(candidates.find(is_marker).map(Bytes::from))
 }
 
 /// The first batch by its own length, or all of `bytes` as one batch whose length or magic byte is damaged.

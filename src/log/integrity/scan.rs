@@ -18,6 +18,7 @@ use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES};
 /// The disk reads the pages of such a batch anyway when its neighbours' headers are read.
 const SMALL_BATCH_BYTES: u32 = PAGE_BYTES;
 const SECTOR_BYTES: u32 = 512;
+const BASE_OFFSET_BYTES: u32 = 8;
 
 /// Which batches have their CRC checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -287,6 +288,7 @@ fn divide(
         };
         let is_rejected = std::mem::replace(&mut is_suspect, order == Order::Ambiguous)
             || order != Order::Right
+            || batch.position > expected.position && may_be_zeroed(stretch, batch, next)
             || is_epoch_outlier(stretch, previous_epoch, batch, next);
         if is_rejected {
             let follows = batch.position == expected.position;
@@ -325,6 +327,13 @@ fn divide(
         blocks: blocks.into_list(),
         batches: sound,
     }
+}
+
+/// Whether the damaged sector before `batch` ends inside its base offset, and nothing confirms that offset.
+fn may_be_zeroed(stretch: &Unchecked<'_>, batch: &FoundBatch, next: Option<&FoundBatch>) -> bool {
+    let following = next.map_or(stretch.end.offset, |next| next.header.base_offset);
+    SECTOR_BYTES - batch.position % SECTOR_BYTES <= BASE_OFFSET_BYTES
+        && batch.header.next_offset() != following
 }
 
 fn damaged_until(position: u32, offset: Offset) -> Block {

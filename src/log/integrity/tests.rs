@@ -1,5 +1,8 @@
 //! Damages every file of a log in many ways, and checks what is read before and after a repair.
 
+mod compaction;
+mod transactions;
+
 use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::ops::Range;
@@ -8,9 +11,10 @@ use std::sync::Arc;
 
 use super::manifest::Manifest;
 use super::manifest_file::{MANIFEST, NEXT_MANIFEST};
-use super::{DamagedRange, ReplicaAnswer, ReplicaSource};
+use super::{DamagedRange, ReplicaAnswer, ReplicaSource, Skip};
 use crate::cleaner::Cleaner;
-use crate::test_log::{DIR, batch, clean, config, flush, open_log, read_bytes};
+use crate::partition::append_as_leader::marker_of;
+use crate::test_log::{DIR, append, batch, clean, config, flush, open_log, read_bytes};
 use crate::test_txn::{txn_batch, txn_marker};
 use crate::{AppendOrigin, LogConfig, PartitionLog, ReadError, open};
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
@@ -193,10 +197,56 @@ fn readable(log: &PartitionLog) -> BTreeMap<i64, Vec<u8>> {
     found
 }
 
+/// The data batches that a `read_committed` consumer keeps. Like Kafka's, it drops a producer's batches until it reads an abort marker.
+fn committed(log: &PartitionLog) -> Vec<Vec<u8>> {
+    let mut aborted = log
+        .collect_aborted(Offset::ZERO, log.log_end_offset())
+        .unwrap();
+    let (mut dropping, mut kept) = (std::collections::HashSet::new(), Vec::new());
+    for batch in readable(log).into_values() {
+        let header = BatchHeader::parse(&batch).unwrap();
+        let begun = aborted.extract_if(.., |txn| txn.first_offset <= header.last_offset());
+        dropping.extend(begun.map(|txn| txn.producer_id));
+        if header.is_control() {
+            if marker_of(&header, &batch)
+                .unwrap()
+                .is_some_and(|one| !one.committed)
+            {
+                dropping.remove(&header.producer_id);
+            }
+        } else if !header.is_transactional() || !dropping.contains(&header.producer_id) {
+            kept.push(batch);
+        }
+    }
+    kept
+}
+
+/// A new replica that has fetched the whole log.
+fn copy_of(log: &PartitionLog) -> PartitionLog {
+    let mut copy = crate::test_log::log(&storage_with(&Files::new()), log.config().clone());
+    for batch in readable(log).values() {
+        copy.append_as_follower(batch, LeaderEpoch(9), TimestampMs(0))
+            .unwrap();
+    }
+    copy
+}
+
 fn repair(
     log: &mut PartitionLog,
     others: &Others<'_>,
     skip: Option<&Range<Offset>>,
+) -> Option<Shortfall> {
+    let skip = skip.map(|offsets| Skip {
+        offsets: offsets.clone(),
+        undecided: None,
+    });
+    repair_or_skip(log, others, skip.as_ref())
+}
+
+fn repair_or_skip(
+    log: &mut PartitionLog,
+    others: &Others<'_>,
+    skip: Option<&Skip>,
 ) -> Option<Shortfall> {
     log.scrub_now().unwrap();
     let mut shortfall = None;
@@ -204,16 +254,9 @@ fn repair(
         log.prepare_repair(damaged.base_offset).unwrap();
         flush(log);
         let end = log.log_end_offset();
-        let plan = log.begin_repair(damaged.base_offset, end).unwrap().unwrap();
-        let repaired = plan.run(others, skip).unwrap();
-        if let Some(log_start) = repaired.log_start {
-            log.delete_records_before(log_start).unwrap();
-        }
-        if let Some(segment) = repaired.segment {
-            let old = log.swap_cleaned(segment, TimestampMs(0)).unwrap();
-            log.storage.sync_dir(&log.dir).unwrap();
-            old.remove(&*log.storage).unwrap();
-        }
+        let plan = log.begin_repair(damaged.base_offset, end, skip);
+        let plan = plan.unwrap().unwrap();
+        let repaired = plan.run(others, &mut |new| log.swap_now(new)).unwrap();
         log.end_repair();
         shortfall = shortfall.or(repaired.shortfall);
     }
@@ -917,6 +960,32 @@ fn a_compacted_segment_is_repaired_from_a_replica_that_has_not_compacted_yet() {
             );
         } else if !header.is_transactional() {
             assert_eq!(bytes, original[&offset]);
+        }
+    }
+}
+
+#[test]
+fn a_new_log_has_a_manifest_after_its_first_flush() {
+    let storage = storage_with(&Files::new());
+    let mut log = opened(&storage, config(), Stop::CrashBeforeCheckpoint);
+    append(&mut log, &batch(1, 3, 10));
+    flush(&mut log);
+    let files = files_of(&*storage);
+    let storage = storage_with(&Harm::Remove.apply(&files, &segments(&files)[0]));
+    let log = opened(&storage, config(), Stop::CrashBeforeCheckpoint);
+    assert_eq!((log.log_end_offset(), log.damage().len()), (Offset(3), 1));
+}
+
+#[test]
+fn closed_segments_above_the_recovery_point_are_repaired_if_the_manifest_is_lost() {
+    let stop = Stop::CrashBeforeCheckpoint;
+    let files = without_manifest(fixture(stop));
+    for name in &segments(&files)[..3] {
+        let len = files[name].len();
+        let harms = [0, 1, len - 1].map(Harm::Truncate).into_iter();
+        for harm in harms.chain([Harm::Zero(512), Harm::Flip(len - 3, 0), Harm::Remove]) {
+            println!("{name} {harm:?}");
+            heals(&files, &harm.apply(&files, name), stop);
         }
     }
 }

@@ -425,6 +425,7 @@ impl PartitionLog {
         if let Some(snapshot) = self.write_producer_snapshot()? {
             self.unsynced.push(snapshot);
         }
+        self.ensure_manifest_file()?;
         self.start_segment(base_offset)?;
         self.manifest.is_stale = true;
         let at = self.segments.len().saturating_sub(2);

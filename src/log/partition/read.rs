@@ -127,7 +127,11 @@ impl PartitionLog {
             let guard = self.guard(segment, reads);
             guard.require_aborted()?;
             let found = guard.reader.collect_aborted(from, to)?;
-            aborted.extend(found.aborted);
+            if found.aborted.iter().any(AbortedTxn::is_undecided) {
+                return Err(segment.index_damage(".txnindex").into());
+            }
+            let real = found.aborted.into_iter();
+            aborted.extend(real.filter(|txn| !txn.is_placeholder()));
             if found.complete {
                 break;
             }

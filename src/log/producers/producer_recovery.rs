@@ -13,6 +13,7 @@ use std::sync::Arc;
 use super::producer_snapshot;
 use super::producer_state_manager::{ProducerBatch, ProducerStateManager};
 use crate::directory::checkpoint::{SmallFile, read_small_file};
+use crate::integrity::lost_range::LostRange;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::partition_log::{PartitionLog, remove_files};
 use crate::segment::log_segment::{LogSegment, Walked, file_name};
@@ -77,7 +78,7 @@ impl<'a> ProducerSnapshots<'a> {
     }
 
     /// The newest readable one that is not beyond an offset, and the offset it stands for.
-    fn load(&self, up_to: Offset) -> io::Result<Option<(ProducerStateManager, Offset)>> {
+    pub fn load(&self, up_to: Offset) -> io::Result<Option<(ProducerStateManager, Offset)>> {
         let usable = |offset: &&Offset| **offset <= up_to;
         for offset in self.offsets.iter().rev().filter(usable) {
             let path = snapshot_path(self.dir, *offset);
@@ -121,11 +122,14 @@ pub(crate) struct Replayed {
 }
 
 impl Replayed {
-    pub(crate) fn on_damage(&mut self, first: Offset) {
+    /// Returns the range's entries for the transaction index. `index` has the segment's previous entries.
+    pub(crate) fn on_damage(&mut self, lost: &LostRange, index: &[AbortedTxn]) -> Vec<AbortedTxn> {
+        let first = lost.offsets.start;
         // The marker of any open transaction may be among the damaged batches.
         let open = self.state.first_undecided_offset();
         self.unknown_from
             .get_or_insert(open.map_or(first, |open| open.min(first)));
+        lost.replay(&mut self.state, index)
     }
 
     /// Records the batches of one segment within a range of offsets, and returns the transactions that they abort.
@@ -138,7 +142,11 @@ impl Replayed {
         let (mut remaining, mut aborted) = (offsets.clone(), Vec::new());
         while let Some(step) = segment.walk(sources.storage, sources.epochs, &mut remaining)? {
             match step {
-                Walked::Damage(first) => self.on_damage(first),
+                Walked::Damage(start, end) => {
+                    let lost = LostRange::read(&*segment.file(sources.storage)?, start, end)?;
+                    let index = segment.verified_aborted(sources.storage)?;
+                    aborted.extend(self.on_damage(&lost, &index.unwrap_or_default()));
+                }
                 Walked::Batches(batches) => {
                     let wanted = batches.iter().filter(|one| {
                         one.header.last_offset() >= offsets.start
@@ -233,6 +241,18 @@ impl PartitionLog {
     /// Whether damage has kept batches out of the producer state. Appends could then miss a duplicate.
     pub fn are_producers_unknown(&self) -> bool {
         self.producers_unknown_from.is_some()
+    }
+
+    /// Makes `restore_producers` replay the log from the segment at `base_offset` on. Transactions from `unknown_from` on may be affected.
+    pub(crate) fn forget_producers(
+        &mut self,
+        base_offset: Offset,
+        unknown_from: Offset,
+    ) -> io::Result<()> {
+        let earlier = self.producers_unknown_from.unwrap_or(unknown_from);
+        self.producers_unknown_from = Some(earlier.min(unknown_from));
+        self.snapshot_offset = None;
+        ProducerSnapshots::find(&*self.storage, &self.dir)?.remove_beyond(base_offset)
     }
 
     /// Rebuilds the producers and transaction indexes that damage has left incomplete, once that damage is gone. With `despite_damage`

@@ -309,6 +309,40 @@ impl ProducerStateManager {
         }
     }
 
+    /// The first offset and producer of each open transaction, oldest first.
+    pub(crate) fn open_transactions(&self) -> Vec<(Offset, ProducerId)> {
+        self.ongoing.iter().map(|(at, id)| (*at, *id)).collect()
+    }
+
+    /// Ends a transaction whose marker is damaged.
+    pub(crate) fn end_transaction(&mut self, producer: ProducerId) {
+        let entry = self.producers.get_mut(&producer);
+        if let Some(first) = entry.and_then(|entry| entry.current_txn_first_offset.take()) {
+            self.ongoing.remove(&first);
+        }
+    }
+
+    /// Records the sequence numbers of a damaged batch, if they continue those of its producer. No other field is believed.
+    pub(crate) fn record_if_next(&mut self, header: &BatchHeader) {
+        let Some(entry) = self.producers.get(&header.producer_id) else {
+            return;
+        };
+        let is_next = entry.epoch == header.producer_epoch && entry.check_sequence(header).is_ok();
+        if is_next && header.records_count.checked_sub(1) == Some(header.last_offset_delta) {
+            let header = BatchHeader {
+                attributes: 0,
+                max_timestamp: entry.last_timestamp,
+                ..*header
+            };
+            self.update(&ProducerBatch {
+                header: &header,
+                base_offset: header.base_offset,
+                last_offset: header.last_offset(),
+                marker: None,
+            });
+        }
+    }
+
     /// Forgets who has been silent for long, but nobody with a transaction open.
     pub fn expire(&mut self, silent_since: TimestampMs) {
         self.producers.retain(|_, entry| {

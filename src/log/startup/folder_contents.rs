@@ -34,6 +34,8 @@ pub(crate) struct FolderContents<'a> {
     /// The manifest is damaged, or does not list every closed segment as it is.
     pub(crate) is_manifest_stale: bool,
     pub(crate) log_start: Offset,
+    /// Below this offset, missing or invalid bytes are damage and not an unfinished write. See `find_durable_end`.
+    pub(crate) durable_end: Offset,
     /// The log is not known to be compacted, so a gap between offsets is suspicious.
     pub(crate) is_dense: bool,
     pub(crate) checkpointed_epochs: Vec<(LeaderEpoch, Offset)>,
@@ -76,6 +78,7 @@ impl<'a> FolderContents<'a> {
             has_manifest_file,
             is_manifest_stale: has_manifest_file,
             log_start: open.log_start,
+            durable_end: open.recovery_point,
             is_dense,
             checkpointed_epochs: checkpoint::read_epochs(
                 storage,
@@ -89,6 +92,7 @@ impl<'a> FolderContents<'a> {
         if open.clean {
             contents.remove_empty_beyond(storage, open.recovery_point)?;
         }
+        contents.find_durable_end(open);
         contents.add_unlisted_losses(dir, &entries, open);
         leftovers.extend(contents.adopt_indexes(dir, &entries));
         remove_files(storage, &leftovers)?;
@@ -102,6 +106,18 @@ impl<'a> FolderContents<'a> {
             closed.any(|segment| segment.size() > 0 && contents.summary_of(segment).is_none());
         contents.is_manifest_stale |= is_unlisted;
         Ok(contents)
+    }
+
+    /// The recovery point can be a minute old, so only the manifest knows which closed segments were flushed. If it is lost, all of them
+    /// may hold acknowledged records.
+    fn find_durable_end(&mut self, open: &OpenLog) {
+        let is_lost = !self.has_manifest_file && open.has_journal && self.is_dense;
+        let last = self.segments.iter().rfind(|segment| segment.size() > 0);
+        let end = match &self.manifest {
+            Some(manifest) => Some(manifest.end()),
+            None => last.filter(|_| is_lost).map(LogSegment::base_offset),
+        };
+        self.durable_end = self.durable_end.max(end.unwrap_or_default());
     }
 
     fn index_of(&self, base_offset: Offset) -> Result<usize, usize> {

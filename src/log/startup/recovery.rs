@@ -214,6 +214,7 @@ impl<'a> Opening<'a> {
             .get(first)
             .map_or(Offset::ZERO, LogSegment::base_offset);
         self.check_segments(first, from)?;
+        let confirmed = self.confirmed_producers(first)?;
         let mut recovery = Recovery {
             storage: self.storage,
             dir: self.dir,
@@ -221,6 +222,9 @@ impl<'a> Opening<'a> {
             recorded_epochs: &self.epochs,
             epochs: self.epochs.clone(),
             producers: Replayed::default(),
+            durable_end: self.contents.durable_end,
+            confirmed,
+            old_index: Vec::new(),
             last_epoch: None,
             last_end: None,
             is_dense: self.contents.is_dense,
@@ -237,6 +241,23 @@ impl<'a> Opening<'a> {
         self.epochs = epochs;
         self.contents.snapshots = ProducerSnapshots::find(self.storage, self.dir)?;
         Ok((end, producers))
+    }
+
+    /// The producers at the end of a segment that the manifest lists completely, if its snapshot and transaction index are intact.
+    fn confirmed_producers(&mut self, at: usize) -> io::Result<Option<ProducerStateManager>> {
+        let contents = &mut self.contents;
+        let next = contents.segments.get(at + 1).map(LogSegment::base_offset);
+        let summary = contents.segments.get(at);
+        let summary = summary.and_then(|segment| contents.summary_of(segment));
+        let Some((summary, segment)) = summary.zip(contents.segments.get_mut(at)) else {
+            return Ok(None);
+        };
+        let end = next.unwrap_or(segment.state().blocks.end().offset);
+        if !segment.adopt_aborted(self.storage, Some(&summary), end)? {
+            return Ok(None);
+        }
+        let snapshot = contents.snapshots.load(end)?;
+        Ok(snapshot.and_then(|(producers, offset)| (offset == end).then_some(producers)))
     }
 
     /// Rebuilds what is missing or damaged beside the first `count` segments, which end at `end`.

@@ -9,13 +9,17 @@ use std::path::Path;
 
 use super::recovery::OpenLog;
 use crate::integrity::blocks::{Block, Point};
+use crate::integrity::lost_range::LostRange;
 use crate::integrity::scan::{Depth, FoundBatch, Unchecked, looks_torn, scan_unchecked};
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::partition_log::remove_files;
 use crate::producers::producer_recovery::{
     ProducerSnapshots, Replayed, Sources, record_producer, snapshot_path, write_snapshot,
 };
+use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::segment::log_segment::{LARGEST_RELATIVE_OFFSET, LogSegment, Walked};
+use crate::segment::transaction_index::AbortedTxn;
+use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::{File, Storage};
 use dohle_base::types::{LeaderEpoch, Offset};
 
@@ -30,11 +34,17 @@ pub(crate) struct Recovery<'a> {
     pub(crate) storage: &'a dyn Storage,
     pub(crate) dir: &'a Path,
     pub(crate) open: &'a OpenLog,
+    /// See `FolderContents::durable_end`.
+    pub(crate) durable_end: Offset,
     /// As the manifest and the checkpoint have them.
     pub(crate) recorded_epochs: &'a LeaderEpochCache,
     pub(crate) epochs: LeaderEpochCache,
     /// As of the batch that is being read.
     pub(crate) producers: Replayed,
+    /// The producers at the end of the first segment to be read, if the manifest confirms that segment's transaction index.
+    pub(crate) confirmed: Option<ProducerStateManager>,
+    /// The entries that the current segment's transaction index had. They are the only trace of a damaged marker.
+    pub(crate) old_index: Vec<AbortedTxn>,
     pub(crate) last_epoch: Option<LeaderEpoch>,
     /// The end of the last batch. `None` at the start and after damage.
     pub(crate) last_end: Option<Offset>,
@@ -51,7 +61,6 @@ impl Recovery<'_> {
         first: usize,
         found: &mut ProducerSnapshots<'_>,
     ) -> io::Result<Offset> {
-        let recovery_point = self.open.recovery_point;
         let from = segments
             .get(first)
             .map_or(Offset::ZERO, LogSegment::base_offset);
@@ -77,8 +86,11 @@ impl Recovery<'_> {
             // reach so far. Kafka compacts above the recovery point, too.
             let by_kafka = self.open.config.cleanup_policy.compact && !self.open.has_journal;
             let could_reach = base_offset.0.saturating_sub(before.0) - 1 <= LARGEST_RELATIVE_OFFSET;
-            let is_gap =
-                base_offset > end && base_offset > recovery_point && could_reach && !by_kafka;
+            let durable = match self.is_dense {
+                true => self.durable_end,
+                false => self.open.recovery_point,
+            };
+            let is_gap = base_offset > end && base_offset > durable && could_reach && !by_kafka;
             before = base_offset;
             if at > first && (base_offset < end || is_gap) {
                 break;
@@ -112,14 +124,27 @@ impl Recovery<'_> {
         segment.start_empty();
         segment.set_lacks_indexes(false);
         segment.suspect_reserve();
+        self.old_index = match segment.aborted(self.storage) {
+            Err(error) if is_damage(&error) => Vec::new(),
+            entries => entries?,
+        };
         segment.reset_aborted(self.storage)?;
+        let unknown_before = self.producers.unknown_from;
         let (mut listed, damaged_index) = (segment.all_offsets(), segment.state().damaged_index);
         while let Some(step) = segment.walk(self.storage, self.recorded_epochs, &mut listed)? {
             match step {
                 Walked::Batches(batches) => batches
                     .iter()
                     .try_for_each(|batch| self.record(segment, batch))?,
-                Walked::Damage(first) => self.on_damage(first),
+                Walked::Damage(start, end) => self.on_damage(segment, start, end)?,
+            }
+        }
+        let has_damage = segment.state().blocks.has_damage();
+        if let Some(confirmed) = self.confirmed.take().filter(|_| has_damage) {
+            (self.producers.state, self.producers.unknown_from) = (confirmed, unknown_before);
+            segment.reset_aborted(self.storage)?;
+            for aborted in &self.old_index {
+                segment.record_aborted(self.storage, *aborted)?;
             }
         }
         // The walk has compared the batches with an index that it was still rebuilding.
@@ -127,15 +152,18 @@ impl Recovery<'_> {
         segment.keep_largest(known_largest);
         let is_unlisted = segment.state().blocks.end().position < segment.size();
         let is_whole = self.recover_unlisted(segment, next_base)?;
-        let end = segment.state().blocks.end().offset;
-        if let Some(next) =
-            next_base.filter(|next| end < *next && *next <= self.open.recovery_point)
+        let end = segment.state().blocks.end();
+        if let Some(next) = next_base.filter(|next| end.offset < *next && *next <= self.durable_end)
             && is_whole
             && is_unlisted
             && self.is_dense
         {
             segment.suspect_gap_until(next);
-            self.on_damage(end);
+            let gap_end = Point {
+                offset: next,
+                ..end
+            };
+            self.on_damage(segment, end, gap_end)?;
         }
         if !is_whole {
             let valid = segment.state().blocks.end().position;
@@ -159,7 +187,7 @@ impl Recovery<'_> {
         let end = Point {
             position: segment.size(),
             offset: next_base
-                .filter(|next| *next <= recovery_point)
+                .filter(|next| *next <= self.durable_end)
                 .unwrap_or(Offset(i64::MAX)),
         };
         loop {
@@ -187,7 +215,7 @@ impl Recovery<'_> {
                         return Ok(false);
                     };
                     block.end.offset = offset;
-                    self.on_damage(start.offset);
+                    self.on_damage(segment, start, block.end)?;
                 }
                 while let Some(batch) = batches.next_if(|batch| batch.end() <= block.end.position) {
                     self.record(segment, batch)?;
@@ -205,11 +233,10 @@ impl Recovery<'_> {
         start: Point,
         block: Block,
     ) -> io::Result<Option<Offset>> {
-        let recovery_point = self.open.recovery_point;
         let is_open_ended = block.end.offset == Offset(i64::MAX);
-        if start.offset < recovery_point {
+        if start.offset < self.durable_end {
             return Ok(Some(if is_open_ended {
-                recovery_point
+                self.durable_end
             } else {
                 block.end.offset
             }));
@@ -218,9 +245,13 @@ impl Recovery<'_> {
         Ok((!is_unfinished).then_some(block.end.offset))
     }
 
-    fn on_damage(&mut self, first: Offset) {
-        self.producers.on_damage(first);
+    fn on_damage(&mut self, segment: &mut LogSegment, start: Point, end: Point) -> io::Result<()> {
+        let lost = LostRange::read(&*segment.file(self.storage)?, start, end)?;
+        for aborted in self.producers.on_damage(&lost, &self.old_index) {
+            segment.record_aborted(self.storage, aborted)?;
+        }
         self.last_end = None;
+        Ok(())
     }
 
     fn record(&mut self, segment: &mut LogSegment, batch: &FoundBatch) -> io::Result<()> {

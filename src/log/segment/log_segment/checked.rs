@@ -24,8 +24,8 @@ use dohle_base::types::Offset;
 #[derive(Debug)]
 pub(crate) enum Walked {
     Batches(Vec<FoundBatch>),
-    /// Offsets from this one on are damaged.
-    Damage(Offset),
+    /// The start and the end of a damaged block.
+    Damage(Point, Point),
 }
 
 impl LogSegment {
@@ -174,7 +174,7 @@ impl LogSegment {
             };
             if block.is_damaged() {
                 offsets.start = block.end.offset;
-                return Ok(Some(Walked::Damage(start.offset)));
+                return Ok(Some(Walked::Damage(start, block.end)));
             }
             let file = self.file(storage)?;
             let files = SegmentFiles {

@@ -56,11 +56,11 @@ impl FolderContents<'_> {
         if listed_end == Offset::ZERO {
             self.add_lost_beginning(dir, entries, open);
         }
-        let mut next = None;
+        let (mut next, durable_end) = (None, self.durable_end);
         for segment in self.segments.iter_mut().rev() {
             segment.state().is_dense = self.is_dense;
             // Above the recovery point, an empty segment is an unfinished write.
-            let is_durable = |end: &Offset| open.clean || *end <= open.recovery_point;
+            let is_durable = |end: &Offset| open.clean || *end <= durable_end;
             let end = next.replace(segment.base_offset()).filter(is_durable);
             // The cleaner may empty a segment, but then it empties the index too.
             let is_indexed = || {

@@ -14,8 +14,9 @@ use dohle_base::error::ErrorCode;
 use dohle_base::shortfall::Shortfall;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 use dohle_controller::PartitionState;
-use dohle_log::cleaner::{CleanError, CleanedSegment};
-use dohle_log::integrity::{DamagedRange, ReplicaSource};
+use dohle_explain::damage::OBJECT_STORE;
+use dohle_log::cleaner::CleanError;
+use dohle_log::integrity::{DamagedRange, ReplicaSource, Rewritten, Skip, Skipped};
 use dohle_log::{LogManager, ReadError, Reads};
 use dohle_replication::repair::{FollowerAlert, Repair, RepairActions, RepairStatus};
 
@@ -90,7 +91,7 @@ struct Attempt {
     shortfall: Option<Shortfall>,
     /// A segment was not ready, or has changed meanwhile.
     is_incomplete: bool,
-    skipped: Vec<Range<Offset>>,
+    skipped: Skipped,
 }
 
 impl State {
@@ -186,7 +187,7 @@ impl Partition {
             .filter(|_| state.usable().is_ok())?;
         Some(DamageReport {
             ranges: damage.ranges.clone(),
-            status: damage.repair.status(),
+            status: damage.repair.reported_status(),
         })
     }
 
@@ -298,8 +299,8 @@ impl Partition {
         self: &Arc<Self>,
         logs: &LogManager,
         source: &dyn ReplicaSource,
-        skip: Option<&Range<Offset>>,
-    ) -> io::Result<Vec<Range<Offset>>> {
+        skip: Option<&Skip>,
+    ) -> io::Result<Skipped> {
         // Until the manifest has the damage, a restart would have to find it again.
         self.update_manifest();
         let mut attempt = Attempt::default();
@@ -307,7 +308,7 @@ impl Partition {
         let result = damaged.iter().try_for_each(|segment| {
             self.repair_segment(logs, source, (segment.base_offset, skip), &mut attempt)
         });
-        let result = result.and_then(|()| self.end_attempt(&attempt, skip.is_some()));
+        let result = result.and_then(|()| self.end_attempt(&attempt));
         self.update_manifest();
         let mut state = self.state.lock();
         self.note_damage(&mut state);
@@ -333,7 +334,7 @@ impl Partition {
         self: &Arc<Self>,
         logs: &LogManager,
         source: &dyn ReplicaSource,
-        (base_offset, skip): (Offset, Option<&Range<Offset>>),
+        (base_offset, skip): (Offset, Option<&Skip>),
         attempt: &mut Attempt,
     ) -> io::Result<()> {
         let is_usable = |state: &State| state.usable().is_ok() && state.check_settled().is_ok();
@@ -350,62 +351,61 @@ impl Partition {
             prepared
                 .filter(|()| is_usable(&state))
                 .map_or(Ok(None), |()| {
-                    state.log.begin_repair(base_offset, high_watermark)
+                    state.log.begin_repair(base_offset, high_watermark, skip)
                 })?
         };
         let Some(plan) = plan else {
             attempt.is_incomplete = true;
             return Ok(());
         };
-        let swapped = plan
-            .run(source, skip)
-            .map_err(CleanError::Disk)
-            .and_then(|repaired| {
-                if let Some(segment) = repaired.segment {
-                    let swapped = self.swap_repaired(logs, segment, repaired.log_start);
-                    if matches!(swapped, Err(CleanError::Aborted | CleanError::Disk(_))) {
-                        plan.discard_copy();
-                    }
-                    swapped?;
-                    let is_complete = repaired.shortfall.is_none() && !repaired.has_accepted_gap;
-                    self.on_repaired(base_offset, &repaired.skipped, is_complete);
-                    attempt.skipped.extend(repaired.skipped);
+        let repaired = plan.run(source, &mut |new| {
+            let base_offset = new.base_offset();
+            self.swap_repaired(logs, new).map_err(|error| {
+                if !matches!(error, CleanError::Broken(_)) {
+                    self.with_log(|log| log.discard_rewritten(base_offset));
                 }
-                if let Some(shortfall) = repaired.shortfall {
-                    attempt.shortfall.get_or_insert_default().add(shortfall);
+                match error {
+                    CleanError::Disk(error) | CleanError::Broken(error) => error,
+                    _ => io::ErrorKind::Interrupted.into(),
                 }
-                Ok(())
-            });
+            })
+        });
         let was_cancelled = self.with_log(|log| {
             let was_cancelled = !log.may_go_on_cleaning();
             log.end_repair();
             was_cancelled
         });
-        match swapped {
-            Ok(()) => {}
-            Err(CleanError::Disk(error) | CleanError::Broken(error))
-                if !was_cancelled && !source.is_cancelled() =>
-            {
-                return Err(error);
+        match repaired {
+            Ok(repaired) => {
+                if repaired.is_rewritten {
+                    let is_complete = repaired.shortfall.is_none() && !repaired.has_accepted_gap;
+                    self.on_repaired(base_offset, &repaired.skipped.offsets, is_complete);
+                }
+                attempt.skipped.offsets.extend(repaired.skipped.offsets);
+                attempt.skipped.undecided.extend(repaired.skipped.undecided);
+                if let Some(shortfall) = repaired.shortfall {
+                    attempt.shortfall.get_or_insert_default().add(shortfall);
+                }
             }
-            Err(_) => attempt.is_incomplete = true,
+            Err(error)
+                if error.kind() == io::ErrorKind::Interrupted
+                    || was_cancelled
+                    || source.is_cancelled() =>
+            {
+                attempt.is_incomplete = true;
+            }
+            Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    fn swap_repaired(
-        &self,
-        logs: &LogManager,
-        segment: CleanedSegment,
-        log_start: Option<Offset>,
-    ) -> Result<(), CleanError> {
-        let update = {
+    fn swap_repaired(&self, logs: &LogManager, new: Rewritten) -> Result<(), CleanError> {
+        let (segment, update) = {
             let mut state = self.state.lock();
-            if let Some(log_start) = log_start.filter(|_| state.log.may_go_on_cleaning()) {
-                state.log.delete_records_before(log_start)?;
-                state.high_watermark = state.high_watermark.max(state.log.log_start_offset());
-            }
-            state.log.announce_swap(&segment)?
+            let segment = state.log.prepare_swap(new)?;
+            state.high_watermark = state.high_watermark.max(state.log.log_start_offset());
+            let update = state.log.announce_swap(&segment)?;
+            (segment, update)
         };
         update.run()?;
         let (doomed, dir) = self.with_log(|log| {
@@ -443,11 +443,12 @@ impl Partition {
     }
 
     /// Rebuilds the producer state if the damage had kept batches out of it.
-    fn end_attempt(self: &Arc<Self>, attempt: &Attempt, is_forced: bool) -> io::Result<()> {
+    fn end_attempt(self: &Arc<Self>, attempt: &Attempt) -> io::Result<()> {
         let mut state = self.state.lock();
         if !state.log.are_producers_unknown() || state.usable().is_err() {
             return Ok(());
         }
+        let is_forced = !attempt.skipped.offsets.is_empty();
         // A follower can wait: its log may yet be truncated or copied again.
         let is_final =
             |shortfall: &Shortfall| shortfall.unreachable.is_empty() && !attempt.is_incomplete;
@@ -484,11 +485,19 @@ impl Partition {
                 dohle_base::warn!(partition = %self, damage, "the batches of another replica do not fit into the damaged range");
             }
             RepairStatus::Waiting(replicas) => {
-                let replicas: Vec<i32> = replicas.iter().map(|node| node.0).collect();
-                dohle_base::warn!(partition = %self, damage, ?replicas, "log repair is waiting for unreachable replicas");
+                let (store, replicas): (Vec<i32>, Vec<i32>) = replicas
+                    .iter()
+                    .map(|node| node.0)
+                    .partition(|id| *id == OBJECT_STORE);
+                if !replicas.is_empty() {
+                    dohle_base::warn!(partition = %self, damage, ?replicas, "log repair is waiting for unreachable replicas");
+                }
+                if !store.is_empty() {
+                    dohle_base::warn!(partition = %self, damage, "log repair is waiting for the object store");
+                }
             }
             RepairStatus::NoCopy => {
-                dohle_base::error!(partition = %self, damage, "no replica has a good copy of the damaged records; restore the file from a backup, or discard the records with `dohle log skip`");
+                dohle_base::error!(partition = %self, damage, "no replica has a good copy of the damaged records; restore the file from a backup, or, if no backup has the records, discard them with `dohle log skip`");
             }
             RepairStatus::Failing(error) => {
                 dohle_base::error!(partition = %self, damage, %error, "log repair failed; retrying")

@@ -330,7 +330,9 @@ impl Partition {
             let range = first.ok_or(FollowError::Stale)?;
             dohle_base::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged range does not match the leader's log; fetching the rest of the log again");
             state.trust.on_discarded(state.log.log_end_offset());
-            Ok(state.log.cut_to(range.first)?)
+            // The leader may have removed tombstones whose records this log still has.
+            let from = if state.config.cleanup_policy.compact { state.log.log_start_offset() } else { range.first };
+            Ok(state.log.cut_to(from)?)
         })
     }
 

@@ -14,8 +14,9 @@ use super::scrubber::{self, PartitionScrub};
 use super::status::damaged_ranges;
 use crate::node::Node;
 use crate::replicas::partition::Partition;
-use dohle_base::types::Offset;
-use dohle_explain::damage::{DamagedFile, JobReport, OffsetRange};
+use dohle_base::types::{Offset, ProducerId};
+use dohle_explain::damage::{DamagedFile, JobReport, OffsetRange, Outcome};
+use dohle_log::integrity::Skip;
 
 pub const MAX_RUNNING_JOBS: usize = 4;
 /// Including the running ones.
@@ -24,12 +25,14 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 /// A skip has no effect while a repair holds the segment.
 const SKIP_ATTEMPTS: usize = 50;
 const SKIP_RETRY_AFTER: Duration = Duration::from_millis(200);
+const LISTED_TRANSACTIONS: usize = 20;
 const STOPPING: &str = "the broker is stopping";
 
 #[derive(Debug)]
 pub enum Task {
     Verify(Vec<Arc<Partition>>),
-    Skip(Arc<Partition>, OffsetRange),
+    /// The outcome is for transactions whose own is unknown.
+    Skip(Arc<Partition>, OffsetRange, Option<Outcome>),
 }
 
 #[derive(Debug)]
@@ -128,8 +131,8 @@ fn run(node: &Node, runtime: &Handle) {
             let spawned = named("log-job").spawn_scoped(scope, move || {
                 own.finish(match task {
                     Task::Verify(partitions) => verify(node, &own, &partitions),
-                    Task::Skip(partition, offsets) => {
-                        skip((node, runtime), &own, &partition, offsets)
+                    Task::Skip(partition, offsets, undecided) => {
+                        skip((node, runtime), &own, &partition, offsets, undecided)
                     }
                 });
             });
@@ -196,22 +199,51 @@ fn verify(node: &Node, job: &Job, partitions: &[Arc<Partition>]) -> Result<(), S
     Ok(())
 }
 
+fn list_transactions(transactions: &[(Offset, ProducerId)]) -> String {
+    let listed = transactions.iter().take(LISTED_TRANSACTIONS);
+    let mut listed: Vec<String> = listed
+        .map(|(first, producer)| format!("producer {producer} from offset {first}"))
+        .collect();
+    if transactions.len() > listed.len() {
+        listed.push(format!("and {} more", transactions.len() - listed.len()));
+    }
+    listed.join(", ")
+}
+
 fn skip(
     (node, runtime): (&Node, &Handle),
     job: &Job,
     partition: &Arc<Partition>,
     offsets: OffsetRange,
+    undecided: Option<Outcome>,
 ) -> Result<(), String> {
-    let range = Offset(offsets.first)..Offset(offsets.last.saturating_add(1));
+    let skip = Skip {
+        offsets: Offset(offsets.first)..Offset(offsets.last.saturating_add(1)),
+        undecided,
+    };
     for _ in 0..SKIP_ATTEMPTS {
-        let skipped = super::repair(node, runtime, partition, Some(&range));
+        let skipped = super::repair(node, runtime, partition, Some(&skip));
         let skipped = skipped
             .map_err(|error| format!("cannot rewrite the segment of {partition}: {error}"))?;
-        let skipped = skipped.iter().map(|range| OffsetRange {
+        let ranges = skipped.offsets.iter().map(|range| OffsetRange {
             first: range.start.0,
             last: range.end.0 - 1,
         });
-        job.report.lock().skipped.extend(skipped);
+        job.report.lock().skipped.extend(ranges);
+        if !skipped.undecided.is_empty() {
+            let transactions = list_transactions(&skipped.undecided);
+            return Err(match undecided {
+                None => format!(
+                    "cannot skip offsets {offsets} of {partition}: they may include the markers of these transactions, whose outcome is unknown: \
+                     {transactions}. Choose the outcome with `--transactions abort` or `--transactions commit`. `dohle transactions list` shows \
+                     the producers"
+                ),
+                Some(_) => format!(
+                    "offsets {offsets} of {partition} were skipped, but had no room for the markers of these transactions: {transactions}. \
+                     Each of them ends with its producer's next marker"
+                ),
+            });
+        }
         if !partition.is_online() {
             return Err(format!(
                 "{partition} is offline or no longer on this broker"

@@ -5,13 +5,13 @@
 
 pub mod jobs;
 mod peers;
+mod remote_tier;
 mod scrub_schedule;
 mod scrubber;
 pub mod status;
 
 use std::collections::HashSet;
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{Scope, ScopedJoinHandle};
@@ -29,6 +29,7 @@ use crate::node::Node;
 use crate::replicas::partition::Partition;
 use crate::replicas::replica_fetcher::ReplicaFetchers;
 use dohle_base::types::Offset;
+use dohle_log::integrity::{Skip, Skipped};
 
 const LOOK_AT_ALL_EVERY: Duration = Duration::from_secs(5);
 const REVIEW_EVERY: Duration = Duration::from_millis(100);
@@ -94,14 +95,14 @@ impl Repairs {
     }
 }
 
-/// Repairs a replica now, and gives up the offsets in `skip` that no reachable replica has. Returns the ranges that were given up.
+/// Repairs a replica now, and gives up the offsets in `skip` that no reachable replica has.
 /// Blocks, so it must not run on a worker of `runtime`.
 pub(crate) fn repair(
     node: &Node,
     runtime: &Handle,
     partition: &Arc<Partition>,
-    skip: Option<&Range<Offset>>,
-) -> io::Result<Vec<Range<Offset>>> {
+    skip: Option<&Skip>,
+) -> io::Result<Skipped> {
     let peers = Peers {
         node,
         runtime,

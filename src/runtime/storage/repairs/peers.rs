@@ -1,4 +1,4 @@
-//! Fetches the batches of a damaged range from the partition's other replicas.
+//! Fetches the batches of a damaged range from the partition's other replicas, and then from its remote tier.
 //!
 //! The request is an ordinary Fetch with `REPAIR_REPLICA_ID`. A broker answers it whether or not it leads, up to its log end. An earlier
 //! release takes it for a consumer's, and answers up to its high watermark.
@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
+use super::remote_tier::{self, REMOTE_TIER};
 use crate::node::Node;
 use crate::replicas::partition::Partition;
 use dohle_base::error::ErrorCode;
@@ -22,7 +23,7 @@ use dohle_protocol::messages::{BrokerId, FetchRequest};
 pub const REPAIR_REPLICA_ID: NodeId = NodeId(-100);
 /// In place of the diverging epoch in the response to a repair fetch: the range is only a suspected gap.
 pub(crate) const SUSPECTED_GAP: LeaderEpoch = LeaderEpoch(-2);
-const FETCH_BYTES: i32 = 4 << 20;
+pub(super) const FETCH_BYTES: i32 = 4 << 20;
 const READ_COMMITTED: i8 = 1;
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
@@ -68,7 +69,7 @@ impl Peers<'_> {
 }
 
 impl ReplicaSource for Peers<'_> {
-    /// The leader first, then the ISR.
+    /// The leader first, then the ISR. The remote tier comes last, because downloads cost money.
     fn replicas(&self) -> Vec<NodeId> {
         let image = self.node.metadata();
         let topic = image.topic_by_id(self.partition.topic_id);
@@ -83,10 +84,14 @@ impl ReplicaSource for Peers<'_> {
             .filter(|node| *node != self.node.id)
             .collect();
         others.sort_by_key(|node| (*node != state.leader, !state.isr.contains(node)));
+        others.extend(self.partition.tier_head().map(|_| REMOTE_TIER));
         others
     }
 
     fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
+        if replica == REMOTE_TIER {
+            return remote_tier::read(self.node, self.partition, offset);
+        }
         let is_up = self
             .node
             .metadata()

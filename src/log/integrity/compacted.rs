@@ -1,0 +1,373 @@
+//! Fits another replica's batches into a compacted log. Replicas compact independently, so their logs cannot simply be spliced.
+//!
+//! * The source may be *behind*: it has records that this log's cleaner has removed, and will not look for again. Their tombstones may have
+//!   expired here. So the source's log is read as far as this one is compacted, and the records that it supersedes are left out.
+//! * The source may be *ahead*: it has removed tombstones and markers from the damaged range, and this log still has the records that they
+//!   refer to. So the earlier records that the source lacks are removed here too, oldest first, and before the repaired segment is swapped in.
+//!
+//! Both rest on the cleaner's order: it removes a record before it removes that record's tombstone or marker. Neither is needed if a
+//! replica has the very batches that the block's checksum describes.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::io;
+use std::ops::Range;
+
+use bytes::Bytes;
+use dohle_base::types::{NodeId, Offset, ProducerId, TimestampMs};
+use dohle_protocol::record_batch::BatchHeader;
+use siphasher::sip128::SipHasher13;
+
+use super::repair_source::ReplicaSource;
+use super::replica_reader::{Found, ReplicaReader};
+use super::scan::Depth;
+use super::stored::{Part, StoredSegment, walk_log};
+use crate::cleaner::retain_records;
+use crate::partition::append_as_leader::marker_of;
+use crate::partition::leader_epoch_cache::LeaderEpochCache;
+use crate::producers::producer_recovery::invalid;
+
+/// Above this number of keys, the damaged range is divided, and the source is read once for each part.
+const MAX_KEYS: usize = if cfg!(test) { 20 } else { 1 << 20 };
+
+/// What the repair of a compacted log needs from that log.
+#[derive(Debug)]
+pub(super) struct CompactedLog {
+    pub segments: Vec<StoredSegment>,
+    pub checkpoint: Offset,
+    /// The last offsets of the batches whose headers must stay: each producer's last batch, and the log's.
+    pub last_batches: HashSet<Offset>,
+}
+
+/// How far the local log is compacted, from the damaged segment on.
+#[derive(Debug)]
+struct Progress {
+    /// The checkpoint, or the end of the last trace of compaction. The checkpoint alone misses an interrupted pass, and a log that was
+    /// copied from a compacted leader.
+    until: Offset,
+    markers: HashSet<Offset>,
+    damaged: Vec<Range<Offset>>,
+}
+
+impl Progress {
+    fn of(log: &CompactedLog, from: Offset) -> io::Result<Self> {
+        let mut progress = Self {
+            until: log.checkpoint,
+            markers: HashSet::new(),
+            damaged: Vec::new(),
+        };
+        let mut next = from;
+        walk_log(&log.segments, from, Depth::HEADERS, &mut |part| {
+            match part {
+                Part::Damage(start, block) => {
+                    progress.damaged.push(start.offset..block.end.offset);
+                    next = block.end.offset;
+                }
+                Part::Batch(batch, _) => {
+                    let header = &batch.header;
+                    if !is_whole(header) || header.delete_horizon().is_some() {
+                        progress.until = progress.until.max(header.next_offset());
+                    } else if header.base_offset > next {
+                        progress.until = progress.until.max(header.base_offset);
+                    }
+                    let marker = batch.marker.map(|_| header.base_offset);
+                    progress.markers.extend(marker);
+                    next = header.next_offset();
+                }
+            }
+            Ok(true)
+        })?;
+        Ok(progress)
+    }
+
+    fn has_removed_marker(&self, offset: Offset) -> bool {
+        offset < self.until
+            && !self.markers.contains(&offset)
+            && !self.damaged.iter().any(|range| range.contains(&offset))
+    }
+}
+
+fn is_whole(header: &BatchHeader) -> bool {
+    header.records_count > header.last_offset_delta
+}
+
+#[derive(Debug, Default)]
+struct OpenTransaction {
+    /// Base offsets, within `Obsolete::offsets`.
+    batches: Vec<Offset>,
+    records: Vec<(u128, Offset)>,
+}
+
+/// The records of one replica, within a range of offsets, that the local cleaner would have removed.
+#[derive(Debug)]
+struct Obsolete {
+    replica: NodeId,
+    offsets: Range<Offset>,
+    hasher: SipHasher13,
+    /// For each key of the range, its last committed record below `Progress::until`.
+    latest: HashMap<u128, Offset>,
+    aborted: HashSet<Offset>,
+    /// Committed batches whose marker has expired locally. Only their tombstones are not superseded.
+    unmarked: HashSet<Offset>,
+    open: HashMap<ProducerId, OpenTransaction>,
+}
+
+impl Obsolete {
+    fn observe(&mut self, header: &BatchHeader, batch: &[u8], local: &Progress) -> io::Result<()> {
+        let offset = header.base_offset;
+        if header.is_control() {
+            let marker = marker_of(header, batch).map_err(invalid)?;
+            let ended = self.open.remove(&header.producer_id).unwrap_or_default();
+            if !marker.is_some_and(|marker| marker.committed) {
+                self.aborted.extend(ended.batches);
+                return Ok(());
+            }
+            self.commit(ended.records);
+            if local.has_removed_marker(offset) {
+                self.unmarked.extend(ended.batches);
+            }
+            return Ok(());
+        }
+        if offset >= local.until {
+            return Ok(());
+        }
+        if self.latest.len() >= MAX_KEYS {
+            self.offsets.end = self.offsets.end.min(offset);
+        }
+        let (is_within, mut records) = (offset < self.offsets.end, Vec::new());
+        retain_records(header, batch, |record| {
+            let key = record.key.filter(|_| record.offset < local.until);
+            records.extend(key.map(|key| (self.hasher.hash(key).as_u128(), record.offset)));
+            true
+        })
+        .map_err(invalid)?;
+        for (key, _) in records.iter().filter(|_| is_within) {
+            self.latest.entry(*key).or_insert(Offset(-1));
+        }
+        if header.is_transactional() {
+            records.retain(|(key, _)| self.latest.contains_key(key));
+            let open = self.open.entry(header.producer_id).or_default();
+            open.batches.extend(is_within.then_some(offset));
+            open.records.extend(records);
+        } else {
+            self.commit(records);
+        }
+        Ok(())
+    }
+
+    fn commit(&mut self, records: Vec<(u128, Offset)>) {
+        for (key, offset) in records {
+            if let Some(latest) = self.latest.get_mut(&key) {
+                *latest = offset.max(*latest);
+            }
+        }
+    }
+
+    fn awaits_marker(&self) -> bool {
+        let mut open = self.open.values();
+        open.any(|txn| !txn.batches.is_empty() || !txn.records.is_empty())
+    }
+
+    fn filter(&self, batch: Bytes, log: &CompactedLog) -> io::Result<Option<Bytes>> {
+        let header = BatchHeader::parse(&batch).map_err(invalid)?;
+        if header.is_control() {
+            return Ok(Some(batch));
+        }
+        let is_aborted = self.aborted.contains(&header.base_offset);
+        let is_unmarked = self.unmarked.contains(&header.base_offset);
+        let rewritten = retain_records(&header, &batch, |record| {
+            let key = record.key.map(|key| self.hasher.hash(key).as_u128());
+            let latest = key.and_then(|key| self.latest.get(&key));
+            !is_aborted
+                && latest.is_none_or(|latest| *latest <= record.offset)
+                && (record.has_value || !is_unmarked)
+        });
+        let batch = rewritten.map_err(invalid)?.map_or(batch, Bytes::from);
+        let has_records = BatchHeader::parse(&batch).map_err(invalid)?.records_count > 0;
+        // Without its marker, even an empty batch would open a transaction for good.
+        let keeps_header = log.last_batches.contains(&header.last_offset()) && !is_unmarked;
+        Ok((has_records || keeps_header).then_some(batch))
+    }
+}
+
+/// Adapts the batches that the repair of one segment fetches.
+pub(super) struct Splice<'a> {
+    log: &'a CompactedLog,
+    source: &'a dyn ReplicaSource,
+    epochs: &'a LeaderEpochCache,
+    /// From the segment's start to the end of its last known damage.
+    span: Range<Offset>,
+    progress: Option<Progress>,
+    obsolete: Option<Obsolete>,
+    /// The replicas whose batches have gaps, with the end of the last such batches.
+    ahead: BTreeMap<NodeId, Offset>,
+    /// `ahead` can no longer grow.
+    has_pruned: bool,
+}
+
+impl<'a> Splice<'a> {
+    pub fn new(
+        log: &'a CompactedLog,
+        source: &'a dyn ReplicaSource,
+        epochs: &'a LeaderEpochCache,
+        span: Range<Offset>,
+    ) -> Self {
+        Self {
+            log,
+            source,
+            epochs,
+            span,
+            progress: None,
+            obsolete: None,
+            ahead: BTreeMap::new(),
+            has_pruned: false,
+        }
+    }
+
+    /// Adapts the batches that `replica` has at `offsets`. Returns those to write, and the offset up to which they are complete. `None` if
+    /// this replica cannot be used now.
+    pub fn adapt(
+        &mut self,
+        replica: NodeId,
+        batches: Vec<Bytes>,
+        offsets: Range<Offset>,
+    ) -> io::Result<Option<(Vec<Bytes>, Offset)>> {
+        let headers = batches.iter().map(|batch| BatchHeader::parse(batch));
+        let headers: Vec<_> = headers.collect::<Result<_, _>>().map_err(invalid)?;
+        let records: i64 = headers.iter().map(|one| i64::from(one.records_count)).sum();
+        let first = headers.first().map_or(offsets.start, |one| one.base_offset);
+        let has_gaps = records < offsets.end.0 - first.min(offsets.start).0;
+        let is_uncovered = has_gaps && self.ahead.get(&replica) < Some(&offsets.end);
+        if is_uncovered && self.has_pruned || !self.find_obsolete(replica, &offsets)? {
+            return Ok(None);
+        }
+        if is_uncovered {
+            self.ahead.insert(replica, offsets.end);
+        }
+        let Some(obsolete) = &self.obsolete else {
+            return Ok(None);
+        };
+        let (mut kept, end) = (Vec::new(), offsets.end.min(obsolete.offsets.end));
+        for (header, batch) in headers.iter().zip(batches) {
+            if header.base_offset < end {
+                kept.extend(obsolete.filter(batch, self.log)?);
+            }
+        }
+        Ok(Some((kept, end)))
+    }
+
+    /// Makes `obsolete` cover the start of `offsets`. Returns false if the replica is unreachable, or lacks records that it needs for that.
+    fn find_obsolete(&mut self, replica: NodeId, offsets: &Range<Offset>) -> io::Result<bool> {
+        let covers =
+            |known: &Obsolete| known.replica == replica && known.offsets.contains(&offsets.start);
+        if self.obsolete.as_ref().is_some_and(covers) {
+            return Ok(true);
+        }
+        let local = match &mut self.progress {
+            Some(progress) => &*progress,
+            none => none.insert(Progress::of(self.log, self.span.start)?),
+        };
+        let mut obsolete = Obsolete {
+            replica,
+            offsets: offsets.start..offsets.end.max(self.span.end),
+            hasher: SipHasher13::new_with_keys(rand::random(), rand::random()),
+            latest: HashMap::new(),
+            aborted: HashSet::new(),
+            unmarked: HashSet::new(),
+            open: HashMap::new(),
+        };
+        let mut reader = ReplicaReader::new(self.source, replica, self.epochs);
+        let mut next = offsets.start;
+        while next < local.until || obsolete.awaits_marker() {
+            next = match reader.seek(next) {
+                Found::Batch(header, batch) => {
+                    obsolete.observe(&header, &batch, local)?;
+                    header.next_offset()
+                }
+                // Replicas that are damaged in different places must still repair each other.
+                Found::Unknown(until) => {
+                    walk_log(
+                        &self.log.segments,
+                        next,
+                        Depth::Full,
+                        &mut |part| match part {
+                            Part::Batch(batch, bytes) if batch.header.base_offset < until => {
+                                obsolete.observe(&batch.header, bytes, local).map(|()| true)
+                            }
+                            Part::Batch(..) => Ok(false),
+                            Part::Damage(start, _) => Ok(start.offset < until),
+                        },
+                    )?;
+                    until
+                }
+                Found::End | Found::Unreachable => return Ok(false),
+            };
+        }
+        self.obsolete = Some(obsolete);
+        Ok(true)
+    }
+
+    /// Call after `adapt` has seen all batches once. Each pruner makes one pass through the log.
+    pub fn pruner(&mut self) -> Pruner<'a> {
+        self.has_pruned = true;
+        let readers = self.ahead.iter().map(|(replica, until)| {
+            let reader = ReplicaReader::new(self.source, *replica, self.epochs);
+            (reader, *until)
+        });
+        Pruner {
+            readers: readers.collect(),
+            unreachable: None,
+        }
+    }
+}
+
+/// Removes the local records that a source has compacted away.
+#[derive(Default)]
+pub(super) struct Pruner<'a> {
+    readers: Vec<(ReplicaReader<'a>, Offset)>,
+    /// The cause of the error that `prune` has returned, if that is a replica.
+    pub unreachable: Option<NodeId>,
+}
+
+impl Pruner<'_> {
+    pub fn is_idle(&self) -> bool {
+        self.readers.is_empty()
+    }
+
+    /// `None` if the batch stays as it is. An empty result removes the batch. Markers stay, because the transaction index refers to them.
+    pub fn prune(&mut self, batch: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        let mut pruned: Option<Vec<u8>> = None;
+        for (reader, until) in &mut self.readers {
+            let batch = pruned.as_deref().unwrap_or(batch);
+            let ours = BatchHeader::parse(batch).map_err(invalid)?;
+            if ours.is_control() || ours.base_offset >= *until {
+                continue;
+            }
+            let (theirs, bytes) = match reader.seek(ours.base_offset) {
+                Found::Batch(header, bytes) => (header, bytes),
+                Found::Unknown(_) | Found::End => continue,
+                Found::Unreachable => {
+                    self.unreachable = Some(reader.replica);
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
+            };
+            if theirs.base_offset > ours.last_offset() {
+                return Ok(Some(Vec::new()));
+            }
+            // The empty batch of a skip proves nothing about the records.
+            let is_same_batch = theirs.base_offset == ours.base_offset
+                && theirs.last_offset() == ours.last_offset()
+                && (theirs.records_count > 0 || theirs.max_timestamp != TimestampMs::NONE);
+            if theirs.crc == ours.crc || !is_same_batch {
+                continue;
+            }
+            let mut offsets = HashSet::new();
+            retain_records(&theirs, &bytes, |record| offsets.insert(record.offset))
+                .map_err(invalid)?;
+            if usize::try_from(theirs.records_count) == Ok(offsets.len()) {
+                let rewritten = retain_records(&ours, batch, |one| offsets.contains(&one.offset));
+                pruned = rewritten.map_err(invalid)?.or(pruned);
+            }
+        }
+        Ok(pruned)
+    }
+}

@@ -1,0 +1,173 @@
+//! Repairs compacted logs from replicas whose cleaners are behind or ahead, and compares the keys with a model.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::*;
+use dohle_base::types::{ProducerEpoch, ProducerId};
+use dohle_protocol::record_batch::Records;
+
+const DAY_MS: i64 = 86_400_000;
+
+type Table = BTreeMap<Vec<u8>, Vec<u8>>;
+
+fn compacted() -> LogConfig {
+    let mut config = LogConfig {
+        segment_bytes: 1_500,
+        ..small_segments()
+    };
+    config.cleanup_policy.compact = true;
+    config
+}
+
+fn reopened(storage: Arc<dyn Storage>) -> PartitionLog {
+    open(
+        storage,
+        Path::new(DIR),
+        open_log(compacted(), false, 0),
+        &|_| {},
+    )
+    .unwrap()
+}
+
+/// Writes the same values, tombstones and transactions to both logs, and applies the committed ones to `table`.
+fn write(logs: &mut [PartitionLog; 2], table: &mut Table, random: &mut StdRng) {
+    let mut append = |batch: &[u8]| {
+        for log in logs.iter_mut() {
+            let origin = AppendOrigin::Coordinator;
+            log.append_as_leader(batch, LeaderEpoch(0), origin, TimestampMs(1))
+                .unwrap();
+        }
+    };
+    for _ in 0..12 {
+        let producer = random.random_range(5..9);
+        let (is_transactional, commits) = (producer >= 7, random.random_bool(0.5));
+        for _ in 0..random.random_range(1..4) {
+            let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+            if is_transactional {
+                batch = batch
+                    .producer(ProducerId(producer), ProducerEpoch(0), 0)
+                    .transactional(true);
+            }
+            for _ in 0..random.random_range(1..4) {
+                let (key, value) = ([random.random_range(0..40)], random.random::<[u8; 4]>());
+                let value = random.random_bool(0.6).then_some(&value[..]);
+                batch.append(TimestampMs(1), Some(&key), value, &[]);
+                if commits || !is_transactional {
+                    apply(table, &key, value);
+                }
+            }
+            append(&batch.build());
+        }
+        if is_transactional {
+            append(&txn_marker(producer, commits, 1));
+        }
+    }
+    for log in logs {
+        log.roll().unwrap();
+        flush(log);
+        log.on_high_watermark_updated(log.log_end_offset());
+    }
+}
+
+fn apply(table: &mut Table, key: &[u8], value: Option<&[u8]>) {
+    match value {
+        Some(value) => table.insert(key.to_vec(), value.to_vec()),
+        None => table.remove(key),
+    };
+}
+
+/// Tombstones and markers that an earlier call has seen expire.
+fn compact(log: &mut PartitionLog, day: i64) {
+    let end = log.log_end_offset().0;
+    let mut cleaner = Cleaner::new(1 << 16, 0.9, 4096);
+    if let Some(result) = clean(log, &mut cleaner, (end, day * 2 * DAY_MS)) {
+        result.unwrap();
+    }
+}
+
+fn table_of(log: &PartitionLog) -> Table {
+    let mut table = Table::new();
+    for batch in committed(log) {
+        for record in Records::new(&batch, 1 << 20).unwrap().iter() {
+            let record = record.unwrap();
+            apply(&mut table, record.key.unwrap(), record.value);
+        }
+    }
+    table
+}
+
+/// Two replicas whose cleaners have run on different days, and the table that both hold.
+fn replicas(random: &mut StdRng) -> ([PartitionLog; 2], Table) {
+    let mut logs = [(); 2].map(|()| reopened(storage_with(&Files::new())));
+    let (mut table, last_days) = (Table::new(), [(); 2].map(|()| random.random_range(0..7)));
+    for day in 1..6 {
+        write(&mut logs, &mut table, random);
+        for (log, last_day) in logs.iter_mut().zip(last_days) {
+            if day <= last_day {
+                compact(log, day);
+            }
+        }
+    }
+    (logs, table)
+}
+
+fn damaged_files(log: &mut PartitionLog, random: &mut StdRng) -> Files {
+    log.close_clean().unwrap();
+    let files = files_of(&*log.storage);
+    let mut names = segments(&files);
+    names.retain(|name| !files[name].is_empty());
+    let name = &names[random.random_range(0..names.len())];
+    let at = random.random_range(0..files[name].len());
+    let harm = [Harm::Flip(at, 3), Harm::Zero(at), Harm::Remove][random.random_range(0..3)];
+    harm.apply(&files, name)
+}
+
+#[test]
+fn a_repair_changes_no_key_whichever_cleaner_is_ahead() {
+    let seeds = std::env::var("DOHLE_SIM_SEEDS").map_or(60, |seeds| seeds.parse().unwrap());
+    for seed in 0..seeds {
+        let random = &mut StdRng::seed_from_u64(seed);
+        let ([mut old, source], mut table) = replicas(random);
+        let mut log = reopened(storage_with(&damaged_files(&mut old, random)));
+        // An interrupted pass leaves no checkpoint.
+        log.set_cleaner_checkpoint(old.cleaner_checkpoint().filter(|_| seed % 3 > 0));
+        let shortfall = repair(&mut log, &Others(vec![Some(&source)]), None);
+        assert_eq!(shortfall, None, "seed {seed}");
+        assert_eq!(table_of(&log), table, "seed {seed}");
+        let copy = copy_of(&log);
+        assert_eq!(copy.producers().first_undecided_offset(), None, "{seed}");
+        assert_eq!(table_of(&copy), table, "seed {seed}, on a new replica");
+        let mut logs = [log, source];
+        for day in 7..9 {
+            write(&mut logs, &mut table, random);
+            compact(&mut logs[0], day);
+        }
+        assert_eq!(table_of(&logs[0]), table, "seed {seed}, after compaction");
+    }
+}
+
+#[test]
+fn a_crash_while_earlier_segments_are_pruned_changes_no_key() {
+    let random = &mut StdRng::seed_from_u64(1);
+    let mut logs = [(); 2].map(|()| reopened(storage_with(&Files::new())));
+    let mut table = Table::new();
+    for day in 1..4 {
+        write(&mut logs, &mut table, random);
+        compact(&mut logs[1], day);
+    }
+    let [mut behind, source] = logs;
+    behind.close_clean().unwrap();
+    let (files, disk) = (files_of(&*behind.storage), CrashStorage::default());
+    let names = segments(&files);
+    put(&disk, &Harm::Remove.apply(&files, &names[2]));
+    let (from, others) = (disk.steps(), Others(vec![Some(&source)]));
+    repair(&mut reopened(Arc::new(disk.clone())), &others, None);
+    assert!(files_of(&disk)[&names[0]].len() < files[&names[0]].len());
+    for step in (from..=disk.steps()).step_by(3) {
+        let crashed = disk.after_crash(step, CrashOutcome::Seed(step as u64));
+        let mut log = reopened(Arc::new(crashed));
+        assert_eq!(repair(&mut log, &others, None), None, "step {step}");
+        assert_eq!(table_of(&log), table, "step {step}");
+    }
+}
