@@ -30,6 +30,10 @@ pub fn listed() -> Vec<Test> {
         Test::new("damage::running_brokers_repair_each_other", |_| running()).ours_only(),
         Test::new("damage::verify_only_reads_a_stopped_broker", |_| stopped()).ours_only(),
         Test::new("damage::skip_gives_up_the_last_copy", |_| skip()).ours_only(),
+        Test::new("damage::skip_keeps_transaction_outcomes", |_| {
+            skip_markers()
+        })
+        .ours_only(),
         rollback,
     ]
 }
@@ -354,6 +358,67 @@ fn skip_a_commit(cluster: &Cluster) -> Result<()> {
         )?;
         Ok((spoken::committed_in(&response) == 7).then_some(()))
     })
+}
+
+/// Two markers are destroyed after `kill -9`. The transaction index proves the abort, but not the last commit.
+fn skip_markers() -> Result<()> {
+    use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, ThreadedProducer};
+    let cluster = Cluster::start(1, &[NO_SCRUBBER, "transaction.state.log.num.partitions=1"])?;
+    spoken::create(&cluster.address(1), "t", &[1], &[])?;
+    let producer: ThreadedProducer<DefaultProducerContext> = rdkafka::ClientConfig::new()
+        .set("bootstrap.servers", cluster.bootstrap())
+        .set("transactional.id", "a")
+        .create()?;
+    producer.init_transactions(wait::SOON)?;
+    let mut values = spoken::values("t", 7);
+    for (number, value) in values.iter().enumerate() {
+        producer.begin_transaction()?;
+        let record = BaseRecord::<(), _>::to("t").partition(0).payload(value);
+        producer.send(record).map_err(|(error, _)| error)?;
+        producer.flush(wait::SOON)?;
+        match number % 2 {
+            0 => producer.commit_transaction(wait::SOON)?,
+            _ => producer.abort_transaction(wait::SOON)?,
+        }
+    }
+    drop(producer);
+    values = values.into_iter().step_by(2).collect();
+    check_records(&cluster, "t", &values)?;
+    let last = spoken::values("last", 1);
+    spoken::write(&cluster.address(1), "t", -1, &last)?;
+    values.extend(last);
+    let crash = || {
+        stop(&cluster, 1, Signal::KILL)?;
+        cluster.restart(1)?;
+        cluster.wait_until_whole()
+    };
+    // The first restart empties the journal, which has a copy of the markers.
+    crash()?;
+    stop(&cluster, 1, Signal::KILL)?;
+    let segment = &files(&folder(&cluster, 1, "t"), ".log")[0];
+    let (mut bytes, mut position) = (fs::read(segment)?, 0);
+    for offset in 0..14 {
+        let length = u32::from_be_bytes(bytes[position + 8..position + 12].try_into()?);
+        let end = position + 12 + length as usize;
+        if [3, 13].contains(&offset) {
+            bytes[end - 20..end].fill(0xff);
+        }
+        position = end;
+    }
+    fs::write(segment, bytes)?;
+    cluster.restart(1)?;
+    cluster.wait_until_whole()?;
+    expect(log_command(&cluster, 1, "verify")?, false, &["no_copy"])?;
+
+    let skip = "skip --topic t --partition 0 --yes";
+    let refusal = ["skipped offsets 3-3", "from offset 12", "--transactions"];
+    expect(log_command(&cluster, 1, skip)?, false, &refusal)?;
+    let skip = format!("{skip} --transactions commit");
+    let skipped = ["will commit", "skipped offsets 13-13"];
+    expect(log_command(&cluster, 1, &skip)?, true, &skipped)?;
+    check_records(&cluster, "t", &values)?;
+    crash()?;
+    check_records(&cluster, "t", &values)
 }
 
 /// The older release opens our files and changes them; ours opens them again and finds no damage.

@@ -35,6 +35,7 @@ const ON_A_FOLDER: &[Named] = &[
     ("an_outage_gives_retriable_errors", faults::outage),
     ("a_topic_is_deleted_in_an_outage", faults::deletion),
     ("damaged_objects_are_uploaded_again", faults::repair),
+    ("the_store_repairs_local_segments", faults::local_damage),
     ("damaged_objects_are_never_served", faults::damage),
     ("a_new_replica_copies_the_local_part", replicas::new_replica),
     ("a_disk_is_replaced", replicas::replaced_disk),

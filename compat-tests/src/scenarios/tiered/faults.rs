@@ -12,6 +12,7 @@ use super::fixture::{
 };
 use crate::object_stores::Store;
 use crate::object_stores::proxy::Mode;
+use crate::scenarios::damage::flip_text;
 use crate::spoken::{self, each, is_fine};
 
 pub fn outage() -> Result<()> {
@@ -127,6 +128,34 @@ pub fn repair() -> Result<()> {
     let damaged = metric(&metrics, "dohle_remote_damaged_objects_total");
     ensure!(damaged >= 2.0, "{damaged} damaged objects were counted");
     single.wait_for_segments(&topic, 3)
+}
+
+/// A single broker's uploaded segments are damaged, first while the store is down.
+pub fn local_damage() -> Result<()> {
+    let mut single = Single::on_folder()?;
+    let topic = single.topic("t", &[KEEP_LOCAL])?;
+    topic.write(0..8)?;
+    topic.wait_for_offset(LATEST_TIERED, 5)?;
+    single.store.stop()?;
+    let folder = single.broker.data_dir().join("t-0");
+    let segment = flip_text(&folder, &topic.value(3))?;
+    std::fs::remove_file(folder.join(format!("{:020}.log", 4)))?;
+    let verify = || match single.broker.command(&["log", "verify"]) {
+        Ok(text) => text,
+        Err(error) => format!("{error:#}"),
+    };
+    let advice = verify();
+    ensure!(
+        advice.contains("the object store may have a good copy") && !advice.contains("skip"),
+        "{advice}"
+    );
+    single.store.proxy.set_mode(Mode::Forward);
+    topic.read(0..8)?;
+    wait_for("the repair ends", true, || {
+        Ok(verify().contains("no damage found"))
+    })?;
+    ensure!(String::from_utf8_lossy(&std::fs::read(segment)?).contains(&topic.value(3)));
+    Ok(())
 }
 
 /// The damaged object is the only copy.

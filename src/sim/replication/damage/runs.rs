@@ -29,6 +29,14 @@ fn one_damaged_node_costs_no_record_and_heals() {
     );
 }
 
+/// In these seeds, a power failure, damage in a closed segment and the loss of the manifest coincide.
+#[test]
+fn a_lost_manifest_hides_no_damage() {
+    for seed in [1885668660740108, 1885668660740113, 1885668660740213] {
+        assert_eq!(run(seed, Mistake::None).1, Ok(()), "seed {seed}");
+    }
+}
+
 #[test]
 fn the_faults_of_earlier_releases_are_found() {
     for (mistake, first_seed) in [
