@@ -87,22 +87,25 @@ impl LostRange {
             .iter()
             .filter(|txn| txn.last_offset >= start)
             .partition(|txn| txn.is_placeholder());
-        let has_no_gap = !placeholders.iter().any(|gap| gap.overlaps(&self.offsets));
+        let gap = placeholders.iter().find(|gap| gap.overlaps(&self.offsets));
         let mut undecided = None;
         for (first, producer) in producers.open_transactions() {
             match aborts.iter().find(|txn| txn.producer_id == producer) {
                 Some(txn) if txn.first_offset < start && txn.last_offset >= end => continue,
                 Some(txn) if txn.first_offset < start => {}
                 // The producer's next abort is of a later transaction, so this one was committed.
-                Some(_) if has_no_gap => {}
+                Some(_) if gap.is_none() => {}
                 _ => undecided = undecided.or(Some(first)),
             }
             producers.end_transaction(producer);
         }
-        let is_complete = has_no_gap && aborts.iter().any(|txn| txn.last_offset >= end);
+        let known_until = aborts.last().map_or(start, |txn| txn.last_offset.plus(1));
+        let known_until = gap.map_or(known_until, |gap| {
+            gap.first_offset.clamp(start, known_until)
+        });
         let placeholder = match undecided {
             Some(first) => Some((UNDECIDED, first)),
-            None => (!is_complete).then_some((INCOMPLETE, start)),
+            None => (known_until < end).then_some((INCOMPLETE, known_until)),
         };
         let placeholder = placeholder.map(|(producer_id, first_offset)| AbortedTxn {
             producer_id,

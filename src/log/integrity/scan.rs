@@ -13,12 +13,11 @@ use crate::segment::log_segment::LARGEST_RELATIVE_OFFSET;
 use dohle_base::disk::storage::File;
 use dohle_base::types::{LeaderEpoch, Offset};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
-use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES};
+use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES, LOG_OVERHEAD};
 
 /// The disk reads the pages of such a batch anyway when its neighbours' headers are read.
 const SMALL_BATCH_BYTES: u32 = PAGE_BYTES;
 const SECTOR_BYTES: u32 = 512;
-const BASE_OFFSET_BYTES: u32 = 8;
 
 /// Which batches have their CRC checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -329,10 +328,10 @@ fn divide(
     }
 }
 
-/// Whether the damaged sector before `batch` ends inside its base offset, and nothing confirms that offset.
+/// Whether the damaged sector before `batch` ends inside its base offset or the leading zeroes of its length, and nothing confirms that offset.
 fn may_be_zeroed(stretch: &Unchecked<'_>, batch: &FoundBatch, next: Option<&FoundBatch>) -> bool {
     let following = next.map_or(stretch.end.offset, |next| next.header.base_offset);
-    SECTOR_BYTES - batch.position % SECTOR_BYTES <= BASE_OFFSET_BYTES
+    SECTOR_BYTES - batch.position % SECTOR_BYTES < LOG_OVERHEAD as u32
         && batch.header.next_offset() != following
 }
 

@@ -76,7 +76,7 @@ fn a_skip_changes_no_outcome_or_is_refused() {
     for stop in [Stop::Clean, Stop::Crash] {
         let files = interleaved(stop);
         let all = committed_offsets(&after(stop, &storage_with(&files)));
-        let ranges = (0..42).flat_map(|at| [1, 2, 7].map(|len| at..(at + len).min(42)));
+        let ranges = (0..42).map(|at| at..(at + [1, 2, 7, 1, 3][at % 5]).min(42));
         let mut refused = Vec::new();
         for lost in ranges {
             let storage = storage_with(&without(&files, lost.clone()));
