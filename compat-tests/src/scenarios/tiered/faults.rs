@@ -149,7 +149,7 @@ pub fn local_damage() -> Result<()> {
         advice.contains("the object store may have a good copy") && !advice.contains("skip"),
         "{advice}"
     );
-    single.store.proxy.set_mode(Mode::Forward);
+    single.store.start()?;
     topic.read(0..8)?;
     wait_for("the repair ends", true, || {
         Ok(verify().contains("no damage found"))
