@@ -134,7 +134,10 @@ impl Cloud {
         if clients.with_checksums.is_some()
             && !clients.needs_checksums.swap(true, Ordering::Relaxed)
         {
-            dohle_base::info!(url = %self.url, "the bucket requires checksums; adding them to all uploads");
+            dohle_base::info!(
+                url = &*self.url,
+                "the bucket requires checksums; adding them to all uploads"
+            );
         }
         !Arc::ptr_eq(rejected, &clients.current())
     }
@@ -318,7 +321,10 @@ impl Cloud {
                 try_join_all(deletions).await?;
             }
             if !lacks_bulk.swap(true, Ordering::Relaxed) {
-                dohle_base::info!(url = %self.url, "the store rejects bulk deletion; deleting objects one by one");
+                dohle_base::info!(
+                    url = &*self.url,
+                    "the store rejects bulk deletion; deleting objects one by one"
+                );
             }
         }
         Ok(())
