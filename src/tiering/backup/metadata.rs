@@ -323,8 +323,9 @@ pub async fn store(
 mod tests {
     use super::*;
     use dohle_base::config::load;
-    use dohle_controller::command::{Command, CreateTopics};
-    use dohle_controller::testing::{cluster_of, commit, run, topic};
+    use dohle_base::types::Zxid;
+    use dohle_controller::MetadataDelta;
+    use dohle_controller::records::TopicRecord;
 
     fn option(topic: &str, key: &str, value: &str) -> Record {
         Record::Config(ConfigRecord {
@@ -337,13 +338,19 @@ mod tests {
 
     #[test]
     fn topics_keep_the_retention_that_they_inherited() {
-        let mut image = cluster_of(&[(1, None)]);
-        let create = CreateTopics {
-            topics: vec![topic("inherits", 1, 1), topic("own", 1, 1)],
-            validate_only: false,
+        let topic = |name: &str, id| {
+            let (name, id) = (name.to_owned(), TopicId(uuid::Uuid::from_u128(id)));
+            Record::Topic(TopicRecord { name, id })
         };
-        run(&mut image, Command::CreateTopics(create));
-        commit(&mut image, &[option("own", "retention.ms", "5")]);
+        let records = [
+            topic("inherits", 1),
+            topic("own", 2),
+            option("own", "retention.ms", "5"),
+        ];
+        let mut image = MetadataImage::default();
+        image
+            .replay_all(Zxid(9), &records, &mut MetadataDelta::default())
+            .unwrap();
         let file = ["log.retention.hours=-1", "offsets.retention.minutes=99"];
         let original = load(None, &file.map(str::to_owned)).unwrap();
         let saved = SavedMetadata::of(&image).with_defaults(&original);
