@@ -278,6 +278,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "behind"}
             exp_annotations: {summary: "Uploads to the object store are lagging on behind: run dohle explain"}
+  - name: RemoteBucketReadOnly
+    interval: 1m
+    input_series:
+      - {series: 'dohle_remote_read_only{instance="copy"}', values: '1x20'}
+      - {series: 'dohle_remote_read_only{instance="owner"}', values: '0x20'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: RemoteBucketReadOnly}
+      - eval_time: 6m
+        alertname: RemoteBucketReadOnly
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: "copy"}
+            exp_annotations: {summary: "copy does not own its bucket, and uploads nothing: run dohle bucket status"}
   - name: RemoteBackupStale
     interval: 1m
     input_series:

@@ -117,6 +117,11 @@ groups:
         for: 30m
         labels: {severity: ticket}
         annotations: {summary: "Uploads to the object store are lagging on {{ $labels.instance }}: run dohle explain"}
+      - alert: RemoteBucketReadOnly
+        expr: dohle_remote_read_only > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} does not own its bucket, and uploads nothing: run dohle bucket status"}
       - alert: RemoteBackupStale
         expr: dohle_remote_backup_age_seconds > ignoring (data) group_left () (2 * dohle_remote_backup_interval_seconds)
         for: 5m

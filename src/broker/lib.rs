@@ -46,6 +46,8 @@ mod voters;
 
 pub use access_warnings::doubts;
 pub use check::{Findings, examine};
+#[doc(hidden)]
+pub use dohle_tiered::ownership as bucket_ownership;
 use listeners::ClientListeners;
 use security::SecurityError;
 

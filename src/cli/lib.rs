@@ -14,6 +14,7 @@ mod acls;
 mod as_owner;
 mod balance;
 mod brokers;
+mod bucket;
 mod client_command;
 mod cluster;
 mod command_line;
@@ -44,6 +45,7 @@ mod selection;
 mod shell;
 mod signals;
 mod standalone;
+mod standalone_bucket;
 mod status;
 mod terminal;
 mod top;
@@ -148,8 +150,12 @@ enum Command {
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
+        bucket: standalone_bucket::TakeOverArgs,
+        #[command(flatten)]
         options: NodeArgs,
     },
+    /// Show or change which cluster owns the objects of tiered storage and of the backup
+    Bucket(bucket::BucketArgs),
     /// Migrate topics and consumer groups from a running Kafka cluster, preserving offsets
     Link(link::LinkArgs),
     /// Create a cluster from the log directories of a stopped Kafka cluster, without modifying them
@@ -265,6 +271,7 @@ fn run_on_node(command: Command, config: &BrokerConfig) -> Result<(), String> {
             node, cancel, user, ..
         } => balance::drain(config, (node, cancel), user.as_deref()),
         Command::Link(link) => link::run(config, link),
+        Command::Bucket(args) => bucket::run(config, args),
         Command::Client(ClientCommand::Log(log)) => {
             log::run_on_node(log, config).and_then(|()| terminal::check_output())
         }
@@ -279,7 +286,7 @@ fn run_locally(command: Option<Command>, config: BrokerConfig) -> Result<(), Str
             print_text(&config::reference::listing(&config));
             Ok(())
         }
-        Some(Command::Standalone { yes, .. }) => standalone::run(&config, yes),
+        Some(Command::Standalone { yes, bucket, .. }) => standalone::run(&config, yes, bucket),
         Some(Command::Client(ClientCommand::Log(log))) => log::run_on_node(log, &config),
         Some(Command::Import(args)) => import::run(config, &args),
         Some(Command::Restore(args)) => restore::run(&config, &args),

@@ -26,6 +26,7 @@ const DESTRUCTIVE: &[&str] = &[
     "acls allow",
     "acls deny",
     "acls remove",
+    "bucket take-over",
     "configs reset",
     "configs set",
     "drain",

@@ -6,20 +6,28 @@ use std::path::PathBuf;
 use dohle_base::config::BrokerConfig;
 use dohle_runtime::ensemble::standalone::RecoveredNode;
 
+use super::standalone_bucket::{BucketPlan, TakeOverArgs};
 use super::{as_owner, print_text, println_line};
 
 /// Nothing is written before it is confirmed.
-pub(crate) fn run(config: &BrokerConfig, confirmed: bool) -> Result<(), String> {
+pub(crate) fn run(
+    config: &BrokerConfig,
+    confirmed: bool,
+    bucket: TakeOverArgs,
+) -> Result<(), String> {
     if let Some(outcome) = rerun_as_owner(config) {
         return outcome;
     }
     let survivor = RecoveredNode::open(config).map_err(|error| error.to_string())?;
     print_text(&survivor.describe());
+    let bucket = BucketPlan::new(config, &survivor, bucket)?;
     if !confirmed {
         return Err("nothing was changed: confirm with --yes".to_owned());
     }
     let has_cluster = survivor.has_cluster();
-    survivor.stand_alone().map_err(|error| error.to_string())?;
+    let appended = survivor.stand_alone_with(bucket.records());
+    appended.map_err(|error| error.to_string())?;
+    bucket.finish()?;
     println_line(&format!("done; you can now start node {}", config.node_id));
     if has_cluster {
         println_line(crate::retention::NEXT_STEP);

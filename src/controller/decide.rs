@@ -8,6 +8,7 @@ use crate::command::{ApiError, Command, PaidReply, Reply};
 use crate::delta::ConfigResource;
 use crate::image::MetadataImage;
 use crate::records::{ConfigResourceType, Record};
+use crate::tiers::ownership::OwnershipCommand;
 use crate::tiers::{self, TierCommand};
 use crate::topic_policy::Policy;
 use crate::{
@@ -116,6 +117,9 @@ pub struct Decision {
 }
 
 pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_>) -> Decision {
+    if let Some(command) = OwnershipCommand::from_command(command) {
+        return one(command.decide(image), Reply::Done);
+    }
     if let Some(command) = TierCommand::from_command(command) {
         return one(tiers::decide(image, &command), Reply::Done);
     }

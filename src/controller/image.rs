@@ -14,6 +14,7 @@ use crate::links::LinksImage;
 use crate::records::{BrokerEndpoint, ConfigResourceType, DirectoryId, SupportedFeature};
 use crate::security_image::SecurityImage;
 use crate::tiers::Tiers;
+use crate::tiers::ownership::Ownership;
 use crate::topic_image::{PartitionState, TopicImage};
 use dohle_base::config::ConfigOverrides;
 use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
@@ -41,6 +42,7 @@ pub struct MetadataImage {
     pub security: SecurityImage,
     pub links: LinksImage,
     pub(crate) tiers: Tiers,
+    pub(crate) ownership: Arc<Ownership>,
 }
 
 /// A broker that the cluster knows, living or not.

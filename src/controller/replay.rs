@@ -328,6 +328,9 @@ impl MetadataImage {
         delta: &mut MetadataDelta,
     ) -> Result<(), ReplayError> {
         let kind = record.resource_type;
+        if self.replay_ownership(record).is_some() {
+            return Ok(());
+        }
         if kind == ConfigResourceType::BrokerLogger {
             return self
                 .replay_tier(record, delta)

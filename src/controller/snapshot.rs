@@ -129,6 +129,9 @@ impl MetadataImage {
         self.links
             .records()
             .for_each(|record| write(Record::Link(record)));
+        if *self.ownership() != Default::default() {
+            write(self.ownership().record());
+        }
         for (key, head) in self.tiers() {
             write(crate::tiers::record(key, Some(head)));
         }

@@ -4,6 +4,7 @@
 //! conditional writes. A head outlives its topic until the topic's objects have been deleted.
 
 mod encoding;
+pub mod ownership;
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,6 +24,9 @@ use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicId};
 /// Keeps the name of a topic's directory within the 255 bytes that file systems allow.
 const MAX_NAME_BYTES: usize = 200;
 
+/// The bits of a revision above these count the takeovers of the bucket.
+const ERA_SHIFT: u32 = 48;
+
 pub type TierKey = (TopicId, PartitionId);
 pub(crate) type Tiers = OrdMap<TierKey, Arc<TierHead>>;
 
@@ -37,6 +41,10 @@ pub struct ObjectId {
 }
 
 impl ObjectId {
+    pub fn era(self) -> u32 {
+        (self.revision >> ERA_SHIFT) as u32
+    }
+
     pub fn parse(text: &str) -> Option<Self> {
         let (random, revision) = text.parse::<TopicId>().ok()?.0.as_u64_pair();
         Some(Self { revision, random })
@@ -94,6 +102,15 @@ pub struct TierHead {
 }
 
 impl TierHead {
+    /// The last takeover of the bucket that this head has been reconciled with.
+    pub fn era(&self) -> u32 {
+        (self.revision >> ERA_SHIFT) as u32
+    }
+
+    pub fn first_revision(era: u32) -> u64 {
+        u64::from(era) << ERA_SHIFT
+    }
+
     /// Every record below this offset is either in the bucket or deleted.
     pub fn end(&self) -> Offset {
         self.list
@@ -139,6 +156,18 @@ pub enum TierChange {
     /// Removes the head of a deleted topic. Any broker may send it.
     #[n(4)]
     Forget,
+    /// Like `Publish`, for the first list after a takeover of the bucket. It skips the former owner's revisions.
+    #[n(5)]
+    Succeed {
+        #[n(0)]
+        revision: u64,
+        #[n(1)]
+        next_revision: u64,
+        #[n(2)]
+        start: Offset,
+        #[n(3)]
+        list: Option<ListSummary>,
+    },
 }
 
 impl MetadataImage {
@@ -229,12 +258,26 @@ fn apply(
         TierChange::MoveStart(start) => head.start = head.start.max(start),
         TierChange::Publish { revision, list } => {
             (head.revision, head.list) = (head.revision + 1, list);
-            let is_valid = head.end() >= current.end() && (list.is_none() || !head.is_retired);
-            return (revision == current.revision && is_valid).then_some(head);
+            return replace_list(current, revision, head);
+        }
+        TierChange::Succeed {
+            revision,
+            next_revision,
+            start,
+            list,
+        } => {
+            (head.revision, head.start, head.list) = (next_revision, head.start.max(start), list);
+            return replace_list(current, revision, head);
         }
         TierChange::Forget => return None,
     }
     Some(head)
+}
+
+/// `None` unless `current` still has `revision`, and `new` keeps its records.
+fn replace_list(current: &TierHead, revision: u64, new: TierHead) -> Option<TierHead> {
+    let is_valid = new.end() >= current.end() && (new.list.is_none() || !new.is_retired);
+    (revision == current.revision && new.revision > revision && is_valid).then_some(new)
 }
 
 #[cfg(test)]

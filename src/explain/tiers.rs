@@ -66,6 +66,7 @@ impl Usage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProblemKind {
+    ReadOnly,
     NewerObjects,
     Damaged,
     NoStore,
@@ -111,6 +112,7 @@ impl DiskTrend {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     pub broker: i32,
+    /// Empty if the problem concerns the whole bucket.
     pub topic: String,
     pub partition: i32,
     pub kind: ProblemKind,
@@ -123,7 +125,10 @@ pub struct Problem {
 
 impl Problem {
     fn name(&self) -> String {
-        format!("{}-{}", self.topic, self.partition)
+        match self.topic.is_empty() {
+            true => "the backup".to_owned(),
+            false => format!("{}-{}", self.topic, self.partition),
+        }
     }
 
     /// The cause and the next step, for all `partitions` of this broker with this kind of problem.
@@ -135,6 +140,10 @@ impl Problem {
             ..
         } = self;
         match self.kind {
+            ProblemKind::ReadOnly => (
+                format!("the bucket is read-only for broker {broker}, which uploads and deletes nothing for {partitions}"),
+                "`dohle bucket status` shows whether the bucket's owner is running; if it is gone for good, run `dohle bucket take-over`".to_owned(),
+            ),
             ProblemKind::NewerObjects => (
                 format!("the bucket is newer than the cluster's metadata, so broker {broker} has suspended tiered storage for {partitions}"),
                 "if a copy of this cluster uses the same bucket, stop the copy; if the metadata was restored from an old backup, restore a newer one".to_owned(),

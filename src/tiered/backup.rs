@@ -174,8 +174,11 @@ impl Backup {
         state: &mut MetadataState,
         image: &MetadataImage,
     ) -> Result<(), TierError> {
-        let (cluster, applied, now) =
-            (cluster_directory(image), image.applied().0, self.node.now());
+        let (cluster, applied, now) = (
+            cluster_directory(image),
+            image.backup_term(),
+            self.node.now(),
+        );
         self.status.metadata.lock().get_or_insert(now);
         let saved = SavedMetadata::of(image).with_defaults(&self.node.config());
         if state.saved.as_ref() != Some(&saved) {
@@ -214,7 +217,7 @@ impl Backup {
         if state.purges > 0 {
             for directory in store.directories(&backup::directory(&cluster)).await? {
                 if !covered.0.contains(&directory) {
-                    backup::purge(store, &directory, image.applied().0).await?;
+                    backup::purge(store, &directory, image.backup_term()).await?;
                 }
             }
             for broker in &index::brokers(store, &cluster).await? - &covered.1 {

@@ -1,4 +1,4 @@
-//! A memory cache of segment lists and segment tables. They are immutable, so an entry is never stale.
+//! A memory cache of segment lists and segment tables. They are immutable. Only a root that stands in for a deleted one can be stale.
 
 use std::any::Any;
 use std::collections::{HashMap, VecDeque};
@@ -14,7 +14,7 @@ use dohle_base::types::Offset;
 use dohle_runtime::monotonic_clock;
 use dohle_tiering::list::{self, Root, Segment};
 use dohle_tiering::table::SegmentTable;
-use dohle_tiering::{ErrorKind, ObjectId, TierError, TierHead};
+use dohle_tiering::{ErrorKind, ObjectId, TierError, TierHead, succession};
 
 const CAPACITY_BYTES: usize = 16 << 20;
 /// The least that an entry counts for.
@@ -99,6 +99,13 @@ impl Catalog {
         cell
     }
 
+    /// After a failed read. The bucket's owner may have replaced the list, and deleted objects that it names.
+    pub(crate) fn forget_root(&self, head: &TierHead) {
+        if let Some(list) = head.list {
+            self.0.lock().remove(list.id);
+        }
+    }
+
     /// Shares a root that the partition's leader already has. `previous` is the last root that this leader shared.
     pub(crate) fn insert_root(&self, id: ObjectId, root: &Arc<Root>, previous: Option<ObjectId>) {
         if let Some(previous) = previous.filter(|previous| *previous != id) {
@@ -110,7 +117,7 @@ impl Catalog {
     }
 }
 
-/// A list is deleted as soon as its successor is published, so a missing list does not indicate damage.
+/// A replaced list is deleted, so a missing list does not indicate damage.
 fn maybe_replaced(error: TierError) -> TierError {
     match error.kind {
         ErrorKind::Missing => TierError::new(
@@ -159,7 +166,7 @@ impl Lookup<'_> {
         let bytes = (segments.min(page) + 2 * segments / page) * size_of::<Segment>();
         self.get(
             (list.id, bytes),
-            list::load_root(self.store, &self.head.directory, list.id).map_err(maybe_replaced),
+            succession::load_root_or_newer(self.store, self.head, list.id).map_err(maybe_replaced),
         )
         .await
     }

@@ -10,6 +10,7 @@ mod chunks;
 mod limiter;
 mod location;
 mod monitor;
+pub mod ownership;
 mod reader;
 pub mod restore;
 pub mod status;
@@ -25,6 +26,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use self::backup::{Backup, BackupStatus};
 use self::monitor::Monitor;
+use self::ownership::Gate;
 use self::reader::Reader;
 use self::status::Statuses;
 use self::store::Store;
@@ -32,6 +34,8 @@ use self::supervisor::{Supervisor, Wakeup};
 use dohle_base::metrics::{Samples, table};
 use dohle_bucket::Bucket;
 use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_net::http::HttpState;
+use dohle_net::http_routes::Routes;
 use dohle_runtime::Node;
 use dohle_service::{Context, Service, Stop};
 
@@ -49,6 +53,7 @@ pub struct TieredStorage {
     statuses: Arc<Statuses>,
     backup: Arc<BackupStatus>,
     reader: OnceLock<Arc<Reader>>,
+    http: ownership::http::Slot,
 }
 
 fn build_runtime() -> io::Result<Runtime> {
@@ -65,6 +70,20 @@ fn build_runtime() -> io::Result<Runtime> {
 }
 
 impl TieredStorage {
+    fn start_store(&self, context: &Context, bucket: Bucket, runtime: &Runtime) -> Arc<Store> {
+        let gate = Arc::new(Gate::new(&context.node));
+        let mut store = Store::new(bucket, Arc::clone(&context.config));
+        store.gate = Some(Arc::clone(&gate));
+        let store = Arc::new(store);
+        self.http.get_or_init(|| Arc::downgrade(&store));
+        runtime.spawn(ownership::watch(
+            Arc::clone(&context.node),
+            gate,
+            Arc::clone(&store),
+        ));
+        store
+    }
+
     fn install_monitor(&self, node: &Node) {
         let monitor = Monitor {
             statuses: Arc::clone(&self.statuses),
@@ -76,6 +95,10 @@ impl TieredStorage {
 }
 
 impl Service for TieredStorage {
+    fn routes(&self, _: &HttpState) -> Routes {
+        ownership::http::routes(&self.http)
+    }
+
     fn on_metadata(&self, _: &Node, _: &Arc<MetadataImage>, delta: &MetadataDelta) {
         self.wakeup.on_metadata(delta);
     }
@@ -103,7 +126,7 @@ impl Service for TieredStorage {
             .try_for_each(|dir| chunks::prepare_directory(dir))?;
         dohle_base::info!(url = bucket.url(), "tiered storage is enabled");
         let runtime = build_runtime()?;
-        let store = Arc::new(Store::new(bucket, Arc::clone(&context.config)));
+        let store = self.start_store(context, bucket, &runtime);
         runtime.spawn(adopted::delete_expired(
             Arc::clone(&context.node),
             Arc::clone(&store),

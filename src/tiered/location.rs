@@ -5,26 +5,27 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::store::Store;
+use dohle_controller::MetadataImage;
 use dohle_runtime::Node;
 use dohle_tiering::{TierError, location};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-fn published_directories(node: &Node) -> Vec<String> {
-    let image = node.metadata();
+/// Returns false if the cluster has published no segment.
+pub(crate) async fn confirm(image: &MetadataImage, store: &Store) -> Result<bool, TierError> {
     let published = image.tiers().filter(|(key, head)| {
         !head.is_retired && head.live_list().is_some() && image.topic_by_id(key.0).is_some()
     });
     let directories = published.map(|(_, head)| head.directory.clone());
-    directories.take(location::MAX_DIRECTORIES).collect()
+    let directories: Vec<String> = directories.take(location::MAX_DIRECTORIES).collect();
+    location::confirm(store, &directories).await
 }
 
 /// Succeeds without confirming the store while the cluster has published no segment.
 pub(crate) async fn check(node: &Node, store: &Store) -> Result<(), TierError> {
     if !store.is_confirmed.load(Relaxed) {
-        let directories = published_directories(node);
-        let is_confirmed = location::confirm(store, &directories).await?;
+        let is_confirmed = confirm(&node.metadata(), store).await?;
         store.is_confirmed.fetch_or(is_confirmed, Relaxed);
     }
     Ok(())

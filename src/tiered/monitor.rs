@@ -8,10 +8,11 @@ use parking_lot::Mutex;
 
 use crate::reader::Reader;
 use crate::status::{Statuses, TierStatus};
-use dohle_base::types::Offset;
+use dohle_base::types::{Offset, PartitionId, TopicId};
 use dohle_explain::tiers::{Problem, ProblemKind, Query, Usage, Usages};
 use dohle_runtime::Node;
 use dohle_runtime::monitoring::tiers::{TierMonitor, tiered_topics};
+use dohle_tiering::ownership::Reason;
 use dohle_tiering::{ErrorKind, TierError, TierKey};
 
 const MAX_READ_ERRORS: usize = 1000;
@@ -92,6 +93,27 @@ fn problem(node: &Node, topic: &str, key: TierKey, kind: ProblemKind, detail: St
     }
 }
 
+/// Without a status, the problem concerns only the backup.
+fn read_only_problem(
+    node: &Node,
+    key: TierKey,
+    status: Option<&TierStatus>,
+    reason: Reason,
+) -> Problem {
+    let topic = status.map_or("", |status| &status.partition.topic);
+    Problem {
+        waiting_bytes: status.map_or(0, |status| status.lag_bytes),
+        disk: status.and_then(TierStatus::disk_trend),
+        ..problem(
+            node,
+            topic,
+            key,
+            ProblemKind::ReadOnly,
+            reason.describe().to_owned(),
+        )
+    }
+}
+
 /// An error is the cause of any lag, so it takes precedence.
 fn leader_problem(node: &Node, key: TierKey, status: &TierStatus) -> Option<Problem> {
     let (kind, detail, waiting_bytes) = if let Some(error) = &status.error {
@@ -167,9 +189,21 @@ impl TierMonitor for Monitor {
             let found = read_problem(node, query, key, &failed);
             problems.extend(found.map(|one| ((key, one.kind), one)));
         }
-        for (key, status) in self.statuses.selected(query) {
-            let found = leader_problem(node, key, &status);
+        let (led, reason) = (
+            self.statuses.selected(query),
+            reader.store.read_only_reason(),
+        );
+        for (&key, status) in &led {
+            let found = match reason {
+                Some(reason) => Some(read_only_problem(node, key, Some(status), reason)),
+                None => leader_problem(node, key, status),
+            };
             problems.extend(found.map(|one| ((key, one.kind), one)));
+        }
+        if let Some(reason) = reason.filter(|_| led.is_empty() && query.topics.is_none()) {
+            let key = (TopicId::ZERO, PartitionId(0));
+            let found = read_only_problem(node, key, None, reason);
+            problems.insert((key, found.kind), found);
         }
         problems.into_values().collect()
     }

@@ -92,6 +92,7 @@ impl Reader {
     /// Logs a failed download, and returns the error code for the client. Only CORRUPT_MESSAGE is not retriable.
     fn report(&self, range: &RemoteRange, offset: Offset, error: &TierError) -> ErrorCode {
         self.errors.insert(range.key, offset, error);
+        self.catalog.forget_root(&range.head);
         let directory = &range.head.directory;
         if let Some(suppressed) = self
             .logged

@@ -1,4 +1,4 @@
-//! The bucket as the service uses it: with counters, quotas and checksums.
+//! The bucket as the service uses it: with counters, quotas, checksums, and the check that the cluster owns it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::adopted::{self, SharedPieces};
 use crate::limiter::{Limiter, Permit};
+use crate::ownership::Gate;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::{Samples, table};
 use dohle_bucket::{Bucket, BucketError};
@@ -18,6 +19,7 @@ use dohle_runtime::monotonic_clock;
 use dohle_tiering::backup::BackupStore;
 use dohle_tiering::list::Segment;
 use dohle_tiering::objects::Objects;
+use dohle_tiering::ownership::{Access, Reason};
 use dohle_tiering::pace::Pace;
 use dohle_tiering::table::{Chunk, SegmentTable};
 use dohle_tiering::{ErrorKind, TierError, layout, sealed};
@@ -51,6 +53,8 @@ pub(crate) struct Store {
     pub(crate) shared_pieces: SharedPieces,
     /// The bucket is known to have a list that the cluster has published.
     pub(crate) is_confirmed: AtomicBool,
+    /// Every write and delete passes it. `None` in a command that works on a stopped node.
+    pub(crate) gate: Option<Arc<Gate>>,
     counters: Counters,
     copies: Limiter,
     copy_pace: Mutex<Pace>,
@@ -82,10 +86,49 @@ impl Store {
             config,
             shared_pieces: SharedPieces::default(),
             is_confirmed: AtomicBool::new(false),
+            gate: None,
             counters: Counters::default(),
             copies: Limiter::default(),
             copy_pace: Mutex::default(),
             fetch_pace: Mutex::default(),
+        }
+    }
+
+    /// Fails unless the cluster owns the bucket. It must precede every change that does not use `Objects`.
+    pub(crate) async fn permit(&self) -> Result<(), TierError> {
+        match &self.gate {
+            Some(gate) => gate.permit(self).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn admits_jobs(&self) -> bool {
+        self.gate.as_ref().is_none_or(|gate| gate.admits_jobs())
+    }
+
+    /// The number of takeovers of the bucket.
+    pub(crate) fn era(&self) -> u32 {
+        self.gate.as_ref().map_or(0, |gate| gate.era())
+    }
+
+    pub(crate) fn read_only_reason(&self) -> Option<Reason> {
+        match self.gate.as_ref()?.access() {
+            Access::ReadOnly(reason) => Some(reason),
+            _ => None,
+        }
+    }
+
+    pub(crate) async fn put_ungated(&self, key: &str, data: Bytes) -> Result<(), TierError> {
+        let bytes = data.len();
+        self.count(Operation::Put, self.bucket.put(key, data).await)?;
+        self.count_uploaded(bytes);
+        Ok(())
+    }
+
+    pub(crate) async fn delete_ungated(&self, keys: Vec<String>) -> Result<(), TierError> {
+        match keys.is_empty() {
+            true => Ok(()),
+            false => self.count(Operation::Delete, self.bucket.delete(keys).await),
         }
     }
 
@@ -213,6 +256,8 @@ impl Store {
             &[],
             value(&counters.downloaded_bytes),
         );
+        let is_read_only = self.read_only_reason().is_some();
+        samples.push(table::REMOTE_READ_ONLY, &[], f64::from(is_read_only));
         samples.push(table::REMOTE_DAMAGED, &[], value(&counters.damaged));
     }
 }
@@ -230,10 +275,8 @@ impl BackupStore for Store {
 
 impl Objects for Store {
     async fn put(&self, key: &str, data: Bytes) -> Result<(), TierError> {
-        let bytes = data.len();
-        self.count(Operation::Put, self.bucket.put(key, data).await)?;
-        self.count_uploaded(bytes);
-        Ok(())
+        self.permit().await?;
+        self.put_ungated(key, data).await
     }
 
     async fn get(&self, key: &str) -> Result<Bytes, TierError> {
@@ -256,6 +299,7 @@ impl Objects for Store {
         if keys.is_empty() {
             return Ok(());
         }
-        self.count(Operation::Delete, self.bucket.delete(keys).await)
+        self.permit().await?;
+        self.delete_ungated(keys).await
     }
 }

@@ -312,11 +312,15 @@ impl Supervisor {
             }
             return;
         };
+        if !store.admits_jobs() {
+            term.error = None;
+            return;
+        }
         self.roll_if_due(term, &partition, &view);
         let has_room = self.store_jobs.len() < MAX_STORE_JOBS;
         if let Some(mut leader) = term
             .leader
-            .take_if(|leader| has_room && leader.is_due(&view, monotonic_clock()))
+            .take_if(|leader| has_room && leader.is_due(&view, store.era(), monotonic_clock()))
         {
             term.last_round = Instant::now();
             let uploader = Uploader {
@@ -355,7 +359,7 @@ impl Supervisor {
     /// One broker purges the objects of all deleted topics.
     fn start_purges(&mut self, reader: &Reader) {
         let (image, now) = (self.node.metadata(), monotonic_clock());
-        let is_responsible = is_coordinator(&image, self.node.id);
+        let is_responsible = is_coordinator(&image, self.node.id) && reader.store.admits_jobs();
         self.purges
             .retain(|key, _| is_responsible && image.tier(*key).is_some());
         let deleted = image.tiers().take_while(|_| is_responsible);

@@ -23,8 +23,10 @@ use dohle_tiering::list::Segment;
 use dohle_tiering::objects::Objects;
 use dohle_tiering::policy::LocalSegment;
 use dohle_tiering::table::Aborted;
-use dohle_tiering::{ErrorKind, ObjectId, TierChange, TierError, TierHead, layout};
+use dohle_tiering::{ErrorKind, ObjectId, TierChange, TierError, TierHead, layout, succession};
 
+/// A replaced list stays for this many times `remote.log.manager.task.interval.ms`.
+const LIST_GRACE_INTERVALS: i64 = 2;
 const READ_BYTES: usize = 2 << 20;
 /// The number of chunks of a segment that are verified at the same time.
 const VERIFY_CHUNKS: usize = 4;
@@ -152,6 +154,7 @@ impl Uploader {
                 .freeze();
             let (bytes, is_last) = (part.len(), progress.buffer.is_empty());
             store.wait_for_copy_quota(bytes).await;
+            store.permit().await?;
             let parts = match upload {
                 Some(parts) => parts,
                 None if is_last => return store.put(key, part).await.map(|()| progress.builder),
@@ -244,6 +247,44 @@ impl Environment for Uploader {
 
     fn clock(&self) -> Tick {
         monotonic_clock()
+    }
+
+    async fn owned_era(&self) -> Result<u32, TierError> {
+        self.store.permit().await.map(|()| self.store.era())
+    }
+
+    fn list_grace_ms(&self) -> i64 {
+        let config = self.node.config();
+        let interval_ms = config.services().remote_log_manager_task_interval_ms;
+        interval_ms.saturating_mul(LIST_GRACE_INTERVALS)
+    }
+
+    fn log_end(&self) -> Offset {
+        self.partition.with_log(|log| log.log_end_offset())
+    }
+
+    async fn has_same_batch(
+        &self,
+        directory: &str,
+        segment: Segment,
+        offset: Offset,
+    ) -> Result<bool, TierError> {
+        let (store, uploader) = (&self.store, self.clone());
+        let table = store.get_table(directory, &segment).await?;
+        let Some(&chunk) = table.chunks_after(offset).first() else {
+            return Ok(false);
+        };
+        let remote = store.get_chunk(directory, &segment, &table, chunk).await?;
+        blocking(move || {
+            let Some(slice) = uploader.read_local(offset)? else {
+                return Ok(false);
+            };
+            let mut local = vec![0; slice.len as usize];
+            read_exact_at(&*slice.file, &mut local, slice.position).map_err(local_error)?;
+            let local = succession::batch_at(&local, offset);
+            Ok(local.is_some() && local == succession::batch_at(&remote, offset))
+        })
+        .await
     }
 
     async fn upload(

@@ -4,6 +4,7 @@
 //!
 //! * A segment is published only after all of its objects are stored, and an object is deleted only after a list without it is published.
 //! * A local segment is released only after its copy in the bucket has been read back and verified.
+//! * A round changes nothing unless the cluster owns the bucket. After a takeover, it first reconciles the head with the bucket (`succession`).
 //! * A round may fail or be abandoned at any point. The next round, of any leader, starts from the head in the metadata.
 
 use std::ops::Range;
@@ -14,8 +15,9 @@ use futures_util::future::join_all;
 use crate::list::{self, ListEdit, Root, Segment, StoredList};
 use crate::objects::Objects;
 use crate::policy::{LeaderView, LocalSegment};
+use crate::replaced::ReplacedLists;
 use crate::sweep::{self, SweepSchedule};
-use crate::{ErrorKind, ObjectId, TierChange, TierError, TierHead, layout};
+use crate::{ErrorKind, ObjectId, TierChange, TierError, TierHead, layout, succession};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::Offset;
 
@@ -31,6 +33,23 @@ pub trait Environment: Objects {
     fn random(&self) -> u64;
 
     fn clock(&self) -> Tick;
+
+    /// Fails unless the cluster owns the bucket. Returns the number of takeovers.
+    fn owned_era(&self) -> impl Future<Output = Result<u32, TierError>>;
+
+    /// How long the objects of a replaced list stay in the bucket.
+    fn list_grace_ms(&self) -> i64;
+
+    /// The current end of the local log.
+    fn log_end(&self) -> Offset;
+
+    /// Whether a remote segment and the local log have the same batch at `offset`.
+    fn has_same_batch(
+        &self,
+        directory: &str,
+        segment: Segment,
+        offset: Offset,
+    ) -> impl Future<Output = Result<bool, TierError>>;
 
     /// Stores the three objects of a segment (`builder`).
     fn upload(
@@ -65,6 +84,7 @@ pub struct Leader {
     /// The root of the last head that a round has seen, and the root's id.
     root: Option<(ObjectId, Arc<Root>)>,
     sweeps: SweepSchedule,
+    replaced: ReplacedLists,
     /// The last round could not read the local log. That error usually lasts, and the segments after it would be uploaded in vain.
     has_local_error: bool,
     failures: u32,
@@ -87,6 +107,7 @@ impl Leader {
         Self {
             root: None,
             sweeps: SweepSchedule::new(now, interval_ms),
+            replaced: ReplacedLists::default(),
             has_local_error: false,
             failures: 0,
             retry_at: now,
@@ -106,8 +127,8 @@ impl Leader {
         loaded.map(|(_, root)| Arc::clone(root))
     }
 
-    /// Whether a round has anything to do.
-    pub fn is_due(&self, view: &LeaderView, now: Tick) -> bool {
+    /// Whether a round has anything to do. `era` is the number of takeovers of the bucket.
+    pub fn is_due(&self, view: &LeaderView, era: u32, now: Tick) -> bool {
         let Some(head) = view.head.as_deref().filter(|_| now >= self.retry_at) else {
             return false;
         };
@@ -116,6 +137,8 @@ impl Leader {
         };
         let oldest = Vec::from_iter(root.first().copied());
         self.sweeps.is_due(head, now)
+            || head.era() < era
+            || self.replaced.is_due(now)
             || head.list.is_some_and(|list| list.start < head.start)
             || view.retention_start(head, &oldest).is_some()
             || view.releasable().is_some()
@@ -145,6 +168,10 @@ impl Leader {
         let Some(head) = view.head.clone() else {
             return Ok(());
         };
+        let era = env.owned_era().await?;
+        if head.era() < era {
+            return self.succeed(env, view, head, era).await;
+        }
         sweep::check_bucket(env, &head).await?;
         let root = match (self.loaded_root(&head), head.live_list()) {
             (None, Some(list)) => Arc::new(list::load_root(env, &head.directory, list.id).await?),
@@ -155,6 +182,7 @@ impl Leader {
             view,
             head,
             root,
+            replaced: &mut self.replaced,
         };
         let max_uploads = match self.has_local_error {
             true => 1,
@@ -173,8 +201,43 @@ impl Leader {
             }
             results.push(swept);
         }
+        results.push(round.delete_replaced().await);
         self.root = round.head.live_list().map(|list| (list.id, round.root));
         results.into_iter().collect()
+    }
+
+    /// Publishes the first list after a takeover. The leader restarts its log if that list ends after it.
+    async fn succeed(
+        &mut self,
+        env: &impl Environment,
+        view: &LeaderView,
+        head: Arc<TierHead>,
+        era: u32,
+    ) -> Result<(), TierError> {
+        let next = succession::succeed(env, &head, era).await?;
+        let round = Round {
+            env,
+            view,
+            head,
+            root: Arc::default(),
+            replaced: &mut self.replaced,
+        };
+        round.verify_list(&next.stored).await?;
+        if next.log_end.is_some_and(|end| end != env.log_end()) {
+            let reason = "records were appended during the takeover";
+            return Err(TierError::new(ErrorKind::NotCommitted, reason));
+        }
+        env.commit(next.change).await?;
+        self.sweeps.on_failure(env.clock());
+        if let Some(end) = next.omitted_end {
+            dohle_base::warn!(
+                directory = round.head.directory,
+                start = round.head.end().0,
+                end = end.0,
+                "the previous owner's records at these offsets are not adopted, because the local log may have others; their objects stay until retention deletes them"
+            );
+        }
+        Ok(())
     }
 }
 
@@ -184,6 +247,7 @@ struct Round<'a, E> {
     view: &'a LeaderView,
     head: Arc<TierHead>,
     root: Arc<Root>,
+    replaced: &'a mut ReplacedLists,
 }
 
 impl<E: Environment> Round<'_, E> {
@@ -210,10 +274,10 @@ impl<E: Environment> Round<'_, E> {
         Ok(())
     }
 
-    /// Reads the new list objects back, because publishing them deletes their predecessors.
+    /// Reads the new list objects back, because their predecessors will be deleted.
     async fn verify_list(&self, stored: &StoredList) -> Result<(), TierError> {
         for page in &stored.root.pages {
-            if page.id.revision == self.head.revision {
+            if page.id.revision >= self.head.revision {
                 list::load_page(self.env, &self.head.directory, page.id).await?;
             }
         }
@@ -260,7 +324,30 @@ impl<E: Environment> Round<'_, E> {
             return Err(error);
         }
         self.root = Arc::new(stored.root);
-        self.env.delete(stored.obsolete).await
+        self.keep_for_grace_period(stored.obsolete);
+        Ok(())
+    }
+
+    fn keep_for_grace_period(&mut self, lists: Vec<String>) {
+        let due = self.env.clock().plus_ms(self.env.list_grace_ms());
+        self.replaced.add(lists, due);
+    }
+
+    /// An empty tier keeps no list, because a restore would take it for the current one.
+    async fn delete_replaced(&mut self) -> Result<(), TierError> {
+        let now = self.head.list.map_or(Tick(u64::MAX), |_| self.env.clock());
+        let keys = self.replaced.take_due(now);
+        match keys.is_empty() {
+            true => Ok(()),
+            false => self.env.delete(keys).await,
+        }
+    }
+
+    /// Returns whether unlisted objects of the current revision remain.
+    async fn sweep_until(&mut self, until: Option<Offset>) -> Result<bool, TierError> {
+        let swept = sweep::sweep(self.env, &self.head, &self.root, until).await?;
+        self.keep_for_grace_period(swept.replaced_lists);
+        Ok(swept.has_current)
     }
 
     async fn upload_segment(&self, local: LocalSegment) -> Result<Segment, TierError> {
@@ -290,7 +377,7 @@ impl<E: Environment> Round<'_, E> {
             self.publish(edit, &uploaded).await?;
             if was_stale && was_expired {
                 // The expired list was not loaded, so only a full sweep finds its pages.
-                sweep::sweep(self.env, &self.head, &self.root, None).await?;
+                self.sweep_until(None).await?;
             } else if was_stale {
                 self.delete_expired().await?;
             }
@@ -379,25 +466,21 @@ impl<E: Environment> Round<'_, E> {
         self.delete_expired().await
     }
 
-    async fn delete_expired(&self) -> Result<(), TierError> {
+    async fn delete_expired(&mut self) -> Result<(), TierError> {
         let first = self.root.first().map(|first| first.start);
-        sweep::sweep(self.env, &self.head, &self.root, first)
-            .await
-            .map(drop)
+        self.sweep_until(first).await.map(drop)
     }
 
     /// Deletes all objects that the list does not name.
     async fn sweep(&mut self) -> Result<(), TierError> {
         self.repair_root().await?;
-        if self.is_list_stale() || !sweep::sweep(self.env, &self.head, &self.root, None).await? {
+        if self.is_list_stale() || !self.sweep_until(None).await? {
             return Ok(());
         }
         // No upload of this round is in progress. A new revision ensures that no other upload can be published either.
         let (revision, list) = (self.head.revision, self.head.list);
         self.commit(TierChange::Publish { revision, list }).await?;
-        sweep::sweep(self.env, &self.head, &self.root, None)
-            .await
-            .map(drop)
+        self.sweep_until(None).await.map(drop)
     }
 }
 

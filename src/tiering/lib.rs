@@ -1,6 +1,6 @@
 //! The formats and decisions of tiered storage. `tiered/README.md` has the design.
 //!
-//! The procedures that span several requests (`leader`, `sweep`, `purge`) are `async` functions over the traits in `objects`. They use no runtime and no
+//! The procedures that span several requests (`leader`, `sweep`, `purge`, `ownership`) are `async` functions over the traits in `objects`. They use no runtime and no
 //! clock, so the service and the simulator run the same code.
 
 pub mod adoption;
@@ -13,11 +13,14 @@ pub mod leader;
 pub mod list;
 pub mod location;
 pub mod objects;
+pub mod ownership;
 pub mod pace;
 pub mod policy;
 pub mod producers;
 pub mod purge;
+mod replaced;
 pub mod sealed;
+pub mod succession;
 pub mod sweep;
 pub mod table;
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::sweep::PAGE_KEYS;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorKind {
     /// The store failed or refused the request. It may still take effect later.
@@ -16,7 +18,7 @@ pub enum ErrorKind {
     NotCommitted,
     /// The topic no longer exists.
     TopicDeleted,
-    /// The bucket has objects that are newer than this cluster's metadata.
+    /// The bucket has objects that are newer than this cluster's metadata, or the cluster does not own them.
     NewerObjects,
 }
 
@@ -63,4 +65,22 @@ pub trait Objects {
 
     /// Ignores keys that do not exist.
     fn delete(&self, keys: Vec<String>) -> impl Future<Output = Result<(), TierError>>;
+}
+
+/// All keys in `directory` that sort after the key `after`, in order.
+pub(crate) async fn list_after(
+    store: &impl Objects,
+    directory: &str,
+    mut after: String,
+) -> Result<Vec<String>, TierError> {
+    let mut keys = Vec::new();
+    loop {
+        let page = store.list(directory, &after, PAGE_KEYS).await?;
+        let next = page.last().filter(|_| page.len() >= PAGE_KEYS).cloned();
+        keys.extend(page);
+        match next {
+            Some(next) => after = next,
+            None => return Ok(keys),
+        }
+    }
 }

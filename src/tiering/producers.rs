@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use crate::objects::Objects;
-use crate::{TierError, TierHead, layout, list};
+use crate::{TierError, TierHead, layout, list, succession};
 
 /// The producer snapshot of the last segment. It is empty if the tier has no segments, or the uploader had no snapshot. The snapshot has its own checksum.
 pub async fn load_snapshot(store: &impl Objects, head: &TierHead) -> Result<Bytes, TierError> {
@@ -12,9 +12,9 @@ pub async fn load_snapshot(store: &impl Objects, head: &TierHead) -> Result<Byte
         return Ok(Bytes::new());
     };
     let directory = &head.directory;
-    let root = list::load_root(store, directory, summary.id).await?;
+    let root = succession::load_root_or_newer(store, head, summary.id).await?;
     let segments = list::load_segments(store, directory, &root, summary.end.plus(-1)).await?;
-    let Some(last) = segments.last() else {
+    let Some(last) = segments.first().filter(|last| last.end == summary.end) else {
         return Ok(Bytes::new());
     };
     let [_, indexes_key, manifest_key] = layout::segment_keys(directory, last.start, last.id);

@@ -6,7 +6,7 @@
 use crate::layout::{self, LIST_PREFIX, ObjectName};
 use crate::leader::Environment;
 use crate::list::{self, Root, Segment};
-use crate::objects::Objects;
+use crate::objects::{Objects, list_after};
 use crate::{ErrorKind, TierChange, TierError, TierHead};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::Offset;
@@ -87,34 +87,33 @@ pub(crate) async fn newest_revision(
     store: &impl Objects,
     directory: &str,
 ) -> Result<u64, TierError> {
-    let (mut after, mut newest) = (format!("{directory}{LIST_PREFIX}"), 0);
-    loop {
-        let mut keys = store.list(directory, &after, PAGE_KEYS).await?;
-        let names = keys.iter().filter_map(|key| layout::parse(directory, key));
-        newest = names.map(|name| name.id.revision).fold(newest, u64::max);
-        let is_full = keys.len() >= PAGE_KEYS;
-        match keys.pop().filter(|_| is_full) {
-            Some(last) => after = last,
-            None => return Ok(newest),
-        }
-    }
+    let keys = list_after(store, directory, format!("{directory}{LIST_PREFIX}")).await?;
+    let names = keys.iter().filter_map(|key| layout::parse(directory, key));
+    Ok(names.map(|name| name.id.revision).max().unwrap_or(0))
 }
 
-/// Deletes the garbage in the directory of `head`, or only among the segments that start before `until`. Returns whether unlisted objects of the
-/// current revision remain.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Swept {
+    /// Unlisted objects of the current revision remain.
+    pub has_current: bool,
+    /// The keys of replaced lists, which the caller deletes after their grace period.
+    pub replaced_lists: Vec<String>,
+}
+
+/// Deletes the garbage in the directory of `head`, or only among the segments that start before `until`.
 pub async fn sweep(
     store: &impl Objects,
     head: &TierHead,
     root: &Root,
     until: Option<Offset>,
-) -> Result<bool, TierError> {
+) -> Result<Swept, TierError> {
     let directory = &head.directory;
     let mut listed = Listed {
         head,
         root,
         segments: Vec::new(),
     };
-    let (mut after, mut has_current) = (directory.clone(), false);
+    let (mut after, mut swept) = (directory.clone(), Swept::default());
     loop {
         let keys = store.list(directory, &after, PAGE_KEYS).await?;
         let mut next = keys.last().filter(|_| keys.len() >= PAGE_KEYS).cloned();
@@ -128,15 +127,18 @@ pub async fn sweep(
                 break;
             }
             if name.id.revision >= head.revision {
-                has_current = true;
+                swept.has_current = true;
             } else if !listed.contains(store, name).await? {
-                garbage.push(key);
+                match name.start {
+                    None if head.list.is_some() => swept.replaced_lists.push(key),
+                    _ => garbage.push(key),
+                }
             }
         }
         store.delete(garbage).await?;
         match next {
             Some(next) => after = next,
-            None => return Ok(has_current),
+            None => return Ok(swept),
         }
     }
 }
@@ -161,6 +163,10 @@ impl Listed<'_> {
             let is_root = self.head.list.is_some_and(|list| list.id == name.id);
             return Ok(is_root || self.root.pages.iter().any(|page| page.id == name.id));
         };
+        // A former owner's segment may have records that no list of this cluster has. Only retention deletes it.
+        if name.id.era() < self.head.era() && start >= self.head.start && !self.head.is_retired {
+            return Ok(true);
+        }
         if self.root.first().is_none_or(|first| start < first.start) {
             return Ok(false);
         }

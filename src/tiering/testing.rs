@@ -53,6 +53,11 @@ pub(crate) struct TestStore {
     pub(crate) unreadable: Cell<Option<Offset>>,
     /// The number of requests, and the bytes that they transferred.
     pub(crate) traffic: Cell<(usize, usize)>,
+    pub(crate) clock: Cell<Tick>,
+    pub(crate) grace_ms: Cell<i64>,
+    pub(crate) log_end: Cell<Offset>,
+    /// The local log and the remote segments have different batches.
+    pub(crate) has_diverged: Cell<bool>,
     random: Cell<u64>,
 }
 
@@ -73,6 +78,10 @@ impl TestStore {
             replicas_skip_uploads: Cell::default(),
             unreadable: Cell::default(),
             traffic: Cell::default(),
+            clock: Cell::default(),
+            grace_ms: Cell::default(),
+            log_end: Cell::default(),
+            has_diverged: Cell::default(),
             random: Cell::new(1 << 32),
         }
     }
@@ -167,7 +176,23 @@ impl Environment for TestStore {
     }
 
     fn clock(&self) -> Tick {
-        Tick(0)
+        self.clock.get()
+    }
+
+    async fn owned_era(&self) -> Result<u32, TierError> {
+        Ok(0)
+    }
+
+    fn list_grace_ms(&self) -> i64 {
+        self.grace_ms.get()
+    }
+
+    fn log_end(&self) -> Offset {
+        self.log_end.get()
+    }
+
+    async fn has_same_batch(&self, _: &str, _: Segment, _: Offset) -> Result<bool, TierError> {
+        Ok(!self.has_diverged.get())
     }
 
     async fn upload(
@@ -211,6 +236,12 @@ impl Environment for TestStore {
             TierChange::Publish { revision, list } if revision == head.revision => {
                 (head.revision, head.list) = (revision + 1, list);
             }
+            TierChange::Succeed {
+                next_revision,
+                start,
+                list,
+                ..
+            } => (head.revision, head.start, head.list) = (next_revision, start, list),
             _ => return Err(TierError::new(ErrorKind::NotCommitted, "refused")),
         }
         Ok(Arc::new(head.clone()))

@@ -1,6 +1,7 @@
 //! Tiered storage, end to end. A test uses a folder as its store unless it needs a server's protocol or the proxy.
 
 mod cache;
+mod copies;
 mod faults;
 mod fixture;
 mod kill_loop;
@@ -41,6 +42,10 @@ const ON_A_FOLDER: &[Named] = &[
     ("a_disk_is_replaced", replicas::replaced_disk),
     ("a_follower_serves_remote_records", replicas::follower_fetch),
     ("a_former_owner_changes_nothing", ownership::former_owner),
+    ("a_copy_changes_nothing", copies::beside_the_original),
+    ("copied_files_are_read_only", copies::copied_files),
+    ("a_snapshot_continues_the_tier", copies::restored_snapshot),
+    ("a_takeover_stops_the_original", copies::forced_takeover),
     ("a_wrong_store_gets_no_segments", ownership::wrong_store),
 ];
 const JAVA: Named = ("java_consumers_read_from_minio", stores::java_consumers);

@@ -79,13 +79,16 @@ fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
             if problems.is_empty() || !may(ResourceType::Cluster, CLUSTER) {
                 return None;
             }
-            problems.retain(|problem| may(ResourceType::Topic, &problem.topic));
+            problems.retain(|one| one.topic.is_empty() || may(ResourceType::Topic, &one.topic));
             problems.sort_by_key(|problem| problem.kind);
             problems.truncate(MAX_PROBLEMS);
             return json(problems);
         }
     };
-    if usages.is_empty() || !may(ResourceType::Cluster, CLUSTER) {
+    // Without a response, the client would not ask for problems, although the backup has one.
+    let monitor = ctx.node.tier_monitor.get();
+    let has_problem = || monitor.is_some_and(|one| !one.problems(&ctx.node, &query).is_empty());
+    if usages.is_empty() && !has_problem() || !may(ResourceType::Cluster, CLUSTER) {
         return None;
     }
     usages.retain(|topic, _| may(ResourceType::Topic, topic));

@@ -39,6 +39,7 @@ use dohle_controller::links::{LinkCommand, MirrorTopic};
 use dohle_controller::records::{ConfigRecord, ConfigResourceType, ProducerIdsRecord};
 use dohle_controller::{MetadataImage, Record, tiers};
 use dohle_runtime::ensemble::standalone::RecoveredNode;
+use dohle_tiered::ownership::offline::supersede;
 pub use dohle_tiered::restore::{Archive, Phase, Report, RestorePlan, Status};
 use dohle_tiered::restore::{Original, TopicPlan};
 use dohle_tiering::backup::progress::{Progress, Start, Step};
@@ -244,6 +245,9 @@ impl<'a> Restore<'a> {
             .as_ref()
             .ok_or("the restore has not begun")?;
         let (cluster_id, directory) = (start.cluster_id.clone(), start.directory.clone());
+        if self.take_over {
+            runtime.block_on(supersede(config, &plan.cluster, &directory))?;
+        }
         let temporary = self.temporary_config(&cluster_id)?;
         let image = open_stopped(&temporary)?
             .image()

@@ -17,7 +17,7 @@ const COMMANDS: &[(Kind, &str)] = &[
     ),
     (
         Kind::RunningNode,
-        "link delete l|link promote l|link reverse l|health|status|balance|drain 1|log verify|log skip --topic t --partition 0",
+        "link delete l|link promote l|link reverse l|health|status|bucket status|bucket take-over|balance|drain 1|log verify|log skip --topic t --partition 0",
     ),
     (
         Kind::LocalNode,

@@ -20,16 +20,16 @@ use crate::records::{ConfigRecord, ConfigResourceType, Record};
 use dohle_base::config::ConfigText;
 use dohle_base::types::PartitionId;
 
-const KIND: ConfigResourceType = ConfigResourceType::BrokerLogger;
+pub(super) const KIND: ConfigResourceType = ConfigResourceType::BrokerLogger;
 const KEY: &str = "remote.tier";
 
-fn encode(value: &impl Encode<()>) -> ConfigText {
+pub(super) fn encode(value: &impl Encode<()>) -> ConfigText {
     // Writing to a vector cannot fail.
     let bytes = minicbor::to_vec(value).unwrap_or_default();
     STANDARD_NO_PAD.encode(bytes).into()
 }
 
-fn decode<T: for<'a> Decode<'a, ()>>(text: &str) -> Option<T> {
+pub(super) fn decode<T: for<'a> Decode<'a, ()>>(text: &str) -> Option<T> {
     minicbor::decode(&STANDARD_NO_PAD.decode(text).ok()?).ok()
 }
 
@@ -52,30 +52,39 @@ pub fn record(key: TierKey, head: Option<&TierHead>) -> Record {
     })
 }
 
+pub(super) fn set_command(resource: ConfigResource, key: &str, value: &impl Encode<()>) -> Command {
+    let set = AlterConfigOp {
+        name: key.into(),
+        op: OpType::Set,
+        value: Some(encode(value)),
+    };
+    Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
+        resources: vec![AlterResourceConfigs {
+            resource,
+            ops: vec![set],
+        }],
+        validate_only: false,
+    })
+}
+
+/// The value of a command that `set_command` has created for `key`.
+pub(super) fn value_of<T: for<'a> Decode<'a, ()>>(command: &Command, key: &str) -> Option<T> {
+    let Command::IncrementalAlterConfigs(command) = command else {
+        return None;
+    };
+    let first = command.resources.first();
+    let set = first.filter(|one| one.resource.kind == KIND)?.ops.first()?;
+    decode(set.value.as_deref().filter(|_| set.name.as_str() == key)?)
+}
+
 impl TierCommand {
     /// The controller replies with `Reply::Done`.
     pub fn to_command(&self) -> Command {
-        let set = AlterConfigOp {
-            name: KEY.into(),
-            op: OpType::Set,
-            value: Some(encode(self)),
-        };
-        Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
-            resources: vec![AlterResourceConfigs {
-                resource: resource(self.key),
-                ops: vec![set],
-            }],
-            validate_only: false,
-        })
+        set_command(resource(self.key), KEY, self)
     }
 
     pub(crate) fn from_command(command: &Command) -> Option<Self> {
-        let Command::IncrementalAlterConfigs(command) = command else {
-            return None;
-        };
-        let first = command.resources.first();
-        let set = first.filter(|one| one.resource.kind == KIND)?.ops.first()?;
-        decode(set.value.as_deref().filter(|_| set.name.as_str() == KEY)?)
+        value_of(command, KEY)
     }
 }
 

@@ -2,9 +2,11 @@
 //!
 //! The partitions, the logs, the controller and all of `dohle_tiering` are production code. `service`, `uploader` and `reader` take the place of the
 //! crate `dohle_tiered`, whose caches, quotas and timestamp lookups are not simulated. `history` and `audit` check the invariants after every step.
+//! `clones` is a simulation of its own, about the ownership of the bucket.
 
 mod audit;
 mod clients;
+mod clones;
 mod control;
 mod history;
 mod mutation;

@@ -169,7 +169,7 @@ impl Service {
         if view.must_roll() {
             partition.roll_for_upload().unwrap();
         }
-        if let Some(mut leader) = term.leader.take_if(|leader| leader.is_due(&view, now)) {
+        if let Some(mut leader) = term.leader.take_if(|leader| leader.is_due(&view, 0, now)) {
             self.jobs.push(Box::pin(async move {
                 // The leader schedules its own retry.
                 let _ = leader.run(&uploader, &view).await;

@@ -8,6 +8,7 @@ use super::clients::{bytes_of, request};
 use super::control::Outbox;
 use super::mutation::Mutation;
 use super::reader::download;
+use super::service::INTERVAL_MS;
 use super::store::{Effect, StoreClient};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, TopicPartition};
@@ -115,6 +116,22 @@ impl Environment for Uploader {
 
     fn clock(&self) -> Tick {
         self.store.0.borrow().clock()
+    }
+
+    async fn owned_era(&self) -> Result<u32, TierError> {
+        Ok(0)
+    }
+
+    fn list_grace_ms(&self) -> i64 {
+        2 * INTERVAL_MS as i64
+    }
+
+    fn log_end(&self) -> Offset {
+        self.partition.with_log(|log| log.log_end_offset())
+    }
+
+    async fn has_same_batch(&self, _: &str, _: Segment, _: Offset) -> Result<bool, TierError> {
+        unreachable!("this cluster never takes a bucket over")
     }
 
     async fn upload(

@@ -110,7 +110,7 @@ impl Backup {
     pub(super) fn empty_round(&self, image: &MetadataImage) -> (Round, RoundSource) {
         let interval_ms = self.node.config().services().remote_log_backup_interval_ms;
         let round = Round {
-            applied: image.applied().0,
+            applied: image.backup_term(),
             now: self.node.now(),
             handover_ms: interval_ms.saturating_mul(HANDOVER_INTERVALS),
             covered: self

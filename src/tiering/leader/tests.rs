@@ -115,7 +115,7 @@ fn a_leader_with_restored_metadata_changes_nothing() {
         assert_eq!(round(&mut leader, &store, 0), Err(ErrorKind::NewerObjects));
     }
     assert_eq!((store.keys(), store.head()), (expected, backup));
-    assert!(!leader.is_due(&view(&store, 0), Tick(0)));
+    assert!(!leader.is_due(&view(&store, 0), 0, Tick(0)));
 }
 
 #[test]
@@ -205,5 +205,18 @@ fn the_segments_after_an_unreadable_one_are_not_uploaded_with_every_retry() {
     for end in [10, 20] {
         assert_eq!(round(&mut leader, &store, 0), Ok(()));
         assert_eq!(store.head().end(), Offset(end));
+    }
+}
+
+#[test]
+fn a_replaced_list_is_deleted_after_its_grace_period() {
+    let ((store, _), mut leader) = (TestStore::with_list(1), new_leader());
+    let old = store.head().list.unwrap().id;
+    let exists = || run(list::load_root(&store, &store.head().directory, old)).is_ok();
+    store.grace_ms.set(100);
+    for (now, expected) in [(0, true), (99, true), (100, false)] {
+        store.clock.set(Tick(now));
+        assert_eq!(round(&mut leader, &store, 10), Ok(()));
+        assert_eq!(exists(), expected, "{now}");
     }
 }

@@ -14,7 +14,11 @@ fn a_sweep_deletes_only_unlisted_objects_of_earlier_revisions() {
         orphan.id.random = u64::MAX;
         store.put_segment(orphan);
     }
-    assert_eq!(run(sweep(&store, &store.head(), &root, None)), Ok(true));
+    assert!(
+        run(sweep(&store, &store.head(), &root, None))
+            .unwrap()
+            .has_current
+    );
     assert_eq!(store.keys(), expected);
 }
 
@@ -27,7 +31,7 @@ fn a_sweep_with_a_stale_head_keeps_the_newer_objects() {
     store.put_segment(segment(2, 1));
     store.publish(edit);
     let expected = store.keys();
-    assert_eq!(run(sweep(&store, &stale, &root, None)), Ok(true));
+    assert!(run(sweep(&store, &stale, &root, None)).unwrap().has_current);
     assert_eq!(store.keys(), expected);
 }
 

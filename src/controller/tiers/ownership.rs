@@ -1,0 +1,145 @@
+//! The cluster's side of the proof that it owns its directory in the bucket. `tiering/ownership.rs` has the protocol.
+//!
+//! The record is a config of a broker with a name that no client can address. The previous release keeps it unchanged, and rejects the command.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use minicbor::{Decode, Encode};
+
+use super::encoding::{KIND, decode, encode, set_command, value_of};
+use crate::command::{ApiError, Command};
+use crate::delta::ConfigResource;
+use crate::image::MetadataImage;
+use crate::records::{ConfigRecord, ConfigResourceType, Record};
+use dohle_base::error::ErrorCode;
+
+const NAME: &str = "bucket.owner";
+
+/// Names an object by which a cluster claims its directory. The greatest claim in the bucket is the owner's.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct Claim {
+    /// Counts the takeovers.
+    #[n(0)]
+    pub era: u32,
+    /// Counts the starts at which the cluster had to assume that its previous run had ended.
+    #[n(1)]
+    pub term: u32,
+    /// Random for each term.
+    #[n(2)]
+    pub token: u64,
+    /// Counts the heartbeats. 0 only stops the previous owner, and permits no writes.
+    #[n(3)]
+    pub sequence: u64,
+}
+
+impl Claim {
+    /// Whether this claim is `earlier`, or one of the heartbeats after it.
+    pub fn continues(self, earlier: Self) -> bool {
+        (self.era, self.term, self.token) == (earlier.era, earlier.term, earlier.token)
+            && self.sequence >= earlier.sequence
+    }
+}
+
+/// Distinguishes a node's metadata directory from its copies. A field is `None` if the system does not provide it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct DiskIdentity {
+    /// The directory's creation time. A copy of the files has another one, but a snapshot of the volume does not.
+    #[n(0)]
+    pub created: Option<u64>,
+    /// A hash of the kernel's boot id, the device and the inode. No two running nodes have the same, because a node locks its directory.
+    #[n(1)]
+    pub mount: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Ownership {
+    /// The last claim that was announced. It is written to the bucket afterward.
+    #[n(0)]
+    pub claim: Option<Claim>,
+    /// The claim that the current term replaces.
+    #[n(1)]
+    pub parent: Option<Claim>,
+    /// The time between two heartbeats.
+    #[n(2)]
+    pub interval_ms: i64,
+    /// The highest broker epoch at the announcement. Brokers up to this epoch belong to the same run as the announcer.
+    #[n(3)]
+    pub broker_epoch: u64,
+    /// The disk with which each broker last announced a claim.
+    #[n(4)]
+    pub disks: BTreeMap<i32, DiskIdentity>,
+    /// `dohle standalone` has run, and no takeover since.
+    #[n(5)]
+    pub is_held: bool,
+    /// A broker has run read-only since the announcement, so clients may have reused offsets that the owner has uploaded.
+    #[n(6)]
+    pub has_run_read_only: bool,
+    /// Keeps `MetadataImage::backup_term` above that of every former owner.
+    #[n(7)]
+    pub zxid_offset: u64,
+}
+
+impl Ownership {
+    /// Whether this metadata accounts for a claim in the bucket.
+    pub fn has_announced(&self, found: Claim) -> bool {
+        let mut own = self.claim.into_iter().chain(self.parent);
+        own.any(|claim| claim.continues(found))
+    }
+
+    pub fn record(&self) -> Record {
+        Record::Config(ConfigRecord {
+            resource_type: ConfigResourceType::Broker,
+            resource_name: NAME.into(),
+            key: NAME.into(),
+            value: Some(encode(self)),
+        })
+    }
+}
+
+/// A compare-and-swap. The controller replies with `Reply::Done`, and INVALID_UPDATE_VERSION if the record is not the expected one.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct OwnershipCommand {
+    #[n(0)]
+    pub expected: Ownership,
+    #[n(1)]
+    pub new: Ownership,
+}
+
+impl OwnershipCommand {
+    pub fn to_command(&self) -> Command {
+        set_command(ConfigResource::new(KIND, NAME), NAME, self)
+    }
+
+    pub(crate) fn from_command(command: &Command) -> Option<Self> {
+        value_of(command, NAME)
+    }
+
+    pub(crate) fn decide(&self, image: &MetadataImage) -> Result<Vec<Record>, ApiError> {
+        if *image.ownership() != self.expected {
+            let reason = "the bucket's ownership has changed since the request was made";
+            return Err(ApiError::new(ErrorCode::InvalidUpdateVersion, reason));
+        }
+        let is_changed = self.new != self.expected;
+        Ok(Vec::from_iter(is_changed.then(|| self.new.record())))
+    }
+}
+
+impl MetadataImage {
+    pub fn ownership(&self) -> &Ownership {
+        &self.ownership
+    }
+
+    /// Orders the writers of the backup. It is the zxid, unless the cluster has taken the bucket over from one with higher zxids.
+    pub fn backup_term(&self) -> u64 {
+        self.applied().0.saturating_add(self.ownership.zxid_offset)
+    }
+
+    /// `None` if the record is about something else. The delta stays empty, so that a heartbeat makes no broker reload its options.
+    pub(crate) fn replay_ownership(&mut self, record: &ConfigRecord) -> Option<()> {
+        let is_own = record.resource_type == ConfigResourceType::Broker
+            && record.resource_name.as_str() == NAME;
+        self.ownership = Arc::new(decode(record.value.as_deref().filter(|_| is_own)?)?);
+        Some(())
+    }
+}

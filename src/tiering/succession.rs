@@ -1,0 +1,219 @@
+//! Continues a tier from a segment list that is newer than the cluster's metadata: in a copy of the cluster, or after a restore from a snapshot.
+//!
+//! A tier is never truncated, so a newer list has the same records below the end of the head. Its later records are adopted only if the local log has
+//! no other records at their offsets.
+
+use std::cmp::Reverse;
+
+use crate::layout::{self, LIST_PREFIX, ROOT};
+use crate::leader::Environment;
+use crate::list::{self, ListEdit, Root, Segment, StoredList};
+use crate::objects::{Objects, list_after};
+use crate::{ErrorKind, ObjectId, TierChange, TierError, TierHead};
+use dohle_base::types::Offset;
+use dohle_protocol::record_batch::Batches;
+
+/// A former owner cannot reach a revision that is this far ahead.
+const SKIPPED_REVISIONS: u64 = 1 << 32;
+
+/// The roots among `keys` that were written after the list of `head`, newest first.
+fn newer_roots(head: &TierHead, keys: &[String]) -> Vec<ObjectId> {
+    let roots = keys.iter();
+    let roots = roots.filter(|key| key.trim_end_matches(".copy").ends_with(ROOT));
+    let ids = roots.filter_map(|key| Some(layout::parse(&head.directory, key)?.id));
+    let mut ids: Vec<ObjectId> = ids.filter(|id| id.revision >= head.revision).collect();
+    ids.sort_by_key(|id| Reverse(*id));
+    ids.dedup();
+    ids
+}
+
+async fn list_keys(store: &impl Objects, directory: &str) -> Result<Vec<String>, TierError> {
+    list_after(store, directory, format!("{directory}{LIST_PREFIX}")).await
+}
+
+/// The root with the id `id`, which `head` names, or else the newest one. That one can start and end later than `head`.
+pub async fn load_root_or_newer(
+    store: &impl Objects,
+    head: &TierHead,
+    id: ObjectId,
+) -> Result<Root, TierError> {
+    let directory = &head.directory;
+    let missing = match list::load_root(store, directory, id).await {
+        Err(error) if error.kind == ErrorKind::Missing => error,
+        result => return result,
+    };
+    for id in newer_roots(head, &list_keys(store, directory).await?) {
+        match list::load_root(store, directory, id).await {
+            Ok(root) if root.summary(id).is_some_and(|list| list.end >= head.end()) => {
+                return Ok(root);
+            }
+            Err(error) if !error.is_loss() => return Err(error),
+            _ => {}
+        }
+    }
+    Err(missing)
+}
+
+struct Found {
+    id: ObjectId,
+    root: Root,
+    segments: Vec<Segment>,
+}
+
+async fn load(store: &impl Objects, directory: &str, id: ObjectId) -> Result<Found, TierError> {
+    let (root, mut segments) = (list::load_root(store, directory, id).await?, Vec::new());
+    for page in &root.pages {
+        segments.extend(list::load_page(store, directory, page.id).await?);
+    }
+    segments.extend(&root.tail);
+    Ok(Found { id, root, segments })
+}
+
+/// The newest of the lists `ids` that reaches the end of `head`. One whose segments all exist is preferred, because the others were never published.
+async fn newest_list(
+    store: &impl Objects,
+    head: &TierHead,
+    ids: Vec<ObjectId>,
+) -> Result<Option<Found>, TierError> {
+    let (directory, mut incomplete) = (&head.directory, None);
+    if ids.is_empty() {
+        return Ok(None);
+    }
+    let keys = list_after(store, directory, directory.clone()).await?;
+    let exists = |one: &Segment| {
+        let key = layout::segment_key(directory, one.start, one.id, layout::INDEXES);
+        keys.binary_search(&key).is_ok()
+    };
+    for id in ids {
+        match load(store, directory, id).await {
+            Ok(found)
+                if found
+                    .segments
+                    .last()
+                    .is_none_or(|last| last.end < head.end()) => {}
+            Ok(found) if found.segments.iter().all(exists) => return Ok(Some(found)),
+            Ok(found) => incomplete = incomplete.or(Some(found)),
+            Err(error) if error.is_loss() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(incomplete)
+}
+
+/// The head for the newest list in the bucket; `None` if that is the list of `head`. Only for a cluster whose clients have written nothing since the
+/// copy was made. Writes nothing.
+pub async fn newer_head(
+    store: &impl Objects,
+    head: &TierHead,
+) -> Result<Option<TierHead>, TierError> {
+    let ids = newer_roots(head, &list_keys(store, &head.directory).await?);
+    Ok(newest_list(store, head, ids).await?.map(|found| TierHead {
+        revision: found.id.revision + 1,
+        start: head.start.max(found.root.start),
+        list: found.root.summary(found.id),
+        ..head.clone()
+    }))
+}
+
+/// The batch of `data` that contains `offset`.
+pub fn batch_at(data: &[u8], offset: Offset) -> Option<&[u8]> {
+    let mut batches = Batches::new(data).map_while(Result::ok);
+    let (header, batch) = batches.find(|(header, _)| header.next_offset() > offset)?;
+    (header.base_offset <= offset).then_some(batch)
+}
+
+/// Whether the local log, which ends at `log_end`, and `segments` have different records after the end of `head`. Histories never converge again, so
+/// the last common offset decides.
+async fn has_diverged(
+    env: &impl Environment,
+    head: &TierHead,
+    segments: &[Segment],
+    log_end: Offset,
+) -> Result<bool, TierError> {
+    let common_end = segments.last().map_or(head.end(), |last| last.end);
+    let last = common_end.min(log_end).plus(-1);
+    if last < head.end() {
+        return Ok(false);
+    }
+    match list::segments_after(segments, last).first() {
+        Some(segment) if segment.start <= last => {
+            Ok(!env.has_same_batch(&head.directory, *segment, last).await?)
+        }
+        _ => Ok(true),
+    }
+}
+
+/// The first list of a new owner.
+#[derive(Debug)]
+pub(crate) struct Succession {
+    pub(crate) stored: StoredList,
+    pub(crate) change: TierChange,
+    /// The local log must still end here when the change is committed, because the list has records after it.
+    pub(crate) log_end: Option<Offset>,
+    /// The end of the former owner's records that the list omits, because the local log has others at their offsets.
+    pub(crate) omitted_end: Option<Offset>,
+}
+
+/// Stores the list with which the owner in `era` continues the tier.
+pub(crate) async fn succeed(
+    env: &impl Environment,
+    head: &TierHead,
+    era: u32,
+) -> Result<Succession, TierError> {
+    let (directory, log_end) = (&head.directory, env.log_end());
+    let keys = list_keys(env, directory).await?;
+    let mut ids = newer_roots(head, &keys);
+    let newest = ids.first().map_or(head.revision, |id| id.revision);
+    ids.extend(head.live_list().map(|list| list.id));
+    ids.retain(|_| !head.is_retired);
+    let (mut start, mut segments) = match newest_list(env, head, ids).await? {
+        Some(found) => (head.start.max(found.root.start), found.segments),
+        None if head.live_list().is_none() => (head.start, Vec::new()),
+        None => {
+            let message = format!(
+                "{directory} has no segment list that reaches offset {0}; restore its objects, or delete the records before {0} with `dohle log trim`",
+                head.end()
+            );
+            return Err(TierError::new(ErrorKind::Missing, message));
+        }
+    };
+    let mut omitted_end = None;
+    if has_diverged(env, head, &segments, log_end).await? {
+        omitted_end = segments.last().map(|last| last.end);
+        start = start.min(head.end());
+        segments.retain(|segment| segment.start < head.end());
+        if let Some(last) = segments.last_mut() {
+            last.end = last.end.min(head.end());
+        }
+    }
+    let next = TierHead {
+        revision: TierHead::first_revision(era).max(newest + SKIPPED_REVISIONS),
+        list: None,
+        ..head.clone()
+    };
+    let root = Root {
+        start,
+        ..Root::default()
+    };
+    let mut edit = ListEdit::new(&next, root, env.random());
+    for segment in list::segments_after(&segments, start) {
+        edit.append(*segment);
+    }
+    let stored = edit.store(env).await?;
+    let is_ahead = stored.summary.is_some_and(|list| list.end > log_end);
+    let change = TierChange::Succeed {
+        revision: head.revision,
+        next_revision: next.revision + 1,
+        start,
+        list: stored.summary,
+    };
+    Ok(Succession {
+        stored,
+        change,
+        log_end: is_ahead.then_some(log_end),
+        omitted_end,
+    })
+}
+
+#[cfg(test)]
+mod tests;
