@@ -117,7 +117,10 @@ pub fn copied_files() -> Result<()> {
 
     // No client has written to the copy, so it gets the records that were uploaded meanwhile.
     copy.command(&["bucket", "take-over", "--yes", "--force"])?;
-    copied.wait_for_offset(LATEST, 8)?;
+    // The partition has no leader while its log restarts.
+    wait_for("the log continues after the tier", true, || {
+        Ok(copied.offset(LATEST).is_ok_and(|end| end == 8))
+    })?;
     copied.expect_offset(EARLIEST, 2)?;
     wait_for("the restarted log accepts records", true, || {
         Ok(copied.write(8..9).is_ok())
