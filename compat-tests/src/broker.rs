@@ -144,13 +144,24 @@ impl Broker {
         options
     }
 
+    /// A command of `dohle` with this node's options.
+    pub fn prepared_command(&self, words: &[&str]) -> Result<Command> {
+        let mut command = Command::new(binary::dohle()?);
+        command
+            .current_dir(&self.dir)
+            .args(words)
+            .stdin(Stdio::null());
+        for option in self.base_options().iter().chain(&self.options) {
+            command.arg("--set").arg(option);
+        }
+        Ok(command)
+    }
+
     /// What a command of `dohle` prints that is for this node, and has to succeed.
     pub fn command(&self, words: &[&str]) -> Result<String> {
-        let options = self.base_options().into_iter().chain(self.options.clone());
-        let options = options.flat_map(|option| ["--set".to_owned(), option]);
-        let words = words.iter().map(|word| (*word).to_owned());
-        let args: Vec<String> = words.chain(options).collect();
-        let ended = run_dohle(&self.dir, &args)?;
+        let mut command = self.prepared_command(words)?;
+        let ended = command.output().context("dohle")?;
+        let args: Vec<_> = command.get_args().collect();
         let said = String::from_utf8_lossy(&ended.stdout).into_owned();
         let error = String::from_utf8_lossy(&ended.stderr);
         ensure!(ended.status.success(), "{args:?}: {said}{error}");

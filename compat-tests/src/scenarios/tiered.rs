@@ -7,6 +7,7 @@ mod fixture;
 mod kill_loop;
 mod ownership;
 mod replicas;
+mod restores;
 mod semantics;
 mod stores;
 
@@ -41,6 +42,15 @@ const ON_A_FOLDER: &[Named] = &[
     ("a_new_replica_copies_the_local_part", replicas::new_replica),
     ("a_disk_is_replaced", replicas::replaced_disk),
     ("a_follower_serves_remote_records", replicas::follower_fetch),
+    (
+        "a_restore_runs_beside_production",
+        restores::beside_a_running_cluster,
+    ),
+    ("a_killed_restore_resumes", restores::after_a_kill),
+    (
+        "earlier_backups_are_restored",
+        restores::from_earlier_releases,
+    ),
     ("a_former_owner_changes_nothing", ownership::former_owner),
     ("a_copy_changes_nothing", copies::beside_the_original),
     ("copied_files_are_read_only", copies::copied_files),
@@ -52,6 +62,10 @@ const JAVA: Named = ("java_consumers_read_from_minio", stores::java_consumers);
 const ON_MINIO: &[Named] = &[
     ("a_slow_store_does_not_delay_the_tail", faults::slow_store),
     ("a_broker_starts_despite_slow_down", faults::slow_down),
+    (
+        "a_restore_is_parallel_and_patient",
+        restores::from_a_throttling_store,
+    ),
 ];
 const SERVERS: [Server; 3] = [
     ("minio", Store::minio, S3_NEEDS),
