@@ -29,6 +29,7 @@ pub mod scenarios;
 pub mod seen;
 pub mod soak;
 pub mod spoken;
+pub mod swarm;
 pub mod switch;
 pub mod tools;
 pub mod wait;

@@ -228,6 +228,28 @@ pub fn topic_configs(
     Ok(values)
 }
 
+/// Sends an HTTP request with a JSON body, such as `POST /subjects`. Each line of `headers` ends with CRLF. Returns the status and the body.
+pub fn http(
+    address: &str,
+    request: &str,
+    headers: &str,
+    body: &str,
+    within: Duration,
+) -> Result<(u16, String)> {
+    let mut stream = connect(address, within)?;
+    stream.set_read_timeout(Some(within))?;
+    let length = body.len();
+    let head = format!(
+        "Host: {address}\r\n{headers}Content-Type: application/json\r\nContent-Length: {length}"
+    );
+    stream.write_all(format!("{request} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").context("no response")?;
+    let status = head.split(' ').nth(1).context("no status")?.parse()?;
+    Ok((status, body.to_owned()))
+}
+
 /// A connection that is not open by then will not be.
 pub fn connect(address: &str, within: Duration) -> Result<TcpStream> {
     let mut last = None;

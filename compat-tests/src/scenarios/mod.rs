@@ -57,6 +57,7 @@ mod staying;
 mod staying_linked;
 mod staying_shared;
 pub mod streams;
+mod swarm;
 mod tiered;
 mod tiered_import;
 pub mod tools;
@@ -309,6 +310,7 @@ pub fn listed() -> Vec<Test> {
             }
         }
     }
+    tests.extend(swarm::listed());
     tests.extend(transactions::listed());
     tests.extend(transactions_cluster::listed());
     tests.extend(transactions_trouble::listed());

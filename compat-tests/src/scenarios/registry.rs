@@ -4,8 +4,6 @@ mod commands;
 mod decoding;
 mod failover;
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
@@ -15,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::{OnBroker, Test};
 use crate::broker::Broker;
+use crate::requests;
 use crate::{paths, prepare, wait};
 
 const BIRD: &str = r#"{"name":"jackdaw","weight":220}"#;
@@ -44,17 +43,7 @@ pub fn listed() -> Vec<Test> {
 
 /// Returns the status and the body.
 fn http(address: &str, request: &str, body: &str) -> Result<(u16, String)> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(wait::SOON))?;
-    let length = body.len();
-    let head =
-        format!("Host: {address}\r\nContent-Type: application/json\r\nContent-Length: {length}");
-    stream.write_all(format!("{request} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response)?;
-    let (head, body) = response.split_once("\r\n\r\n").context("no response")?;
-    let status = head.split(' ').nth(1).context("no status")?.parse()?;
-    Ok((status, body.to_owned()))
+    requests::http(address, request, "", body, wait::SOON)
 }
 
 /// A request that must succeed.

@@ -34,6 +34,11 @@ pub fn listed() -> Vec<Test> {
 
 /// An authority, and a server's key and certificate for this machine, as files.
 pub(super) fn certificates(dir: &Path) -> Result<(PathBuf, PathBuf)> {
+    certificates_for(dir, &["127.0.0.1", "localhost"])
+}
+
+/// Writes `ca.pem`, and `server.pem` with a key and a certificate for these hosts.
+pub(crate) fn certificates_for(dir: &Path, hosts: &[&str]) -> Result<(PathBuf, PathBuf)> {
     let mut authority = CertificateParams::new(Vec::new())?;
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     // With the server's name it would pass for the server's own certificate.
@@ -44,7 +49,12 @@ pub(super) fn certificates(dir: &Path) -> Result<(PathBuf, PathBuf)> {
     let root = authority.self_signed(&key)?;
     let issuer = Issuer::new(authority, key);
     let key = KeyPair::generate()?;
-    let server = CertificateParams::new(vec!["127.0.0.1".to_owned(), "localhost".to_owned()])?;
+    let server = CertificateParams::new(
+        hosts
+            .iter()
+            .map(|&host| host.to_owned())
+            .collect::<Vec<_>>(),
+    )?;
     let server = server.signed_by(&key, &issuer)?;
     let (ca, store) = (dir.join("ca.pem"), dir.join("server.pem"));
     fs::write(&ca, root.pem())?;

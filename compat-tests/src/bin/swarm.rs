@@ -1,0 +1,64 @@
+//! Runs the swarm test; see `compat_tests::swarm`. Prints a JSON summary, and fails if any run failed.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use compat_tests::soak;
+use compat_tests::swarm::campaign::{Options, run_all};
+use compat_tests::swarm::plan::{Choice, Feature};
+
+const USAGE: &str = "usage: swarm [--seed N] [--minutes N] [--jobs N] [--with NAME,…] [--without NAME,…] [--only NAME,…] [--steps N,…] [--shrink-minutes N]";
+
+fn minutes(text: &str) -> Result<Duration> {
+    Duration::try_from_secs_f64(60.0 * text.parse::<f64>()?).context(USAGE)
+}
+
+fn options() -> Result<Options> {
+    let mut options = Options {
+        seed: rand::random::<u32>().into(),
+        duration: Duration::ZERO,
+        jobs: 1,
+        choice: Choice::default(),
+        steps: None,
+        shrink: Duration::from_secs(600),
+        previous_release: std::env::var_os("DOHLE_OLDER_BIN")
+            .map(std::fs::canonicalize)
+            .transpose()
+            .context("DOHLE_OLDER_BIN")?,
+    };
+    soak::arguments(USAGE, |name, value| {
+        match name {
+            "--seed" => options.seed = value()?.parse()?,
+            "--minutes" => options.duration = minutes(&value()?)?,
+            "--jobs" => options.jobs = value()?.parse()?,
+            "--with" => options.choice.require(&value()?)?,
+            "--only" => options.choice = Choice::exactly(&value()?)?,
+            "--without" => options.choice.exclude(&value()?)?,
+            "--steps" => {
+                options.steps = Some(
+                    value()?
+                        .split_terminator(',')
+                        .map(str::parse)
+                        .collect::<Result<_, _>>()?,
+                )
+            }
+            "--shrink-minutes" => options.shrink = minutes(&value()?)?,
+            _ => return Ok(false),
+        }
+        Ok(true)
+    })?;
+    if options.previous_release.is_none() {
+        options.choice.exclude(Feature::PreviousRelease.name())?;
+    }
+    Ok(options)
+}
+
+fn main() -> Result<ExitCode> {
+    let summary = run_all(&options()?);
+    let found = match summary.failures.len() {
+        0 => Ok(()),
+        failed => Err(anyhow!("{failed} of {} runs failed", summary.runs)),
+    };
+    soak::outcome(&summary, found)
+}

@@ -1,0 +1,49 @@
+//! A few pinned runs of the swarm test. Together they combine the procedures and faults that have lost records before.
+
+use anyhow::{Result, bail, ensure};
+
+use super::Test;
+use crate::swarm::plan::{Choice, Plan};
+use crate::swarm::{self, campaign};
+
+/// The name and seed of each run, and its features and actions. Each action is performed once.
+const RUNS: [(&str, u64, &str); 4] = [
+    (
+        "repairs_under_compaction",
+        1,
+        "tombstones,late-cleaners,transactions,racks,two-log-dirs,damage-replica,move-log-dirs,slow-follower",
+    ),
+    (
+        "growth_and_skipped_markers",
+        2,
+        "single-node,schemas,transactions,offset-commits,grow,damage-all-replicas",
+    ),
+    (
+        "clones_and_snapshots",
+        4,
+        "single-node,transactions,acls,clone,restore-snapshot",
+    ),
+    (
+        "restores_from_the_bucket",
+        5,
+        "compacted,broker-retention,old-timestamps,schemas,offset-commits,rehearse,restore-bucket",
+    ),
+];
+
+pub fn listed() -> Vec<Test> {
+    let test = |(name, seed, names)| Test::new(format!("swarm::{name}"), move |_| run(seed, names));
+    RUNS.into_iter().map(test).map(Test::ours_only).collect()
+}
+
+fn run(seed: u64, names: &str) -> Result<()> {
+    let choice = Choice::exactly(names)?;
+    let mut plan = Plan::new(seed, &choice);
+    let mut actions = std::collections::BTreeSet::new();
+    plan.steps.retain(|step| actions.insert(step.action));
+    let report = swarm::run(&plan, None);
+    if let Some(failure) = &report.failure {
+        bail!(campaign::describe(&plan, failure, &choice));
+    }
+    ensure!(!report.actions.is_empty(), "no step applied: {plan}");
+    Ok(())
+}

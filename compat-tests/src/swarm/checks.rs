@@ -1,0 +1,421 @@
+//! Reads the cluster's state, and checks it: safety against the model, liveness against deadlines, and cost against the data.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use rand::{SeedableRng as _, rngs::StdRng};
+use serde_json::{Value, json};
+
+use super::client::{Client, EARLIEST, LAST_TIERED, LATEST};
+use super::cluster::CLONE;
+use super::model::{Contents, Model, Place, Violation};
+use super::node::files;
+use super::now_ms;
+use super::plan::Feature;
+use super::topics::{COMPACTED, EXPIRING, TIERED, Topic, VALIDATED};
+use super::workloads::registers::{self, request};
+use super::workloads::{GROUPS, Producer, Shared};
+use crate::ensemble::Nodes as _;
+use crate::spoken::each;
+use crate::wait;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_RESIDENT_KIB: u64 = 400 << 10;
+const MAX_OPEN_FILES: usize = 3000;
+/// More than the largest record with its share of batch headers, markers and indexes.
+const BYTES_PER_RECORD: u64 = 1000;
+
+/// Retries until `attempt` succeeds. A `Violation` is final, and so is the last error after the deadline.
+pub fn eventually<T>(
+    shared: &Shared,
+    kind: &'static str,
+    mut attempt: impl FnMut() -> Result<T>,
+) -> Result<T> {
+    let mut last = String::new();
+    let outcome = wait::until(kind, wait::SOON, || {
+        shared.cluster.check()?;
+        shared.check()?;
+        match attempt() {
+            Ok(value) => return Ok(Some(value)),
+            Err(error) if error.is::<Violation>() => return Err(error),
+            Err(error) => last = format!("{error:#}"),
+        }
+        std::thread::sleep(POLL_INTERVAL);
+        Ok(None)
+    });
+    outcome.map_err(|error| {
+        if error.is::<Violation>() {
+            error
+        } else {
+            Violation::new(kind, last).into()
+        }
+    })
+}
+
+/// Waits until every node is up to date, no move is in progress, and every partition has all of its replicas in sync.
+pub fn wait_until_in_sync(shared: &Shared, client: &mut Client) -> Result<()> {
+    let cluster = &shared.cluster;
+    cluster
+        .wait_until_whole()
+        .map_err(|error| match error.downcast::<Violation>() {
+            Ok(violation) => violation,
+            Err(error) => Violation::new("the ensemble does not recover", format!("{error:#}")),
+        })?;
+    eventually(shared, "replicas missing or out of sync", || {
+        for node in 1..=cluster.nodes() {
+            let metadata = client.metadata_at(&cluster.address(node))?;
+            for place in shared.topics.iter().flat_map(Topic::places) {
+                metadata.partition(place)?;
+            }
+            for (partition, state) in &metadata.partitions {
+                let replicas: Vec<_> = state
+                    .replicas
+                    .iter()
+                    .filter(|node| Some(**node) != cluster.observer_broker())
+                    .collect();
+                let is_complete = replicas.len() == cluster.replication_factor()
+                    && replicas.iter().all(|node| state.in_sync.contains(node));
+                ensure!(
+                    is_complete && state.leader.is_some(),
+                    "{partition:?}: {state:?}"
+                );
+            }
+            cluster.http_get(node, "/health/in-sync")?;
+        }
+        let moves = request(
+            &cluster.address(1),
+            "ListPartitionReassignments",
+            0,
+            &json!({"topics": null}),
+        )?;
+        ensure!(
+            each(&moves["topics"]).next().is_none(),
+            "moves in progress: {moves}"
+        );
+        Ok(())
+    })?;
+    client.refresh();
+    Ok(())
+}
+
+/// The end of a partition without open transactions.
+fn stable_end(client: &mut Client, place: Place) -> Result<i64> {
+    let (stable, end) = (
+        client.offset(place, LATEST, true)?,
+        client.offset(place, LATEST, false)?,
+    );
+    ensure!(
+        stable == end,
+        "{place:?} has an open transaction at offset {stable}, and ends at {end}"
+    );
+    Ok(end)
+}
+
+pub fn wait_for_transactions(shared: &Shared, client: &mut Client) -> Result<()> {
+    eventually(shared, "hanging transaction", || {
+        client.refresh();
+        shared
+            .topics
+            .iter()
+            .flat_map(Topic::places)
+            .try_for_each(|place| stable_end(client, place).map(drop))
+    })
+}
+
+/// Pauses the workloads, and compares every replica and every register with the model.
+pub fn safety(shared: &Shared, client: &mut Client) -> Result<()> {
+    let _paused = shared.pause();
+    let model = shared.model().clone();
+    compare(shared, &model, client, 1)
+}
+
+/// `slot` is a node of the cluster that `client` is connected to.
+pub fn compare(shared: &Shared, model: &Model, client: &mut Client, slot: u16) -> Result<()> {
+    wait_for_transactions(shared, client)?;
+    let mut all = BTreeMap::new();
+    for topic in &shared.topics {
+        for place in topic.places() {
+            for contents in checked_replicas(shared, model, client, topic, place.1)? {
+                all.insert(place, contents);
+            }
+        }
+    }
+    model.check_atomicity(&all)?;
+    for name in model.registers.names() {
+        let found = eventually(shared, "offsets, ACLs or schemas unreadable", || {
+            client.refresh();
+            registers::read(client, &shared.cluster.http(slot), name)
+        })?;
+        model.registers.check(name, found)?;
+    }
+    Ok(())
+}
+
+/// Reads each replica of a partition, and compares it with the model.
+fn checked_replicas(
+    shared: &Shared,
+    model: &Model,
+    client: &mut Client,
+    topic: &Topic,
+    partition: i32,
+) -> Result<Vec<Contents>> {
+    let place = (topic.name, partition);
+    let mut read = || {
+        let replicas = eventually(shared, "records unreadable", || {
+            client.refresh();
+            let (end, promised) = (stable_end(client, place)?, model.promised_end(place));
+            ensure!(
+                end >= promised,
+                "{place:?} ends at {end}, but offset {} was acknowledged",
+                promised - 1
+            );
+            let metadata = client.metadata()?.clone();
+            let replicas = metadata.partition(place)?.replicas.iter();
+            replicas
+                .map(|&node| {
+                    Ok((
+                        node,
+                        client.read(&metadata.address(node)?, topic, partition, end)?,
+                    ))
+                })
+                .collect::<Result<Vec<_>>>()
+        })?;
+        let checked = replicas.into_iter().map(|(node, contents)| {
+            model
+                .check(place, &contents, now_ms())
+                .with_context(|| format!("on broker {node}"))?;
+            Ok(contents)
+        });
+        checked.collect::<Result<Vec<_>>>()
+    };
+    // A slow reader can see a value, and then miss its tombstone because that has expired in the meantime.
+    read().or_else(|error| {
+        if topic.name == COMPACTED {
+            read()
+        } else {
+            Err(error)
+        }
+    })
+}
+
+/// The rows that `dohle explain --json` has printed.
+pub fn findings(output: &str) -> Vec<Value> {
+    output
+        .lines()
+        .filter_map(|line| serde_json::from_str(line).ok())
+        .collect()
+}
+
+/// Checks that all background work completes once the writers have stopped.
+pub fn liveness(shared: &Shared, client: &mut Client) -> Result<()> {
+    let cluster = &shared.cluster;
+    let bootstrap = cluster.bootstrap().join(",");
+    if let Some(topic) = shared.topic(TIERED) {
+        cluster
+            .client_command(
+                &bootstrap,
+                &format!("configs set topic/{TIERED} local.retention.ms=500"),
+                wait::SOON,
+            )?
+            .required()?;
+        eventually(shared, "uploads do not finish", || {
+            client.refresh();
+            topic.places().try_for_each(|place| {
+                let (last, end) = (
+                    client.offset(place, LAST_TIERED, false)?,
+                    client.offset(place, LATEST, false)?,
+                );
+                ensure!(
+                    last + 1 >= end || client.offset(place, EARLIEST, false)? == end,
+                    "{place:?} is tiered up to {last}, and ends at {end}"
+                );
+                Ok(())
+            })
+        })?;
+    }
+    if let Some(topic) = shared.topic(COMPACTED) {
+        complete_compaction(shared, client, topic)?;
+    }
+    if shared.has(Feature::ShortRetention) {
+        eventually(shared, "records do not expire", || {
+            client.refresh();
+            let (start, end) = (
+                client.offset((EXPIRING, 0), EARLIEST, false)?,
+                client.offset((EXPIRING, 0), LATEST, false)?,
+            );
+            ensure!(
+                start == end,
+                "the log has the offsets from {start} to {end}"
+            );
+            Ok(())
+        })?;
+    }
+    if shared.has(Feature::Validated) {
+        let output = cluster.client_command(
+            &bootstrap,
+            &format!("produce {VALIDATED} no-schema-id"),
+            wait::SOON,
+        )?;
+        ensure!(
+            !output.succeeded,
+            Violation::new("invalid record accepted", output.text)
+        );
+    }
+    wait_for_consumers(shared, client)?;
+    // The copy keeps running until here, so that it has had time to do harm.
+    cluster.remove(CLONE);
+    wait_until_in_sync(shared, client)?;
+    eventually(shared, "dohle explain reports a problem", || {
+        let output = cluster.client_command(&bootstrap, "explain --json", wait::SOON)?;
+        ensure!(
+            output.succeeded && findings(&output.text).is_empty(),
+            output.text
+        );
+        Ok(())
+    })
+}
+
+/// Keeps the cleaners at work until each replica has removed the overwritten values and the tombstones, which can hide revived keys.
+fn complete_compaction(shared: &Shared, client: &mut Client, topic: &Topic) -> Result<()> {
+    let last_id = shared.model().new_id();
+    let mut random = StdRng::seed_from_u64(last_id);
+    eventually(shared, "compaction does not finish", || {
+        client.refresh();
+        let mut producer = Producer::init(shared, client, None)?;
+        for place in topic.places() {
+            let batch = producer.batch(shared, place, None, &mut random)?;
+            producer.send(shared, client, &batch)?;
+        }
+        std::thread::sleep(Duration::from_millis(700));
+        let model = shared.model().clone();
+        for place in topic.places() {
+            for contents in checked_replicas(shared, &model, client, topic, place.1)? {
+                let earlier = contents.records.iter().filter(|(_, id)| **id < last_id);
+                let mut keys = BTreeMap::new();
+                for (offset, write) in
+                    earlier.map(|(offset, id)| (offset, &model.partitions[&place].writes[id]))
+                {
+                    ensure!(
+                        !write.is_tombstone,
+                        "{place:?} has a tombstone at offset {offset}"
+                    );
+                    ensure!(
+                        keys.insert(write.key, offset).is_none(),
+                        "{place:?} has an earlier value for the key at offset {offset}"
+                    );
+                }
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Each consumer group must have received every record that remains.
+fn wait_for_consumers(shared: &Shared, client: &mut Client) -> Result<()> {
+    let model = shared.model().clone();
+    for (_, group) in GROUPS
+        .into_iter()
+        .filter(|(feature, _)| shared.has(*feature))
+    {
+        for (topic, place) in shared
+            .topics
+            .iter()
+            .flat_map(|topic| topic.places().map(move |place| (topic, place)))
+        {
+            let contents = checked_replicas(shared, &model, client, topic, place.1)?.swap_remove(0);
+            eventually(shared, "consumer group misses records", || {
+                let model = shared.model();
+                let consumed = model
+                    .consumed
+                    .get(group)
+                    .context("the group has received nothing")?;
+                let missed = contents
+                    .records
+                    .iter()
+                    .find(|(_, id)| !consumed.contains(id));
+                ensure!(
+                    missed.is_none(),
+                    "group {group} has not received the offset and record {missed:?} of {place:?}"
+                );
+                Ok(())
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that memory, files, objects and traffic are in proportion to the data, and that no node has panicked.
+pub fn cost(shared: &Shared, elapsed: Duration) -> Result<()> {
+    let cluster = &shared.cluster;
+    let excessive = |what: String| Violation::new("excessive cost", what);
+    for node in 1..=cluster.nodes() {
+        let (process, log, disks) =
+            cluster.with(node, |node| (node.process_id(), node.log(), node.disks()));
+        let process = process.context("the node is not running")?;
+        let status = fs::read_to_string(format!("/proc/{process}/status"))?;
+        let resident = status.lines().find_map(|line| {
+            line.strip_prefix("VmHWM:")?
+                .trim()
+                .strip_suffix(" kB")?
+                .parse::<u64>()
+                .ok()
+        });
+        ensure!(
+            resident <= Some(MAX_RESIDENT_KIB),
+            excessive(format!("node {node} has used {resident:?} KiB of memory"))
+        );
+        let open = fs::read_dir(format!("/proc/{process}/fd"))?.count();
+        ensure!(
+            open <= MAX_OPEN_FILES,
+            excessive(format!("node {node} has {open} open files"))
+        );
+        let log = fs::read_to_string(log)?;
+        if let Some(line) = log.lines().find(|line| line.contains("panicked")) {
+            return Err(Violation::new("node panicked", format!("node {node}: {line}")).into());
+        }
+        eventually(shared, "files are left behind", || {
+            let is_leftover = |file: &str| {
+                ["-delete/", "-future/", ".deleted", ".swap"]
+                    .iter()
+                    .any(|part| file.contains(part))
+            };
+            let leftover = files(&disks)
+                .into_iter()
+                .find(|file| is_leftover(&file.to_string_lossy()));
+            ensure!(leftover.is_none(), "{leftover:?}");
+            Ok(())
+        })?;
+    }
+    let (data, seconds) = (
+        shared.model().new_id() * BYTES_PER_RECORD,
+        elapsed.as_secs(),
+    );
+    // Each restore and each new replica can copy all data once more. Segments and backups also have a fixed cost per second.
+    let copies = 3 + cluster.plan.steps.len() as u64;
+    let objects = files(&cluster.bucket());
+    let stored: u64 = objects
+        .iter()
+        .filter_map(|file| file.metadata().ok())
+        .map(|file| file.len())
+        .sum();
+    ensure!(
+        objects.len() as u64 <= 100 * seconds,
+        excessive(format!("{} objects after {seconds} s", objects.len()))
+    );
+    ensure!(
+        stored <= copies * data,
+        excessive(format!(
+            "{stored} bytes in the bucket for at most {data} bytes of records"
+        ))
+    );
+    let sent = cluster.network.forwarded_bytes();
+    ensure!(
+        sent <= 2 * copies * data + seconds * 100_000,
+        excessive(format!(
+            "{sent} bytes between the nodes for at most {data} bytes of records"
+        ))
+    );
+    Ok(())
+}

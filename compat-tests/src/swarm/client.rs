@@ -1,0 +1,338 @@
+//! A blocking Kafka client that never retries, so that the model learns the outcome of every request. Unlike a client library, it can
+//! read from a chosen replica.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bytes::Bytes;
+use dohle::error::ErrorCode;
+use dohle::protocol::record_batch::{Batches, Records, verify_crc};
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::{
+    FetchRequest, FindCoordinatorRequest, ListOffsetsRequest, MetadataRequest, RequestHeader,
+    ResponseHeader, TopicName,
+};
+use kafka_protocol::protocol::{
+    Decodable as _, Encodable as _, HeaderVersion as _, Request, StrBytes,
+};
+
+use super::model::{Contents, Place, Violation};
+use super::topics::{ID_HEADER, Topic};
+use crate::requests::connect;
+
+pub const TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The special timestamps of ListOffsets.
+pub const LATEST: i64 = -1;
+pub const EARLIEST: i64 = -2;
+pub const LAST_TIERED: i64 = -5;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionState {
+    pub leader: Option<u16>,
+    pub replicas: Vec<u16>,
+    pub in_sync: Vec<u16>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Metadata {
+    pub brokers: BTreeMap<u16, String>,
+    pub partitions: BTreeMap<(String, i32), PartitionState>,
+}
+
+impl Metadata {
+    pub fn partition(&self, (topic, index): Place) -> Result<&PartitionState> {
+        let found = self.partitions.get(&(topic.to_owned(), index));
+        found.with_context(|| format!("{topic}-{index} does not exist"))
+    }
+
+    pub fn address(&self, node: u16) -> Result<String> {
+        let found = self.brokers.get(&node).cloned();
+        found.with_context(|| format!("broker {node} is not available"))
+    }
+}
+
+pub struct Client {
+    bootstrap: Vec<String>,
+    connections: BTreeMap<String, TcpStream>,
+    metadata: Option<Metadata>,
+}
+
+pub fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+/// Turns a Kafka error code into an error.
+pub fn succeeded(code: i16) -> Result<()> {
+    match ErrorCode::ALL.iter().find(|known| known.code() == code) {
+        Some(ErrorCode::None) => Ok(()),
+        Some(known) => bail!("{}", known.name()),
+        None => bail!("error code {code}"),
+    }
+}
+
+impl Client {
+    pub fn new(bootstrap: Vec<String>) -> Self {
+        Self {
+            bootstrap,
+            connections: BTreeMap::new(),
+            metadata: None,
+        }
+    }
+
+    /// Discards the cached metadata.
+    pub fn refresh(&mut self) {
+        self.metadata = None;
+    }
+
+    pub fn send<R: Request>(
+        &mut self,
+        address: &str,
+        version: i16,
+        request: &R,
+    ) -> Result<R::Response> {
+        let mut frame = Vec::new();
+        let header = RequestHeader::default()
+            .with_request_api_key(R::KEY)
+            .with_request_api_version(version);
+        header
+            .with_client_id(Some(text("swarm")))
+            .encode(&mut frame, R::header_version(version))?;
+        request.encode(&mut frame, version)?;
+        let mut response = self
+            .exchange(address, &frame)
+            .with_context(|| format!("API {} at {address}", R::KEY))?;
+        ResponseHeader::decode(&mut response, R::Response::header_version(version))?;
+        R::Response::decode(&mut response, version)
+    }
+
+    fn exchange(&mut self, address: &str, frame: &[u8]) -> Result<Bytes> {
+        let mut stream = match self.connections.remove(address) {
+            Some(stream) => stream,
+            None => connect(address, TIMEOUT)?,
+        };
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
+        stream.write_all(&[&u32::try_from(frame.len())?.to_be_bytes(), frame].concat())?;
+        let mut length = [0; 4];
+        stream.read_exact(&mut length)?;
+        let mut response = vec![0; u32::from_be_bytes(length) as usize];
+        stream.read_exact(&mut response)?;
+        self.connections.insert(address.to_owned(), stream);
+        Ok(response.into())
+    }
+
+    /// One node's view of all topics.
+    pub fn metadata_at(&mut self, address: &str) -> Result<Metadata> {
+        let response = self.send(address, 9, &MetadataRequest::default().with_topics(None))?;
+        let mut metadata = Metadata::default();
+        for broker in response.brokers {
+            metadata.brokers.insert(
+                u16::try_from(broker.node_id.0)?,
+                format!("{}:{}", broker.host, broker.port),
+            );
+        }
+        for topic in response.topics {
+            let name = topic.name.context("a topic has no name")?.0.to_string();
+            for partition in topic.partitions {
+                let state = PartitionState {
+                    leader: u16::try_from(partition.leader_id.0).ok(),
+                    replicas: partition
+                        .replica_nodes
+                        .iter()
+                        .map(|node| node.0 as u16)
+                        .collect(),
+                    in_sync: partition
+                        .isr_nodes
+                        .iter()
+                        .map(|node| node.0 as u16)
+                        .collect(),
+                };
+                metadata
+                    .partitions
+                    .insert((name.clone(), partition.partition_index), state);
+            }
+        }
+        Ok(metadata)
+    }
+
+    /// The cached metadata. Each refresh asks another node first, because an isolated node has stale metadata.
+    pub fn metadata(&mut self) -> Result<&Metadata> {
+        for _ in 0..self.bootstrap.len() {
+            if self.metadata.is_none() {
+                self.bootstrap.rotate_left(1);
+                self.metadata = self.metadata_at(&self.bootstrap[0].clone()).ok();
+            }
+        }
+        self.metadata.as_ref().context("no node responds")
+    }
+
+    pub fn any_broker(&mut self) -> Result<String> {
+        self.metadata()?;
+        Ok(self.bootstrap[0].clone())
+    }
+
+    pub fn leader(&mut self, place: Place) -> Result<String> {
+        let metadata = self.metadata()?;
+        let leader = metadata.partition(place)?.leader;
+        metadata.address(leader.with_context(|| format!("{place:?} has no leader"))?)
+    }
+
+    /// `key_type` is 0 for a group, and 1 for a transactional id.
+    pub fn coordinator(&mut self, key_type: i8, key: &str) -> Result<String> {
+        let request = FindCoordinatorRequest::default()
+            .with_key_type(key_type)
+            .with_key(text(key));
+        let broker = self.any_broker()?;
+        let response = self.send(&broker, 3, &request)?;
+        succeeded(response.error_code)?;
+        Ok(format!("{}:{}", response.host, response.port))
+    }
+
+    pub fn offset(&mut self, place: Place, timestamp: i64, is_committed: bool) -> Result<i64> {
+        let partition = ListOffsetsPartition::default()
+            .with_partition_index(place.1)
+            .with_timestamp(timestamp);
+        let topic = ListOffsetsTopic::default()
+            .with_name(TopicName(text(place.0)))
+            .with_partitions(vec![partition]);
+        let request = ListOffsetsRequest::default()
+            .with_replica_id((-1).into())
+            .with_isolation_level(is_committed.into())
+            .with_topics(vec![topic]);
+        let leader = self.leader(place)?;
+        let response = self.send(&leader, 9, &request)?;
+        let partition = response
+            .topics
+            .first()
+            .and_then(|topic| topic.partitions.first())
+            .context("empty response")?;
+        succeeded(partition.error_code).with_context(|| format!("ListOffsets of {place:?}"))?;
+        Ok(partition.offset)
+    }
+
+    /// A `read_committed` fetch.
+    pub fn fetch(
+        &mut self,
+        address: &str,
+        place: Place,
+        offset: i64,
+        rack: &str,
+    ) -> Result<PartitionData> {
+        let partition = FetchPartition::default()
+            .with_partition(place.1)
+            .with_fetch_offset(offset)
+            .with_partition_max_bytes(1 << 20);
+        let topic = FetchTopic::default()
+            .with_topic(TopicName(text(place.0)))
+            .with_partitions(vec![partition]);
+        let request = FetchRequest::default()
+            .with_isolation_level(1)
+            .with_max_wait_ms(100)
+            .with_min_bytes(1)
+            .with_rack_id(text(rack))
+            .with_topics(vec![topic]);
+        let response = self.send(address, 12, &request)?;
+        succeeded(response.error_code)?;
+        let partition = response
+            .responses
+            .into_iter()
+            .flat_map(|topic| topic.partitions)
+            .next()
+            .context("empty response")?;
+        succeeded(partition.error_code)
+            .with_context(|| format!("fetch of {place:?} at offset {offset} from {address}"))?;
+        Ok(partition)
+    }
+
+    /// Reads one replica from the log start to `end`, as a `read_committed` consumer does.
+    pub fn read(
+        &mut self,
+        address: &str,
+        topic: &Topic,
+        partition: i32,
+        end: i64,
+    ) -> Result<Contents> {
+        const EMPTY_FETCHES: usize = 10;
+        let place = (topic.name, partition);
+        let mut contents = Contents {
+            start: self.offset(place, EARLIEST, false)?,
+            ..Contents::default()
+        };
+        let (mut position, mut empty) = (contents.start, 0);
+        while position < end {
+            let fetched = self.fetch(address, place, position, "")?;
+            let next = add_committed(topic, &fetched, position, &mut contents)?;
+            empty = if next == position { empty + 1 } else { 0 };
+            ensure!(
+                empty < EMPTY_FETCHES,
+                "{address} returns no records of {place:?} from offset {position}, but the log ends at {end}"
+            );
+            position = next;
+        }
+        Ok(contents)
+    }
+}
+
+/// Adds the committed records of a response, and returns the next offset to fetch.
+fn add_committed(
+    topic: &Topic,
+    fetched: &PartitionData,
+    position: i64,
+    contents: &mut Contents,
+) -> Result<i64> {
+    const ABORT_KEY: &[u8] = &[0, 0, 0, 0];
+    let listed = fetched.aborted_transactions.iter().flatten();
+    let mut upcoming: BTreeSet<_> = listed
+        .map(|aborted| (aborted.first_offset, aborted.producer_id.0))
+        .collect();
+    let (mut aborted, mut next) = (BTreeSet::new(), position);
+    let mut batches = Batches::new(fetched.records.as_deref().unwrap_or_default());
+    while let Some(Ok((header, batch))) = batches.next() {
+        let corrupt = |what| {
+            Violation::new(
+                "corrupt data served",
+                format!(
+                    "{what} at offset {} of {}",
+                    header.base_offset.0, topic.name
+                ),
+            )
+        };
+        ensure!(verify_crc(batch), corrupt("a wrong checksum"));
+        let begun = upcoming.extract_if(.., |(first, _)| *first <= header.last_offset().0);
+        aborted.extend(begun.map(|(_, producer)| producer));
+        next = next.max(header.next_offset().0);
+        for record in Records::new(batch, 1 << 24)?.iter() {
+            let mut record = record?;
+            if header.is_control() {
+                if record.key == Some(ABORT_KEY) {
+                    aborted.remove(&header.producer_id.0);
+                }
+            } else if record.offset.0 >= position
+                && !(header.is_transactional() && aborted.contains(&header.producer_id.0))
+            {
+                let id = record
+                    .headers
+                    .find(|header| header.key == ID_HEADER.as_bytes())
+                    .and_then(|header| header.value);
+                let id =
+                    record_id(topic, id, record.value).ok_or_else(|| corrupt("a wrong value"))?;
+                contents.records.insert(record.offset.0, id);
+            }
+        }
+    }
+    Ok(next)
+}
+
+/// The id of a record, if the record has the value that belongs to that id.
+pub fn record_id(topic: &Topic, id_header: Option<&[u8]>, value: Option<&[u8]>) -> Option<u64> {
+    let id = u64::from_be_bytes(id_header?.try_into().ok()?);
+    value
+        .is_none_or(|value| value == topic.value(id))
+        .then_some(id)
+}

@@ -1,0 +1,375 @@
+//! The cluster of a run: its nodes, and the options that follow from the run's features.
+//!
+//! Each run has a loopback address of its own, so no other test can take the port of a stopped node.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::time::Duration;
+
+use anyhow::Result;
+use rustix::process::Signal;
+
+use super::client::Client;
+use super::network::Network;
+use super::node::{self, Node, Output, Port};
+use super::plan::{Feature, Plan};
+use super::{lock, now_ms};
+use crate::ensemble::{Nodes, log_tail};
+use crate::scenarios::security::certificates_for;
+use crate::{binary, wait};
+
+/// The slots of the cluster's nodes are their ids. These slots are for single nodes beside the cluster.
+pub const LINK_SOURCE: u16 = 21;
+pub const CLONE: u16 = 22;
+pub const REHEARSAL: u16 = 23;
+pub const MAX_NODES: u16 = 6;
+pub const HTTP_TOKEN: &str = "a-token-for-the-swarm-test";
+
+/// Short intervals, so that the work of days happens within a run.
+const OPTIONS: &str = "auto.create.topics.enable=false group.initial.rebalance.delay.ms=0 replica.lag.time.max.ms=5000
+    log.retention.check.interval.ms=500 log.segment.delete.delay.ms=200 log.cleaner.backoff.ms=300 log.cleaner.dedupe.buffer.size=2097152
+    log.durable.journal.bytes=1048576 leader.imbalance.check.interval.seconds=5 worker.threads=2
+    offsets.topic.num.partitions=2 log.roll.ms=3000 share.coordinator.state.topic.num.partitions=1
+    transaction.state.log.num.partitions=1 inter.broker.listener.name=REPLICATION";
+const SMALL_LIMITS: &str = "replica.fetch.max.bytes=2048 replica.fetch.response.max.bytes=8192 remote.log.cache.bytes=1048576
+    metadata.log.max.record.bytes.between.snapshots=4096 ensemble.history.bytes=65536 log.max.open.files=32 log.index.interval.bytes=128
+    max.incremental.fetch.session.cache.slots=2 replica.high.watermark.checkpoint.interval.ms=300";
+const TIERED: &str = "remote.log.storage.system.enable=true remote.log.manager.task.interval.ms=500 remote.log.backup.interval.ms=1500";
+const ACLS: &str = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer super.users=User:ANONYMOUS";
+
+pub struct Cluster {
+    pub plan: Plan,
+    pub dir: PathBuf,
+    pub network: Network,
+    pub voters: AtomicU16,
+    /// Whether the configuration files set the retention. A restore from the bucket loses them.
+    pub has_broker_retention: AtomicBool,
+    host: Ipv4Addr,
+    nodes: Mutex<BTreeMap<u16, Node>>,
+}
+
+impl Cluster {
+    /// Creates the nodes without starting them.
+    pub fn new(plan: &Plan, dir: PathBuf, first_binary: &std::path::Path) -> Result<Self> {
+        let voters = match (plan.has(Feature::SingleNode), plan.has(Feature::FiveNodes)) {
+            (true, _) => 1,
+            (_, true) => 5,
+            _ => 3,
+        };
+        let [b, c, d] = std::array::from_fn(|_| rand::random_range(1..255));
+        let cluster = Self {
+            plan: plan.clone(),
+            dir,
+            network: Network::default(),
+            voters: voters.into(),
+            has_broker_retention: plan.has(Feature::BrokerRetention).into(),
+            host: Ipv4Addr::new(127, b, c, d),
+            nodes: Mutex::default(),
+        };
+        fs::create_dir_all(cluster.bucket())?;
+        certificates_for(&cluster.dir, &[&cluster.host.to_string()])?;
+        for id in 1..=voters + u16::from(plan.has(Feature::ObserverBroker)) {
+            cluster.add(id)?;
+            cluster.with(id, |node| node.binary = first_binary.to_owned());
+        }
+        Ok(cluster)
+    }
+
+    /// Puts a stopped node with empty disks into a slot, replacing any earlier one.
+    pub fn add(&self, slot: u16) -> Result<()> {
+        lock(&self.nodes).remove(&slot);
+        let node = Node::new(self.dir.join(format!("node-{slot}")), binary::dohle()?)?;
+        node.wipe()?;
+        lock(&self.nodes).insert(slot, node);
+        Ok(())
+    }
+
+    /// Kills the process in a slot, if there is one.
+    pub fn remove(&self, slot: u16) {
+        lock(&self.nodes).remove(&slot);
+    }
+
+    pub fn with<T>(&self, slot: u16, use_node: impl FnOnce(&mut Node) -> T) -> T {
+        use_node(
+            lock(&self.nodes)
+                .get_mut(&slot)
+                .expect("the slot has a node"),
+        )
+    }
+
+    pub fn bucket(&self) -> PathBuf {
+        self.dir.join("bucket")
+    }
+
+    pub fn observer_broker(&self) -> Option<u16> {
+        self.plan.has(Feature::ObserverBroker).then_some(4)
+    }
+
+    /// The brokers that can lead partitions.
+    pub fn data_brokers(&self) -> Vec<u16> {
+        (1..=self.nodes())
+            .filter(|id| Some(*id) != self.observer_broker())
+            .collect()
+    }
+
+    pub fn replication_factor(&self) -> usize {
+        self.data_brokers().len().min(3)
+    }
+
+    pub fn log_dirs(&self, slot: u16) -> Vec<PathBuf> {
+        let names = ["first", "second"]
+            .into_iter()
+            .take(1 + usize::from(self.plan.has(Feature::TwoLogDirs)));
+        names
+            .map(|name| self.with(slot, |node| node.disks().join(name)))
+            .collect()
+    }
+
+    pub fn rack(&self, id: u16) -> String {
+        match self.observer_broker() {
+            Some(observer) if observer == id => "branch".to_owned(),
+            _ => format!("zone-{}", id % 3),
+        }
+    }
+
+    /// The addresses of all nodes that the cluster has or may get.
+    pub fn bootstrap(&self) -> Vec<String> {
+        (1..=MAX_NODES).map(|id| self.address(id)).collect()
+    }
+
+    pub fn client(&self) -> Client {
+        Client::new(self.bootstrap())
+    }
+
+    fn options(&self, slot: u16, id: u16) -> BTreeMap<String, String> {
+        let at = |port: Port| port.at(self.host, slot);
+        let has = |feature| self.plan.has(feature);
+        let log_dirs: Vec<_> = self
+            .log_dirs(slot)
+            .iter()
+            .map(|dir| dir.display().to_string())
+            .collect();
+        let (client, dir) = (at(Port::Client), self.dir.display());
+        let protocol = if has(Feature::Tls) {
+            "SSL"
+        } else {
+            "PLAINTEXT"
+        };
+        let mut options = vec![
+            format!("node.id={id}"),
+            format!("log.dirs={}", log_dirs.join(",")),
+            format!("http.listen={}", at(Port::Http)),
+            format!(
+                "listeners=CLIENT://{client},REPLICATION://{}",
+                at(Port::Replication)
+            ),
+            format!(
+                "advertised.listeners=CLIENT://{client},REPLICATION://{}",
+                at(Port::ReplicationProxy)
+            ),
+            format!("listener.security.protocol.map=CLIENT:PLAINTEXT,REPLICATION:{protocol}"),
+        ];
+        let mut add = |condition: bool, list: &str| {
+            options.extend(
+                list.split_whitespace()
+                    .filter(|_| condition)
+                    .map(str::to_owned),
+            )
+        };
+        add(true, OPTIONS);
+        add(has(Feature::SmallLimits), SMALL_LIMITS);
+        add(
+            has(Feature::Acls),
+            &format!("{ACLS} http.token={HTTP_TOKEN}"),
+        );
+        add(
+            has(Feature::LateCleaners) && id != 1,
+            "log.cleaner.backoff.ms=3000",
+        );
+        add(has(Feature::Tiered) && slot != LINK_SOURCE, TIERED);
+        add(
+            self.has_broker_retention.load(Ordering::Relaxed),
+            "log.retention.ms=-1",
+        );
+        add(
+            has(Feature::Racks) || has(Feature::ObserverBroker),
+            &format!("broker.rack={}", self.rack(id)),
+        );
+        add(
+            has(Feature::Racks),
+            "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector",
+        );
+        add(
+            self.observer_broker() == Some(slot),
+            "observer.topics=[a-z]+",
+        );
+        add(
+            has(Feature::Tls),
+            "ssl.keystore.type=PEM ssl.truststore.type=PEM",
+        );
+        let voters = self.voters.load(Ordering::Relaxed);
+        if slot <= MAX_NODES && voters > 1 {
+            let voters: Vec<_> = (1..=voters)
+                .map(|id| format!("{id}@{}", Port::EnsembleProxy.at(self.host, id)))
+                .collect();
+            add(
+                true,
+                &format!(
+                    "ensemble.voters={} ensemble.listener={}",
+                    voters.join(","),
+                    at(Port::Ensemble)
+                ),
+            );
+            add(
+                true,
+                "ensemble.secret=the-secret-of-the-swarm-test default.replication.factor=3 min.insync.replicas=2",
+            );
+        } else if slot == CLONE && voters > 1 {
+            add(
+                true,
+                &format!(
+                    "ensemble.voters={id}@{} ensemble.secret=the-secret-of-the-clone",
+                    at(Port::Ensemble)
+                ),
+            );
+        }
+        if has(Feature::Tls) {
+            options.extend([
+                format!("ssl.keystore.location={dir}/server.pem"),
+                format!("ssl.truststore.location={dir}/ca.pem"),
+            ]);
+        }
+        if has(Feature::Tiered) && slot != LINK_SOURCE {
+            options.push(format!(
+                "remote.log.storage.url=file://{}",
+                self.bucket().display()
+            ));
+        }
+        let pairs = options.iter().filter_map(|option| option.split_once('='));
+        pairs
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect()
+    }
+
+    /// Writes the configuration file of the node in `slot`.
+    pub fn configure(&self, slot: u16, id: u16) -> Result<()> {
+        let options = self.options(slot, id);
+        self.with(slot, |node| node.configure(&options))
+    }
+
+    /// Starts a configured node.
+    pub fn start(&self, slot: u16) -> Result<()> {
+        for (from, to) in [
+            (Port::EnsembleProxy, Port::Ensemble),
+            (Port::ReplicationProxy, Port::Replication),
+        ] {
+            self.network
+                .forward(slot, from.at(self.host, slot), to.at(self.host, slot))?;
+        }
+        self.note(&format!("starting node {slot}"));
+        self.network.register(slot, self.with(slot, Node::start)?);
+        Ok(())
+    }
+
+    pub fn stop(&self, slot: u16, signal: Signal) -> Result<()> {
+        self.note(&format!("stopping node {slot} with {signal:?}"));
+        self.with(slot, |node| node.stop(signal))
+    }
+
+    pub fn is_running(&self, slot: u16) -> bool {
+        self.with(slot, |node| node.process_id().is_some())
+    }
+
+    pub fn wait_until_ready(&self, slot: u16) -> Result<()> {
+        wait::until("the node is ready", wait::SOON, || {
+            self.check()?;
+            Ok(self.http_get(slot, "/health/ready").ok().map(drop))
+        })
+    }
+
+    /// Appends a line to `steps.log`, with the time of day in the format of the nodes' logs.
+    pub fn note(&self, line: &str) {
+        let (seconds, ms) = (now_ms() / 1000, now_ms() % 1000);
+        let time = format!(
+            "{:02}:{:02}:{:02}.{ms:03}",
+            seconds / 3600 % 24,
+            seconds / 60 % 60,
+            seconds % 60
+        );
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.dir.join("steps.log"));
+        let _ = log.and_then(|mut log| writeln!(log, "{time} {line}"));
+    }
+
+    /// Runs a command that takes a node's options, with that node's release.
+    pub fn node_command(&self, slot: u16, line: &str) -> Result<Output> {
+        let (binary, dir) = self.with(slot, |node| (node.binary.clone(), node.dir.clone()));
+        self.note(&format!("node {slot}: dohle {line}"));
+        node::run(
+            &binary,
+            &dir,
+            &format!("{line} --config dohle.toml"),
+            2 * wait::SOON,
+        )
+    }
+
+    /// Runs a command that is a Kafka client.
+    pub fn client_command(&self, address: &str, line: &str, within: Duration) -> Result<Output> {
+        self.note(&format!("dohle {line}"));
+        node::run(
+            &binary::dohle()?,
+            &self.dir,
+            &format!("{line} --bootstrap-server {address}"),
+            within,
+        )
+    }
+}
+
+impl Nodes for Cluster {
+    fn nodes(&self) -> u16 {
+        lock(&self.nodes).range(..=MAX_NODES).count() as u16
+    }
+
+    fn address(&self, slot: u16) -> String {
+        Port::Client.at(self.host, slot).to_string()
+    }
+
+    fn http(&self, slot: u16) -> String {
+        Port::Http.at(self.host, slot).to_string()
+    }
+
+    fn kill(&self, slot: u16) -> Result<()> {
+        self.stop(slot, Signal::KILL)
+    }
+
+    fn restart(&self, id: u16) -> Result<()> {
+        if self.is_running(id) {
+            return Ok(());
+        }
+        self.configure(id, id)?;
+        self.start(id)
+    }
+
+    fn signal(&self, slot: u16, signal: Signal) -> Result<()> {
+        self.with(slot, |node| node.signal(signal))
+    }
+
+    fn log_tail(&self, slot: u16) -> String {
+        log_tail(&self.with(slot, |node| node.log()))
+    }
+
+    fn data_dir(&self, slot: u16) -> PathBuf {
+        self.log_dirs(slot).swap_remove(0)
+    }
+
+    fn check(&self) -> Result<()> {
+        lock(&self.nodes).values_mut().try_for_each(Node::check)
+    }
+}

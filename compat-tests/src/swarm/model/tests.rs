@@ -1,0 +1,144 @@
+//! Each check of the model must reject its fault, and accept the legal outcomes next to it.
+
+use std::time::Duration;
+
+use super::*;
+
+const PLACE: Place = ("t", 0);
+
+/// Record N is acknowledged at offset N, N seconds after `start`. Each entry is a key, and whether the record is a tombstone.
+fn written(start: Instant, records: &[(u64, bool)]) -> Model {
+    let mut model = Model::default();
+    for (id, &(key, is_tombstone)) in (0..).zip(records) {
+        let sent = start + Duration::from_secs(id);
+        let write = Write {
+            key: Some(key),
+            is_tombstone,
+            timestamp_ms: 1000,
+            transaction: None,
+            sent,
+            acknowledged: Some((id as i64, sent)),
+        };
+        model.partition(PLACE).writes.insert(id, write);
+    }
+    model
+}
+
+fn contents(start: i64, ids: &[u64]) -> Contents {
+    let records = ids.iter().map(|id| (*id as i64, *id)).collect();
+    Contents { start, records }
+}
+
+fn verdict(model: &Model, start: i64, ids: &[u64]) -> &'static str {
+    let checked = model.check(PLACE, &contents(start, ids), 2000);
+    checked.map_or_else(|violation| violation.kind, |()| "ok")
+}
+
+#[test]
+fn a_record_may_be_missing_only_for_a_reason() {
+    let start = Instant::now();
+    let model = written(start, &[(0, false); 3]);
+    let changed = |change: fn(&mut Partition)| {
+        let mut model = model.clone();
+        change(model.partition(PLACE));
+        model
+    };
+    assert_eq!(verdict(&model, 0, &[0, 1, 2]), "ok");
+    assert_eq!(verdict(&model, 1, &[1, 2]), "acknowledged records lost");
+    assert_eq!(verdict(&model, 0, &[0, 1, 2, 3]), "unknown record");
+    assert_eq!(
+        verdict(
+            &changed(|partition| partition.deleted_below = 1),
+            1,
+            &[1, 2]
+        ),
+        "ok"
+    );
+    assert_eq!(
+        verdict(&changed(|partition| partition.deleted_below = 1), 2, &[2]),
+        "acknowledged records lost"
+    );
+    assert_eq!(
+        verdict(
+            &changed(|partition| partition.retention_ms = Some(1000)),
+            2,
+            &[2]
+        ),
+        "ok"
+    );
+    assert_eq!(
+        verdict(
+            &changed(|partition| partition.retention_ms = Some(1001)),
+            2,
+            &[2]
+        ),
+        "acknowledged records lost"
+    );
+    assert_eq!(
+        verdict(
+            &changed(|partition| partition.skipped.push(1..=1)),
+            0,
+            &[0, 2]
+        ),
+        "ok"
+    );
+    let mut restored = model.clone();
+    restored.roll_back(start + Duration::from_secs(1), |_| true);
+    assert_eq!(verdict(&restored, 0, &[0, 1]), "ok");
+    assert_eq!(verdict(&restored, 0, &[0]), "acknowledged records lost");
+    let mut duplicated = contents(0, &[0, 1, 2]);
+    duplicated.records.insert(3, 2);
+    assert_eq!(
+        restored.check(PLACE, &duplicated, 0).unwrap_err().kind,
+        "record moved or duplicated"
+    );
+}
+
+#[test]
+fn compaction_keeps_the_last_value_and_revives_no_key() {
+    let start = Instant::now();
+    let mut model = written(start, &[(1, false), (2, false), (1, true), (2, false)]);
+    model.partition(PLACE).is_compacted = true;
+    assert_eq!(verdict(&model, 0, &[2, 3]), "ok");
+    assert_eq!(verdict(&model, 0, &[3]), "ok");
+    assert_eq!(verdict(&model, 0, &[0, 3]), "deleted keys revived");
+    assert_eq!(verdict(&model, 0, &[1, 2]), "acknowledged records lost");
+    model
+        .long_outages
+        .push(start..start + Duration::from_secs(3));
+    assert_eq!(verdict(&model, 0, &[0, 3]), "ok");
+}
+
+#[test]
+fn a_transaction_is_visible_as_a_whole_and_only_after_its_commit() {
+    let start = Instant::now();
+    let mut model = written(start, &[(0, false); 2]);
+    for write in model.partition(PLACE).writes.values_mut() {
+        write.transaction = Some(7);
+    }
+    model.transactions.insert(7, Outcome::Uncommitted);
+    assert_eq!(verdict(&model, 0, &[]), "ok");
+    assert_eq!(verdict(&model, 0, &[0]), "aborted record delivered");
+    model.transactions.insert(7, Outcome::Committing);
+    let is_atomic = |ids: &[u64]| {
+        model
+            .check_atomicity(&[(PLACE, contents(0, ids))].into())
+            .is_ok()
+    };
+    assert!(is_atomic(&[]) && is_atomic(&[0, 1]) && !is_atomic(&[1]));
+    model.consume(PLACE, 0, 0, start).unwrap();
+    assert_eq!(verdict(&model, 0, &[]), "acknowledged records lost");
+}
+
+#[test]
+fn a_register_has_its_last_acknowledged_value_or_one_without_a_response() {
+    let mut registers = Registers::default();
+    for value in [1, 2] {
+        registers.send("offset", Some(value));
+        registers.acknowledge("offset", Instant::now());
+    }
+    registers.send("offset", Some(3));
+    let accepted =
+        [None, Some(1), Some(2), Some(3)].map(|found| registers.check("offset", found).is_ok());
+    assert_eq!(accepted, [false, false, true, true]);
+}

@@ -1,0 +1,236 @@
+//! One dohle process with its directory, its configuration file and its ports.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
+
+use super::model::Violation;
+use crate::ensemble::log_tail;
+use crate::wait;
+
+/// The first port of each kind. A node adds its slot.
+#[derive(Clone, Copy)]
+pub enum Port {
+    Client = 19100,
+    Http = 19200,
+    Ensemble = 19300,
+    EnsembleProxy = 19400,
+    Replication = 19500,
+    ReplicationProxy = 19600,
+}
+
+impl Port {
+    pub fn at(self, host: Ipv4Addr, slot: u16) -> SocketAddr {
+        (host, self as u16 + slot).into()
+    }
+}
+
+/// The result of a `dohle` command.
+pub struct Output {
+    pub succeeded: bool,
+    pub text: String,
+}
+
+impl Output {
+    pub fn required(self) -> Result<String> {
+        ensure!(self.succeeded, Violation::new("command failed", self.text));
+        Ok(self.text)
+    }
+
+    /// Whether the binary is of a release without the command or flag.
+    pub fn is_unsupported(&self) -> bool {
+        ["unrecognized subcommand", "unexpected argument"]
+            .iter()
+            .any(|error| self.text.contains(error))
+    }
+}
+
+pub struct Node {
+    pub dir: PathBuf,
+    pub binary: PathBuf,
+    process: Option<Child>,
+}
+
+impl Node {
+    pub fn new(dir: PathBuf, binary: PathBuf) -> Result<Self> {
+        fs::create_dir_all(dir.join("disks"))?;
+        Ok(Self {
+            dir,
+            binary,
+            process: None,
+        })
+    }
+
+    /// The parent of the log directories.
+    pub fn disks(&self) -> PathBuf {
+        self.dir.join("disks")
+    }
+
+    pub fn log(&self) -> PathBuf {
+        self.dir.join("dohle.log")
+    }
+
+    pub fn configure(&self, options: &BTreeMap<String, String>) -> Result<()> {
+        let lines = options
+            .iter()
+            .map(|(name, value)| format!("{} = {}\n", json!(name), json!(value)));
+        Ok(fs::write(
+            self.dir.join("dohle.toml"),
+            lines.collect::<String>(),
+        )?)
+    }
+
+    /// Returns the process id without waiting for the node.
+    pub fn start(&mut self) -> Result<u32> {
+        ensure!(
+            self.process.is_none(),
+            "{} is already running",
+            self.dir.display()
+        );
+        let log = File::options().create(true).append(true).open(self.log())?;
+        let mut command = Command::new(&self.binary);
+        command.arg("dohle.toml").current_dir(&self.dir);
+        let process = command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()?;
+        Ok(self.process.insert(process).id())
+    }
+
+    pub fn process_id(&self) -> Option<u32> {
+        self.process.as_ref().map(Child::id)
+    }
+
+    pub fn signal(&self, signal: Signal) -> Result<()> {
+        let Some(process) = &self.process else {
+            return Ok(());
+        };
+        kill_process(Pid::from_child(process), signal)?;
+        // Each thread continues until it has received the signal.
+        wait::until("all threads are paused", wait::SOON, || {
+            let threads = fs::read_dir(format!("/proc/{}/task", process.id()))
+                .into_iter()
+                .flatten()
+                .flatten();
+            let mut states =
+                threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+            Ok((signal != Signal::STOP
+                || states.all(|state| state.contains(") T ") || state.contains(") Z ")))
+            .then_some(()))
+        })
+    }
+
+    /// Sends SIGTERM or SIGKILL, and waits for the exit.
+    pub fn stop(&mut self, signal: Signal) -> Result<()> {
+        self.check()?;
+        self.signal(signal)?;
+        if let Some(process) = &mut self.process {
+            wait::until("the node exits", wait::SOON, || Ok(process.try_wait()?))?;
+        }
+        self.process = None;
+        Ok(())
+    }
+
+    /// Fails if the process has exited by itself.
+    pub fn check(&mut self) -> Result<()> {
+        match self
+            .process
+            .as_mut()
+            .map(Child::try_wait)
+            .transpose()?
+            .flatten()
+        {
+            Some(status) => Err(Violation::new(
+                "node exited",
+                format!(
+                    "{} ({status}):\n{}",
+                    self.dir.display(),
+                    log_tail(&self.log())
+                ),
+            )
+            .into()),
+            None => Ok(()),
+        }
+    }
+
+    pub fn wipe(&self) -> Result<()> {
+        fs::remove_dir_all(self.disks())?;
+        Ok(fs::create_dir(self.disks())?)
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        if let Some(process) = &mut self.process {
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+}
+
+/// Runs a command line whose arguments contain no spaces, and appends it and its output to `commands.log` in `dir`.
+pub fn run(binary: &Path, dir: &Path, line: &str, within: Duration) -> Result<Output> {
+    let (file, began) = (tempfile::NamedTempFile::new_in(dir)?, Instant::now());
+    let mut command = Command::new(binary);
+    command
+        .args(line.split_whitespace())
+        .current_dir(dir)
+        .stdin(Stdio::null());
+    let output = File::options().append(true).open(file.path())?;
+    let mut process = command
+        .stdout(output.try_clone()?)
+        .stderr(output)
+        .spawn()
+        .context("failed to run dohle")?;
+    let status = wait::until("the command exits", within, || Ok(process.try_wait()?));
+    if status.is_err() {
+        process.kill()?;
+        process.wait()?;
+    }
+    let printed = String::from_utf8_lossy(&fs::read(file.path())?).into_owned();
+    let text = format!("$ dohle {line}\n{printed}");
+    let mut log = File::options()
+        .create(true)
+        .append(true)
+        .open(dir.join("commands.log"))?;
+    writeln!(log, "{text}({:.1?})", began.elapsed())?;
+    Ok(Output {
+        succeeded: status.is_ok_and(|status| status.success()),
+        text,
+    })
+}
+
+/// All files below a directory.
+pub fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+    let mut files: Vec<_> = entries
+        .flat_map(|path| {
+            if path.is_dir() {
+                files(&path)
+            } else {
+                vec![path]
+            }
+        })
+        .collect();
+    files.sort();
+    files
+}
+
+pub fn copy_dir(from: &Path, to: &Path) -> Result<()> {
+    let status = Command::new("cp").arg("-aT").args([from, to]).status()?;
+    ensure!(status.success(), "failed to copy {}", from.display());
+    Ok(())
+}

@@ -1,0 +1,395 @@
+//! The features and steps that a run can pick from, and the choice that a seed makes among them.
+//!
+//! A run enables only a random subset. A feature that is always on would hide the faults that need its absence.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use anyhow::{Result, bail};
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+macro_rules! named {
+    ($(#[$doc:meta])* $kind:ident { $($(#[$about:meta])* $variant:ident = $name:literal,)* }) => {
+        $(#[$doc])*
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum $kind { $($(#[$about])* $variant,)* }
+
+        impl $kind {
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            pub fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name,)* }
+            }
+        }
+    };
+}
+
+named! {
+    /// A property of the cluster, a topic or a workload. It lasts for the whole run.
+    Feature {
+        SingleNode = "single-node",
+        FiveNodes = "five-nodes",
+        ObserverBroker = "observer-broker",
+        /// Racks, and consumers that fetch from followers.
+        Racks = "racks",
+        TwoLogDirs = "two-log-dirs",
+        /// TLS between the brokers.
+        Tls = "tls",
+        Acls = "acls",
+        SmallLimits = "small-limits",
+        /// The nodes start with the previous release.
+        PreviousRelease = "previous-release",
+        Compacted = "compacted",
+        Tombstones = "tombstones",
+        /// The cleaners of all brokers but one run rarely.
+        LateCleaners = "late-cleaners",
+        Tiered = "tiered",
+        Validated = "validated",
+        Mirrored = "mirrored",
+        ShortRetention = "short-retention",
+        /// Topics inherit their retention from the brokers' configuration files.
+        BrokerRetention = "broker-retention",
+        OldTimestamps = "old-timestamps",
+        Transactions = "transactions",
+        OffsetCommits = "offset-commits",
+        ClassicGroup = "classic-group",
+        ConsumerGroup = "consumer-group",
+        Schemas = "schemas",
+    }
+}
+
+named! {
+    /// An operator's procedure or a fault.
+    Action {
+        Grow = "grow",
+        Drain = "drain",
+        Reassign = "reassign",
+        MoveLogDirs = "move-log-dirs",
+        ReplaceDisk = "replace-disk",
+        /// With `previous-release`, this is an upgrade or a rollback.
+        RollingRestart = "rolling-restart",
+        ChangeConfig = "change-config",
+        DeleteRecords = "delete-records",
+        RecreateTopic = "recreate-topic",
+        Promote = "promote",
+        ShareGroup = "share-group",
+        FollowAdvice = "follow-advice",
+        Snapshot = "snapshot",
+        RestoreSnapshot = "restore-snapshot",
+        RestoreBucket = "restore-bucket",
+        Rehearse = "rehearse",
+        Clone = "clone",
+        Kill = "kill",
+        KillAll = "kill-all",
+        Pause = "pause",
+        Isolate = "isolate",
+        SlowFollower = "slow-follower",
+        FullDisk = "full-disk",
+        FailedDisk = "failed-disk",
+        StoreOutage = "store-outage",
+        DamageReplica = "damage-replica",
+        /// Damages a batch on every replica, and skips it if dohle advises that.
+        DamageAllReplicas = "damage-all-replicas",
+        DamageMetadata = "damage-metadata",
+    }
+}
+
+impl Feature {
+    fn probability(self) -> f64 {
+        match self {
+            Self::FiveNodes | Self::ObserverBroker => 0.12,
+            Self::SingleNode | Self::Tls | Self::Mirrored | Self::Validated => 0.25,
+            Self::ClassicGroup | Self::ConsumerGroup | Self::PreviousRelease => 0.3,
+            Self::Tiered | Self::Compacted | Self::Tombstones => 0.7,
+            _ => 0.5,
+        }
+    }
+
+    fn requires(self) -> &'static [Feature] {
+        match self {
+            Self::Tombstones | Self::LateCleaners => &[Self::Compacted],
+            _ => &[],
+        }
+    }
+
+    fn excludes(self) -> &'static [Feature] {
+        match self {
+            Self::SingleNode => &[Self::FiveNodes, Self::ObserverBroker],
+            Self::FiveNodes => &[Self::ObserverBroker],
+            _ => &[],
+        }
+    }
+}
+
+impl Action {
+    fn requires(self) -> &'static [Feature] {
+        match self {
+            Self::MoveLogDirs | Self::FailedDisk => &[Feature::TwoLogDirs],
+            Self::Promote => &[Feature::Mirrored],
+            Self::RestoreBucket | Self::Rehearse | Self::Clone | Self::StoreOutage => {
+                &[Feature::Tiered]
+            }
+            _ => &[],
+        }
+    }
+
+    /// Whether the action may start while the previous step's fault is still in effect.
+    pub fn overlaps_faults(self) -> bool {
+        matches!(
+            self,
+            Self::Reassign
+                | Self::MoveLogDirs
+                | Self::ChangeConfig
+                | Self::DeleteRecords
+                | Self::FollowAdvice
+                | Self::Kill
+                | Self::KillAll
+                | Self::Pause
+                | Self::Isolate
+                | Self::StoreOutage
+        )
+    }
+
+    /// Whether the previous release is known to fail this action, so that the cluster is upgraded first.
+    pub fn needs_current_release(self) -> bool {
+        matches!(
+            self,
+            Self::Grow
+                | Self::MoveLogDirs
+                | Self::RestoreSnapshot
+                | Self::RestoreBucket
+                | Self::Rehearse
+                | Self::Clone
+                | Self::DamageReplica
+                | Self::DamageAllReplicas
+        )
+    }
+}
+
+/// Restrictions from the command line.
+#[derive(Debug, Clone, Default)]
+pub struct Choice {
+    with: BTreeSet<&'static str>,
+    without: BTreeSet<&'static str>,
+}
+
+pub fn all_names() -> impl Iterator<Item = &'static str> {
+    let features = Feature::ALL.iter().map(|feature| feature.name());
+    features.chain(Action::ALL.iter().map(|action| action.name()))
+}
+
+fn parse_names(list: &str) -> Result<Vec<&'static str>> {
+    let parse = |word| match all_names().find(|name| *name == word) {
+        Some(name) => Ok(name),
+        None => bail!(
+            "{word} is not a feature or an action; the names are {}",
+            all_names().collect::<Vec<_>>().join(", ")
+        ),
+    };
+    list.split(',').map(parse).collect()
+}
+
+impl Choice {
+    /// Only these features and actions, and the features that they require.
+    pub fn exactly(list: &str) -> Result<Self> {
+        let with: BTreeSet<_> = parse_names(list)?.into_iter().collect();
+        let features = Feature::ALL.iter().map(|feature| feature.name());
+        let without = features.filter(|name| !with.contains(name)).collect();
+        Ok(Self { with, without })
+    }
+
+    /// Every run has these features. If the list names actions, runs use only those.
+    pub fn require(&mut self, list: &str) -> Result<()> {
+        self.with.extend(parse_names(list)?);
+        Ok(())
+    }
+
+    pub fn exclude(&mut self, list: &str) -> Result<()> {
+        self.without.extend(parse_names(list)?);
+        Ok(())
+    }
+
+    /// The command-line arguments that make this choice.
+    pub fn arguments(&self) -> String {
+        let lists = [("--with", &self.with), ("--without", &self.without)];
+        let lists = lists.into_iter().filter(|(_, names)| !names.is_empty());
+        lists
+            .map(|(flag, names)| {
+                format!(
+                    " {flag} {}",
+                    Vec::from_iter(names.iter().copied()).join(",")
+                )
+            })
+            .collect()
+    }
+
+    fn features(&self, random: &mut StdRng, actions: &[Action]) -> BTreeSet<Feature> {
+        let is_required = |feature: &Feature| self.with.contains(feature.name());
+        let mut required: BTreeSet<Feature> =
+            Feature::ALL.iter().copied().filter(is_required).collect();
+        required.extend(actions.iter().flat_map(|action| action.requires()));
+        required.extend(
+            required
+                .clone()
+                .iter()
+                .flat_map(|feature| feature.requires()),
+        );
+        let mut features = required;
+        for &feature in Feature::ALL {
+            let conflicts = |other: &Feature| {
+                other.excludes().contains(&feature) || feature.excludes().contains(other)
+            };
+            if random.random_bool(feature.probability())
+                && !self.without.contains(feature.name())
+                && !features.iter().any(conflicts)
+                && feature
+                    .requires()
+                    .iter()
+                    .all(|other| features.contains(other))
+            {
+                features.insert(feature);
+            }
+        }
+        features
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Step {
+    /// The position in the full plan. It stays the same when other steps are dropped.
+    pub number: usize,
+    pub action: Action,
+    pub seed: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Plan {
+    pub seed: u64,
+    pub features: BTreeSet<Feature>,
+    pub steps: Vec<Step>,
+}
+
+/// The number of different actions in a run.
+const ACTIONS: usize = 6;
+const STEPS: usize = 8;
+
+impl Plan {
+    pub fn new(seed: u64, choice: &Choice) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        let all = Action::ALL.iter().copied();
+        let mut actions: Vec<Action> = all
+            .clone()
+            .filter(|action| choice.with.contains(action.name()))
+            .collect();
+        let features = choice.features(&mut random, &actions);
+        if actions.is_empty() {
+            actions.extend(all.filter(|action| {
+                !choice.without.contains(action.name())
+                    && action
+                        .requires()
+                        .iter()
+                        .all(|feature| features.contains(feature))
+            }));
+            actions.shuffle(&mut random);
+            actions.truncate(ACTIONS);
+            // Most actions need several nodes.
+            if features.contains(&Feature::SingleNode)
+                && !choice.without.contains(Action::Grow.name())
+            {
+                actions.push(Action::Grow);
+            }
+        }
+        let repeated: Vec<Action> = (actions.len()..STEPS)
+            .filter_map(|_| actions.choose(&mut random).copied())
+            .collect();
+        actions.extend(repeated);
+        actions.shuffle(&mut random);
+        let steps = actions
+            .into_iter()
+            .enumerate()
+            .map(|(number, action)| Step {
+                number,
+                action,
+                seed: random.random(),
+            });
+        let steps = steps.collect();
+        Self {
+            seed,
+            features,
+            steps,
+        }
+    }
+
+    pub fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let features: Vec<_> = self.features.iter().map(|feature| feature.name()).collect();
+        let steps = self
+            .steps
+            .iter()
+            .map(|step| format!("{}:{}", step.number, step.action.name()));
+        let steps: Vec<_> = steps.collect();
+        write!(
+            f,
+            "seed {}\n  features: {}\n  steps: {}",
+            self.seed,
+            features.join(" "),
+            steps.join(" ")
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plans_are_consistent_and_use_every_feature_and_action() {
+        let mut unused: BTreeSet<_> = all_names().collect();
+        for seed in 0..300 {
+            let plan = Plan::new(seed, &Choice::default());
+            assert_eq!(plan, Plan::new(seed, &Choice::default()));
+            for feature in &plan.features {
+                assert!(
+                    feature.requires().iter().all(|other| plan.has(*other)),
+                    "{plan}"
+                );
+                assert!(
+                    !feature.excludes().iter().any(|other| plan.has(*other)),
+                    "{plan}"
+                );
+                unused.remove(feature.name());
+            }
+            for step in &plan.steps {
+                assert!(
+                    step.action.requires().iter().all(|other| plan.has(*other)),
+                    "{plan}"
+                );
+                unused.remove(step.action.name());
+            }
+        }
+        assert_eq!(unused, BTreeSet::new());
+    }
+
+    #[test]
+    fn a_choice_restricts_every_plan() {
+        let mut choice = Choice::default();
+        choice.require("tombstones,clone").unwrap();
+        choice.exclude("racks").unwrap();
+        assert!(choice.require("no-such-name").is_err());
+        for seed in 0..50 {
+            let plan = Plan::new(seed, &choice);
+            assert!(
+                plan.has(Feature::Compacted)
+                    && plan.has(Feature::Tiered)
+                    && !plan.has(Feature::Racks)
+            );
+            assert!(plan.steps.iter().all(|step| step.action == Action::Clone));
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Backups, restores after the loss of all nodes, and copies of the cluster that run beside it and share its bucket.
+
+use std::fs;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use rand::RngExt as _;
+use rustix::process::Signal;
+
+use super::{Applied, Operator};
+use crate::ensemble::Nodes as _;
+use crate::swarm::checks::{self, eventually};
+use crate::swarm::client::{Client, TIMEOUT};
+use crate::swarm::cluster::{CLONE, REHEARSAL};
+use crate::swarm::node::copy_dir;
+use crate::swarm::plan::Feature;
+use crate::swarm::topics::{COMPACTED, TIERED};
+use crate::swarm::workloads::Shared;
+use crate::wait;
+
+/// What someone who ignores the manual may do in a clone.
+const CLONE_COMMANDS: [&str; 5] = [
+    "produce tiered written-to-the-clone",
+    "topics truncate tiered --yes",
+    "configs set topic/tiered retention.ms=1000",
+    "configs set topic/tiered remote.storage.enable=false remote.log.delete.on.disable=true",
+    "topics delete tiered",
+];
+
+/// A copy of one node's disks, in the directory `snapshot`.
+#[derive(Clone, Copy)]
+pub struct Snapshot {
+    node: u16,
+    /// The snapshot has everything that was acknowledged before this time.
+    time: Instant,
+}
+
+fn is_backed_up(shared: &Shared, topic: &str) -> bool {
+    topic == COMPACTED || shared.topic(topic).is_some_and(|topic| topic.is_tiered)
+}
+
+impl Operator<'_> {
+    /// Copies the disks of a paused voter that has every partition, as a file system snapshot does.
+    pub(super) fn take_snapshot(&mut self) -> Result<Applied> {
+        self.promote()?;
+        let time = Instant::now();
+        let node = self
+            .random
+            .random_range(1..=self.cluster.voters.load(Ordering::Relaxed));
+        let metadata = self.client.metadata_at(&self.cluster.address(node))?;
+        if !metadata
+            .partitions
+            .values()
+            .all(|state| state.in_sync.contains(&node))
+        {
+            return Ok(false);
+        }
+        let dir = self.cluster.dir.join("snapshot");
+        let _ = fs::remove_dir_all(&dir);
+        self.cluster.signal(node, Signal::STOP)?;
+        copy_dir(&self.cluster.with(node, |node| node.disks()), &dir)?;
+        self.cluster.signal(node, Signal::CONT)?;
+        self.snapshot = Some(Snapshot { node, time });
+        Ok(true)
+    }
+
+    /// The snapshot of an earlier step, or a new one. In both cases, the cluster has advanced since.
+    fn older_snapshot(&mut self) -> Result<Option<Snapshot>> {
+        if self.snapshot.is_none() && self.take_snapshot()? {
+            let pause = self.random.random_range(1000..5000);
+            self.wait(Duration::from_millis(pause))?;
+        }
+        Ok(self.snapshot.take())
+    }
+
+    fn lose_all_nodes(&mut self) -> Result<()> {
+        self.snapshot = None;
+        self.cluster.remove(CLONE);
+        self.cluster.kill_all()?;
+        self.shared.generation.fetch_add(1, Ordering::Relaxed);
+        (1..=self.cluster.nodes()).try_for_each(|node| self.cluster.with(node, |node| node.wipe()))
+    }
+
+    pub(super) fn restore_snapshot(&mut self) -> Result<Applied> {
+        let Some(Snapshot { node, time }) = self.older_snapshot()? else {
+            return Ok(false);
+        };
+        let (cluster, _paused) = (self.cluster, self.shared.pause());
+        self.lose_all_nodes()?;
+        self.shared.model().roll_back(time, |_| true);
+        copy_dir(
+            &cluster.dir.join("snapshot"),
+            &cluster.with(node, |node| node.disks()),
+        )?;
+        let takes_over = self.shared.has(Feature::Tiered);
+        let output = cluster.node_command(
+            node,
+            if takes_over {
+                "standalone --yes --take-over --force"
+            } else {
+                "standalone --yes"
+            },
+        )?;
+        match output.is_unsupported() {
+            true => cluster.node_command(node, "standalone --yes")?.required()?,
+            false => output.required()?,
+        };
+        cluster.restart(node)?;
+        cluster.wait_until_ready(node)?;
+        self.client.refresh();
+        let _ = self.elect_leaders(1);
+        self.complete_restore()
+    }
+
+    /// Starts the other nodes, and lets records expire again.
+    fn complete_restore(&mut self) -> Result<Applied> {
+        self.recover()?;
+        let output = self.cluster.client_command(
+            &self.cluster.address(1),
+            "retention resume --yes",
+            wait::SOON,
+        )?;
+        if !output.is_unsupported() {
+            output.required()?;
+        }
+        Ok(true)
+    }
+
+    /// Waits until the bucket has everything that was acknowledged before the returned time.
+    fn wait_for_backup(&mut self) -> Result<Instant> {
+        self.promote()?;
+        let paused = self.shared.pause();
+        checks::wait_for_transactions(self.shared, &mut self.client)?;
+        let time = Instant::now();
+        drop(paused);
+        eventually(self.shared, "the backup is stale", || {
+            for node in 1..=self.cluster.nodes() {
+                // The gauge may be a second old.
+                let limit = time.elapsed().as_secs_f64() - 2.0;
+                let metrics = self.cluster.http_get(node, "/metrics")?;
+                let ages = metrics
+                    .lines()
+                    .filter(|line| line.starts_with("dohle_remote_backup_age_seconds"));
+                for age in ages.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()) {
+                    ensure!(age < limit, "the backup of node {node} is {age} s old");
+                }
+            }
+            Ok(time)
+        })
+    }
+
+    /// The directories of the bucket that belong to running clusters.
+    fn running_clusters(&self) -> Result<Vec<String>> {
+        let entries = fs::read_dir(self.cluster.bucket())?
+            .flatten()
+            .filter(|entry| entry.path().join("backup").is_dir());
+        let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+        Ok(names
+            .filter(|name| !self.former_clusters.contains(name))
+            .collect())
+    }
+
+    /// Runs `dohle restore` in a slot, and returns the name of the cluster that it has restored.
+    fn restore(&mut self, slot: u16, flags: &str) -> Result<String> {
+        let name = self
+            .running_clusters()?
+            .pop()
+            .context("the bucket has no backup")?;
+        self.cluster.configure(slot, 1)?;
+        self.cluster
+            .node_command(slot, &format!("restore --cluster={name} {flags}"))?
+            .required()?;
+        self.cluster.start(slot)?;
+        self.cluster.wait_until_ready(slot)?;
+        Ok(name)
+    }
+
+    pub(super) fn restore_bucket(&mut self) -> Result<Applied> {
+        let (shared, time) = (self.shared, self.wait_for_backup()?);
+        let _paused = shared.pause();
+        self.lose_all_nodes()?;
+        shared
+            .model()
+            .roll_back(time, |topic| is_backed_up(shared, topic));
+        self.cluster
+            .has_broker_retention
+            .store(false, Ordering::Relaxed);
+        let flags = self.pick(&["", "--take-over --force"])?;
+        let name = self.restore(1, flags)?;
+        self.former_clusters.push(name);
+        self.complete_restore()
+    }
+
+    /// Restores the backup beside the running cluster, and checks the result.
+    pub(super) fn rehearse(&mut self) -> Result<Applied> {
+        let (shared, time) = (self.shared, self.wait_for_backup()?);
+        self.cluster.add(REHEARSAL)?;
+        let name = self.restore(REHEARSAL, "")?;
+        let mut model = shared.model().clone();
+        model.roll_back(time, |topic| is_backed_up(shared, topic));
+        let mut client = Client::new(vec![self.cluster.address(REHEARSAL)]);
+        checks::compare(shared, &model, &mut client, REHEARSAL).context("in the rehearsal")?;
+        self.cluster.remove(REHEARSAL);
+        for entry in fs::read_dir(self.cluster.bucket())?.flatten() {
+            let other = entry.file_name().to_string_lossy().into_owned();
+            if other != name && !self.former_clusters.contains(&other) && entry.path().is_dir() {
+                fs::remove_dir_all(entry.path())?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Starts a copy of the cluster with the same bucket options. The copy cannot reach the nodes, and runs during the later steps.
+    pub(super) fn start_clone(&mut self) -> Result<Applied> {
+        let Some(Snapshot { node, .. }) = self.older_snapshot()? else {
+            return Ok(false);
+        };
+        let cluster = self.cluster;
+        cluster.add(CLONE)?;
+        cluster.network.isolate(CLONE);
+        cluster.configure(CLONE, node)?;
+        copy_dir(
+            &cluster.dir.join("snapshot"),
+            &cluster.with(CLONE, |node| node.disks()),
+        )?;
+        // Only the copy of a single node starts without `dohle standalone`.
+        if cluster.nodes() > 1 || self.random.random() {
+            cluster
+                .node_command(CLONE, "standalone --yes")?
+                .required()?;
+        }
+        cluster.start(CLONE)?;
+        cluster.wait_until_ready(CLONE)?;
+        let address = cluster.address(CLONE);
+        cluster.client_command(&address, "retention resume --yes", TIMEOUT)?;
+        cluster.client_command(&address, &format!("consume {TIERED} --limit 1"), TIMEOUT)?;
+        for line in CLONE_COMMANDS {
+            if self.random.random_bool(0.3) {
+                cluster.client_command(&address, line, TIMEOUT)?;
+            }
+        }
+        self.wait(Duration::from_secs(3))?;
+        Ok(true)
+    }
+}

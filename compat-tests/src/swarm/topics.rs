@@ -1,0 +1,120 @@
+//! The topics of a run, and the format of their records.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use super::model::Place;
+use super::plan::{Feature, Plan};
+
+pub const PLAIN: &str = "plain";
+pub const COMPACTED: &str = "compacted";
+pub const TIERED: &str = "tiered";
+pub const EXPIRING: &str = "expiring";
+pub const VALIDATED: &str = "validated";
+pub const MIRRORED: &str = "mirrored";
+
+pub const RETENTION: Duration = Duration::from_secs(5);
+pub const TOMBSTONE_RETENTION: Duration = Duration::from_secs(8);
+/// The name of the record header that holds the record's id. A tombstone has no value to hold it.
+pub const ID_HEADER: &str = "id";
+
+#[derive(Debug)]
+pub struct Topic {
+    pub name: &'static str,
+    pub partitions: i32,
+    pub is_tiered: bool,
+    pub configs: Vec<String>,
+    /// The schema id that the values of a validated topic carry.
+    pub schema_id: OnceLock<u32>,
+}
+
+impl Topic {
+    pub fn all(plan: &Plan) -> Vec<Topic> {
+        let mut topics = vec![Topic::new(PLAIN, 4, &[])];
+        if plan.has(Feature::Compacted) {
+            let tombstones = format!("delete.retention.ms={}", TOMBSTONE_RETENTION.as_millis());
+            topics.push(Topic::new(
+                COMPACTED,
+                2,
+                &[
+                    "cleanup.policy=compact",
+                    "min.cleanable.dirty.ratio=0",
+                    &tombstones,
+                ],
+            ));
+        }
+        if plan.has(Feature::Tiered) {
+            // With the longer time, many segments are in both tiers.
+            let local = if plan.seed.is_multiple_of(3) {
+                "local.retention.ms=20000"
+            } else {
+                "local.retention.ms=500"
+            };
+            topics.push(Topic::new(
+                TIERED,
+                2,
+                &["remote.storage.enable=true", local],
+            ));
+        }
+        if plan.has(Feature::ShortRetention) {
+            let retention = format!("retention.ms={}", RETENTION.as_millis());
+            let tiered = [
+                &retention,
+                "remote.storage.enable=true",
+                "local.retention.ms=1000",
+            ];
+            let count = if plan.has(Feature::Tiered) {
+                tiered.len()
+            } else {
+                1
+            };
+            topics.push(Topic::new(EXPIRING, 1, &tiered[..count]));
+        }
+        if plan.has(Feature::Validated) {
+            topics.push(Topic::new(
+                VALIDATED,
+                1,
+                &["confluent.value.schema.validation=true"],
+            ));
+        }
+        if plan.has(Feature::Mirrored) {
+            topics.push(Topic::new(MIRRORED, 2, &[]));
+        }
+        topics
+    }
+
+    fn new(name: &'static str, partitions: i32, configs: &[&str]) -> Self {
+        Self {
+            name,
+            partitions,
+            is_tiered: configs.contains(&"remote.storage.enable=true"),
+            configs: ["segment.ms=1000"]
+                .iter()
+                .chain(configs)
+                .map(|&config| config.to_owned())
+                .collect(),
+            schema_id: OnceLock::new(),
+        }
+    }
+
+    pub fn places(&self) -> impl Iterator<Item = Place> + use<> {
+        let name = self.name;
+        (0..self.partitions).map(move |partition| (name, partition))
+    }
+
+    /// The value of a record follows from its id, so a reader can verify every byte.
+    pub fn value(&self, id: u64) -> Vec<u8> {
+        let text = format!("{id} ");
+        match self.schema_id.get() {
+            // The registry's framing, and an Avro string of fewer than 64 bytes.
+            Some(schema) => [
+                &[0],
+                &schema.to_be_bytes()[..],
+                &[2 * text.len() as u8],
+                text.as_bytes(),
+            ]
+            .concat(),
+            None => text.repeat(1 + (id % 40) as usize).into_bytes(),
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The clients that run during all steps. Each has a thread, enters its requests into the model, and continues after errors.
+
+mod consumer;
+mod producer;
+pub mod registers;
+mod transactions;
+mod watcher;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
+use std::thread::{self, Scope};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+pub use self::consumer::GROUPS;
+pub use self::producer::Producer;
+use super::client::Client;
+use super::cluster::Cluster;
+use super::lock;
+use super::model::{Model, Violation};
+use super::plan::Feature;
+use super::topics::{COMPACTED, EXPIRING, RETENTION, Topic};
+
+/// The state that the workloads share with the steps.
+pub struct Shared {
+    pub cluster: Cluster,
+    pub topics: Vec<Topic>,
+    /// Increases when topics are replaced or restored. Clients then start anew, as the manual requires.
+    pub generation: AtomicU64,
+    /// Increases after damage, so that consumer groups read the repaired records.
+    pub damage_count: AtomicU64,
+    /// Whether the mirror topic is promoted, so that its producer writes to the cluster instead of the link's source.
+    pub is_promoted: AtomicBool,
+    /// Whether producers write as fast as they can.
+    pub is_busy: AtomicBool,
+    pub has_previous_release: AtomicBool,
+    /// Ends the workloads that write. Consumers continue until `is_finished`.
+    pub is_draining: AtomicBool,
+    pub is_finished: AtomicBool,
+    model: Mutex<Model>,
+    /// Each operation of a workload holds a read lock.
+    gate: RwLock<()>,
+    violation: Mutex<Option<Violation>>,
+    last_successes: Mutex<BTreeMap<&'static str, Option<Instant>>>,
+}
+
+impl Shared {
+    pub fn new(cluster: Cluster) -> Self {
+        let (topics, mut model) = (Topic::all(&cluster.plan), Model::default());
+        for place in topics.iter().flat_map(Topic::places) {
+            let partition = model.partition(place);
+            partition.is_compacted = place.0 == COMPACTED;
+            partition.retention_ms = (place.0 == EXPIRING).then_some(RETENTION.as_millis() as i64);
+        }
+        Self {
+            has_previous_release: cluster.plan.has(Feature::PreviousRelease).into(),
+            cluster,
+            topics,
+            generation: 0.into(),
+            damage_count: 0.into(),
+            is_promoted: false.into(),
+            is_busy: false.into(),
+            is_draining: false.into(),
+            is_finished: false.into(),
+            model: model.into(),
+            gate: RwLock::default(),
+            violation: Mutex::default(),
+            last_successes: Mutex::default(),
+        }
+    }
+
+    pub fn has(&self, feature: Feature) -> bool {
+        self.cluster.plan.has(feature)
+    }
+
+    pub fn topic(&self, name: &str) -> Option<&Topic> {
+        self.topics.iter().find(|topic| topic.name == name)
+    }
+
+    pub fn model(&self) -> MutexGuard<'_, Model> {
+        lock(&self.model)
+    }
+
+    /// Waits for the operations in progress, and blocks new ones until the guard is dropped.
+    pub fn pause(&self) -> RwLockWriteGuard<'_, ()> {
+        self.gate.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn ensure_all_succeeded_since(&self, since: Instant) -> Result<()> {
+        for (name, last) in lock(&self.last_successes).iter() {
+            ensure!(
+                *last > Some(since),
+                "the workload {name} fails; steps.log has its errors"
+            );
+        }
+        Ok(())
+    }
+
+    /// Fails if a workload has seen a violation.
+    pub fn check(&self) -> Result<()> {
+        lock(&self.violation)
+            .clone()
+            .map_or(Ok(()), |violation| Err(violation.into()))
+    }
+}
+
+trait Workload {
+    /// One operation. Errors are expected during faults, and only a `Violation` fails the run.
+    fn operate(&mut self, shared: &Shared, client: &mut Client, random: &mut StdRng) -> Result<()>;
+
+    /// The average time between operations.
+    fn interval(&self, _shared: &Shared) -> Duration {
+        Duration::from_millis(250)
+    }
+
+    fn writes(&self) -> bool {
+        true
+    }
+}
+
+pub fn spawn<'scope>(scope: &'scope Scope<'scope, '_>, shared: &'scope Shared) {
+    let mut all: Vec<(&'static str, Box<dyn Workload + Send>)> =
+        vec![("watcher", Box::new(watcher::Watcher::default()))];
+    for topic in &shared.topics {
+        all.push((topic.name, Box::new(producer::Idempotent::new(topic.name))));
+    }
+    for (id, is_version_2) in [("transactions-1", false), ("transactions-2", true)] {
+        if shared.has(Feature::Transactions) {
+            all.push((
+                id,
+                Box::new(transactions::Transactional::new(id, is_version_2)),
+            ));
+        }
+    }
+    for (feature, protocol) in GROUPS
+        .into_iter()
+        .filter(|(feature, _)| shared.has(*feature))
+    {
+        all.push((feature.name(), Box::new(consumer::Group::new(protocol))));
+    }
+    for feature in [Feature::OffsetCommits, Feature::Acls, Feature::Schemas] {
+        if shared.has(feature) {
+            all.push((feature.name(), Box::new(registers::Updater::new(feature))));
+        }
+    }
+    for (number, (name, workload)) in (1..).zip(all) {
+        let random = StdRng::seed_from_u64(shared.cluster.plan.seed ^ (number << 48));
+        lock(&shared.last_successes).insert(name, None);
+        scope.spawn(move || run(shared, name, workload, random));
+    }
+}
+
+fn run(
+    shared: &Shared,
+    name: &'static str,
+    mut workload: Box<dyn Workload + Send>,
+    mut random: StdRng,
+) {
+    let (mut client, mut last_error) = (shared.cluster.client(), String::new());
+    loop {
+        let gate = shared.gate.read().unwrap_or_else(PoisonError::into_inner);
+        if shared.is_finished.load(Ordering::Relaxed)
+            || workload.writes() && shared.is_draining.load(Ordering::Relaxed)
+        {
+            return;
+        }
+        let outcome = workload.operate(shared, &mut client, &mut random);
+        drop(gate);
+        match outcome {
+            Ok(()) => drop(lock(&shared.last_successes).insert(name, Some(Instant::now()))),
+            Err(error) => {
+                client.refresh();
+                let text = format!("  workload {name}: {error:#}");
+                if text != last_error {
+                    shared.cluster.note(&text);
+                    last_error = text;
+                }
+                if let Ok(violation) = error.downcast() {
+                    lock(&shared.violation).get_or_insert(violation);
+                }
+                thread::sleep(Duration::from_millis(50));
+            }
+        }
+        thread::sleep(
+            workload
+                .interval(shared)
+                .mul_f64(random.random_range(0.0..2.0)),
+        );
+    }
+}
