@@ -36,7 +36,7 @@ const OPTIONS: &str = "auto.create.topics.enable=false group.initial.rebalance.d
     log.durable.journal.bytes=1048576 leader.imbalance.check.interval.seconds=5 worker.threads=2
     offsets.topic.num.partitions=2 log.roll.ms=3000 share.coordinator.state.topic.num.partitions=1
     transaction.state.log.num.partitions=1 inter.broker.listener.name=REPLICATION";
-const SMALL_LIMITS: &str = "replica.fetch.max.bytes=2048 replica.fetch.response.max.bytes=8192 remote.log.cache.bytes=1048576
+const SMALL_LIMITS: &str = "replica.fetch.max.bytes=2048 replica.fetch.response.max.bytes=8192
     metadata.log.max.record.bytes.between.snapshots=4096 ensemble.history.bytes=65536 log.max.open.files=32 log.index.interval.bytes=128
     max.incremental.fetch.session.cache.slots=2 replica.high.watermark.checkpoint.interval.ms=300";
 const TIERED: &str = "remote.log.storage.system.enable=true remote.log.manager.task.interval.ms=500 remote.log.backup.interval.ms=1500";
