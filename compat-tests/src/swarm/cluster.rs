@@ -39,7 +39,8 @@ const OPTIONS: &str = "auto.create.topics.enable=false group.initial.rebalance.d
 const SMALL_LIMITS: &str = "replica.fetch.max.bytes=2048 replica.fetch.response.max.bytes=8192
     metadata.log.max.record.bytes.between.snapshots=4096 ensemble.history.bytes=65536 log.max.open.files=32 log.index.interval.bytes=128
     max.incremental.fetch.session.cache.slots=2 replica.high.watermark.checkpoint.interval.ms=300";
-const TIERED: &str = "remote.log.storage.system.enable=true remote.log.manager.task.interval.ms=500 remote.log.backup.interval.ms=1500";
+const TIERED: &str = "remote.log.storage.system.enable=true remote.log.manager.task.interval.ms=500 remote.log.backup.interval.ms=1500
+    remote.log.owner.heartbeat.interval.ms=1000";
 const ACLS: &str = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer super.users=User:ANONYMOUS";
 
 pub struct Cluster {

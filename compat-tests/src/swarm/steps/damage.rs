@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result, ensure};
-use dohle::protocol::record_batch::Batches;
+use dohle::protocol::record_batch::{Batches, Records};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use regex::Regex;
@@ -28,7 +28,14 @@ struct StoredBatch {
     file: PathBuf,
     bytes: Range<u64>,
     base_offset: i64,
-    is_marker: bool,
+    /// `commit` or `abort`, for a transaction marker.
+    outcome: Option<&'static str>,
+}
+
+fn outcome(marker: &[u8]) -> Option<&'static str> {
+    let records = Records::new(marker, marker.len()).ok()?;
+    let is_abort = records.iter().next()?.ok()?.key?.last()? == &0;
+    Some(if is_abort { "abort" } else { "commit" })
 }
 
 fn batches(file: &Path) -> Vec<StoredBatch> {
@@ -41,7 +48,7 @@ fn batches(file: &Path) -> Vec<StoredBatch> {
             file: file.to_owned(),
             bytes,
             base_offset: header.base_offset.0,
-            is_marker: header.is_control(),
+            outcome: header.is_control().then(|| outcome(batch)).flatten(),
         });
     }
     found
@@ -202,26 +209,38 @@ impl Operator<'_> {
             .context("no leader")?;
         let deleted_below = self.shared.model().partition(place).deleted_below;
         self.cluster.kill_all()?;
+        // The damaged batch may hold the only record of a producer's sequence number.
+        self.shared.generation.fetch_add(1, Ordering::Relaxed);
         let mut all: Vec<_> = self
             .closed_segments(leader, place)
             .iter()
             .flat_map(|file| batches(file))
             .collect();
-        let wants_marker = self.random.random_bool(0.7) && all.iter().any(|batch| batch.is_marker);
-        all.retain(|batch| batch.is_marker == wants_marker && batch.base_offset >= deleted_below);
-        let Some(offset) = all.choose(&mut self.random).map(|batch| batch.base_offset) else {
+        let wants_marker =
+            self.random.random_bool(0.7) && all.iter().any(|batch| batch.outcome.is_some());
+        all.retain(|batch| {
+            batch.outcome.is_some() == wants_marker && batch.base_offset >= deleted_below
+        });
+        let Some((offset, outcome)) = all
+            .choose(&mut self.random)
+            .map(|batch| (batch.base_offset, batch.outcome))
+        else {
             return self.recover().map(|()| false);
         };
+        // One wrong byte in a marker can be corrected without a copy.
+        let flips = self.pick(&[1, 4])?;
         for node in 1..=self.cluster.nodes() {
             let stored = self
                 .closed_segments(node, place)
                 .into_iter()
                 .flat_map(|file| batches(&file));
             for batch in stored.filter(|batch| batch.base_offset == offset) {
-                self.flip_bit(
-                    &batch.file,
-                    batch.bytes.start + CHECKSUMMED_FROM..batch.bytes.end,
-                );
+                for _ in 0..flips {
+                    self.flip_bit(
+                        &batch.file,
+                        batch.bytes.start + CHECKSUMMED_FROM..batch.bytes.end,
+                    );
+                }
             }
         }
         self.cluster.restart_all()?;
@@ -248,7 +267,7 @@ impl Operator<'_> {
                 offset > last_tiered,
                 Violation::new("needless skip advised", detail)
             );
-            self.skip(leader, place, &scope)?;
+            self.skip(leader, place, &scope, outcome)?;
         }
         for node in replicas {
             self.wait_until_repaired(node)?;
@@ -257,10 +276,15 @@ impl Operator<'_> {
         Ok(true)
     }
 
-    fn skip(&mut self, node: u16, place: Place, scope: &str) -> Result<()> {
-        let output = self
-            .cluster
-            .node_command(node, &format!("log skip {scope} --yes"))?;
+    /// The operator knows the `outcome` of a damaged marker from the application, but gives it only if dohle asks.
+    fn skip(&mut self, node: u16, place: Place, scope: &str, outcome: Option<&str>) -> Result<()> {
+        let line = format!("log skip {scope} --yes");
+        let mut output = self.cluster.node_command(node, &line)?;
+        if let Some(outcome) = outcome.filter(|_| output.text.contains("--transactions")) {
+            output = self
+                .cluster
+                .node_command(node, &format!("{line} --transactions {outcome}"))?;
+        }
         // Another replica may have supplied the records in the meantime, and the next verification shows whether it has.
         for announced in Regex::new(r"(?m)^  (\d+)(?:-(\d+))?  in ")?.captures_iter(&output.text) {
             let first = announced[1].parse()?;
