@@ -36,6 +36,8 @@ struct Followed {
     /// The leader's, as it last said.
     high_watermark: Option<Offset>,
     refusals: u32,
+    /// The value of `Fetcher::last_turn` when the position last changed.
+    turn: u64,
 }
 
 /// What a fetch request says.
@@ -57,6 +59,9 @@ pub struct Fetcher {
     resting: Timers<FollowedPartition>,
     session_id: i32,
     session_epoch: i32,
+    /// The last response opened no session, so the next request must list every partition again.
+    is_sessionless: bool,
+    last_turn: u64,
 }
 
 impl Fetcher {
@@ -72,6 +77,13 @@ impl Fetcher {
     pub fn follow(&mut self, partition: FollowedPartition, position: Position) {
         let followed = self.followed.entry(partition).or_default();
         followed.refusals = 0;
+        if followed
+            .position
+            .is_some_and(|old| old.offset != position.offset)
+        {
+            self.last_turn += 1;
+            followed.turn = self.last_turn;
+        }
         followed.position = Some(position);
         self.resting.cancel(&partition);
         self.changed.insert(partition);
@@ -164,6 +176,10 @@ impl Fetcher {
 
     /// What to ask for now; `None` when nobody is left to ask for.
     pub fn next_fetch(&mut self, now: Tick) -> Option<NextFetch> {
+        let is_sessionless = std::mem::take(&mut self.is_sessionless);
+        if is_sessionless {
+            self.begin_again();
+        }
         while let Some(partition) = self.resting.pop_due(now) {
             self.changed.insert(partition);
         }
@@ -180,6 +196,12 @@ impl Fetcher {
                 partitions.push((partition, position));
             }
         }
+        if is_sessionless {
+            // The leader fills its response in this order, so busy partitions would otherwise starve the later ones.
+            partitions.sort_by_key(|(partition, _)| {
+                self.followed.get(partition).map(|followed| followed.turn)
+            });
+        }
         // Without a request, the session must still be told later what to forget.
         let mut followed = self.followed.values();
         let is_needed = followed.any(|followed| followed.told.is_some());
@@ -194,7 +216,8 @@ impl Fetcher {
     /// A leader has answered, with the id of its session (0: it keeps none).
     pub fn answered(&mut self, session_id: i32) {
         if session_id == 0 {
-            self.begin_again();
+            // The requested positions are kept until the caller has applied the response.
+            (self.session_id, self.is_sessionless) = (0, true);
         } else {
             self.session_epoch = match (self.session_id == session_id, self.session_epoch) {
                 (false, _) | (true, i32::MAX) => 1,
@@ -432,6 +455,23 @@ mod tests {
                 "{changes}"
             );
         }
+    }
+
+    #[test]
+    fn responses_without_a_session_are_applied_and_partitions_take_turns() {
+        let mut fetcher = Fetcher::default();
+        for index in 1..=3 {
+            fetcher.follow(partition(index), at(0));
+        }
+        fetcher.next_fetch(Tick(0));
+        fetcher.answered(0);
+        assert_eq!(fetcher.asked(partition(1)), Some(at(0)));
+        fetcher.moved(partition(1), at(5));
+        fetcher.moved(partition(2), at(0));
+        assert_eq!(
+            said(fetcher.next_fetch(Tick(0))),
+            Some((0, vec![2, 3, 1], vec![]))
+        );
     }
 
     #[test]

@@ -161,7 +161,7 @@ fn growth(_: &str) -> Result<()> {
     let at = cluster.address(1);
     register(&cluster.http(1), "orders-value", r#""string""#)?;
     let rebalance = |is_on| {
-        crate::requests::set_broker_config(&at, 1, "auto.rebalance.enable", is_on, wait::SOON)
+        requests::set_broker_config(&at, 1, "auto.rebalance.enable", is_on, wait::SOON)
     };
     ensure!(rebalance("false")? == 0, "rebalancing is still enabled");
     let second = cluster.join(2, crate::broker::free_port()?, &[])?;

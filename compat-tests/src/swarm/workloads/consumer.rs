@@ -89,7 +89,7 @@ impl Workload for Group {
         }
         let (_, consumer) = self.consumer.as_ref().context("no consumer")?;
         while let Some(message) = consumer.poll(Duration::ZERO) {
-            let Ok(message) = message else { continue };
+            let message = message?;
             let topic = shared.topic(message.topic()).context("no such topic")?;
             let (place, offset) = ((topic.name, message.partition()), message.offset());
             let header = message
