@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::peer::{Failure, PATIENCE};
-use crate::{Registry, blocking, owner, unavailable};
+use crate::{Registry, TOPIC, blocking, owner, unavailable};
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
@@ -22,7 +22,7 @@ use dohle_runtime::Node;
 use dohle_runtime::replicas::partition::{
     CommitOutcome, Isolation, Partition, ProduceError, ReadRequest,
 };
-use dohle_subjects::{Change, Environment, Error, Origin, Record, State, TOPIC, decide};
+use dohle_subjects::{Change, Environment, Error, Origin, Record, State, decide};
 
 const CHUNK_BYTES: usize = 4 << 20;
 const PARTITION: PartitionId = PartitionId(0);

@@ -29,7 +29,7 @@ use dohle_service::{Context, Service, Stop};
 use dohle_subjects::SchemaCache;
 
 #[doc(hidden)]
-pub use dohle_subjects::TOPIC;
+pub use dohle_base::internal_topics::SCHEMAS as TOPIC;
 pub use dohle_subjects::{Error, Reference};
 pub use http::dedicated_routes;
 pub use view::{SubjectSummary, VersionSummary, View, view};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::json;
 
 use crate::peer::{self, PATIENCE};
-use crate::{Registry, unavailable};
+use crate::{Registry, TOPIC, unavailable};
 use dohle_base::config::schema_options::{SchemaOptions, WRITABLE};
 use dohle_base::config::topic;
 use dohle_base::internal_topics::SCHEMAS_TOPIC;
@@ -15,7 +15,7 @@ use dohle_controller::command::{
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::{Command, ConfigResource, MetadataImage, Reply};
 use dohle_runtime::Node;
-use dohle_subjects::{Change, Error, TOPIC};
+use dohle_subjects::{Change, Error};
 
 pub(crate) fn is_writable(image: &MetadataImage) -> bool {
     SchemaOptions::of(image.configs(ConfigResourceType::Topic, TOPIC)).is_writable

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Registry, leader, unavailable};
+use crate::{Registry, TOPIC, leader, unavailable};
 use dohle_base::types::{NodeId, PartitionId};
 use dohle_protocol::messages::DescribeClusterRequest;
 use dohle_runtime::Node;
 use dohle_runtime::schema_hook::TAG;
-use dohle_subjects::{Change, Error, TOPIC};
+use dohle_subjects::{Change, Error};
 
 /// How long a request is retried. Longer than a failover takes.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);

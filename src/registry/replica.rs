@@ -10,14 +10,14 @@ use arc_swap::ArcSwap;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::peer::{self, Failure, RETRY_AFTER};
-use crate::{Registry, blocking, unavailable};
+use crate::{Registry, TOPIC, blocking, unavailable};
 use dohle_base::config::topic;
 use dohle_base::types::TopicId;
 use dohle_controller::records::ConfigResourceType;
 use dohle_protocol::record::Records;
 use dohle_protocol::record_batch::{BatchError, Batches, ensure_crc};
 use dohle_runtime::Node;
-use dohle_subjects::{Error, State, TOPIC};
+use dohle_subjects::{Error, State};
 
 pub(crate) const MAX_DECOMPRESSED_BYTES: usize = 64 << 20;
 /// The wait of a caller that can continue with the last known state.

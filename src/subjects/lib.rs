@@ -33,7 +33,5 @@ pub use request::{Change, Query, Request};
 pub use route::{ROOTS, route};
 pub use state::State;
 
-pub const TOPIC: &str = "_schemas";
-
 #[cfg(test)]
 mod tests;
