@@ -31,7 +31,7 @@ pub(crate) struct Verify {
     /// Verify only this partition of the topic
     #[arg(long, short = 'p', value_name = "NUMBER", requires = "topic")]
     partition: Option<i32>,
-    /// Read log.dirs directly. Fails if a broker is using it
+    /// Read the files in log.dirs without contacting a broker. Fails if a broker is using these directories
     #[arg(long)]
     pub(crate) offline: bool,
     /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
@@ -54,7 +54,7 @@ pub(crate) struct Skip {
     /// Skip only the damaged ranges within these offsets
     #[arg(long, value_name = "FIRST-LAST")]
     offsets: Option<OffsetRange>,
-    /// Commit or abort the transactions whose outcome is lost with the damaged range
+    /// Commit or abort the transactions whose commit or abort marker was in the damaged range
     #[arg(long, value_name = "commit|abort")]
     transactions: Option<Outcome>,
     /// Do not ask for confirmation
@@ -249,12 +249,11 @@ fn verify_files(
         show_progress(progress, report)
     });
     check_stopped()?;
-    if scope.topic.is_some()
-        && report.partitions == 0
-        && report.found.is_empty()
-        && report.errors.is_empty()
-    {
-        return Err(format!("log.dirs has no replica of {scope}"));
+    if report.partitions == 0 && report.found.is_empty() && report.errors.is_empty() {
+        return Err(match scope.topic {
+            Some(_) => format!("log.dirs has no replica of {scope}"),
+            None => "log.dirs has no partitions, so nothing was verified: check log.dirs, and that the disks are mounted".to_owned(),
+        });
     }
     Ok(report)
 }
@@ -320,7 +319,7 @@ pub(crate) fn skip(args: Skip, config: &BrokerConfig) -> Result<(), String> {
         ));
     }
     println_line(
-        "Backups were not searched. In a compacted topic, a key can return to an earlier value, even if it was deleted.",
+        "Only the newest backup in the bucket was searched, if there is one; a skip soon replaces it. In a compacted topic, a key can return to an earlier value, even if it was deleted.",
     );
     if let Some(outcome) = args.transactions {
         println_line(&format!(

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
@@ -28,7 +29,7 @@ use dohle_runtime::replicas::remote_log::{RemoteLog, RemoteRange, RemoteRead};
 use dohle_tiering::cache::Demand;
 use dohle_tiering::list::{PAGE_SEGMENTS, Segment};
 use dohle_tiering::table::SegmentTable;
-use dohle_tiering::{ErrorKind, TierError, TierKey};
+use dohle_tiering::{ErrorKind, TierError, TierKey, backup};
 
 /// The read-ahead for a consumer that has just arrived, and for one that has reached data that was read ahead.
 const FIRST_READ_AHEAD_BYTES: u64 = 4 << 20;
@@ -340,6 +341,25 @@ async fn locate(
     Ok(None)
 }
 
+/// The first piece of the partition's backup that ends after `offset`.
+async fn load_backup(
+    store: &Store,
+    cluster: &str,
+    key: TierKey,
+    offset: Offset,
+) -> Result<Bytes, TierError> {
+    let catalog = backup::catalog::Catalog::load(store, cluster).await?;
+    let found = catalog.find(store, key).await?;
+    let piece = found
+        .manifest
+        .as_ref()
+        .and_then(|manifest| manifest.pieces().copied().find(|piece| piece.end > offset));
+    match piece {
+        Some(piece) => piece.load(store, &found.prefix).await,
+        None => Ok(Bytes::new()),
+    }
+}
+
 impl RemoteLog for Reader {
     fn read(&self, range: &RemoteRange, request: &ReadRequest) -> RemoteRead {
         let mut offset = request.offset;
@@ -413,6 +433,24 @@ impl RemoteLog for Reader {
     fn max_wait(&self) -> Duration {
         let wait_ms = self.store.config.load().services().remote_fetch_max_wait_ms;
         Duration::from_millis(u64::from(wait_ms.unsigned_abs()))
+    }
+
+    fn read_backup(
+        &self,
+        cluster: String,
+        key: TierKey,
+        offset: Offset,
+    ) -> BoxFuture<'static, Result<Bytes, ErrorCode>> {
+        let store = Arc::clone(&self.store);
+        let read = self
+            .runtime
+            .spawn(async move { load_backup(&store, &cluster, key, offset).await });
+        let read = read.map(|joined| match joined {
+            Ok(Ok(records)) => Ok(records),
+            Ok(Err(error)) if error.kind == ErrorKind::Damaged => Ok(Bytes::new()),
+            _ => Err(ErrorCode::KafkaStorageError),
+        });
+        read.boxed()
     }
 
     fn search(

@@ -1,5 +1,6 @@
 //! Tiered storage, end to end. A test uses a folder as its store unless it needs a server's protocol or the proxy.
 
+mod backup_repair;
 mod cache;
 mod copies;
 mod faults;
@@ -38,6 +39,10 @@ const ON_A_FOLDER: &[Named] = &[
     ("a_topic_is_deleted_in_an_outage", faults::deletion),
     ("damaged_objects_are_uploaded_again", faults::repair),
     ("the_store_repairs_local_segments", faults::local_damage),
+    (
+        "the_backup_repairs_local_segments",
+        backup_repair::compacted,
+    ),
     ("damaged_objects_are_never_served", faults::damage),
     ("a_new_replica_copies_the_local_part", replicas::new_replica),
     ("a_disk_is_replaced", replicas::replaced_disk),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::blocks::{Block, BlockState, Point};
+use super::blocks::{Block, BlockState, Point, add_to_checksum};
 use super::compacted::{CompactedLog, Pruner, Splice};
 use super::lost_range::LostRange;
 use super::repair_source::{Offer, ReplicaSource, Replicas, correct_marker, relabel, salvage};
@@ -368,6 +368,13 @@ struct Refill<'a> {
     splice: Option<Splice<'a>>,
 }
 
+enum BackupOffer {
+    /// The batches that the block had before the damage.
+    Block(Vec<Bytes>),
+    Nothing,
+    Unreachable,
+}
+
 /// Receives the pieces of a damaged block, and returns whether it wants more.
 type Sink<'a> = &'a mut dyn FnMut(Piece) -> io::Result<bool>;
 
@@ -472,6 +479,34 @@ impl<'a> Refill<'a> {
         }
     }
 
+    /// The backup may end within the block. The remaining batches then come from the local bytes.
+    fn ask_backup(&mut self, start: Point, block: Block) -> io::Result<BackupOffer> {
+        if block.checksum().is_none() || start.position == block.end.position {
+            return Ok(BackupOffer::Nothing);
+        }
+        let Some(mut batches) = self.replicas.backed_up(start, block) else {
+            return Ok(BackupOffer::Unreachable);
+        };
+        let plan = self.plan;
+        let size: u32 = batches.iter().map(|(_, batch)| batch.len() as u32).sum();
+        if batches.is_empty() {
+            return Ok(BackupOffer::Nothing);
+        }
+        let segment = plan.segment.verifier.base_offset;
+        for local in salvage(&*plan.file, segment, (start, block), &plan.epochs)? {
+            if local.position >= start.position + size {
+                batches.push((local.header, plan.read(&local)?));
+            }
+        }
+        let headers = batches.iter().map(|(header, _)| header);
+        Ok(
+            match Some(headers.fold(0, add_to_checksum)) == block.checksum() {
+                true => BackupOffer::Block(batches.into_iter().map(|(_, batch)| batch).collect()),
+                false => BackupOffer::Nothing,
+            },
+        )
+    }
+
     /// Finds batches for one damaged block.
     fn refill(&mut self, (start, block): (Point, Block), sink: Sink<'_>) -> io::Result<()> {
         let (plan, end) = (self.plan, block.end.offset);
@@ -484,7 +519,18 @@ impl<'a> Refill<'a> {
         let (mut next, mut salvaged) = (start.offset, None);
         while next.max(plan.log_start) < end {
             let wanted = next.max(plan.log_start);
-            let (piece, reached) = match self.ask(next, (start, block))? {
+            let mut offer = self.ask(next, (start, block))?;
+            if let Offer::Nothing { is_final, .. } = &mut offer
+                && next == start.offset
+            {
+                match self.ask_backup(start, block)? {
+                    BackupOffer::Block(batches) => return sink(Piece::Batches(batches)).map(drop),
+                    // Salvaging would split the block, whose checksum the backup needs.
+                    BackupOffer::Unreachable => *is_final = false,
+                    BackupOffer::Nothing => {}
+                }
+            }
+            let (piece, reached) = match offer {
                 Offer::Batches(_, batches, reached) => (Piece::Batches(batches), reached),
                 Offer::Deleted(log_start) => (Piece::Deleted(log_start), log_start),
                 Offer::Gap(until) => (Piece::Gap(wanted..until), until),

@@ -33,6 +33,11 @@ pub trait ReplicaSource {
 
     fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer;
 
+    /// A copy that may be from an earlier compaction or another history. Its batches are used only if a block's checksum proves them.
+    fn backup(&self) -> Option<&dyn ReplicaSource> {
+        None
+    }
+
     /// The broker is shutting down.
     fn is_cancelled(&self) -> bool {
         false
@@ -174,6 +179,31 @@ impl Replicas<'_> {
                 }
             }
             if size == len && Some(checksum) == block.checksum() {
+                return Some(batches);
+            }
+        }
+        None
+    }
+
+    /// The backup's batches from the start of a damaged block, as far as they reach. `None` if the backup is unreachable.
+    pub fn backed_up(&mut self, start: Point, block: Block) -> Option<Vec<(BatchHeader, Bytes)>> {
+        let (mut batches, mut next) = (Vec::new(), start.offset);
+        let backup = self.source.backup();
+        let Some((backup, id)) = backup.and_then(|one| Some((one, one.replicas().pop()?))) else {
+            return Some(batches);
+        };
+        let mut reader = ReplicaReader::new(backup, id, self.epochs);
+        let mut remaining = (block.end.position - start.position) as usize;
+        while !self.shortfall.unreachable.contains(&id) {
+            match reader.seek(next) {
+                Found::Batch(header, batch) if batch.len() <= remaining => {
+                    (next, remaining) = (header.next_offset(), remaining - batch.len());
+                    batches.push((header, batch));
+                }
+                Found::Unreachable => drop(self.shortfall.unreachable.insert(id)),
+                _ => return Some(batches),
+            }
+            if remaining == 0 && !batches.is_empty() {
                 return Some(batches);
             }
         }

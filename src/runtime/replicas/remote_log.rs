@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::fetch_waiter::FetchWaiter;
@@ -52,6 +53,16 @@ pub trait RemoteLog: Debug + Send + Sync {
 
     /// Deletes cached data from the disks that are running out of space. It blocks on the disks.
     fn release_space(&self) {}
+
+    /// Downloads the batches around `offset` from the backup in the directory `cluster`. Returns none if it has no intact copy of them.
+    fn read_backup(
+        &self,
+        _cluster: String,
+        _key: TierKey,
+        _offset: Offset,
+    ) -> BoxFuture<'static, Result<Bytes, ErrorCode>> {
+        Box::pin(std::future::ready(Ok(Bytes::new())))
+    }
 
     /// Finds the first record whose timestamp is at least `timestamp`.
     fn search(

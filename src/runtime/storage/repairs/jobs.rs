@@ -17,6 +17,7 @@ use crate::replicas::partition::Partition;
 use dohle_base::types::{Offset, ProducerId};
 use dohle_explain::damage::{DamagedFile, JobReport, OffsetRange, Outcome};
 use dohle_log::integrity::Skip;
+use dohle_replication::repair::RepairStatus;
 
 pub const MAX_RUNNING_JOBS: usize = 4;
 /// Including the running ones.
@@ -130,7 +131,7 @@ fn run(node: &Node, runtime: &Handle) {
             let own = Arc::clone(&job);
             let spawned = named("log-job").spawn_scoped(scope, move || {
                 own.finish(match task {
-                    Task::Verify(partitions) => verify(node, &own, &partitions),
+                    Task::Verify(partitions) => verify((node, runtime), &own, &partitions),
                     Task::Skip(partition, offsets, undecided) => {
                         skip((node, runtime), &own, &partition, offsets, undecided)
                     }
@@ -143,7 +144,11 @@ fn run(node: &Node, runtime: &Handle) {
     });
 }
 
-fn verify(node: &Node, job: &Job, partitions: &[Arc<Partition>]) -> Result<(), String> {
+fn verify(
+    (node, runtime): (&Node, &Handle),
+    job: &Job,
+    partitions: &[Arc<Partition>],
+) -> Result<(), String> {
     let repairs = node.partitions.repairs();
     let total_bytes = partitions
         .iter()
@@ -151,6 +156,13 @@ fn verify(node: &Node, job: &Job, partitions: &[Arc<Partition>]) -> Result<(), S
         .sum();
     job.report.lock().total_bytes = total_bytes;
     for partition in partitions {
+        // An operator may have restored the file since the last attempt. The repair's status reports a failure.
+        if partition
+            .damage_report()
+            .is_some_and(|report| report.status == RepairStatus::NoCopy)
+        {
+            let _ = super::repair(node, runtime, partition, None);
+        }
         let mut seen = HashSet::new();
         let mut scrub = PartitionScrub {
             scrubber: &repairs.scrubber,

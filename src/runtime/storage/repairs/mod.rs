@@ -3,6 +3,7 @@
 //! A read or the scrubber that finds damage wakes the thread. It also looks at all partitions every few seconds, for damage that the cleaner or
 //! a replica move has found. Repairs run on threads of their own, so that a long one does not delay the decisions about the others.
 
+mod backup;
 pub mod jobs;
 mod peers;
 mod remote_tier;
@@ -107,6 +108,7 @@ pub(crate) fn repair(
         node,
         runtime,
         partition,
+        backup: backup::Backup::of(node, runtime, partition),
     };
     let skipped = partition.repair(node.partitions.logs(), &peers, skip);
     node.partitions

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
+use super::backup::Backup;
 use super::remote_tier::{self, REMOTE_TIER};
 use crate::node::Node;
 use crate::replicas::partition::Partition;
@@ -31,6 +32,7 @@ pub(super) struct Peers<'a> {
     pub(super) node: &'a Node,
     pub(super) runtime: &'a Handle,
     pub(super) partition: &'a Arc<Partition>,
+    pub(super) backup: Option<Backup<'a>>,
 }
 
 impl Peers<'_> {
@@ -122,6 +124,10 @@ impl ReplicaSource for Peers<'_> {
             records,
             aborted.collect(),
         )
+    }
+
+    fn backup(&self) -> Option<&dyn ReplicaSource> {
+        Some(self.backup.as_ref()?)
     }
 
     fn is_cancelled(&self) -> bool {
