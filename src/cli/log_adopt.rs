@@ -16,7 +16,7 @@ pub struct Adopt {
     /// Adopt only the strays with this topic id
     #[arg(long, value_name = "ID", allow_hyphen_values = true, value_parser = topic_id)]
     topic_id: Option<TopicId>,
-    /// Give the topic this name, if its own is in use
+    /// Adopt the topic under this name
     #[arg(long = "as", value_name = "NAME")]
     new_name: Option<String>,
     /// Do not ask for confirmation
@@ -49,11 +49,21 @@ pub(crate) fn run(args: Adopt, config: &BrokerConfig) -> Result<(), String> {
     if adoption.is_empty() {
         return Err("found no stray directories that can be adopted".to_owned());
     }
+    println_line(
+        "An empty partition leaves no stray, so a topic may get too few partitions. Add them with `dohle topics alter`.",
+    );
     if !args.yes && !is_confirmed("Type yes to adopt them:")? {
         return Err("nothing was changed: confirm with --yes".to_owned());
     }
+    let rejected = adoption.rejected;
     node.adopt(adoption).map_err(|error| error.to_string())?;
-    println_line(&format!("done; you can now start node {}", config.node_id));
+    println_line(&match rejected {
+        0 => format!("done; you can now start node {}", config.node_id),
+        _ => format!(
+            "topics that were not adopted: {rejected}. Adopt them with --as before you start node {}",
+            config.node_id
+        ),
+    });
     println_line(crate::retention::NEXT_STEP);
     Ok(())
 }

@@ -16,9 +16,13 @@ const AUTHORIZER: [&str; 2] = [
 ];
 
 pub fn listed() -> Vec<Test> {
-    let scenarios: [(&str, OnBroker); 5] = [
+    let scenarios: [(&str, OnBroker); 6] = [
         ("a_flipped_bit_loses_nothing", flipped_bit),
         ("lost_metadata_keeps_records_and_opens_nothing", lost),
+        (
+            "offsets_are_found_without_their_option",
+            lost_partition_count,
+        ),
         ("strays_are_adopted", strays),
         ("deleted_metadata_stops_the_node", deleted_while_running),
         ("a_deleted_log_directory_goes_offline", deleted_directory),
@@ -148,6 +152,30 @@ fn lost(_shared: &str) -> Result<()> {
     broker.launch()?;
     expect(&broker, "retention status", "retention is on hold")?;
     check_records(&broker)
+}
+
+/// Neither the directories nor the option have the partition count of `__consumer_offsets`.
+fn lost_partition_count(_shared: &str) -> Result<()> {
+    let mut broker = Broker::unstarted(&["offsets.topic.num.partitions=3"])?;
+    broker.launch()?;
+    run(&broker, "topics create orders --partitions 1")?;
+    // These groups hash to the partitions 1 and 2.
+    let groups = ["a", "b"];
+    for group in groups {
+        run(
+            &broker,
+            &format!("groups reset {group} --topic orders --to end --yes"),
+        )?;
+    }
+    broker.end(Signal::TERM)?;
+    for lost in ["zab", "__consumer_offsets-0"] {
+        fs::remove_dir_all(broker.data_dir().join(lost))?;
+    }
+    broker.set("offsets.topic.num.partitions=50");
+    let report = recover(&mut broker)?;
+    ensure!(report.contains("2 of 3 partitions"), "{report}");
+    let has_offsets = |group| expect(&broker, &format!("groups describe {group}"), "orders");
+    groups.into_iter().try_for_each(has_offsets)
 }
 
 fn strays(_shared: &str) -> Result<()> {

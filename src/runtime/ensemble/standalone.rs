@@ -6,6 +6,7 @@
 
 mod adoption;
 mod history;
+mod partition_count;
 mod report;
 
 use std::path::PathBuf;
@@ -257,6 +258,10 @@ mod tests {
         let told = survivor.describe();
         assert!(
             told.contains("without asking the other voters (2)"),
+            "{told}"
+        );
+        assert!(
+            told.contains(&format!("without partitions: {}", dir.path().display())),
             "{told}"
         );
         assert!(RecoveredNode::open(&config).is_err(), "one at a time");

@@ -12,7 +12,12 @@ use crate::directory::journal_replay;
 use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST, read_manifest};
 use dohle_base::disk::storage::{File, OpenMode, read_exact_at, write_atomically};
 use dohle_base::types::{LeaderEpoch, TopicId, TopicPartition};
-use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES};
+use dohle_protocol::record::Records;
+use dohle_protocol::record_batch::{BatchHeader, Batches, HEADER_BYTES, ensure_crc};
+
+const FIRST_SEGMENT: &str = "00000000000000000000.log";
+/// `sample_keys` reads this much of a log, and decompresses this much of a batch.
+const SAMPLE_BYTES: usize = 4 << 20;
 
 /// The directory of a log or of a stray.
 #[derive(Debug, Clone)]
@@ -26,6 +31,8 @@ pub struct LogFolder {
     pub is_stray: bool,
     /// According to the cleaner checkpoint, which has no entries for strays.
     pub was_compacted: bool,
+    /// Otherwise, earlier records were deleted, or are only in the object store.
+    pub starts_at_zero: bool,
     segments: Vec<PathBuf>,
 }
 
@@ -68,6 +75,7 @@ impl ReplicaStore {
                 continue;
             }
             let owner = owner.unwrap_or_default();
+            let starts_at_zero = files.iter().any(|file| file.name == FIRST_SEGMENT);
             files.retain(|file| file.name.ends_with(".log") && file.len > 0);
             let segments: Vec<PathBuf> = files.iter().map(|file| path.join(&file.name)).collect();
             let mut epochs = checkpoint::read_epochs(storage, &path.join(LEADER_EPOCHS))?;
@@ -93,6 +101,7 @@ impl ReplicaStore {
                 path,
                 name,
                 is_stray,
+                starts_at_zero,
                 segments,
             });
         }
@@ -120,6 +129,28 @@ impl ReplicaStore {
             }
         }
         Ok(false)
+    }
+
+    /// Calls `visit` with the keys of the log's first records. Skips damaged batches and transaction markers.
+    #[doc(hidden)]
+    pub fn sample_keys(&self, folder: &LogFolder, mut visit: impl FnMut(&[u8])) -> io::Result<()> {
+        let mut remaining = SAMPLE_BYTES;
+        for segment in &folder.segments {
+            let file = self.storage.open(segment, OpenMode::Read)?;
+            let mut bytes = vec![0; file.len()?.min(remaining as u64) as usize];
+            read_exact_at(&*file, &mut bytes, 0)?;
+            remaining -= bytes.len();
+            for (header, batch) in Batches::new(&bytes).map_while(Result::ok) {
+                if !header.is_control()
+                    && ensure_crc(batch).is_ok()
+                    && let Ok(records) = Records::new(batch, SAMPLE_BYTES)
+                {
+                    let records = records.iter().map_while(Result::ok);
+                    records.filter_map(|record| record.key).for_each(&mut visit);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Makes the directory the log of `name`, in the topic `topic_id`. The next start recovers it, as after a crash.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dohle_base::config::BrokerConfig;
-use dohle_base::types::{NodeId, TopicId, TopicPartition};
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId, TopicPartition};
 use dohle_controller::command::ConfigEntry;
 use dohle_controller::records::{ConfigResourceType, RemoveTopicRecord};
 use dohle_controller::salvage::{Draft, TopicOnDisk};
@@ -11,16 +11,26 @@ use dohle_controller::{Record, restore};
 use dohle_log::{LogFolder, OpenError};
 
 use super::history::Condition;
+use super::partition_count::{self, Placements};
 use super::{RecoveredNode, StandaloneError};
 use crate::coordinators::internal_topics;
+
+const MIN_LAG: &str = "min.compaction.lag.ms";
+const MAX_LAG: &str = "max.compaction.lag.ms";
 
 #[derive(Debug, thiserror::Error)]
 pub enum AdoptError {
     #[error(transparent)]
     Node(#[from] StandaloneError),
-    #[error("the metadata of this node is damaged or missing: run dohle standalone first")]
+    #[error(
+        "the metadata of this node is damaged or missing. If a disk is not mounted, mount it. If the cluster has other voters, start \
+         the node, which resynchronizes from them. Otherwise, run dohle standalone first"
+    )]
     Damaged,
-    #[error("this node has never run: start it once, stop it, and retry")]
+    #[error(
+        "this node has never run with these log directories. Check log.dirs, and that the disks are mounted. If the node is new, \
+         start it once, stop it, and retry"
+    )]
     Unused,
     #[error(
         "this node is not the only voter, so its metadata cannot be changed while it is stopped. Move the stray directories into the log \
@@ -46,6 +56,8 @@ pub struct Selection {
 pub struct Adoption {
     /// One line for each topic.
     pub report: Vec<String>,
+    /// The number of topics that cannot be adopted under their names.
+    pub rejected: usize,
     draft: Draft,
     renames: Vec<(LogFolder, TopicPartition, TopicId)>,
 }
@@ -79,45 +91,70 @@ fn by_topic<'a>(folders: impl Iterator<Item = &'a LogFolder>) -> Vec<Vec<&'a Log
 }
 
 /// The original options are unknown, so the topic gets those that delete nothing more.
-fn on_disk(
-    (name, id): (&str, TopicId),
-    folders: &[&LogFolder],
-    is_compacted: bool,
-    config: &BrokerConfig,
-) -> TopicOnDisk {
-    let epochs: BTreeMap<_, _> = folders
-        .iter()
-        .map(|one| (one.name.partition, one.last_epoch))
-        .collect();
-    let mut partitions = epochs
-        .keys()
-        .last()
-        .map_or(0, |last| last.0.saturating_add(1));
-    let policy = if is_compacted { "compact" } else { "delete" };
-    let options = [
-        ("cleanup.policy", policy),
-        ("retention.ms", "-1"),
-        ("retention.bytes", "-1"),
-    ];
-    let mut configs = Vec::from(options.map(|(name, value)| ConfigEntry {
+fn lossless_options(is_compacted: bool) -> Vec<ConfigEntry> {
+    let never = i64::MAX.to_string();
+    let mut options = vec![("retention.ms", "-1"), ("retention.bytes", "-1")];
+    match is_compacted {
+        // The topic may have been compacted only in the past. The maximum is set because it must not be below the minimum.
+        true => options.extend([
+            ("cleanup.policy", "compact"),
+            (MIN_LAG, never.as_str()),
+            (MAX_LAG, never.as_str()),
+        ]),
+        false => options.push(("cleanup.policy", "delete")),
+    }
+    let entries = options.into_iter().map(|(name, value)| ConfigEntry {
         name: name.into(),
         value: Some(value.into()),
-    }));
-    if let Some(internal) = dohle_base::internal_topics::find(name) {
-        let internal = internal_topics::creatable(internal, config, 1);
-        // The partition count decides which partition has a group's state, and missing directories must not lower it.
-        if usize::try_from(partitions) != Ok(epochs.len()) || folders.iter().any(|one| one.is_stray)
-        {
-            partitions = partitions.max(internal.num_partitions);
+    });
+    entries.collect()
+}
+
+/// What the directories of a topic show.
+struct Evidence {
+    /// The last leader epoch of each partition that has a directory.
+    epochs: BTreeMap<PartitionId, LeaderEpoch>,
+    /// An empty partition leaves no stray, so the last partitions may be missing.
+    has_strays: bool,
+    was_compacted: bool,
+    /// Empty unless the topic is a coordinator's, and unknown to the metadata.
+    placements: Placements,
+}
+
+impl Evidence {
+    fn into_topic(
+        self,
+        (name, id): (&str, TopicId),
+        draft: &Draft,
+        config: &BrokerConfig,
+    ) -> TopicOnDisk {
+        let last = self.epochs.keys().last();
+        let mut partitions = last.map_or(0, |last| last.0.saturating_add(1));
+        // A tiered topic cannot be compacted.
+        let mut configs = lossless_options(self.was_compacted && !draft.has_tier(id));
+        if let Some(internal) = dohle_base::internal_topics::find(name) {
+            let internal = internal_topics::creatable(internal, config, 1);
+            // Another count would hide the state of groups and transactions, so that of a known topic is never guessed.
+            if draft.image.topic_by_id(id).is_none() {
+                let configured = internal.num_partitions;
+                let is_complete =
+                    !self.has_strays && usize::try_from(partitions) == Ok(self.epochs.len());
+                let likely = match is_complete {
+                    true => partitions,
+                    false => partitions.max(configured),
+                };
+                partitions =
+                    partition_count::recover(&self.placements, partitions, likely, configured);
+            }
+            configs = internal.configs;
         }
-        configs = internal.configs;
-    }
-    TopicOnDisk {
-        name: name.to_owned(),
-        id,
-        epochs,
-        partitions,
-        configs,
+        TopicOnDisk {
+            name: name.to_owned(),
+            id,
+            epochs: self.epochs,
+            partitions,
+            configs,
+        }
     }
 }
 
@@ -140,20 +177,53 @@ fn adopt(draft: &mut Draft, node: NodeId, topic: &TopicOnDisk) -> Option<String>
         .keys()
         .filter(|index| usize::try_from(index.0).ok() >= before)
         .count();
-    let mut line =
-        format!("topic {name}: {found} of {count} partitions are adopted from their directories");
+    let mut line = format!(
+        "topic {name}: {found} of {count} partitions will be adopted from their directories"
+    );
     if found < added {
-        line += &format!("; {} have no directory and start empty", added - found);
+        line += &format!("; {} have no directory and will start empty", added - found);
     }
     if before.is_none() {
         let configs = draft.image.configs(ConfigResourceType::Topic, name);
         let shown = ["cleanup.policy", "retention.ms"].into_iter();
         line.extend(shown.filter_map(|key| Some(format!("; {key}={}", configs.get(key)?))));
+        if configs
+            .get(MIN_LAG)
+            .is_some_and(|lag| lag.parse() == Ok(i64::MAX))
+        {
+            line += &format!("; compaction is suspended until you reset {MIN_LAG}");
+        }
     }
     Some(line)
 }
 
 impl RecoveredNode {
+    fn evidence(&self, folders: &[&LogFolder], draft: &Draft) -> Evidence {
+        let mut placements = Placements::new();
+        for folder in folders {
+            let TopicPartition { topic, partition } = &folder.name;
+            if dohle_base::internal_topics::of_coordinator(topic).is_some()
+                && draft.image.topic_by_id(folder.topic_id).is_none()
+                && let Ok(store) = self.logs.store_of(&folder.path)
+            {
+                // An unreadable log only makes the sample smaller. The start reports it.
+                let _ = store.sample_keys(folder, |key| {
+                    let id = partition_count::hashed_id(topic, key);
+                    placements.extend(id.ok().map(|id| (*partition, id)));
+                });
+            }
+        }
+        let epochs = folders
+            .iter()
+            .map(|one| (one.name.partition, one.last_epoch));
+        Evidence {
+            epochs: epochs.collect(),
+            has_strays: folders.iter().any(|one| one.is_stray),
+            was_compacted: folders.iter().any(|one| one.was_compacted),
+            placements,
+        }
+    }
+
     /// Adopts the logs that are not strays. Returns one line for each topic that is affected.
     pub(super) fn adopt_logs(&self, draft: &mut Draft) -> Vec<String> {
         let logs = || {
@@ -169,13 +239,10 @@ impl RecoveredNode {
             else {
                 continue;
             };
-            let is_compacted = folders.iter().any(|folder| folder.was_compacted);
-            let topic = on_disk(
-                (&first.name.topic, first.topic_id),
-                &folders,
-                is_compacted,
-                &self.config,
-            );
+            let identity = (&*first.name.topic, first.topic_id);
+            let topic = self
+                .evidence(&folders, draft)
+                .into_topic(identity, draft, &self.config);
             // The topic was deleted and created again in the lost part of the history.
             if let Some(topic_id) = draft
                 .image
@@ -212,6 +279,7 @@ impl RecoveredNode {
         }
         let mut adoption = Adoption {
             report: Vec::new(),
+            rejected: 0,
             draft: self.history.draft.clone(),
             renames: Vec::new(),
         };
@@ -256,15 +324,14 @@ impl RecoveredNode {
             true => TopicId(uuid::Uuid::from_u128(rand::random::<u128>() >> 1)),
             false => old_id,
         };
-        let mut is_compacted = false;
+        let mut evidence = self.evidence(folders, draft);
         for folder in folders {
             let store = self.logs.store_of(&folder.path);
             let has_gaps = || store.and_then(|store| store.has_offset_gaps(folder));
-            is_compacted = is_compacted
-                || folder.was_compacted
-                || has_gaps().map_err(OpenError::at(&folder.path))?;
+            evidence.was_compacted =
+                evidence.was_compacted || has_gaps().map_err(OpenError::at(&folder.path))?;
         }
-        let topic = on_disk((name, id), folders, is_compacted, &self.config);
+        let topic = evidence.into_topic((name, id), draft, &self.config);
         let target = |folder: &LogFolder| TopicPartition::new(name, folder.name.partition.0);
         let taken = folders.iter().find(|folder| {
             let target = target(folder);
@@ -279,6 +346,7 @@ impl RecoveredNode {
             adoption.report.push(format!(
                 "topic {old_name}: not adopted, because {why}. Choose another name with --topic {old_name} --topic-id {old_id} --as NAME"
             ));
+            adoption.rejected += 1;
             return Ok(());
         }
         adoption.report.extend(adopt(draft, self.node, &topic));
@@ -299,5 +367,90 @@ impl RecoveredNode {
         }
         adoption.draft.add([restore::hold_retention()]);
         self.commit(adoption.draft, Vec::new())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::config::{load, topic};
+    use dohle_base::internal_topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
+    use dohle_controller::tiers::{self, TierHead};
+
+    const ID: TopicId = TopicId(uuid::Uuid::from_u128(7));
+
+    fn logs(partitions: &[i32]) -> Evidence {
+        let epochs = partitions
+            .iter()
+            .map(|index| (PartitionId(*index), LeaderEpoch(0)));
+        Evidence {
+            epochs: epochs.collect(),
+            has_strays: false,
+            was_compacted: false,
+            placements: Placements::new(),
+        }
+    }
+
+    fn compacted() -> Evidence {
+        Evidence {
+            was_compacted: true,
+            ..logs(&[0])
+        }
+    }
+
+    /// Returns the report.
+    fn adopt_into(draft: &mut Draft, name: &str, evidence: Evidence) -> Option<String> {
+        let topic = evidence.into_topic((name, ID), draft, &BrokerConfig::default());
+        adopt(draft, NodeId(1), &topic)
+    }
+
+    #[test]
+    fn a_known_internal_topic_keeps_its_partition_count() {
+        for name in [CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_GROUP_STATE] {
+            let mut draft = Draft::default();
+            adopt_into(&mut draft, name, logs(&[0, 1, 2, 3, 4, 5]));
+            let strays = Evidence {
+                has_strays: true,
+                ..logs(&[0, 1])
+            };
+            for evidence in [logs(&[0, 2, 5]), strays] {
+                assert_eq!(adopt_into(&mut draft, name, evidence), None);
+                assert_eq!(draft.image.topic(name).unwrap().partition_count(), 6);
+            }
+        }
+    }
+
+    #[test]
+    fn missing_directories_do_not_lower_the_partition_count() {
+        let report = adopt_into(&mut Draft::default(), CONSUMER_OFFSETS, logs(&[0, 2])).unwrap();
+        assert!(report.contains("2 of 50 partitions"), "{report}");
+    }
+
+    #[test]
+    fn compaction_of_an_adopted_topic_is_suspended() {
+        let mut draft = Draft::default();
+        let report = adopt_into(&mut draft, "t", compacted()).unwrap();
+        assert!(report.contains("compaction is suspended"), "{report}");
+        let broker = load(None, &["log.cleaner.max.compaction.lag.ms=5".to_owned()]).unwrap();
+        let options = draft.image.configs(ConfigResourceType::Topic, "t");
+        topic::validate_beside(&broker, options).unwrap();
+        let config = topic::resolve(&broker, options);
+        assert!(config.cleanup_policy.compact);
+        assert_eq!(config.min_compaction_lag_ms, i64::MAX);
+    }
+
+    #[test]
+    fn a_tiered_topic_is_not_adopted_as_compacted() {
+        let head = TierHead {
+            directory: "d/".to_owned(),
+            revision: 1,
+            start: dohle_base::types::Offset(0),
+            list: None,
+            is_retired: false,
+        };
+        let mut draft = Draft::default();
+        draft.add([tiers::record((ID, PartitionId(0)), Some(&head))]);
+        let report = adopt_into(&mut draft, "t", compacted()).unwrap();
+        assert!(report.contains("cleanup.policy=delete"), "{report}");
     }
 }

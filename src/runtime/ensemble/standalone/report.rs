@@ -1,5 +1,7 @@
 //! The report that `dohle standalone` prints before it changes anything: what the disk contains, what is recovered, and what is lost.
 
+use std::collections::BTreeSet;
+
 use dohle_controller::salvage::PLACEHOLDER_PRINCIPAL;
 
 use super::RecoveredNode;
@@ -10,9 +12,13 @@ You may lose:
   * changes to topics, options, users and other metadata that the other voters committed but that are not on this disk
   * records that exist only on the other nodes. A partition whose replica on this node was out of sync has no leader until you run an
     unclean election (kafka-leader-election.sh --election-type unclean)
-Do not start the other voters with their current disks: they would continue as a separate cluster without this node. Erase those disks
-first. The nodes then rejoin, replicate all data, and become voters once they have caught up.
+If the other voters are only down or unreachable, start or reconnect them instead of using this command.
+After this command, do not start them with their current disks: they would continue as a separate cluster without this node. Give them
+empty disks, and keep the old ones until you have checked the records. The nodes then rejoin, and become voters once they have caught up.
 Until min.insync.replicas replicas are in sync, the newest records cannot be read, groups are blocked, and acks=all writes are rejected.";
+
+const CHECK_DISKS: &str =
+    "If a disk is not mounted or is missing from log.dirs, correct that first.";
 
 fn listed(nodes: impl Iterator<Item = i32>) -> String {
     nodes
@@ -37,7 +43,9 @@ impl RecoveredNode {
         if !adopted.is_empty() {
             lines.push("These partition directories are not in the metadata:".to_owned());
             lines.extend(adopted.iter().map(|line| format!("  * {line}")));
+            lines.push(CHECK_DISKS.to_owned());
         }
+        lines.extend(self.describe_empty_directories());
         lines.extend(self.describe_loss());
         let strays = self.folders.iter().filter(|folder| folder.is_stray).count();
         if strays > 0 {
@@ -73,8 +81,8 @@ impl RecoveredNode {
             ),
             (_, Condition::Missing) => (
                 format!(
-                    "Node {node} belongs to {cluster}, but {} has none of its metadata. If a disk is not mounted, or if another voter or a \
-                     backup has the metadata, use that instead of this command.",
+                    "Node {node} belongs to {cluster}, but {} has none of its metadata. If a disk is not mounted, mount it. If another \
+                     voter or a backup has the metadata, recover from there instead.",
                     self.dir.display()
                 ),
                 !others.is_empty(),
@@ -97,6 +105,29 @@ impl RecoveredNode {
             .collect()
     }
 
+    /// A disk that is not mounted, or that was not restored, looks like an empty directory.
+    fn describe_empty_directories(&self) -> Option<String> {
+        let paths = self.logs.dirs().iter().map(|dir| dir.path());
+        let empty = paths.filter(|path| self.folders.iter().all(|one| !one.path.starts_with(path)));
+        let empty: Vec<String> = empty.map(|path| path.display().to_string()).collect();
+        (!empty.is_empty()).then(|| {
+            format!("Log directories without partitions: {}. If a disk is not mounted or not restored yet, correct that first.", empty.join(", "))
+        })
+    }
+
+    /// The topics whose first records are not on this disk.
+    fn truncated_topics(&self) -> String {
+        let folders = self
+            .folders
+            .iter()
+            .filter(|one| !one.is_stray && !one.starts_at_zero);
+        let topics: BTreeSet<&str> = folders.map(|one| &*one.name.topic).collect();
+        match topics.is_empty() {
+            true => "none".to_owned(),
+            false => Vec::from_iter(topics).join(", "),
+        }
+    }
+
     fn describe_loss(&self) -> Vec<String> {
         let security = self.history.draft.image.security();
         let mut lines = vec![match self.history.condition {
@@ -112,7 +143,7 @@ impl RecoveredNode {
                                    cluster links are lost. Create them again."
                 .to_owned(),
         }];
-        lines.push("  * Adopted topics have unlimited retention. Set their options again, and check their cleanup.policy.".to_owned());
+        lines.push("  * Adopted topics keep all of their records. Set their options again, and check their cleanup.policy.".to_owned());
         if security.server_key().is_none() {
             lines.push(
                 "  * The users in scram.first.users are created again at the next start."
@@ -122,14 +153,16 @@ impl RecoveredNode {
         if self.is_open_without_acls() {
             lines.push(format!(
                 "  * allow.everyone.if.no.acl.found would open the resources whose ACLs are lost, so ACLs for {PLACEHOLDER_PRINCIPAL} suspend it. \
-                 Restore your ACLs as one of the super.users, and then remove these."
+                 Log in as a super user, recreate your ACLs, and then remove those of {PLACEHOLDER_PRINCIPAL}."
             ));
         }
         if self.history.has_new_mark && self.config.services().remote_log_storage_system_enable {
-            lines.push(
-                "  * Records that exist only in the object store may be unavailable. They are not deleted: `dohle restore` recovers them from the backup."
-                    .to_owned(),
-            );
+            lines.push(format!(
+                "  * Records that exist only in the object store become unreadable, and no topic is tiered anymore. Topics whose local logs \
+                 start after offset 0: {}.\n  * The objects are not deleted. `dohle restore` recovers them, and the options and ACLs, from the \
+                 bucket's backup: consider that command instead.",
+                self.truncated_topics()
+            ));
         }
         lines
     }
