@@ -12,7 +12,7 @@ use crate::configs::{Resource, alter, changes};
 use crate::connect::Failure;
 use crate::output::{OutputArgs, Rows};
 use crate::selection::Cluster;
-use crate::terminal::{is_confirmed, println_line};
+use crate::terminal::{complain, is_confirmed, println_line};
 
 /// Printed by every command that sets the hold.
 pub(crate) const NEXT_STEP: &str = "retention is on hold, so nothing expires yet. Once the node runs, review `dohle retention status`, then run `dohle retention resume`";
@@ -45,9 +45,20 @@ pub fn run(retention: Retention, cluster: &Cluster) -> Result<(), String> {
     }
 }
 
+async fn print_expiries(client: &Client, is_held: bool, output: OutputArgs) -> Result<(), Failure> {
+    let (expiries, unreachable) = facts::expiries(client).await?;
+    rows(&expiries, is_held, output).print(output);
+    for broker in unreachable {
+        complain(&format!(
+            "broker {broker} is unreachable, so its configuration file is not included"
+        ));
+    }
+    Ok(())
+}
+
 async fn status(client: &Client, output: OutputArgs) -> Result<(), Failure> {
     let is_held = facts::is_retention_held(client).await?;
-    rows(&facts::expiries(client).await?, is_held, output).print(output);
+    print_expiries(client, is_held, output).await?;
     if !output.json {
         println_line(match is_held {
             true => {
@@ -64,8 +75,7 @@ async fn resume(client: &Client, yes: bool) -> Result<(), Failure> {
         println_line("retention is not on hold");
         return Ok(());
     }
-    let output = OutputArgs::default();
-    rows(&facts::expiries(client).await?, true, output).print(output);
+    print_expiries(client, true, OutputArgs::default()).await?;
     if !yes && !is_confirmed("Type yes to let these records expire:")? {
         return Err("retention is still on hold: confirm with --yes".into());
     }

@@ -5,19 +5,22 @@ use std::fs;
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 
+use super::damage::outcome;
 use super::metadata_recovery::{expect, run};
 use super::restore::wait_for_backup;
 use super::{OnBroker, Test};
-use crate::broker::Broker;
+use crate::broker::{Broker, run_dohle};
+use crate::ensemble::{Cluster, Nodes as _};
 use crate::object_stores::Store;
 use crate::wait;
 
 const RECORDS: usize = 3;
 
 pub fn listed() -> Vec<Test> {
-    let scenarios: [(&str, OnBroker); 2] = [
+    let scenarios: [(&str, OnBroker); 3] = [
         ("a_restore_keeps_inherited_retention", inherited),
         ("nothing_expires_until_it_is_resumed", held),
+        ("a_survivor_resumes_before_the_others_are_fenced", survivor),
     ];
     let test =
         |(name, scenario)| Test::new(format!("retention_hold::{name}"), scenario).ours_only();
@@ -27,6 +30,7 @@ pub fn listed() -> Vec<Test> {
 fn node(store: &Store, retention: &str) -> Result<Broker> {
     let mut broker = Broker::unstarted(&[
         "remote.log.backup.interval.ms=200",
+        "remote.log.owner.heartbeat.interval.ms=500",
         "remote.log.manager.task.interval.ms=50",
         "log.retention.check.interval.ms=50",
         "log.cleaner.backoff.ms=50",
@@ -90,7 +94,8 @@ fn held(_shared: &str) -> Result<()> {
     let mut broker = node(&store, "log.retention.ms=1")?;
     broker.launch()?;
     broker.end(Signal::TERM)?;
-    broker.command(&["standalone", "--yes"])?;
+    // A cluster that only reads its bucket keeps its local segments.
+    broker.command(&["standalone", "--yes", "--take-over", "--force"])?;
     broker.launch()?;
     let options = [
         "cleanup.policy=delete",
@@ -140,5 +145,22 @@ fn held(_shared: &str) -> Result<()> {
                 .then_some(()))
         })?;
     }
+    Ok(())
+}
+
+fn survivor(_shared: &str) -> Result<()> {
+    let cluster = Cluster::start(2, &["broker.session.timeout.ms=60000"])?;
+    cluster.kill_all()?;
+    let dohle = |line: &str| -> Result<String> {
+        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let (is_success, text) = outcome(&run_dohle(&cluster.node_dir(1), &words)?);
+        ensure!(is_success, "{line}: {text}");
+        Ok(text)
+    };
+    dohle("standalone --config dohle.toml --yes")?;
+    cluster.restart(1)?;
+    let resume = format!("retention resume --yes -b {}", cluster.address(1));
+    let text = wait::until("retention resumes", wait::SOON, || Ok(dohle(&resume).ok()))?;
+    ensure!(text.contains("retention has resumed"), "{text}");
     Ok(())
 }

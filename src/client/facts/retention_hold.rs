@@ -11,7 +11,8 @@ use super::tier_usages;
 use crate::configs::{BROKER, TOPIC};
 use crate::{Client, ClientError, Refusal, To, When};
 use dohle_base::config::retention_hold::{OPTION, is_on};
-use dohle_base::types::TopicPartition;
+use dohle_base::internal_topics::CONSUMER_OFFSETS;
+use dohle_base::types::{NodeId, TopicPartition};
 use dohle_explain::Finding;
 use dohle_explain::retention_hold::{Expiry, Loss, Setting, finding};
 use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -22,8 +23,8 @@ const TIME: &str = "retention.ms";
 const SIZE: &str = "retention.bytes";
 const POLICY: &str = "cleanup.policy";
 const TOMBSTONES: &str = "delete.retention.ms";
+const COMPACTION_LAG: &str = "min.compaction.lag.ms";
 const OFFSETS: &str = "offsets.retention.minutes";
-const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const TOPICS_PER_REQUEST: usize = 500;
 
 type Leaders = BTreeMap<TopicPartition, i32>;
@@ -78,6 +79,18 @@ impl Settings {
     fn retention(&self, name: &str) -> Option<&Setting> {
         self.policy("delete").and(self.shortest(name))
     }
+
+    /// `None` unless the cleanup policy compacts.
+    fn compaction(&self) -> Option<(&Setting, Loss)> {
+        let policy = self.policy("compact")?;
+        match self.shortest(COMPACTION_LAG) {
+            Some(lag) if lag.limit() == Some(i64::MAX) => Some((lag, Loss::Nothing)),
+            _ => {
+                let tombstone_ms = self.shortest(TOMBSTONES)?.limit()?;
+                Some((policy, Loss::Compaction { tombstone_ms }))
+            }
+        }
+    }
 }
 
 pub async fn is_retention_held(client: &Client) -> Result<bool, ClientError> {
@@ -92,8 +105,8 @@ pub async fn with_retention_hold(client: &Client, mut findings: Vec<Finding>) ->
     findings
 }
 
-/// One entry for each setting that applies to a topic, and one for the group offsets.
-pub fn expiries(client: &Client) -> BoxFuture<'_, Result<Vec<Expiry>, ClientError>> {
+/// One entry for each setting that applies to a topic, and one for the group offsets. Also returns the brokers that could not be reached.
+pub fn expiries(client: &Client) -> BoxFuture<'_, Result<(Vec<Expiry>, Vec<i32>), ClientError>> {
     Box::pin(async move {
         let metadata = client.metadata(None, false).await?;
         let mut topics: BTreeMap<String, Leaders> = BTreeMap::new();
@@ -110,34 +123,58 @@ pub fn expiries(client: &Client) -> BoxFuture<'_, Result<Vec<Expiry>, ClientErro
         let brokers: Vec<i32> = metadata.brokers.iter().map(|one| one.node_id.0).collect();
         let names: Vec<&String> = topics.keys().collect();
         let (mut settings, mut of_brokers) = (BTreeMap::new(), Settings::default());
+        let mut unreachable = Vec::new();
         for broker in brokers.iter().copied() {
-            for names in names.chunks(TOPICS_PER_REQUEST) {
-                describe(client, broker, names, &mut settings).await?;
+            let described = async {
+                for names in names.chunks(TOPICS_PER_REQUEST) {
+                    describe(client, broker, names, &mut settings).await?;
+                }
+                client
+                    .configs(To::Broker(broker), (BROKER, &broker.to_string()))
+                    .await
+            };
+            match described.await {
+                Ok(configs) => {
+                    let offsets = configs
+                        .iter()
+                        .filter(|config| config.name.as_str() == OFFSETS);
+                    offsets.for_each(|config| of_brokers.add(config, broker));
+                }
+                // A dead broker stays in the metadata until it is fenced.
+                Err(error) if is_unreachable(&error) && unreachable.len() + 1 < brokers.len() => {
+                    unreachable.push(broker)
+                }
+                Err(error) => return Err(error),
             }
-            let configs = client
-                .configs(To::Broker(broker), (BROKER, &broker.to_string()))
-                .await?;
-            let offsets = configs
-                .iter()
-                .filter(|config| config.name.as_str() == OFFSETS);
-            offsets.for_each(|config| of_brokers.add(config, broker));
         }
+        let leaders = topics.values_mut().flat_map(Leaders::values_mut);
+        leaders
+            .filter(|leader| unreachable.contains(leader))
+            .for_each(|leader| *leader = NodeId::NONE.0);
         let mut expiries = by_time(client, &topics, &settings).await?;
         expiries.extend(by_size(client, &brokers, &topics, &settings).await);
         expiries.extend(settings.iter().filter_map(|(topic, settings)| {
-            let tombstone_ms = settings.shortest(TOMBSTONES)?.limit()?;
-            let loss = Loss::Compaction { tombstone_ms };
-            Some(expiry(topic, settings.policy("compact")?, loss))
+            let (setting, loss) = settings.compaction()?;
+            Some(expiry(topic, setting, loss))
         }));
         expiries.sort_by(|a, b| a.topic.cmp(&b.topic));
         let groups = client.groups().await.ok();
         let empty_groups = groups.map(|all| all.iter().filter(|one| one.state == "Empty").count());
         let offsets = of_brokers.shortest(OFFSETS);
         expiries.extend(
-            offsets.map(|setting| expiry(OFFSETS_TOPIC, setting, Loss::Offsets { empty_groups })),
+            offsets
+                .map(|setting| expiry(CONSUMER_OFFSETS, setting, Loss::Offsets { empty_groups })),
         );
-        Ok(expiries)
+        Ok((expiries, unreachable))
     })
+}
+
+fn is_unreachable(error: &ClientError) -> bool {
+    use ClientError::{Connection, Down, NoBroker, Silent};
+    matches!(
+        error,
+        Connection { .. } | Silent { .. } | Down { .. } | NoBroker(_)
+    )
 }
 
 fn expiry(topic: &str, setting: &Setting, loss: Loss) -> Expiry {
@@ -155,7 +192,7 @@ async fn describe(
     topics: &[&String],
     into: &mut BTreeMap<String, Settings>,
 ) -> Result<(), ClientError> {
-    let keys = [TIME, SIZE, POLICY, TOMBSTONES].map(StrBytes::from_static_str);
+    let keys = [TIME, SIZE, POLICY, TOMBSTONES, COMPACTION_LAG].map(StrBytes::from_static_str);
     let resources = topics.iter().map(|topic| {
         DescribeConfigsResource::default()
             .with_resource_type(TOPIC)
@@ -259,4 +296,29 @@ async fn by_size(
         Some(expiry(topic, setting, Loss::Bytes(excess.sum())))
     });
     limited.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suspended_compaction_removes_nothing() {
+        let loss = |lag: i64| {
+            let lag = lag.to_string();
+            let values = [
+                (POLICY, "compact"),
+                (TOMBSTONES, "5"),
+                (COMPACTION_LAG, &lag),
+            ];
+            let settings = values.map(|(name, value)| Setting {
+                name: name.to_owned(),
+                value: value.to_owned(),
+                source: String::new(),
+            });
+            Settings(settings.into()).compaction().unwrap().1
+        };
+        assert_eq!(loss(0), Loss::Compaction { tombstone_ms: 5 });
+        assert_eq!(loss(i64::MAX), Loss::Nothing);
+    }
 }
