@@ -156,7 +156,10 @@ pub fn check_target(config: &BrokerConfig) -> Result<()> {
     for dir in config.log_dirs.iter().filter(|dir| dir.exists()) {
         let is_unfinished = dir.join(IMPORTING).is_dir() && !dir.join(META_PROPERTIES).exists();
         if !is_unfinished && !held(dir)?.is_empty() {
-            return Err(format!("log.dirs: {} is not empty", dir.display()));
+            return Err(format!(
+                "log.dirs: {} is not empty. It may belong to a running node: set log.dirs to new directories",
+                dir.display()
+            ));
         }
     }
     let voters = &config.ensemble_voters;

@@ -16,9 +16,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) const TAKEOVER_EFFECTS: &str = "\
 After the takeover:
   * the previous owner, if it ever runs again, can only read the bucket
-  * this cluster's retention, and the topics and records that it has deleted, delete the objects in the bucket
+  * objects are deleted from the bucket if this cluster's retention expires them, or if this cluster has deleted their topic or records
   * this cluster's backup replaces the previous owner's, including that of topics which this cluster does not have
-  * a partition gets the records that the previous owner uploaded later, unless clients have written other records at those offsets here
+  * records that the previous owner uploaded after this copy was made are added to each partition. If clients have already written to
+    the partition here, none of those records are added, and they cannot be read
+  * to keep such records, or topics that this cluster does not have, first run `dohle restore --topic` on a separate node
 ";
 
 #[derive(Debug, Args)]

@@ -44,7 +44,7 @@ pub enum ClientCommand {
     /// List transactional ids and describe transactions
     #[command(visible_alias = "transaction")]
     Transactions(transactions::Transactions),
-    /// Show log sizes, delete old records, and verify log files
+    /// Inspect, trim, verify and recover partition logs
     Log(log::Log),
     /// Show what retention would delete, and resume it after a restore or an import
     Retention(retention::Retention),

@@ -103,7 +103,7 @@ enum Command {
     Run(NodeArgs),
     /// Print every option with its value, default, unit and origin
     Config(NodeArgs),
-    /// Validate a configuration file
+    /// Validate a configuration file, and test access to its object store
     Check {
         /// The configuration file to validate
         #[arg(required_unless_present = "config")]
@@ -144,7 +144,7 @@ enum Command {
     },
     /// Make a stopped node the only voter, after a restore or after the other voters are permanently lost
     ///
-    /// Also recovers damaged or missing metadata. First reports what may be lost. If the node has no data, it bootstraps a new cluster without contacting the other voters.
+    /// The command also recovers damaged or missing metadata. Without --yes, it only reports what may be lost. If log.dirs is empty, it creates a new, empty cluster without contacting the other voters.
     Standalone {
         /// Apply the change. Without this flag, only the report is printed
         #[arg(long)]
@@ -154,7 +154,7 @@ enum Command {
         #[command(flatten)]
         options: NodeArgs,
     },
-    /// Show or change which cluster owns the objects of tiered storage and of the backup
+    /// Show or change which cluster may write to the bucket of tiered storage
     Bucket(bucket::BucketArgs),
     /// Migrate topics and consumer groups from a running Kafka cluster, preserving offsets
     Link(link::LinkArgs),

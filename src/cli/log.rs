@@ -52,11 +52,11 @@ enum Action {
     Verify(log_damage::Verify),
     /// Discard damaged records that no replica can repair
     ///
-    /// Run it against the broker with the damaged replica. It shows the offsets that will be lost, and asks for confirmation.
+    /// Run this command against the broker with the damaged replica. The command shows the offsets that will be lost, and asks for confirmation.
     Skip(log_damage::Skip),
     /// Turn the stray directories of a stopped broker back into topics
     ///
-    /// The broker must be the only voter. It shows the topics, and asks for confirmation.
+    /// The broker must be the only voter. The command lists the topics, and asks for confirmation.
     Adopt(log_adopt::Adopt),
 }
 

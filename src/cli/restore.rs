@@ -185,10 +185,13 @@ fn print_result(plan: &RestorePlan, restored: &Restored, args: &RestoreArgs) {
     rows.print(args.output);
     let ownership = match args.take_over {
         true => format!(
-            "the new cluster owns the restored topics' segments in {0}; delete only {0}backup/ when you no longer need it",
+            "the new cluster owns the restored topics' segments in {0}, so do not delete that directory. You may delete {0}backup/, unless you need it to restore other topics",
             plan.cluster
         ),
-        false => format!("the new cluster does not use {}", plan.cluster),
+        false => format!(
+            "the original objects in {} were not changed, and the new cluster does not depend on them",
+            plan.cluster
+        ),
     };
     print_notes(&[ownership, COMPLETE.to_owned()], args.output);
     print_notes(&[crate::retention::NEXT_STEP.to_owned()], args.output);

@@ -12,7 +12,7 @@ use super::{print_text, println_line};
 
 #[derive(Debug, Clone, Copy, Args)]
 pub struct TakeOverArgs {
-    /// Also make this cluster the owner of its bucket. Without this flag, it only reads the bucket
+    /// Also make this cluster the owner of its bucket. Without this flag, the cluster uploads nothing and is not backed up
     #[arg(long)]
     take_over: bool,
     /// With --take-over, skip the check that the previous owner has stopped
@@ -87,7 +87,7 @@ fn describe(recovery: &Recovery, take_over: bool) {
             "This cluster will become the owner of its bucket.\n{TAKEOVER_EFFECTS}"
         )),
         false => println_line(
-            "This cluster will only read its bucket: it uploads, backs up and deletes nothing until you hand the bucket over.",
+            "This cluster will only read its bucket: it uploads, backs up and deletes nothing until you run `dohle bucket take-over`.",
         ),
     }
     if let Some(obstacle) = &recovery.obstacle {

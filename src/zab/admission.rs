@@ -65,7 +65,7 @@ pub enum Refusal {
     SameNode(NodeId),
     #[error(
         "node {node} has the same directory.id ({directory}) as voter {of}, so its log directory is a copy. \
-         Restart node {node} with an empty log directory"
+         Attach node {node}'s own disk, or, if it has none, restart it with an empty log directory"
     )]
     Copy {
         node: NodeId,

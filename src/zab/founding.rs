@@ -114,7 +114,7 @@ pub enum Conflict {
     },
     #[error(
         "the nodes in ensemble.voters belong to different clusters ({0} and {1}). \
-         Correct ensemble.voters, or decide which cluster to discard and restart its nodes with empty disks"
+         Correct ensemble.voters, attach each node's own disk, or decide which cluster to discard and restart its nodes with empty disks"
     )]
     Disagreement(String, String),
     #[error(
@@ -135,13 +135,14 @@ pub enum Conflict {
     #[error(
         "dohle standalone made node {0} the only voter of this cluster, but this node's disk may contain changes that were \
          committed without node {0}. Restart this node with an empty disk to copy everything from that node. \
-         To keep this node's data instead, restart node {0} with an empty disk"
+         To keep this node's data instead, restart node {0} with an empty disk. Keep the old disk: it may have the only copy of some records"
     )]
     Overruled(NodeId),
     #[error(
         "this node's disk lists it as the only voter, but node {0} is leading the same cluster without it. Either dohle standalone \
          was run while the other voters still had a quorum, or this disk is an old copy. \
-         Decide which node's data to discard, and restart that node with an empty disk"
+         If it is a copy, attach this node's current disk. Otherwise, decide which node's data to discard, restart that node with an \
+         empty disk, and keep its old one"
     )]
     LedWithout(NodeId),
 }

@@ -304,11 +304,7 @@ fn a_volume_is_filled_in_its_place_also_after_an_import_that_was_ended() {
     let names = entries(dir).unwrap();
     let names: Vec<&str> = names.iter().map(|path| name_of(path)).collect();
     assert_eq!(names, ["lost+found", META_PROPERTIES]);
-    assert!(
-        check_target(&config)
-            .unwrap_err()
-            .ends_with(" is not empty")
-    );
+    assert!(check_target(&config).unwrap_err().contains(" is not empty"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -321,7 +317,7 @@ async fn a_server_names_an_import_that_has_not_ended() {
     let levels = LogLevels::detached("error").unwrap();
     let started = crate::start(config, levels.into()).await;
     let refused = started.err().unwrap().to_string();
-    assert!(refused.contains("Run dohle import again"), "{refused}");
+    assert!(refused.contains("did not finish"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

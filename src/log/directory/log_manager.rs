@@ -46,7 +46,8 @@ pub enum OpenError {
     Kafkas { dir: PathBuf, found: &'static str },
     #[error(
         "log.dirs: {} contains logs of cluster {cluster} but no cluster metadata (the zab directory). If another directory \
-         has the metadata, list that one first. If the metadata is lost, run dohle standalone to recover the topics from their \
+         has the metadata, list that one first. If it is on a disk that is not mounted, mount the disk. If the metadata is lost and the \
+         cluster has other voters, set ensemble.voters; if it has none, run dohle standalone to recover the topics from their \
          directories. If these are Apache Kafka logs, dohle cannot use them in place: give dohle its own \
          directory, and migrate the data with dohle import for a stopped Kafka cluster or dohle link for a running one", .dir.display()
     )]
@@ -59,7 +60,8 @@ pub enum OpenError {
     #[error(
         "log.dirs: {} is empty, but {} contains this node's logs for cluster {cluster}. The first log directory \
          should contain the cluster metadata. Do not modify {}. If the disk for {} is not mounted, mount it; if it was wiped or \
-         replaced, restore it from a backup, or run dohle standalone to recover the remaining topics. Then start the node again. Neither directory was modified", .first.display(), .logs.display(), .logs.display(), .first.display()
+         replaced and the cluster has other voters, set ensemble.voters; if it has none, restore the disk from a backup, or run \
+         dohle standalone to recover the remaining topics. Then start the node again. Neither directory was modified", .first.display(), .logs.display(), .logs.display(), .first.display()
     )]
     Emptied {
         first: PathBuf,
@@ -72,7 +74,7 @@ pub enum OpenError {
          and leave the existing files untouched", .dir.display()
     )]
     Filled { dir: PathBuf, found: String },
-    #[error("log.dirs: {}: an import into this directory did not finish. Run dohle import again", .dir.display())]
+    #[error("log.dirs: {}: an import or a restore into this directory did not finish. Run the same dohle import or dohle restore command again", .dir.display())]
     Importing { dir: PathBuf },
     #[error("log.dirs: {} and {} have the same directory.id {id}: one is a copy of the other", .first.display(), .second.display())]
     SameId {

@@ -56,8 +56,8 @@ impl fmt::Display for Blocker {
             }
             Self::NotOnSource(topic) => write!(
                 f,
-                "{topic} was deleted on the source cluster, or the link's user is not authorized to see it. Delete the mirror topic, \
-                 or promote it with --as-it-is"
+                "{topic} was deleted on the source cluster, or the link's user is not authorized to see it. Check that user's ACLs. \
+                 If the topic was deleted, delete the mirror topic, or promote it with --as-it-is"
             ),
             Self::NoLeader(topic) => write!(f, "a partition of {topic} has no leader"),
             Self::MissingPartitions(topic) => write!(

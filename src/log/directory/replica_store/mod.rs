@@ -195,7 +195,7 @@ impl ReplicaStore {
         dohle_base::error!(
             log = %path.display(),
             to = %stray.display(),
-            "renamed a stray log and kept its records: {why}"
+            "renamed a stray log and kept its records: {why}. To serve them again, see `dohle log adopt --help`"
         );
         self.dir.strays_added(1);
         Ok(())

@@ -296,7 +296,7 @@ impl ReplicaStore {
         let dir = self.path().display();
         if strays > 0 {
             self.dir.strays_added(strays);
-            dohle_base::warn!(%dir, strays, "found stray logs (*{STRAY_SUFFIX}); they are not used and are never deleted automatically");
+            dohle_base::warn!(%dir, strays, "found stray logs (*{STRAY_SUFFIX}); they are not used and are never deleted automatically. To serve their records again, see `dohle log adopt --help`");
         }
         if !others.is_empty() {
             let mut names = others.get(..TOLD_AT_MOST).unwrap_or(others).join(", ");

@@ -52,18 +52,18 @@ impl Waiting {
                 "this node has an empty disk and will not bootstrap a cluster until every voter in ensemble.voters reports an empty disk too"
             }
             (Decision::Wait(_), false, _) if peer.rival().is_some() => {
-                "the metadata histories have diverged: another node has led this cluster since dohle standalone was run. Restart the other node with an empty \
-                 disk, or run dohle standalone on this node"
+                "the metadata histories have diverged: another node has led this cluster since dohle standalone was run. To discard the other \
+                 node's history, restart that node with an empty disk and keep its old one, or run dohle standalone on this node"
             }
             (Decision::Wait(_), false, _) => {
                 "this node belongs to a cluster and is checking whether the other nodes in ensemble.voters belong to a different one"
             }
             _ if peer.is_damaged() => {
-                "this node's metadata files were damaged, so it waits for a voter that has the lost changes. If no such voter is left, \
-                 run dohle standalone on the node with the most recent change"
+                "this node's metadata files were damaged, so it waits for a voter that has the lost changes. Start the other voters. \
+                 If this node still waits when each of them is connected or permanently lost, run dohle standalone on the node with the most recent change"
             }
             _ if peer.doubt().is_some() => {
-                "this node's last metadata write is incomplete but may have been committed. The node is waiting until a voter with that write, or every voter, is reachable. If a voter is permanently lost, run dohle standalone on the node with the most recent change"
+                "this node's last metadata write is incomplete but may have been committed. The node is waiting until a voter with that write, or every voter, is reachable. Start the other voters. If one is permanently lost, run dohle standalone on the node with the most recent change"
             }
             (_, true, Some(_)) => {
                 "this node has an empty disk, and the ensemble it is joining has no leader. Start a majority of the voters with their \
