@@ -55,11 +55,13 @@ mod tests {
 
     #[test]
     fn the_keys_decide_the_count() {
-        for count in [4, 6, 50, 64] {
+        for count in [4, 6, 50, 61] {
             for likely in [4, 50] {
                 assert_eq!(recover(&placements(count), 4, likely, 50), count);
             }
         }
+        // A divisor of the original count finds the same groups.
+        assert_eq!(recover(&placements(64), 4, 4, 50), 4);
         assert_eq!(recover(&Placements::new(), 4, 50, 50), 50);
     }
 
