@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn the_keys_decide_the_count() {
-        for count in [4, 6, 50, 61] {
+        for count in [4, 6, 50, 53] {
             for likely in [4, 50] {
                 assert_eq!(recover(&placements(count), 4, likely, 50), count);
             }
