@@ -21,7 +21,8 @@ use crate::partition::partition_log::remove_files;
 use crate::producers::producer_recovery::{ProducerSnapshots, invalid};
 use crate::segment::log_segment::LogSegment;
 use crate::segment::transaction_index::TransactionIndex;
-use dohle_base::disk::storage::{DirEntry, Storage};
+use dohle_base::disk::storage::{DirEntry, Storage, read_exact_at};
+use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES, verify_crc};
 use dohle_base::types::{LeaderEpoch, Offset};
 
 pub(crate) struct FolderContents<'a> {
@@ -39,6 +40,19 @@ pub(crate) struct FolderContents<'a> {
     /// The log is not known to be compacted, so a gap between offsets is suspicious.
     pub(crate) is_dense: bool,
     pub(crate) checkpointed_epochs: Vec<(LeaderEpoch, Offset)>,
+}
+
+fn starts_with_valid_batch(storage: &dyn Storage, segment: &LogSegment) -> bool {
+    let read = |length: usize| {
+        let mut bytes = (length as u64 <= segment.size()).then(|| vec![0; length])?;
+        read_exact_at(&*segment.file(storage).ok()?, &mut bytes, 0).ok()?;
+        Some(bytes)
+    };
+    let header = read(HEADER_BYTES).and_then(|bytes| BatchHeader::parse(&bytes).ok());
+    let header = header.filter(|header| header.base_offset == segment.base_offset());
+    header
+        .and_then(|header| read(header.size_in_bytes()))
+        .is_some_and(|batch| verify_crc(&batch))
 }
 
 impl<'a> FolderContents<'a> {
@@ -92,7 +106,7 @@ impl<'a> FolderContents<'a> {
         if open.clean {
             contents.remove_empty_beyond(storage, open.recovery_point)?;
         }
-        contents.find_durable_end(open);
+        contents.find_durable_end(storage, open);
         contents.add_unlisted_losses(dir, &entries, open);
         leftovers.extend(contents.adopt_indexes(dir, &entries));
         remove_files(storage, &leftovers)?;
@@ -110,12 +124,17 @@ impl<'a> FolderContents<'a> {
 
     /// The recovery point can be a minute old, so only the manifest knows which closed segments were flushed. If it is lost, all of them
     /// may hold acknowledged records.
-    fn find_durable_end(&mut self, open: &OpenLog) {
+    fn find_durable_end(&mut self, storage: &dyn Storage, open: &OpenLog) {
         let is_lost = !self.has_manifest_file && open.has_journal && self.is_dense;
-        let last = self.segments.iter().rfind(|segment| segment.size() > 0);
         let end = match &self.manifest {
             Some(manifest) => Some(manifest.end()),
-            None => last.filter(|_| is_lost).map(LogSegment::base_offset),
+            None if is_lost && !open.clean => {
+                // Recovery may empty a segment without a valid first batch, and a second recovery must find the same offset.
+                let mut later = self.segments.iter().skip(1);
+                let last = later.rfind(|segment| starts_with_valid_batch(storage, segment));
+                last.map(LogSegment::base_offset)
+            }
+            None => None,
         };
         self.durable_end = self.durable_end.max(end.unwrap_or_default());
     }
