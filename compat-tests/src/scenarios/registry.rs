@@ -160,9 +160,8 @@ fn growth(_: &str) -> Result<()> {
     let cluster = Cluster::start(1, &[])?;
     let at = cluster.address(1);
     register(&cluster.http(1), "orders-value", r#""string""#)?;
-    let rebalance = |is_on| {
-        requests::set_broker_config(&at, 1, "auto.rebalance.enable", is_on, wait::SOON)
-    };
+    let rebalance =
+        |is_on| requests::set_broker_config(&at, 1, "auto.rebalance.enable", is_on, wait::SOON);
     ensure!(rebalance("false")? == 0, "rebalancing is still enabled");
     let second = cluster.join(2, crate::broker::free_port()?, &[])?;
     let explain = || dohle(&second, "explain").unwrap_or_else(|error| format!("{error:#}"));

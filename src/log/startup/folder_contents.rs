@@ -22,8 +22,8 @@ use crate::producers::producer_recovery::{ProducerSnapshots, invalid};
 use crate::segment::log_segment::LogSegment;
 use crate::segment::transaction_index::TransactionIndex;
 use dohle_base::disk::storage::{DirEntry, Storage, read_exact_at};
-use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES, verify_crc};
 use dohle_base::types::{LeaderEpoch, Offset};
+use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES, verify_crc};
 
 pub(crate) struct FolderContents<'a> {
     /// In order, and never empty. A segment whose file is missing is among them, with all blocks damaged.
