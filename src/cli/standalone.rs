@@ -25,7 +25,7 @@ pub(crate) fn run(
         return Err("nothing was changed: confirm with --yes".to_owned());
     }
     let has_cluster = survivor.has_cluster();
-    let appended = survivor.stand_alone_with(bucket.records());
+    let appended = survivor.stand_alone_with(bucket.begin()?);
     appended.map_err(|error| error.to_string())?;
     bucket.finish()?;
     println_line(&format!("done; you can now start node {}", config.node_id));

@@ -37,7 +37,7 @@ impl BucketPlan {
     ) -> Result<Self, String> {
         let image = node.image().map_err(|error| error.to_string())?;
         let runtime = dohle_runtime::build(1).map_err(|error| error.to_string())?;
-        let recovery = runtime.block_on(Recovery::plan(config, &image, take_over));
+        let recovery = runtime.block_on(Recovery::plan(config, &image, node.folders(), take_over));
         let mut plan = Self {
             recovery: None,
             take_over,
@@ -53,11 +53,19 @@ impl BucketPlan {
         Ok(plan)
     }
 
-    pub(crate) fn records(&self) -> Vec<Record> {
-        self.recovery.iter().flat_map(Recovery::records).collect()
+    /// Begins a takeover, and returns the records to append to the metadata.
+    pub(crate) fn begin(&self) -> Result<Vec<Record>, String> {
+        let Some((recovery, runtime)) = self.recovery.as_ref().zip(self.runtime.as_ref()) else {
+            return Ok(Vec::new());
+        };
+        let superseded = runtime.block_on(recovery.supersede_successors());
+        superseded.map_err(|error| {
+            format!("--take-over: {error}\nthis node was not changed; run the command again")
+        })?;
+        Ok(recovery.records())
     }
 
-    /// Completes a takeover, or prints the next step. `records` must be durable.
+    /// Completes a takeover, or prints the next step. The records of `begin` must be durable.
     pub(crate) fn finish(&self) -> Result<(), String> {
         let Some((recovery, runtime)) = self.recovery.as_ref().zip(self.runtime.as_ref()) else {
             return Ok(());
@@ -97,6 +105,12 @@ fn describe(recovery: &Recovery, take_over: bool) {
         println_line(&format!(
             "Tiered partitions that are newer in the bucket than on this disk: {count}. They continue from the bucket: they get the records that were \
              uploaded since, and lose those that were deleted since."
+        ));
+    }
+    if let count @ 1.. = recovery.diverged_tiers {
+        println_line(&format!(
+            "Tiered partitions that have other records on this disk than in the bucket: {count}. They keep the records on this disk, and do not get \
+             those that were uploaded since."
         ));
     }
     if let Some(error) = &recovery.store_error {

@@ -35,6 +35,8 @@ pub struct MetadataImage {
     pub brokers: OrdMap<NodeId, Arc<BrokerRegistration>>,
     pub features: OrdMap<Arc<str>, i16>,
     pub next_producer_id: ProducerId,
+    /// The ids below this one were issued before a restore.
+    pub(crate) producer_id_floor: i64,
     /// The last command of each node that became part of this image.
     pub requests: OrdMap<NodeId, AppliedRequest>,
     pub loads: OrdMap<NodeId, BrokerLoad>,

@@ -1,10 +1,13 @@
 //! Allocates blocks of producer ids to brokers (KIP-730), which hand out the ids themselves. An id is never issued twice.
 //! The unused part of a block is lost when its broker stops.
+//!
+//! A restore resets the epochs of transactional ids, but running clients and remote tiers remember later ones. It therefore *retires* all issued ids,
+//! and the transaction coordinator replaces a retired id instead of raising its epoch.
 
 use crate::brokers;
 use crate::command::{AllocateProducerIds, ApiError, ProducerIdBlock};
 use crate::image::MetadataImage;
-use crate::records::{ProducerIdsRecord, Record};
+use crate::records::{ConfigRecord, ConfigResourceType, ProducerIdsRecord, Record};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::ProducerId;
 
@@ -46,14 +49,54 @@ pub(crate) fn go_on_from(image: &MetadataImage, next: ProducerId) -> Option<Reco
     }))
 }
 
-/// Whether this cluster has moved to its own range, and `id` is from the range that other clusters use too.
-pub fn is_left_to_others(image: &MetadataImage, id: i64) -> bool {
-    supersedes(image.next_producer_id(), ProducerId(id))
+/// The lowest id that is not retired is a config of a broker with this name, which no client can address. The previous release keeps it unchanged.
+const FLOOR: &str = "producer.id.floor";
+
+pub(crate) fn floor_record(floor: i64) -> Record {
+    Record::Config(ConfigRecord {
+        resource_type: ConfigResourceType::Broker,
+        resource_name: FLOOR.into(),
+        key: FLOOR.into(),
+        value: Some(floor.to_string().into()),
+    })
 }
 
-/// Whether `fresh` is from this cluster's own range, and `old` from the range that other clusters use too.
-pub fn supersedes(fresh: ProducerId, old: ProducerId) -> bool {
+impl MetadataImage {
+    /// `None` if the record is about something else.
+    pub(crate) fn replay_producer_id_floor(&mut self, record: &ConfigRecord) -> Option<()> {
+        let is_own = record.resource_type == ConfigResourceType::Broker
+            && record.resource_name.as_str() == FLOOR;
+        self.producer_id_floor = record.value.as_deref().filter(|_| is_own)?.parse().ok()?;
+        Some(())
+    }
+}
+
+/// Retires the ids that have been issued, and skips ahead so that later ids supersede them.
+#[doc(hidden)]
+pub fn retire_issued(image: &MetadataImage) -> Vec<Record> {
+    let floor = image.next_producer_id().0;
+    let skip = skip_ahead(image, 0).filter(|_| floor > 0);
+    skip.map_or_else(Vec::new, |skip| vec![floor_record(floor), skip])
+}
+
+/// Whether `id` must no longer be used, because it is retired or left to other clusters. If any id is obsolete, 0 is.
+#[doc(hidden)]
+pub fn is_obsolete(image: &MetadataImage, id: i64) -> bool {
+    id < image.producer_id_floor || is_left_to_others(image, id)
+}
+
+/// Whether this cluster has moved to its own range, and `id` is from the range that other clusters use too.
+pub fn is_left_to_others(image: &MetadataImage, id: i64) -> bool {
+    has_left_common_range(image.next_producer_id(), ProducerId(id))
+}
+
+fn has_left_common_range(fresh: ProducerId, old: ProducerId) -> bool {
     old.0 >> BITS_OF_RANGE == 0 && fresh.0 >> BITS_OF_RANGE > 0
+}
+
+/// Whether a skip or the move to the cluster's own range lies between `old` and `fresh`, as between an obsolete id and its replacement.
+pub fn supersedes(fresh: ProducerId, old: ProducerId) -> bool {
+    has_left_common_range(fresh, old) || fresh.0.saturating_sub(old.0) >= MIN_SKIPPED / 2
 }
 
 pub fn allocate(
@@ -117,6 +160,39 @@ mod tests {
         assert!(next(&image, u64::MAX).unwrap() < 1 << 37);
         image.next_producer_id = ProducerId(i64::MAX - 5_000);
         assert_eq!(next(&image, 0), None);
+    }
+
+    #[test]
+    fn a_copy_and_a_new_owner_retire_their_ids() {
+        use crate::testing::run;
+        use crate::tiers::ownership::{Claim, Ownership, OwnershipCommand};
+        let claim = |era| {
+            Some(Claim {
+                era,
+                ..Claim::default()
+            })
+        };
+        for (claim, has_run_read_only, retires) in [
+            (claim(0), false, false),
+            (None, true, true),
+            (claim(1), false, true),
+        ] {
+            let mut image = cluster_of(&[(1, None)]);
+            image.next_producer_id = ProducerId(1_000);
+            let expected = Ownership::default();
+            let new = Ownership {
+                claim,
+                has_run_read_only,
+                ..expected.clone()
+            };
+            run(&mut image, OwnershipCommand { expected, new }.to_command());
+            let image =
+                MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
+            let next = image.next_producer_id();
+            assert_eq!(is_obsolete(&image, 999), retires);
+            assert_eq!(supersedes(next, ProducerId(999)), retires);
+            assert!(!is_obsolete(&image, next.0));
+        }
     }
 
     #[test]

@@ -328,7 +328,9 @@ impl MetadataImage {
         delta: &mut MetadataDelta,
     ) -> Result<(), ReplayError> {
         let kind = record.resource_type;
-        if self.replay_ownership(record).is_some() {
+        if self.replay_ownership(record).is_some()
+            || self.replay_producer_id_floor(record).is_some()
+        {
             return Ok(());
         }
         if kind == ConfigResourceType::BrokerLogger {

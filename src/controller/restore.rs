@@ -5,6 +5,7 @@
 
 use crate::image::MetadataImage;
 use crate::records::{ConfigRecord, ConfigResourceType, PartitionChangeRecord, Record};
+use crate::tiers::{TierHead, TierKey};
 use dohle_base::config::retention_hold;
 use dohle_base::types::LeaderEpoch;
 
@@ -25,6 +26,17 @@ pub fn skip_leader_epochs(image: &MetadataImage, chance: u16) -> Vec<Record> {
         }
     }
     records
+}
+
+/// Raises a partition's leader epoch above those of the bucket's former owner, if `head` has records with a higher epoch than the metadata.
+#[doc(hidden)]
+pub fn skip_tiered_epochs(image: &MetadataImage, key: TierKey, head: &TierHead) -> Option<Record> {
+    let state = image.topic_by_id(key.0)?.partition(key.1)?;
+    let last = Some(head.list?.last_epoch).filter(|last| *last > state.leader_epoch)?;
+    let mut change = PartitionChangeRecord::new(key.0, key.1);
+    change.begin_epoch(state.leader);
+    change.epoch_at_least = Some(LeaderEpoch(last.0.checked_add(SKIPPED_LEADER_EPOCHS)?));
+    Some(Record::PartitionChange(change))
 }
 
 /// Suspends retention until `dohle retention resume`.
@@ -71,6 +83,53 @@ mod tests {
         assert_eq!(results, [Ok(())]);
         commit(&mut image, &records);
         assert!(image.is_retention_held());
+    }
+
+    #[test]
+    fn a_new_owner_gets_the_start_and_passes_the_epochs_of_an_unknown_list() {
+        use crate::tiers::{ListSummary, ObjectId, TierChange, TierCommand};
+        use dohle_base::types::{Offset, TimestampMs};
+        let mut image = cluster_of(&[(1, None)]);
+        let create = CreateTopics {
+            topics: vec![topic("t", 1, 1)],
+            validate_only: false,
+        };
+        run(&mut image, Command::CreateTopics(create));
+        let key = (image.topic("t").unwrap().id, PartitionId(0));
+        let list = Some(ListSummary {
+            id: ObjectId {
+                revision: 8,
+                random: 1,
+            },
+            start: Offset(0),
+            end: Offset(100),
+            bytes: 1,
+            segments: 1,
+            first_epoch: LeaderEpoch(0),
+            last_epoch: LeaderEpoch(200_000),
+            max_timestamp: TimestampMs(1),
+        });
+        let succeed = TierChange::Succeed {
+            revision: 0,
+            next_revision: 9,
+            start: Offset(0),
+            list,
+        };
+        for change in [TierChange::Begin(Offset(100)), succeed] {
+            let leader_epoch = LeaderEpoch(0);
+            run(
+                &mut image,
+                TierCommand {
+                    key,
+                    leader_epoch,
+                    change,
+                }
+                .to_command(),
+            );
+        }
+        assert_eq!(image.tier(key).unwrap().start, Offset(0));
+        let state = image.partition("t", key.1).unwrap();
+        assert_eq!((state.leader.0, state.leader_epoch.0), (1, 265_536));
     }
 
     #[test]

@@ -132,6 +132,9 @@ impl MetadataImage {
         if *self.ownership() != Default::default() {
             write(self.ownership().record());
         }
+        if self.producer_id_floor > 0 {
+            write(crate::producer_ids::floor_record(self.producer_id_floor));
+        }
         for (key, head) in self.tiers() {
             write(crate::tiers::record(key, Some(head)));
         }

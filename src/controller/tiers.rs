@@ -117,6 +117,16 @@ impl TierHead {
             .map_or(self.start, |list| list.end.max(self.start))
     }
 
+    /// The log start offset with a former owner's list that starts at `start`. A head that has never had a list began at the *local* start, which
+    /// does not prove that the earlier records were deleted.
+    #[doc(hidden)]
+    pub fn start_with(&self, start: Offset) -> Offset {
+        match self.revision {
+            0 => start,
+            _ => self.start.max(start),
+        }
+    }
+
     /// The list, unless all of its records are deleted.
     pub fn live_list(&self) -> Option<ListSummary> {
         self.list.filter(|list| list.end > self.start)
@@ -223,9 +233,11 @@ pub(crate) fn decide(
         ApiError::new(ErrorCode::InvalidUpdateVersion, reason)
     })?;
     let is_changed = current != Some(&changed);
-    Ok(Vec::from_iter(
-        is_changed.then(|| record(key, Some(&changed))),
-    ))
+    let mut records = Vec::from_iter(is_changed.then(|| record(key, Some(&changed))));
+    if matches!(command.change, TierChange::Succeed { .. }) {
+        records.extend(crate::restore::skip_tiered_epochs(image, key, &changed));
+    }
+    Ok(records)
 }
 
 /// `None` if the change does not apply to this head.
@@ -266,7 +278,7 @@ fn apply(
             start,
             list,
         } => {
-            (head.revision, head.start, head.list) = (next_revision, head.start.max(start), list);
+            (head.revision, head.start, head.list) = (next_revision, head.start_with(start), list);
             return replace_list(current, revision, head);
         }
         TierChange::Forget => return None,

@@ -71,6 +71,8 @@ impl BackupStatus {
 
 #[derive(Default)]
 struct MetadataState {
+    /// The backup term of the last takeover. Another owner may have replaced everything that was saved before.
+    first_term: u64,
     saved: Option<SavedMetadata>,
     saved_at: Option<Instant>,
     /// The directories that are in use, and the brokers that write their own backups.
@@ -139,12 +141,24 @@ impl Backup {
         covered.cloned().collect()
     }
 
+    /// The topics whose backups are kept. During the retention hold, a topic may only have lost its options.
+    fn kept_topics(&self, image: &MetadataImage) -> Vec<Arc<TopicImage>> {
+        match image.is_retention_held() {
+            true => image.topics().cloned().collect(),
+            false => self.covered_topics(image),
+        }
+    }
+
     async fn run_metadata(&self) {
         let mut state = MetadataState::default();
         loop {
             let image = self.next_image().await;
-            if !is_coordinator(&image, self.node.id) {
-                state = MetadataState::default();
+            let first_term = image.ownership().first_backup_term;
+            if !is_coordinator(&image, self.node.id) || state.first_term != first_term {
+                state = MetadataState {
+                    first_term,
+                    ..MetadataState::default()
+                };
                 *self.status.metadata.lock() = None;
             } else if self.is_due(state.saved_at) {
                 let started = Instant::now();
@@ -202,7 +216,7 @@ impl Backup {
             index::index_directory(&cluster),
             index::pack_directory(&cluster),
         ]);
-        for topic in self.covered_topics(image) {
+        for topic in self.kept_topics(image) {
             for (index, _) in topic.partitions() {
                 used.insert(backup::partition_directory(&cluster, (topic.id, index)));
             }

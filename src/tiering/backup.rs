@@ -31,7 +31,7 @@ use crate::objects::Objects;
 use crate::sweep::PAGE_KEYS;
 use crate::{ErrorKind, TierError, TierKey};
 use dohle_base::config::TopicConfig;
-use dohle_controller::topics::TRANSACTION_STATE;
+use dohle_base::internal_topics::{SHARE_GROUP_STATE, TRANSACTION_STATE};
 
 /// The newest generation, and one to fall back to.
 const KEPT_GENERATIONS: usize = 2;
@@ -80,7 +80,12 @@ impl Generation {
 /// Whether the backup has the records of a topic. The state of transactions is excluded: a restored coordinator would commit transactions whose
 /// records the backup has only in part.
 pub fn covers(topic: &str, config: &TopicConfig) -> bool {
-    (config.remote_storage_enable || config.cleanup_policy.compact) && topic != TRANSACTION_STATE
+    match topic {
+        TRANSACTION_STATE => false,
+        // Its coordinator deletes the obsolete records instead of the cleaner.
+        SHARE_GROUP_STATE => true,
+        _ => config.remote_storage_enable || config.cleanup_policy.compact,
+    }
 }
 
 /// `cluster` is the cluster's directory.
@@ -121,6 +126,20 @@ pub async fn purge(store: &impl Objects, directory: &str, applied: u64) -> Resul
         return Ok(());
     }
     store.delete(keys).await
+}
+
+/// The highest term in the names of the metadata's generations and of the indexes, or 0. `cluster` is the cluster's directory.
+pub(crate) async fn newest_term(store: &impl Objects, cluster: &str) -> Result<u64, TierError> {
+    let (saved, indexes) = (
+        metadata::directory(cluster),
+        index::index_directory(cluster),
+    );
+    let mut found = newest(&saved, &list_all(store, &saved).await?);
+    let keys = list_all(store, &indexes).await?;
+    for broker in index::owners(&indexes, &keys) {
+        found = found.max(newest(&index::prefix(&indexes, broker), &keys));
+    }
+    Ok(found.map_or(0, |found| found.term))
 }
 
 fn newest(directory: &str, keys: &[String]) -> Option<Generation> {

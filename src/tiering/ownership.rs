@@ -14,7 +14,7 @@ pub mod claims;
 
 use crate::objects::Objects;
 use crate::{ErrorKind, TierError};
-use claims::{ClaimBody, Listing, Owner};
+use claims::{ClaimBody, Listing, Owner, Successors};
 use dohle_base::state_machine::{Now, Tick};
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::MetadataImage;
@@ -110,24 +110,33 @@ impl View<'_> {
             is_held: false,
             has_run_read_only: false,
             zxid_offset: self.image.ownership().zxid_offset,
+            first_backup_term: self.image.ownership().first_backup_term,
         }
     }
 
     /// The record that takes the bucket over from `owner`. The cluster continues at `zxid` or later.
     pub fn take_over(&self, owner: &Owner, zxid: Zxid, token: u64) -> Ownership {
         let own = self.image.ownership();
-        let claims = owner.claim.into_iter().chain(own.claim);
         let heads = self.image.tiers().map(|(_, head)| head.era());
-        let era = claims.map(|claim| claim.era).chain(heads).max();
+        let era = heads
+            .chain(own.claim.map(|claim| claim.era))
+            .fold(owner.era, u32::max);
         let claim = Claim {
-            era: era.unwrap_or(0).saturating_add(1),
+            era: era.saturating_add(1),
             token,
             ..Claim::default()
         };
-        let term = owner.backup_term.saturating_add(ZXID_MARGIN);
+        // The previous release ignores the offset, so a cluster that has only moved its files gets none.
+        let margin = match owner.claim.is_some_and(|found| own.has_announced(found)) {
+            true => 1,
+            false => ZXID_MARGIN,
+        };
+        let term = owner.backup_term.saturating_add(margin);
+        let zxid_offset = own.zxid_offset.max(term.saturating_sub(zxid.0));
         Ownership {
             interval_ms: self.interval_ms.max(owner.interval_ms),
-            zxid_offset: own.zxid_offset.max(term.saturating_sub(zxid.0)),
+            zxid_offset,
+            first_backup_term: zxid.0.saturating_add(zxid_offset),
             ..self.announce(claim, owner.claim)
         }
     }
@@ -384,12 +393,53 @@ impl Guard {
         let body = ClaimBody {
             time: env.now().wall,
             interval_ms: env.with_view(|view| view.image.ownership().interval_ms),
-            successor: None,
+            successors: Successors::new(),
             backup_term: env.with_view(|view| view.image.backup_term()),
         };
         body.store(env, cluster, claim).await?;
         // Superseded claims are harmless, and the credentials may not allow deletion.
         let _ = env.delete(self.listing.take_superseded(cluster)).await;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_controller::testing::{cluster_of, commit};
+
+    #[test]
+    fn a_new_owner_with_lower_zxids_has_higher_backup_terms() {
+        for former_term in [0, 1 << 60] {
+            let (mut image, mut owner) = (cluster_of(&[(1, None)]), Owner::default());
+            owner.backup_term = former_term;
+            let view = View {
+                image: &image,
+                node: NodeId(1),
+                disk: DiskIdentity::default(),
+                interval_ms: 1,
+            };
+            let new = view.take_over(&owner, image.applied(), 7);
+            commit(&mut image, &[new.record()]);
+            assert!((former_term + 1..=image.backup_term()).contains(&new.first_backup_term));
+        }
+    }
+
+    #[test]
+    fn a_takeover_from_the_own_claim_keeps_the_terms_of_the_previous_release() {
+        let (mut image, mut owner) = (cluster_of(&[(1, None)]), Owner::default());
+        (owner.claim, owner.backup_term) = (Some(Claim::default()), image.backup_term());
+        let own = Ownership {
+            claim: owner.claim,
+            ..Ownership::default()
+        };
+        commit(&mut image, &[own.record()]);
+        let view = View {
+            image: &image,
+            node: NodeId(1),
+            disk: DiskIdentity::default(),
+            interval_ms: 1,
+        };
+        assert_eq!(view.take_over(&owner, image.applied(), 7).zxid_offset, 0);
     }
 }

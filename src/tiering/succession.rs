@@ -11,7 +11,7 @@ use crate::list::{self, ListEdit, Root, Segment, StoredList};
 use crate::objects::{Objects, list_after};
 use crate::{ErrorKind, ObjectId, TierChange, TierError, TierHead};
 use dohle_base::types::Offset;
-use dohle_protocol::record_batch::Batches;
+use dohle_protocol::record_batch::{BatchHeader, Batches};
 
 /// A former owner cannot reach a revision that is this far ahead.
 const SKIPPED_REVISIONS: u64 = 1 << 32;
@@ -100,19 +100,72 @@ async fn newest_list(
     Ok(incomplete)
 }
 
-/// The head for the newest list in the bucket; `None` if that is the list of `head`. Only for a cluster whose clients have written nothing since the
-/// copy was made. Writes nothing.
+/// The batches that `dohle standalone` compares.
+pub trait StoppedLog {
+    /// The last local batch that starts before `end`.
+    fn last_batch_before(
+        &self,
+        end: Offset,
+    ) -> impl Future<Output = Result<Option<BatchHeader>, TierError>>;
+
+    /// The batch of `segment` that contains `offset`.
+    fn remote_batch(
+        &self,
+        directory: &str,
+        segment: Segment,
+        offset: Offset,
+    ) -> impl Future<Output = Result<Option<BatchHeader>, TierError>>;
+}
+
+/// How a newer list relates to the local log.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Newer {
+    /// The head for that list.
+    Continues(TierHead),
+    /// The local log has other records at its offsets.
+    Diverges,
+}
+
+/// Compares the newest list in the bucket with `log`; `None` if that is the list of `head`. Writes nothing.
 pub async fn newer_head(
     store: &impl Objects,
     head: &TierHead,
-) -> Result<Option<TierHead>, TierError> {
+    log: &impl StoppedLog,
+) -> Result<Option<Newer>, TierError> {
     let ids = newer_roots(head, &list_keys(store, &head.directory).await?);
-    Ok(newest_list(store, head, ids).await?.map(|found| TierHead {
+    let Some(found) = newest_list(store, head, ids).await? else {
+        return Ok(None);
+    };
+    if !continues(log, head, &found.segments).await? {
+        return Ok(Some(Newer::Diverges));
+    }
+    Ok(Some(Newer::Continues(TierHead {
         revision: found.id.revision + 1,
-        start: head.start.max(found.root.start),
+        start: head.start_with(found.root.start),
         list: found.root.summary(found.id),
         ..head.clone()
-    }))
+    })))
+}
+
+/// Whether `segments` have the records that `log` has after the end of `head`. The last common offset decides.
+async fn continues(
+    log: &impl StoppedLog,
+    head: &TierHead,
+    segments: &[Segment],
+) -> Result<bool, TierError> {
+    let end = segments.last().map_or(head.end(), |last| last.end);
+    let Some(local) = log.last_batch_before(end).await? else {
+        return Ok(true);
+    };
+    let last = local.next_offset().min(end).plus(-1);
+    match list::segments_after(segments, last).first() {
+        _ if last < head.end() => Ok(true),
+        Some(segment) if segment.start <= last => {
+            Ok(log.remote_batch(&head.directory, *segment, last).await? == Some(local))
+        }
+        // The owner has deleted these offsets. Records that were written after a restore have a higher epoch than any of the owner's.
+        next => Ok(next.is_some_and(|next| local.leader_epoch <= next.first_epoch)),
+    }
 }
 
 /// The batch of `data` that contains `offset`.
@@ -167,7 +220,7 @@ pub(crate) async fn succeed(
     ids.extend(head.live_list().map(|list| list.id));
     ids.retain(|_| !head.is_retired);
     let (mut start, mut segments) = match newest_list(env, head, ids).await? {
-        Some(found) => (head.start.max(found.root.start), found.segments),
+        Some(found) => (head.start_with(found.root.start), found.segments),
         None if head.live_list().is_none() => (head.start, Vec::new()),
         None => {
             let message = format!(

@@ -119,7 +119,7 @@ impl TransactionMetadata {
         self.epoch >= LAST_EPOCH
     }
 
-    /// Whether the last transition replaced this producer's id from before a cluster link. `last_epoch` is the epoch that the producer
+    /// Whether the last transition replaced this producer's id from before a cluster link or a restore. `last_epoch` is the epoch that the producer
     /// had then; an instance with any other epoch is fenced.
     pub(crate) fn has_just_replaced(
         &self,

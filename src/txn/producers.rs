@@ -1,7 +1,7 @@
 //! InitProducerId: assigns a producer id and epoch to a transactional producer, and fences earlier instances.
 //!
 //! A producer that sends its current id and epoch (KIP-360) continues from them, unless another instance has initialized since. A retry gets
-//! the same response. An open transaction is aborted first. A producer id from before a cluster link is replaced, if the request
+//! the same response. An open transaction is aborted first. A producer id from before a cluster link or a restore is replaced, if the request
 //! carries a fresh one.
 
 use std::sync::Arc;

@@ -110,6 +110,12 @@ impl Queue {
 
     /// A member comes, gets the partition, and goes.
     async fn begin(&self) {
+        let beat = self.join().await.with_member_epoch(-1);
+        assert_eq!(self.client.ask(NODE, &beat).await.unwrap().error_code, 0);
+    }
+
+    /// Returns the member's next heartbeat, once it has the partition.
+    async fn join(&self) -> m::ShareGroupHeartbeatRequest {
         let mut beat = m::ShareGroupHeartbeatRequest::default()
             .with_group_id(GroupId(text("g")))
             .with_member_id(text("m"))
@@ -121,8 +127,7 @@ impl Queue {
             assignment.filter(|assigned| !assigned.topic_partitions.is_empty())
         })
         .await;
-        beat.member_epoch = -1;
-        assert_eq!(self.client.ask(NODE, &beat).await.unwrap().error_code, 0);
+        beat
     }
 
     /// Records of these sizes.
@@ -674,4 +679,14 @@ async fn a_state_partition_without_groups_is_pruned() {
     queue.begin().await;
     queue.write(&[1]).await;
     assert_eq!(queue.member().fetch(LONG).await, [(0, 0, 1)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_whose_state_was_not_restored_gets_records_again() {
+    let queue = Queue::start(&[]).await;
+    queue.write(&[1; 4]).await;
+    queue.join().await;
+    let deleted = queue.broker.node.share_state(&queue.key, Asked::Delete);
+    assert_eq!(deleted.await, Ok(Answer::Done));
+    assert_eq!(queue.member().fetch(LONG).await, [(0, 3, 1)]);
 }

@@ -60,6 +60,8 @@ const ON_A_FOLDER: &[Named] = &[
     ("a_copy_changes_nothing", copies::beside_the_original),
     ("copied_files_are_read_only", copies::copied_files),
     ("a_snapshot_continues_the_tier", copies::restored_snapshot),
+    ("a_snapshot_keeps_its_records", copies::diverged_snapshot),
+    ("a_snapshot_gets_new_producer_ids", copies::producer_epochs),
     ("a_takeover_stops_the_original", copies::forced_takeover),
     ("a_wrong_store_gets_no_segments", ownership::wrong_store),
 ];

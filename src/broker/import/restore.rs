@@ -44,7 +44,8 @@ pub use dohle_tiered::restore::{Archive, Phase, Report, RestorePlan, Status};
 use dohle_tiered::restore::{Original, TopicPlan};
 use dohle_tiering::backup::progress::{Progress, Start, Step};
 
-/// The temporary node may have issued producer ids too. The first controller of the restored cluster skips a random number in addition.
+/// More than the temporary node has issued, and than `stand_alone_with` skips after those. The first controller of the restored cluster skips a random
+/// number in addition.
 const SKIPPED_PRODUCER_IDS: i64 = 1 << 32;
 /// How often, and at which interval, to check whether the temporary node has unlocked its directories.
 const UNLOCK_ATTEMPTS: u32 = 100;
@@ -245,9 +246,10 @@ impl<'a> Restore<'a> {
             .as_ref()
             .ok_or("the restore has not begun")?;
         let (cluster_id, directory) = (start.cluster_id.clone(), start.directory.clone());
-        if self.take_over {
-            runtime.block_on(supersede(config, &plan.cluster, &directory))?;
-        }
+        let takeover = self
+            .take_over
+            .then(|| runtime.block_on(supersede(config, plan, &directory)));
+        let era = takeover.transpose()?;
         let temporary = self.temporary_config(&cluster_id)?;
         let image = open_stopped(&temporary)?
             .image()
@@ -263,8 +265,7 @@ impl<'a> Restore<'a> {
             failure: OnceLock::new(),
         };
         let written = workers.write_logs(&partitions);
-        let written =
-            written.and_then(|()| workers.write_tiers(&partitions, &image, self.take_over));
+        let written = written.and_then(|()| workers.write_tiers(&partitions, &image, era));
         written.map_err(|error| {
             format!("{error}
 the restore is incomplete; run the same command again to resume it. To abandon it, empty log.dirs and delete {directory} in the bucket")

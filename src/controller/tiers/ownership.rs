@@ -11,6 +11,7 @@ use super::encoding::{KIND, decode, encode, set_command, value_of};
 use crate::command::{ApiError, Command};
 use crate::delta::ConfigResource;
 use crate::image::MetadataImage;
+use crate::producer_ids;
 use crate::records::{ConfigRecord, ConfigResourceType, Record};
 use dohle_base::error::ErrorCode;
 
@@ -78,6 +79,9 @@ pub struct Ownership {
     /// Keeps `MetadataImage::backup_term` above that of every former owner.
     #[n(7)]
     pub zxid_offset: u64,
+    /// The backup's generations with a lower term are from before the last takeover.
+    #[n(8)]
+    pub first_backup_term: u64,
 }
 
 impl Ownership {
@@ -121,7 +125,18 @@ impl OwnershipCommand {
             return Err(ApiError::new(ErrorCode::InvalidUpdateVersion, reason));
         }
         let is_changed = self.new != self.expected;
-        Ok(Vec::from_iter(is_changed.then(|| self.new.record())))
+        let mut records = Vec::from_iter(is_changed.then(|| self.new.record()));
+        // The cluster may be a copy whose original has issued further producer epochs, which a takeover adopts with the tiers.
+        let state = |one: &Ownership| {
+            (
+                one.claim.map_or(0, |claim| claim.era),
+                one.has_run_read_only,
+            )
+        };
+        if state(&self.new) > state(&self.expected) {
+            records.extend(producer_ids::retire_issued(image));
+        }
+        Ok(records)
     }
 }
 

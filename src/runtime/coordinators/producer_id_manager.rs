@@ -8,7 +8,7 @@ use crate::node::Node;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::ProducerId;
 use dohle_controller::command::{AllocateProducerIds, ApiError, Command, Reply};
-use dohle_controller::producer_ids::is_left_to_others;
+use dohle_controller::producer_ids::is_obsolete;
 
 /// Ids that are this broker's to give.
 #[derive(Debug, Default)]
@@ -23,9 +23,7 @@ impl ProducerIdManager {
         // Whoever comes while a block is being asked for waits for that block.
         let mut left = self.left.lock().await;
         let image = node.metadata();
-        let mut own = left
-            .by_ref()
-            .skip_while(|id| is_left_to_others(&image, *id));
+        let mut own = left.by_ref().skip_while(|id| is_obsolete(&image, *id));
         if let Some(id) = own.next() {
             return Ok(ProducerId(id));
         }

@@ -160,43 +160,71 @@ impl Node {
 
     /// Which partitions a member is to read, as its group's coordinator last told it; `None` where that cannot be asked.
     pub async fn share_assignment(&self, member: &SessionKey) -> Option<BTreeSet<Place>> {
-        let index = self.groups.partition_of(&member.group);
+        self.assigned(&member.group, Some(&member.member)).await
+    }
+
+    /// Initializes a share partition that has no state although it is assigned, which happens only after a restore or the loss of a log. Returns
+    /// whether it is assigned.
+    pub(crate) async fn replace_lost_share_state(&self, key: &ShareKey) -> bool {
+        let assigned = self.assigned(&key.group, None).await;
+        if !assigned.is_some_and(|places| places.contains(&(key.topic, key.partition))) {
+            return false;
+        }
+        // Group epochs are higher, so this replaces no state that the group coordinator has initialized meanwhile.
+        let initialize = Asked::Initialize {
+            state_epoch: 0,
+            start_offset: -1,
+        };
+        if self.share_state(key, initialize).await.is_ok() {
+            dohle_base::warn!(
+                group = &*key.group, topic_id = %key.topic, partition = key.partition,
+                "the state of a share partition is missing; the group continues at its share.auto.offset.reset"
+            );
+        }
+        true
+    }
+
+    /// The assignment of one member, or of all.
+    async fn assigned(&self, group: &Arc<str>, member: Option<&str>) -> Option<BTreeSet<Place>> {
+        let index = self.groups.partition_of(group);
         let image = self.metadata();
         let coordinator = image.partition(CONSUMER_OFFSETS, index)?.leader;
         if coordinator == self.id {
-            let request = ShareRequest::Describe(vec![Arc::clone(&member.group)]);
-            let ShareReply::Describe(groups) = self.share_group(&member.group, request).await
-            else {
+            let request = ShareRequest::Describe(vec![Arc::clone(group)]);
+            let ShareReply::Describe(groups) = self.share_group(group, request).await else {
                 return None;
             };
             let group = groups
                 .first()
                 .filter(|group| group.error == ErrorCode::None)?;
-            let mut members = group.members.iter();
-            let found = members.find(|known| known.member_id == member.member);
-            let assigned = found.into_iter().flat_map(|known| &known.assigned);
+            let members = group.members.iter();
+            let found = members.filter(|known| member.is_none_or(|id| *known.member_id == *id));
+            let assigned = found.flat_map(|known| &known.assigned);
             let places = assigned.flat_map(|one| {
                 let partitions = one.partitions.iter();
                 partitions.map(|index| (one.topic_id, *index))
             });
             return Some(places.collect());
         }
-        self.ask_for_assignment(coordinator, member).await
+        self.ask_for_assignment(coordinator, group, member).await
     }
 
-    async fn ask_for_assignment(&self, to: NodeId, member: &SessionKey) -> Option<BTreeSet<Place>> {
-        let group = StrBytes::from_string(member.group.to_string());
+    async fn ask_for_assignment(
+        &self,
+        to: NodeId,
+        group: &str,
+        member: Option<&str>,
+    ) -> Option<BTreeSet<Place>> {
+        let group = StrBytes::from_string(group.to_owned());
         let request = ShareGroupDescribeRequest::default().with_group_ids(vec![group.into()]);
         let answer = self.ask_broker(to, &request).await.ok()?;
         let group = answer
             .groups
             .first()
             .filter(|group| group.error_code == 0)?;
-        let mut members = group.members.iter();
-        let found = members.find(|known| *known.member_id == *member.member);
-        let assigned = found
-            .into_iter()
-            .flat_map(|known| &known.assignment.topic_partitions);
+        let members = group.members.iter();
+        let found = members.filter(|known| member.is_none_or(|id| *known.member_id == *id));
+        let assigned = found.flat_map(|known| &known.assignment.topic_partitions);
         let places = assigned.flat_map(|one| {
             let partitions = one.partitions.iter();
             partitions.map(|index| (TopicId(one.topic_id), *index))

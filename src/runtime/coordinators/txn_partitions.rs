@@ -11,7 +11,7 @@ use crate::peers::broker_connection::Asks;
 use crate::replicas::partition::Partition;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, PartitionId, ProducerEpoch, ProducerId, TopicPartition};
-use dohle_controller::producer_ids::is_left_to_others;
+use dohle_controller::producer_ids::is_obsolete;
 use dohle_controller::topics::TRANSACTION_STATE;
 use dohle_log::VerificationGuard;
 use dohle_protocol::messages::add_partitions_to_txn_request::{
@@ -156,8 +156,8 @@ impl Node {
     /// Asks the coordinator here, with a new producer id where it needs one.
     pub async fn init_transactional_producer(&self, mut init: InitProducerId) -> Reply {
         let id = Arc::clone(&init.transactional_id);
-        // Only a cluster that has had a link pays for the lookup.
-        if is_left_to_others(&self.metadata(), 0) {
+        // Only a cluster that has had a link or a restore pays for the lookup.
+        if is_obsolete(&self.metadata(), 0) {
             let describe = Request::Describe(Arc::clone(&id));
             match self.transactions.request(&id, describe).await {
                 Ok(Answer::Described(known)) => {
@@ -178,9 +178,9 @@ impl Node {
         }
     }
 
-    /// A new id for a producer whose id a link's source cluster may have issued too.
+    /// A new id for a producer whose id is from before a restore, or one that a link's source cluster may have issued too.
     async fn replacement_of(&self, id: ProducerId) -> Result<Option<ProducerId>, ErrorCode> {
-        if !is_left_to_others(&self.metadata(), id.0) {
+        if !is_obsolete(&self.metadata(), id.0) {
             return Ok(None);
         }
         self.generate_producer_id().await.map(Some)

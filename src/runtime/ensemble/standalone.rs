@@ -23,7 +23,7 @@ use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::records::DirectoryId;
 use dohle_controller::salvage::Draft;
 use dohle_controller::snapshot::encode_records;
-use dohle_controller::{MetadataImage, Record, restore};
+use dohle_controller::{MetadataImage, Record, producer_ids, restore};
 use dohle_log::{Admitted, LogFolder, LogManager, OpenError, ZAB_DIR};
 use dohle_zab::standalone::stand_alone;
 use dohle_zab::{Proposal, Recovered, Snapshot, Voters, Write};
@@ -139,6 +139,7 @@ impl RecoveredNode {
     pub fn stand_alone_with(self, mut more: Vec<Record>) -> Result<(), StandaloneError> {
         let mut draft = self.recovered();
         draft.add(restore::skip_leader_epochs(&draft.image, rand::random()));
+        draft.add(producer_ids::retire_issued(&draft.image));
         more.extend(self.has_cluster().then(restore::hold_retention));
         self.commit(draft, more)
     }
@@ -147,6 +148,11 @@ impl RecoveredNode {
     #[doc(hidden)]
     pub fn image(&self) -> Result<MetadataImage, StandaloneError> {
         Ok(self.recovered().image)
+    }
+
+    #[doc(hidden)]
+    pub fn folders(&self) -> &[LogFolder] {
+        &self.folders
     }
 
     /// The history, completed from the partition directories.

@@ -331,14 +331,14 @@ impl World {
         process.catch_up();
         let bucket = self.store.0.borrow().bucket.clone();
         let cluster = cluster_directory(&process.applied.borrow());
-        let owner = Owner::load(&bucket, &cluster).now_or_never();
+        let owner = Owner::load(&bucket, &cluster, Default::default()).now_or_never();
         let (owner, token) = (owner.unwrap().unwrap(), self.chance.next());
         let new = process.with_view(|view| view.take_over(&owner, view.image.applied(), token));
         commit(&mut process.cluster.image.borrow_mut(), &[new.record()]);
         let body = ClaimBody {
             time: process.now().wall,
             interval_ms: new.interval_ms,
-            successor: None,
+            successors: Default::default(),
             backup_term: 0,
         };
         let stored = body.store(&bucket, &cluster, new.claim.unwrap());

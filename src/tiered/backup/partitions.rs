@@ -1,6 +1,6 @@
 //! Runs the rounds that back up the partitions which this broker leads. `dohle_tiering::backup::writer` makes the decisions.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -111,10 +111,11 @@ impl Backup {
         let interval_ms = self.node.config().services().remote_log_backup_interval_ms;
         let round = Round {
             applied: image.backup_term(),
+            first_term: image.ownership().first_backup_term,
             now: self.node.now(),
             handover_ms: interval_ms.saturating_mul(HANDOVER_INTERVALS),
             covered: self
-                .covered_topics(image)
+                .kept_topics(image)
                 .iter()
                 .map(|topic| topic.id)
                 .collect(),
@@ -135,7 +136,7 @@ impl Backup {
         loop {
             let image = self.next_image().await;
             let (mut round, mut source) = self.empty_round(&image);
-            source.logs = self.led_partitions(&image, &round);
+            source.logs = self.led_partitions(&image);
             terms.retain(|key, term| {
                 source
                     .logs
@@ -194,13 +195,18 @@ impl Backup {
         }
     }
 
-    fn led_partitions(&self, image: &MetadataImage, round: &Round) -> HashMap<TierKey, Uploader> {
+    fn led_partitions(&self, image: &MetadataImage) -> HashMap<TierKey, Uploader> {
+        let covered: HashSet<_> = self
+            .covered_topics(image)
+            .iter()
+            .map(|topic| topic.id)
+            .collect();
         let mut led = HashMap::new();
         for partition in self.node.partitions.all() {
             let key = partition.tier_key();
             let topic = image
                 .topic_by_id(key.0)
-                .filter(|_| round.covered.contains(&key.0));
+                .filter(|_| covered.contains(&key.0));
             let state = topic.and_then(|topic| topic.partition(key.1));
             if let Some(state) = state.filter(|state| state.leader == self.node.id) {
                 let uploader = Uploader {

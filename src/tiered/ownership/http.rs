@@ -18,7 +18,8 @@ use crate::store::Store;
 use dohle_controller::tiers::cluster_directory;
 use dohle_net::http_routes::Routes;
 use dohle_runtime::Node;
-use dohle_tiering::ownership::claims::Owner;
+use dohle_tiering::TierError;
+use dohle_tiering::ownership::claims::{Owner, topics_of};
 use dohle_tiering::ownership::{Access, Environment as _, OwnershipCommand, Refusal};
 
 /// Shorter than the time for which the command line waits.
@@ -96,9 +97,16 @@ impl Started {
 }
 
 async fn load_owner(node: &Node, store: &Store) -> Result<Owner, String> {
-    let cluster = cluster_directory(&node.metadata());
-    match tokio::time::timeout(STORE_TIMEOUT, Owner::load(store, &cluster)).await {
-        Ok(loaded) => loaded.map_err(|error| error.to_string()),
+    let image = node.metadata();
+    let cluster = cluster_directory(&image);
+    within_timeout(Owner::load(store, &cluster, topics_of(&image))).await
+}
+
+async fn within_timeout<T>(
+    request: impl Future<Output = Result<T, TierError>>,
+) -> Result<T, String> {
+    match tokio::time::timeout(STORE_TIMEOUT, request).await {
+        Ok(result) => result.map_err(|error| error.to_string()),
         Err(_) => Err("the object store did not respond in time; retry".to_owned()),
     }
 }
@@ -138,6 +146,8 @@ async fn take_over(env: Claimant<'_>, force: bool) -> Result<(), String> {
     if let (None, Err(error)) = (owner.claim, confirmed) {
         return Err(error.to_string());
     }
+    let cluster = cluster_directory(&node.metadata());
+    within_timeout(owner.supersede(&env, &cluster, node.now())).await?;
     let command = env.with_view(|view| OwnershipCommand {
         expected: view.image.ownership().clone(),
         new: view.take_over(&owner, view.image.applied(), rand::random()),

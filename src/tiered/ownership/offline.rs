@@ -1,5 +1,6 @@
 //! The bucket's ownership in `dohle standalone` and `dohle restore`, which work on a stopped node.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,19 +8,27 @@ use arc_swap::ArcSwap;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::disk_identity;
-use crate::store::Store;
+use crate::restore::RestorePlan;
+use crate::store::{Store, blocking};
 use dohle_base::config::BrokerConfig;
-use dohle_base::types::{NodeId, Zxid};
+use dohle_base::disk::storage::RealStorage;
+use dohle_base::types::{NodeId, Offset, TopicId, Zxid};
 use dohle_bucket::Bucket;
+use dohle_controller::records::{ConfigRecord, ConfigResourceType};
 use dohle_controller::tiers::{self, cluster_directory};
-use dohle_controller::{MetadataImage, Record};
+use dohle_controller::{MetadataImage, Record, restore};
+use dohle_log::LogFolder;
+use dohle_protocol::record_batch::BatchHeader;
 use dohle_runtime::wall_clock;
-use dohle_tiering::ownership::claims::{self, ClaimBody, Owner};
+use dohle_tiering::backup::BackupStore as _;
+use dohle_tiering::list::Segment;
+use dohle_tiering::ownership::claims::{ClaimBody, Owner, Successors, topics_of};
 use dohle_tiering::ownership::{Ownership, View};
-use dohle_tiering::{TierError, TierHead, TierKey, succession};
+use dohle_tiering::succession::{self, Newer, StoppedLog};
+use dohle_tiering::{ErrorKind, TierError, TierHead, TierKey};
 
-/// `dohle standalone` skips at least 65,536 epochs.
-const SKIPPED_ZXIDS: u64 = 1 << 48;
+/// `dohle standalone` skips at least 65,536 epochs, and resets the counter within the epoch.
+const SKIPPED_ZXIDS: u64 = (1 << 48) - (1 << 32);
 const CONCURRENT_TIERS: usize = 16;
 /// A node must be recoverable while the store is down.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -31,33 +40,152 @@ fn open(config: &BrokerConfig) -> Result<Store, String> {
     Ok(Store::new(bucket.ok_or(NO_STORE)?, config))
 }
 
-/// Stops the writes and deletes of `cluster`, whose segments the restored cluster `successor` takes over. Both are directories in the bucket.
+/// Stops the writes and deletes of every cluster that uses the tiers of `plan`, which the restored cluster in the directory `successor` takes over.
+/// Returns the era of this takeover.
 pub async fn supersede(
     config: &BrokerConfig,
-    cluster: &str,
+    plan: &RestorePlan,
     successor: &str,
-) -> Result<(), String> {
-    let superseded = claims::supersede(&open(config)?, cluster, successor, wall_clock()).await;
-    superseded.map_err(|error| error.to_string())
+) -> Result<u32, String> {
+    let (store, topics) = (open(config)?, plan.topics.iter());
+    let tiered = topics.filter(|one| one.partitions.iter().any(|plan| plan.tier.is_some()));
+    let owner = Owner::load(
+        &store,
+        &plan.cluster,
+        tiered.map(|one| one.topic.id).collect(),
+    )
+    .await;
+    let owner = owner.map_err(|error| error.to_string())?;
+    let superseded = owner.supersede(&store, successor, wall_clock()).await;
+    superseded.map_err(|error| error.to_string())?;
+    Ok(owner.era.saturating_add(1))
 }
 
-/// The tiers for which the bucket has a newer segment list than the metadata.
-async fn newer_heads(
+/// A partition on the stopped node, which may have no replica of it.
+struct Replica<'a> {
+    store: &'a Store,
+    folder: Option<&'a LogFolder>,
+}
+
+impl StoppedLog for Replica<'_> {
+    async fn last_batch_before(&self, end: Offset) -> Result<Option<BatchHeader>, TierError> {
+        let Some(folder) = self.folder.cloned() else {
+            return Ok(None);
+        };
+        blocking(move || {
+            folder
+                .last_batch_before(&RealStorage, end)
+                .map_err(|error| {
+                    let message = format!("cannot read {}: {error}", folder.path.display());
+                    TierError::new(ErrorKind::Local, message)
+                })
+        })
+        .await
+    }
+
+    async fn remote_batch(
+        &self,
+        directory: &str,
+        segment: Segment,
+        offset: Offset,
+    ) -> Result<Option<BatchHeader>, TierError> {
+        let table = self.store.get_table(directory, &segment).await?;
+        let Some(&chunk) = table.chunks_after(offset).first() else {
+            return Ok(None);
+        };
+        let data = self
+            .store
+            .get_chunk(directory, &segment, &table, chunk)
+            .await?;
+        Ok(succession::batch_at(&data, offset).and_then(|batch| BatchHeader::parse(batch).ok()))
+    }
+}
+
+/// Empty heads for the partitions that have none although their topic has a directory in the bucket. The metadata is older than their tiers.
+async fn unknown_tiers(
     store: &Store,
     image: &MetadataImage,
 ) -> Result<Vec<(TierKey, TierHead)>, TierError> {
-    let mut loads = Vec::new();
-    for (key, head) in image.tiers() {
+    let directories = store.directories(&cluster_directory(image)).await?;
+    let (directories, mut heads) = (BTreeSet::from_iter(directories), Vec::new());
+    for topic in image.topics() {
+        let options = image.configs(ConfigResourceType::Topic, &topic.name);
+        if options
+            .get("cleanup.policy")
+            .is_some_and(|policy| policy.contains("compact"))
+        {
+            continue;
+        }
+        for (index, state) in topic.partitions() {
+            let key = (topic.id, index);
+            let directory = tiers::partition_directory(image, &topic.name, key);
+            let parent = directory.strip_suffix(&format!("{index}/"));
+            if image.tier(key).is_none()
+                && !state.is_mirrored()
+                && parent.is_some_and(|parent| directories.contains(parent))
+            {
+                let head = TierHead {
+                    directory,
+                    revision: 0,
+                    start: Offset::ZERO,
+                    list: None,
+                    is_retired: false,
+                };
+                heads.push((key, head));
+            }
+        }
+    }
+    Ok(heads)
+}
+
+/// The records with which a partition continues from `head`.
+fn continue_from(image: &MetadataImage, key: TierKey, head: &TierHead) -> Vec<Record> {
+    let topic = image
+        .topic_by_id(key.0)
+        .filter(|_| image.tier(key).is_none());
+    // Without this option, the leader would delete the tier.
+    let enable = topic.map(|topic| {
+        Record::Config(ConfigRecord {
+            resource_type: ConfigResourceType::Topic,
+            resource_name: topic.name.to_string(),
+            key: "remote.storage.enable".into(),
+            value: Some("true".into()),
+        })
+    });
+    let records = enable.into_iter().chain([tiers::record(key, Some(head))]);
+    records
+        .chain(restore::skip_tiered_epochs(image, key, head))
+        .collect()
+}
+
+/// The tiers for which the bucket has a newer segment list than the metadata.
+async fn newer_lists(
+    store: &Store,
+    image: &MetadataImage,
+    folders: &[LogFolder],
+) -> Result<Vec<(TierKey, Newer)>, TierError> {
+    let logs = folders.iter().filter(|folder| !folder.is_stray);
+    let logs: BTreeMap<_, _> = logs
+        .filter_map(|folder| {
+            let id = image.topic(&folder.name.topic)?.id;
+            let is_current = [id, TopicId::ZERO].contains(&folder.topic_id);
+            is_current.then_some(((id, folder.name.partition), folder))
+        })
+        .collect();
+    let (unknown, mut loads) = (unknown_tiers(store, image).await?, Vec::new());
+    let known = image.tiers().map(|(key, head)| (key, &**head));
+    for (key, head) in known.chain(unknown.iter().map(|(key, head)| (*key, head))) {
         if !head.is_retired && image.topic_by_id(key.0).is_some() {
+            let folder = logs.get(&key).copied();
             loads.push(async move {
-                let newer = succession::newer_head(store, head).await;
-                newer.map(|newer| newer.map(|head| (key, head)))
+                let newer = succession::newer_head(store, head, &Replica { store, folder }).await;
+                newer.map(|newer| newer.map(|newer| (key, newer)))
             });
         }
     }
     let loads = stream::iter(loads).buffered(CONCURRENT_TIERS);
-    let heads: Vec<_> = loads.try_collect().await?;
-    Ok(heads.into_iter().flatten().collect())
+    let lists: Vec<_> = loads.try_collect().await?;
+    Ok(lists.into_iter().flatten().collect())
 }
 
 /// What `dohle standalone` changes about the bucket.
@@ -66,10 +194,11 @@ pub struct Recovery {
     cluster: String,
     ownership: Ownership,
     /// Set for a takeover.
-    store: Option<Store>,
-    /// That of the previous owner.
-    backup_term: u64,
-    heads: Vec<(TierKey, TierHead)>,
+    takeover: Option<(Store, Owner)>,
+    /// The records of each partition that continues from a newer list.
+    heads: Vec<Vec<Record>>,
+    /// The number of partitions whose logs have other records than the bucket.
+    pub diverged_tiers: usize,
     /// Why the bucket could not be examined.
     pub store_error: Option<String>,
     /// Why the owner may be running.
@@ -81,6 +210,7 @@ impl Recovery {
     pub async fn plan(
         config: &BrokerConfig,
         image: &MetadataImage,
+        folders: &[LogFolder],
         take_over: bool,
     ) -> Result<Option<Self>, String> {
         let uses_bucket = config.services().remote_log_storage_system_enable
@@ -98,13 +228,13 @@ impl Recovery {
                 is_held: true,
                 ..image.ownership().clone()
             },
-            store: None,
-            backup_term: 0,
+            takeover: None,
             heads: Vec::new(),
+            diverged_tiers: 0,
             store_error: None,
             obstacle: None,
         };
-        match recovery.examine(config, image, take_over).await {
+        match recovery.examine(config, image, folders, take_over).await {
             Err(error) if take_over => return Err(format!("--take-over: {error}")),
             result => recovery.store_error = result.err(),
         }
@@ -115,10 +245,11 @@ impl Recovery {
         &mut self,
         config: &BrokerConfig,
         image: &MetadataImage,
+        folders: &[LogFolder],
         take_over: bool,
     ) -> Result<(), String> {
         let store = open(config)?;
-        let loaded = Owner::load(&store, &self.cluster);
+        let loaded = Owner::load(&store, &self.cluster, topics_of(image));
         let loaded = tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, loaded).await;
         let loaded = loaded.map_err(|_| "the object store did not respond in time")?;
         let owner = loaded.map_err(|error| error.to_string())?;
@@ -127,10 +258,15 @@ impl Recovery {
             let confirmed = crate::location::confirm(image, &store).await;
             confirmed.map_err(|error| error.to_string())?;
         }
-        // Otherwise, the leaders compare their logs with the bucket after the takeover.
+        // Otherwise, other replicas may have reused offsets, and the leaders compare their logs with the bucket after the takeover.
         if !image.ownership().has_run_read_only {
-            let heads = newer_heads(&store, image).await;
-            self.heads = heads.map_err(|error| error.to_string())?;
+            let lists = newer_lists(&store, image, folders).await;
+            for (key, newer) in lists.map_err(|error| error.to_string())? {
+                match newer {
+                    Newer::Continues(head) => self.heads.push(continue_from(image, key, &head)),
+                    Newer::Diverges => self.diverged_tiers += 1,
+                }
+            }
         }
         if take_over {
             let view = View {
@@ -140,9 +276,8 @@ impl Recovery {
                 interval_ms: config.services().remote_log_owner_heartbeat_interval_ms,
             };
             let zxid = Zxid(image.applied().0.saturating_add(SKIPPED_ZXIDS));
-            self.backup_term = owner.backup_term;
             self.ownership = view.take_over(&owner, zxid, rand::random());
-            self.store = Some(store);
+            self.takeover = Some((store, owner));
         }
         Ok(())
     }
@@ -154,21 +289,29 @@ impl Recovery {
 
     /// To be appended to the metadata.
     pub fn records(&self) -> Vec<Record> {
-        let heads = self.heads.iter();
-        let heads = heads.map(|(key, head)| tiers::record(*key, Some(head)));
+        let heads = self.heads.iter().flatten().cloned();
         [self.ownership.record()].into_iter().chain(heads).collect()
+    }
+
+    /// In a takeover, stops the restored clusters that use the same tiers. It must precede `records`, with which the brokers claim the bucket themselves.
+    pub async fn supersede_successors(&self) -> Result<(), String> {
+        let Some((store, owner)) = &self.takeover else {
+            return Ok(());
+        };
+        let superseded = owner.supersede(store, &self.cluster, wall_clock()).await;
+        superseded.map_err(|error| error.to_string())
     }
 
     /// Writes the claim of a takeover, once `records` are durable.
     pub async fn claim(&self) -> Result<(), String> {
-        let Some((store, claim)) = self.store.as_ref().zip(self.ownership.claim) else {
+        let Some(((store, owner), claim)) = self.takeover.as_ref().zip(self.ownership.claim) else {
             return Ok(());
         };
         let body = ClaimBody {
             time: wall_clock(),
             interval_ms: self.ownership.interval_ms,
-            successor: None,
-            backup_term: self.backup_term,
+            successors: Successors::new(),
+            backup_term: owner.backup_term,
         };
         let stored = body.store(store, &self.cluster, claim).await;
         stored.map_err(|error| error.to_string())

@@ -254,6 +254,11 @@ impl PartitionPlan {
         tiered.max(saved).unwrap_or(LeaderEpoch::UNKNOWN)
     }
 
+    /// Puts the restored revision above those of earlier takeovers, which leave no object in an empty tier. `era` counts them.
+    pub fn skip_takeovers(&mut self, era: u32) {
+        self.revision += u64::from(era) * SKIPPED_REVISIONS;
+    }
+
     /// Stores the list of the restored tier in `directory`, and returns its head. `segments` are in that directory: the copies of `remote`, or of its
     /// newest part if the rest has expired.
     pub async fn store_list(

@@ -66,6 +66,7 @@ pub struct Broker {
     pub segment_records: i64,
     pub padding_bytes: usize,
     pub applied: u64,
+    pub first_term: u64,
     pub reign: i32,
     pub now: i64,
 }
@@ -85,6 +86,7 @@ impl Default for Broker {
             segment_records: 10,
             padding_bytes: 0,
             applied: 1,
+            first_term: 0,
             reign: 0,
             now: 0,
         }
@@ -149,6 +151,7 @@ impl Broker {
         });
         Round {
             applied: self.applied,
+            first_term: self.first_term,
             now: TimestampMs(self.now),
             handover_ms: 10,
             covered: covered.map(|key| key.0).collect(),

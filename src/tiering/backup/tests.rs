@@ -228,6 +228,50 @@ fn a_replaced_or_emptied_broker_does_not_destroy_the_backup() {
 }
 
 #[test]
+fn a_new_owner_replaces_the_backup_of_another_history() {
+    for (successor, end) in [(1, 0), (1, 3), (1, 15), (2, 0), (2, 3)] {
+        let mut former = Broker::default();
+        former.grow(15, &mut writer(1)).unwrap();
+        // The records differ, but the segments have the same shapes.
+        let mut new = Broker {
+            applied: 9,
+            first_term: 9,
+            padding_bytes: 1,
+            ..former.clone()
+        };
+        new.grow(end, &mut writer(successor)).unwrap();
+        assert_eq!(new.restored(0), offsets(end));
+        if successor != 1 {
+            let (mut idle, mut retiring) = (new.clone(), writer(1));
+            idle.logs.clear();
+            assert!((0..2).any(|_| {
+                idle.now += 10;
+                ready(retiring.retire(&idle, &idle.round())).unwrap()
+            }));
+        }
+        if end > 1 {
+            let error = new.grow(1, &mut writer(3)).unwrap_err();
+            assert_eq!(error.kind, ErrorKind::NewerObjects, "its own is protected");
+        }
+    }
+}
+
+#[test]
+fn an_idle_broker_saves_again_when_it_takes_the_bucket_back() {
+    let (mut broker, mut running) = (Broker::default(), writer(1));
+    broker.grow(5, &mut running).unwrap();
+    let mut other = Broker {
+        applied: 9,
+        first_term: 9,
+        ..broker.clone()
+    };
+    other.grow(15, &mut writer(1)).unwrap();
+    (broker.applied, broker.first_term) = (20, 20);
+    broker.save(&mut running).unwrap();
+    assert_eq!(broker.restored(0), offsets(5));
+}
+
+#[test]
 fn a_former_leader_keeps_its_backup_until_it_is_superseded() {
     let (mut old, mut old_writer) = (Broker::default(), writer(1));
     old.grow(15, &mut old_writer).unwrap();
@@ -603,5 +647,27 @@ fn the_metadata_has_no_secrets_and_a_stale_broker_cannot_replace_it() {
     assert_eq!(broker.keys("").len(), 2);
     for object in broker.objects.borrow().values() {
         assert!(!String::from_utf8_lossy(object).contains("swordfish"));
+    }
+}
+
+#[test]
+fn the_state_of_all_groups_is_covered() {
+    use dohle_base::config::{self, ConfigOverrides};
+    use dohle_base::internal_topics::{CONSUMER_OFFSETS, find};
+    let broker = config::load(None, &[]).unwrap();
+    for (name, is_covered) in [
+        (CONSUMER_OFFSETS, true),
+        (SHARE_GROUP_STATE, true),
+        (TRANSACTION_STATE, false),
+    ] {
+        let mut overrides = ConfigOverrides::new();
+        for (key, value) in (find(name).unwrap().layout)(&broker).configs {
+            overrides.insert(key, value.into());
+        }
+        assert_eq!(
+            covers(name, &config::topic::resolve(&broker, &overrides)),
+            is_covered,
+            "{name}"
+        );
     }
 }

@@ -4,6 +4,8 @@
 //! deletes anything. So either a replaced writer sees the claim and stops, or its successor sees that index and needs none of the deleted packs.
 //!
 //! The manifest of a partition that the broker no longer leads stays in the index until another broker has a newer and complete one.
+//!
+//! A manifest from before a takeover of the bucket is *inherited*. It may describe another history, so any later one replaces it and reuses none of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,11 +53,19 @@ pub struct Leadership {
 pub struct Round {
     /// The zxid of the metadata from which `covered` and `led` are taken.
     pub applied: u64,
+    /// The backup term of the last takeover, or 0.
+    pub first_term: u64,
     pub now: TimestampMs,
     /// How long the pieces of a partition are kept after its leadership has moved, in case it returns.
     pub handover_ms: i64,
     pub covered: BTreeSet<TopicId>,
     pub led: BTreeMap<TierKey, Leadership>,
+}
+
+impl Round {
+    fn inherits(&self, manifest: &Manifest) -> bool {
+        manifest.generation.term < self.first_term
+    }
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +82,7 @@ struct Term {
     reign: LeaderEpoch,
     /// The end of the predecessor's backup.
     floor: Offset,
+    has_inherited: bool,
     /// The number of stored indexes with a manifest of this term.
     indexes: usize,
     has_format_1: bool,
@@ -129,6 +140,11 @@ impl Writer {
 
     /// Brings the backup up to `round`. Sends no request if nothing has changed since the last round.
     pub async fn run(&mut self, source: &impl Source, round: &Round) -> Result<Outcome, TierError> {
+        if self.generation.term < round.first_term {
+            // Another owner may have written since the last round.
+            self.stored = None;
+            self.terms.clear();
+        }
         let mut stored = match self.stored.take() {
             Some(stored) => stored,
             None => self.open(source, round.applied).await?,
@@ -292,7 +308,9 @@ impl Writer {
         let led = &round.led;
         self.terms
             .retain(|key, term| led.get(key).is_some_and(|led| led.reign == term.reign));
-        index.drafts.retain(|key, _| led.contains_key(key));
+        index
+            .drafts
+            .retain(|key, draft| led.contains_key(key) && !round.inherits(draft));
         self.released
             .retain(|key, _| index.manifests.contains_key(key) && !led.contains_key(key));
         let mut keys: Vec<TierKey> = views(round).map(|(key, _)| key).collect();
@@ -311,23 +329,27 @@ impl Writer {
                 lookups.push(catalog.find(store, *key));
             }
             for (key, found) in keys.iter().zip(join_all(lookups).await) {
-                let newest = found?.manifest.map(|one| (one.generation, one.bounds.end));
+                let newest = found?.manifest;
+                let current = newest.as_ref().filter(|newest| !round.inherits(newest));
                 let Some(led) = led.get(key) else {
-                    let own = index.manifests.get(key).zip(newest);
-                    if own.is_some_and(|(own, (generation, end))| {
-                        generation > own.generation && end >= own.bounds.end
+                    let own = index.manifests.get(key).zip(newest.as_ref());
+                    if own.is_some_and(|(own, newest)| {
+                        let is_complete = newest.bounds.end >= own.bounds.end
+                            || round.inherits(own) && current.is_some();
+                        newest.generation > own.generation && is_complete
                     }) {
                         index.manifests.remove(key);
                     }
                     continue;
                 };
-                if newest.is_some_and(|(generation, _)| generation.term > round.applied) {
+                if current.is_some_and(|current| current.generation.term > round.applied) {
                     outcome.failures.insert(*key, newer_writer("the partition"));
                     continue;
                 }
                 let term = Term {
                     reign: led.reign,
-                    floor: newest.map_or(Offset::ZERO, |(_, end)| end),
+                    floor: current.map_or(Offset::ZERO, |current| current.bounds.end),
+                    has_inherited: newest.is_some() && current.is_none(),
                     indexes: 0,
                     has_format_1: catalog.has_format_1(*key),
                 };
@@ -349,7 +371,13 @@ impl Writer {
             let Some(term) = self.terms.get(&key) else {
                 continue;
             };
-            let last = index.manifests.get(&key);
+            if view.log_end() == Offset::ZERO && !term.has_inherited {
+                continue;
+            }
+            let last = index
+                .manifests
+                .get(&key)
+                .filter(|last| !round.inherits(last));
             let end = last.map_or(term.floor, |last| last.bounds.end.max(term.floor));
             if let Err(error) = check_progress(end, view) {
                 outcome.failures.insert(key, error);
@@ -483,13 +511,13 @@ impl Writer {
     }
 }
 
-/// The partitions that are ready, and have ever had a record.
+/// The partitions that are ready, and have ever had a record or may have an inherited manifest.
 fn views(round: &Round) -> impl Iterator<Item = (TierKey, &BackupView)> {
     let ready = round
         .led
         .iter()
         .filter_map(|(key, led)| Some((*key, led.view.as_ref()?)));
-    ready.filter(|(_, view)| view.log_end() > Offset::ZERO)
+    ready.filter(|(_, view)| view.log_end() > Offset::ZERO || round.first_term > 0)
 }
 
 /// Drops the manifests of deleted topics, unless their writer had newer metadata. Their packs become due for rewriting. Returns whether there were any.

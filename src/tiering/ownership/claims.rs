@@ -1,18 +1,34 @@
 //! The claims in the bucket: `CLUSTER/owner/ERA-TERM-TOKEN-SEQUENCE.claim`.
 //!
 //! The name is the claim, and names sort like claims, so a request that completes late cannot hide a newer one. The content is only for operators'
-//! commands, which must know whether the owner is running.
+//! commands, which must know whether the owner is running, and which other clusters use its tiers.
+//!
+//! A restored cluster has its own directory and watches only that one. A takeover therefore writes a claim to the directory of every cluster that has
+//! one of its topics. That claim names the new owner as the *successor*, so the next takeover finds it from any of these directories.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 
 use super::{Claim, QUIET_INTERVALS};
 use crate::backup::heartbeat::Heartbeat;
 use crate::objects::{Objects, list_after};
-use crate::{TierError, sealed};
-use dohle_base::types::TimestampMs;
+use crate::{ErrorKind, TierError, backup, sealed};
+use dohle_base::types::{TimestampMs, TopicId};
+use dohle_controller::MetadataImage;
 
-/// The longest chain of restored clusters that is followed.
-const MAX_SUCCESSORS: usize = 16;
+/// The most clusters that one takeover supersedes.
+const MAX_CLUSTERS: usize = 1_000;
+
+pub type Topics = BTreeSet<TopicId>;
+/// The directories of the clusters that have taken tiers over, each with their topics.
+pub type Successors = BTreeMap<String, Topics>;
+
+/// The topics whose tiers a cluster may change, including deleted ones that are not purged yet.
+pub fn topics_of(image: &MetadataImage) -> Topics {
+    let tiered = image.tiers().map(|((topic, _), _)| topic);
+    image.topics().map(|topic| topic.id).chain(tiered).collect()
+}
 
 fn directory(cluster: &str) -> String {
     format!("{cluster}owner/")
@@ -90,9 +106,8 @@ pub struct ClaimBody {
     pub time: TimestampMs,
     #[n(1)]
     pub interval_ms: i64,
-    /// The directory of the cluster that `dohle restore --take-over` has given the segments to.
     #[n(2)]
-    pub successor: Option<String>,
+    pub successors: Successors,
     #[n(3)]
     pub backup_term: u64,
 }
@@ -111,43 +126,119 @@ impl ClaimBody {
 /// What the bucket shows of the cluster that owns a directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Owner {
+    /// The newest claim in the directory itself.
     pub claim: Option<Claim>,
+    /// The highest era of the directory and its successors.
+    pub era: u32,
     /// The longest heartbeat interval that was found.
     pub interval_ms: i64,
     pub backup_term: u64,
     pub last_heartbeat: Option<TimestampMs>,
     /// The owner counts as running until this time.
     pub expiry: Option<TimestampMs>,
+    topics: Topics,
+    /// The directory and its successors in the order of their discovery, each with its own successors.
+    clusters: Vec<(String, Successors)>,
 }
 
 impl Owner {
-    /// Follows the successors of `cluster`, since they use its segments.
-    pub async fn load(store: &impl Objects, cluster: &str) -> Result<Self, TierError> {
-        let (mut owner, mut next) = (Self::default(), Some(cluster.to_owned()));
-        for _ in 0..MAX_SUCCESSORS {
-            let Some(cluster) = next.take() else { break };
-            let claim = Listing::default().refresh(store, &cluster).await?;
-            owner.claim = owner.claim.or(claim);
-            let body = match claim {
-                Some(claim) => load_body(store, &key(&cluster, claim)).await?,
-                None => None,
-            };
-            if let Some(body) = body {
-                let lifetime_ms = body.interval_ms.saturating_mul(QUIET_INTERVALS);
-                let expiry = TimestampMs(body.time.0.saturating_add(lifetime_ms));
-                owner.interval_ms = owner.interval_ms.max(body.interval_ms);
-                owner.observe(body.time, expiry);
-                owner.backup_term = owner.backup_term.max(body.backup_term);
-                next = body.successor;
-            }
+    /// Follows the successors of `cluster` that have any of `topics`.
+    pub async fn load(
+        store: &impl Objects,
+        cluster: &str,
+        topics: Topics,
+    ) -> Result<Self, TierError> {
+        let mut owner = Self {
             // The previous release writes no claims.
-            if let Some(heartbeat) = Heartbeat::load(store, &cluster).await?
-                && Some(heartbeat.time) > owner.expiry
-            {
-                owner.observe(heartbeat.time, heartbeat.expiry());
+            backup_term: backup::newest_term(store, cluster).await?,
+            topics,
+            ..Self::default()
+        };
+        let mut pending = vec![cluster.to_owned()];
+        while let Some(next) = pending.pop() {
+            if owner.clusters.iter().any(|(seen, _)| *seen == next) {
+                continue;
             }
+            if owner.clusters.len() >= MAX_CLUSTERS {
+                let message = format!(
+                    "more than {MAX_CLUSTERS} clusters have taken over tiers of {cluster}; delete the `owner/` directories of those that no longer exist"
+                );
+                return Err(TierError::new(ErrorKind::Store, message));
+            }
+            let successors = owner.examine(store, &next).await?;
+            let sharing = successors
+                .iter()
+                .filter(|(_, topics)| !topics.is_disjoint(&owner.topics));
+            pending.extend(sharing.map(|(directory, _)| directory.clone()));
+            owner.clusters.push((next, successors));
         }
         Ok(owner)
+    }
+
+    async fn examine(
+        &mut self,
+        store: &impl Objects,
+        cluster: &str,
+    ) -> Result<Successors, TierError> {
+        let (mut successors, mut body) = (Successors::new(), None);
+        if let Some(claim) = Listing::default().refresh(store, cluster).await? {
+            self.era = self.era.max(claim.era);
+            if self.clusters.is_empty() {
+                self.claim = Some(claim);
+            }
+            body = load_body(store, &key(cluster, claim)).await?;
+        }
+        if let Some(body) = body {
+            let lifetime_ms = body.interval_ms.saturating_mul(QUIET_INTERVALS);
+            let expiry = TimestampMs(body.time.0.saturating_add(lifetime_ms));
+            self.interval_ms = self.interval_ms.max(body.interval_ms);
+            self.observe(body.time, expiry);
+            self.backup_term = self.backup_term.max(body.backup_term);
+            successors = body.successors;
+        }
+        // The previous release writes only this heartbeat.
+        if let Some(heartbeat) = Heartbeat::load(store, cluster).await?
+            && Some(heartbeat.time) > self.expiry
+        {
+            self.observe(heartbeat.time, heartbeat.expiry());
+        }
+        Ok(successors)
+    }
+
+    /// Makes all of the loaded clusters and their copies read-only, except for `successor`, which gets the topics. It must precede the successor's
+    /// own claim. A directory is written after its successors, so that an interruption hides none of them.
+    pub async fn supersede(
+        &self,
+        store: &impl Objects,
+        successor: &str,
+        now: TimestampMs,
+    ) -> Result<(), TierError> {
+        let claim = Claim {
+            era: self.era.saturating_add(1),
+            ..Claim::default()
+        };
+        for (cluster, earlier) in self.clusters.iter().rev() {
+            if cluster == successor {
+                continue;
+            }
+            let mut successors = earlier.clone();
+            successors.retain(|_, topics| {
+                topics.retain(|topic| !self.topics.contains(topic));
+                !topics.is_empty()
+            });
+            successors
+                .entry(successor.to_owned())
+                .or_default()
+                .extend(&self.topics);
+            let body = ClaimBody {
+                time: now,
+                interval_ms: self.interval_ms,
+                successors,
+                backup_term: self.backup_term,
+            };
+            body.store(store, cluster, claim).await?;
+        }
+        Ok(())
     }
 
     fn observe(&mut self, time: TimestampMs, expiry: TimestampMs) {
@@ -180,23 +271,86 @@ async fn load_body(store: &impl Objects, key: &str) -> Result<Option<ClaimBody>,
     }
 }
 
-/// Makes `cluster` and all of its copies read-only, because the cluster in the directory `successor` gets its segments.
-pub async fn supersede(
-    store: &impl Objects,
-    cluster: &str,
-    successor: &str,
-    now: TimestampMs,
-) -> Result<(), TierError> {
-    let owner = Owner::load(store, cluster).await?;
-    let claim = Claim {
-        era: owner.claim.map_or(0, |claim| claim.era).saturating_add(1),
-        ..Claim::default()
-    };
-    let body = ClaimBody {
-        time: now,
-        interval_ms: owner.interval_ms,
-        successor: Some(successor.to_owned()),
-        backup_term: owner.backup_term,
-    };
-    body.store(store, cluster, claim).await
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{TestStore, run};
+
+    fn load(store: &TestStore, cluster: &str, topics: &[u128]) -> Owner {
+        let topics = topics.iter().map(|id| TopicId(uuid::Uuid::from_u128(*id)));
+        run(Owner::load(store, cluster, topics.collect())).unwrap()
+    }
+
+    fn restore(store: &TestStore, from: &str, to: &str, topics: &[u128]) {
+        run(load(store, from, topics).supersede(store, to, TimestampMs(1))).unwrap();
+    }
+
+    fn take_back(store: &TestStore, cluster: &str, topics: &[u128]) {
+        let owner = load(store, cluster, topics);
+        run(owner.supersede(store, cluster, TimestampMs(1))).unwrap();
+        let claim = Claim {
+            era: owner.era + 1,
+            token: 7,
+            ..Claim::default()
+        };
+        let body = ClaimBody {
+            time: TimestampMs(1),
+            interval_ms: 1,
+            successors: Successors::new(),
+            backup_term: 0,
+        };
+        run(body.store(store, cluster, claim)).unwrap();
+    }
+
+    /// The clusters without a claim of another cluster.
+    fn writers(store: &TestStore) -> Vec<&'static str> {
+        let may_write = |cluster: &&str| {
+            load(store, cluster, &[])
+                .claim
+                .is_none_or(|claim| claim.token == 7)
+        };
+        ["a/", "r1/", "r2/"].into_iter().filter(may_write).collect()
+    }
+
+    #[test]
+    fn only_the_last_takeover_of_a_topic_may_write() {
+        let store = TestStore::new();
+        restore(&store, "a/", "r1/", &[1]);
+        for _resumed in [false, true] {
+            restore(&store, "a/", "r2/", &[1]);
+            assert_eq!(writers(&store), ["r2/"]);
+        }
+        for cluster in ["r1/", "a/", "r2/", "a/", "r1/"] {
+            take_back(&store, cluster, &[1]);
+            assert_eq!(writers(&store), [cluster]);
+        }
+    }
+
+    #[test]
+    fn takeovers_of_different_topics_coexist_until_the_original_returns() {
+        let store = TestStore::new();
+        restore(&store, "a/", "r1/", &[1]);
+        restore(&store, "a/", "r2/", &[2]);
+        assert_eq!(writers(&store), ["r1/", "r2/"]);
+        take_back(&store, "a/", &[1, 2]);
+        assert_eq!(writers(&store), ["a/"]);
+    }
+
+    #[test]
+    fn the_backup_shows_the_term_of_an_owner_without_claims() {
+        let store = TestStore::new();
+        for (key, term) in [
+            (
+                "a/backup/metadata/0000000000000010-0000000000000001.metadata",
+                16,
+            ),
+            (
+                "a/backup/v2-indexes/3.0000000000000020-0000000000000001.index",
+                32,
+            ),
+        ] {
+            run(store.put(key, bytes::Bytes::new())).unwrap();
+            assert_eq!(load(&store, "a/", &[]).backup_term, term);
+        }
+    }
 }

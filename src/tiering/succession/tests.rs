@@ -1,6 +1,53 @@
 use super::*;
 use crate::sweep::sweep;
 use crate::testing::{DIRECTORY, TestStore, run, segment};
+use dohle_base::types::{LeaderEpoch, TimestampMs};
+use dohle_protocol::batch_builder::BatchBuilder;
+use dohle_protocol::compression::Compression;
+
+/// One batch per offset. The remote ones have the epoch 0 and the value "original".
+struct Log {
+    end: i64,
+    epoch: i32,
+    value: &'static [u8],
+}
+
+const UNCHANGED: Log = Log {
+    end: 20,
+    epoch: 0,
+    value: b"original",
+};
+
+impl Log {
+    fn header(&self, offset: Offset) -> BatchHeader {
+        let mut builder =
+            BatchBuilder::new(offset, Compression::None).leader_epoch(LeaderEpoch(self.epoch));
+        builder.append(TimestampMs(1), None, Some(self.value), &[]);
+        BatchHeader::parse(&builder.build()).unwrap()
+    }
+}
+
+impl StoppedLog for Log {
+    async fn last_batch_before(&self, end: Offset) -> Result<Option<BatchHeader>, TierError> {
+        Ok(Some(self.header(end.min(Offset(self.end)).plus(-1))))
+    }
+
+    async fn remote_batch(
+        &self,
+        _: &str,
+        _: Segment,
+        offset: Offset,
+    ) -> Result<Option<BatchHeader>, TierError> {
+        Ok(Some(UNCHANGED.header(offset)))
+    }
+}
+
+fn adopted(store: &TestStore, head: &TierHead, log: &Log) -> Option<TierHead> {
+    match run(newer_head(store, head, log)).unwrap().unwrap() {
+        Newer::Continues(head) => Some(head),
+        Newer::Diverges => None,
+    }
+}
 
 /// The metadata has the segments 0 and 1. The bucket's only list also has the segments 2 and 3, and starts at `start`.
 fn restored(start: i64) -> (TestStore, TierHead) {
@@ -28,9 +75,9 @@ fn a_reader_whose_list_is_gone_uses_a_newer_one() {
     let (store, old) = restored(10);
     let root = run(load_root_or_newer(&store, &old, old.list.unwrap().id)).unwrap();
     assert_eq!(root.first(), Some(&segment(1, 0)));
-    let head = run(newer_head(&store, &old)).unwrap().unwrap();
+    let head = adopted(&store, &old, &UNCHANGED).unwrap();
     assert_eq!((head.start, head.end()), (Offset(10), Offset(40)));
-    assert_eq!(run(newer_head(&store, &head)), Ok(None));
+    assert_eq!(run(newer_head(&store, &head, &UNCHANGED)), Ok(None));
 }
 
 #[test]
@@ -43,7 +90,7 @@ fn a_list_that_was_never_published_is_skipped() {
     let mut edit = ListEdit::new(&later, Root::default(), 7);
     edit.append(segment(9, 2));
     run(edit.store(&store)).unwrap();
-    let head = run(newer_head(&store, &old)).unwrap().unwrap();
+    let head = adopted(&store, &old, &UNCHANGED).unwrap();
     assert_eq!(head.end(), Offset(40));
 }
 
@@ -80,4 +127,35 @@ fn a_tier_without_any_list_is_not_replaced_by_an_empty_one() {
     store.objects.take();
     let error = run(succeed(&store, &old, 1)).unwrap_err();
     assert_eq!((error.kind, store.keys()), (ErrorKind::Missing, vec![]));
+}
+
+#[test]
+fn a_stopped_node_adopts_no_list_that_would_replace_its_records() {
+    let (same, other): (&[u8], &[u8]) = (b"original", b"restored");
+    for (start, end, epoch, value, adopts) in [
+        (0, 25, 0, same, true),
+        (0, 45, 0, same, true),
+        (0, 25, 0, other, false),
+        (0, 45, 65_536, other, false),
+        (30, 25, 0, same, true),
+        (30, 25, 65_536, other, false),
+    ] {
+        let (store, root) = TestStore::with_list(4);
+        let mut edit = store.edit(root);
+        run(edit.trim(&store, Offset(start))).unwrap();
+        store.publish(edit);
+        let old = TestStore::with_list(2).0.head();
+        let head = adopted(&store, &old, &Log { end, epoch, value });
+        assert_eq!(head.is_some(), adopts, "{start} {end} {epoch}");
+    }
+}
+
+#[test]
+fn a_head_that_began_at_the_local_start_keeps_the_earlier_segments() {
+    let (store, mut old) = restored(0);
+    (old.revision, old.start, old.list) = (0, Offset(40), None);
+    store.log_end.set(Offset(40));
+    let (succession, head) = take_over(&store, &old);
+    assert_eq!((head.start, head.end()), (Offset(0), Offset(40)));
+    assert_eq!(succession.stored.root.first(), Some(&segment(0, 0)));
 }

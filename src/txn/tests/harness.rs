@@ -158,6 +158,11 @@ impl World {
         self.producer_ids = 5 << 40;
     }
 
+    /// Later producer ids follow the skip of a restore.
+    pub(super) fn restore(&mut self) {
+        self.producer_ids += 1 << 32;
+    }
+
     pub(super) fn fresh_id(&mut self) -> Option<ProducerId> {
         self.producer_ids += 1;
         Some(ProducerId(self.producer_ids))

@@ -499,3 +499,14 @@ fn the_end_of_a_transaction_replaces_a_producer_id_from_before_a_link() {
     let next = world.add(new, &["t"], 2);
     assert!(world.ask(next).is_ok());
 }
+
+#[test]
+fn a_producer_id_from_before_a_restore_is_replaced_once() {
+    let mut world = World::new();
+    let old = world.init_as(None).unwrap();
+    world.restore();
+    let new = world.init_as(None).unwrap();
+    assert!(new.0 != old.0 && new.1 == 0, "{new:?}");
+    assert_eq!(world.init_as(Some((old.0, old.1 + 1))), Err(FENCED));
+    assert_eq!(world.init_as(None), Ok((new.0, 1)));
+}

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
+use serde_json::json;
 
 use super::fixture::{
     EARLIEST, EARLIEST_LOCAL, LATEST, Topic, is_stored_at, metric, new_producer, wait_for,
@@ -13,6 +14,7 @@ use super::fixture::{
 use crate::broker::Broker;
 use crate::object_stores::Store;
 use crate::scenarios::restore::wait_for_backup;
+use crate::spoken::{number, settled};
 
 fn unstarted(store: &Store) -> Result<Broker> {
     let mut broker = with_options(store, Broker::unstarted)?;
@@ -172,7 +174,7 @@ pub fn forced_takeover() -> Result<()> {
     for one in [&stale, &topic] {
         one.wait_for_offset(LATEST, 6)?;
     }
-    stale.write_at(6..12, &serde_json::json!("now-60000"))?;
+    stale.write_at(6..12, &json!("now-60000"))?;
     stale.wait_for_offset(EARLIEST_LOCAL, 10)?;
     topic.write(6..8)?;
     let omitted = stale.segment_key(&store, 8)?;
@@ -189,5 +191,65 @@ pub fn forced_takeover() -> Result<()> {
     wait_for_backup(&copy)?;
     let status = copy.command(&["bucket", "status", "--json"])?;
     ensure!(status.contains(r#""state":"owner""#), "{status}");
+    Ok(())
+}
+
+/// The copy has acknowledged records without ever seeing the bucket, so its metadata does not show that it has run.
+pub fn diverged_snapshot() -> Result<()> {
+    let store = Store::folder()?;
+    let (mut original, mut copy, stale) = original_and_copy(&store)?;
+    original.launch()?;
+    stale.wait_for_offset(LATEST, 6)?;
+    stale.write_at(6..12, &json!("now-60000"))?;
+    stale.wait_for_offset(EARLIEST_LOCAL, 10)?;
+    original.end(Signal::KILL)?;
+
+    let mut offline = Broker::unstarted(&[])?;
+    std::fs::rename(copy.data_dir(), offline.data_dir())?;
+    offline.command(&["standalone", "--yes"])?;
+    offline.launch()?;
+    let topic = stale.via(offline.address.clone());
+    topic.wait_for_offset(LATEST, 6)?;
+    topic.write(6..14)?;
+    offline.end(Signal::TERM)?;
+    std::fs::rename(offline.data_dir(), copy.data_dir())?;
+
+    let report = copy.command(&["standalone", "--yes", "--take-over", "--force"])?;
+    ensure!(report.contains("than in the bucket: 1"), "{report}");
+    copy.launch()?;
+    let topic = stale.via(copy.address.clone());
+    topic.wait_for_offset(EARLIEST_LOCAL, 12)?;
+    topic.read(0..14)
+}
+
+/// The producer id and epoch of a new instance of a transactional application.
+fn init_transactions(at: &str) -> Result<(i64, i64)> {
+    settled(
+        at,
+        "FindCoordinator",
+        3,
+        &json!({"key": "app", "key_type": 1}),
+    )?;
+    let request = json!({"transactional_id": "app", "transaction_timeout_ms": 60_000});
+    let response = settled(at, "InitProducerId", 2, &request)?;
+    Ok((
+        number(&response["producer_id"]),
+        number(&response["producer_epoch"]),
+    ))
+}
+
+/// A tier or a running producer may know the epochs that the original has issued since the copy.
+pub fn producer_epochs() -> Result<()> {
+    let mut broker = Broker::unstarted(&["transaction.state.log.num.partitions=1"])?;
+    broker.launch()?;
+    let (old, _) = init_transactions(&broker.address)?;
+    broker.end(Signal::TERM)?;
+    broker.command(&["standalone", "--yes"])?;
+    broker.launch()?;
+    let (new, epoch) = init_transactions(&broker.address)?;
+    ensure!(
+        new != old && epoch == 0,
+        "{old} became {new}, epoch {epoch}"
+    );
     Ok(())
 }

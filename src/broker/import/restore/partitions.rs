@@ -241,8 +241,9 @@ impl Workers<'_> {
         &self,
         partitions: &[Partition<'_>],
         image: &MetadataImage,
-        take_over: bool,
+        takeover_era: Option<u32>,
     ) -> Result<()> {
+        let take_over = takeover_era.is_some();
         let is_done = |one: &Partition<'_>| {
             self.file
                 .lock()
@@ -263,8 +264,9 @@ impl Workers<'_> {
         self.archive
             .status
             .begin(Phase::Tiers, remaining.len(), copied.sum());
-        self.in_parallel(remaining, |partition, plan: PartitionPlan| {
+        self.in_parallel(remaining, |partition, mut plan: PartitionPlan| {
             let (original, key) = (partition.original, partition.original.key());
+            plan.skip_takeovers(takeover_era.unwrap_or(0));
             let taken = plan.tier.clone().filter(|_| take_over);
             let directory = taken.unwrap_or_else(|| tiers::partition_directory(image, &original.topic.name, key));
             let copies = RecordedCopies { workers: self, key };

@@ -10,8 +10,8 @@ use crate::directory::checkpoint::{
 };
 use crate::directory::journal_replay;
 use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST, read_manifest};
-use dohle_base::disk::storage::{File, OpenMode, read_exact_at, write_atomically};
-use dohle_base::types::{LeaderEpoch, TopicId, TopicPartition};
+use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at, write_atomically};
+use dohle_base::types::{LeaderEpoch, Offset, TopicId, TopicPartition};
 use dohle_protocol::record::Records;
 use dohle_protocol::record_batch::{BatchHeader, Batches, HEADER_BYTES, ensure_crc};
 
@@ -40,6 +40,31 @@ fn header_at(file: &dyn File, position: u64) -> Option<BatchHeader> {
     let mut bytes = [0; HEADER_BYTES];
     read_exact_at(file, &mut bytes, position).ok()?;
     BatchHeader::parse(&bytes).ok()
+}
+
+impl LogFolder {
+    /// The last batch that starts before `end`. Reads the batch headers of one segment.
+    #[doc(hidden)]
+    pub fn last_batch_before(
+        &self,
+        storage: &dyn Storage,
+        end: Offset,
+    ) -> io::Result<Option<BatchHeader>> {
+        for segment in self.segments.iter().rev() {
+            let file = storage.open(segment, OpenMode::Read)?;
+            let (mut position, mut last) = (0, None);
+            while let Some(header) =
+                header_at(&*file, position).filter(|header| header.base_offset < end)
+            {
+                position += header.size_in_bytes().max(HEADER_BYTES) as u64;
+                last = Some(header);
+            }
+            if last.is_some() {
+                return Ok(last);
+            }
+        }
+        Ok(None)
+    }
 }
 
 impl ReplicaStore {

@@ -357,8 +357,14 @@ impl LedShare {
 
     async fn load(&self, node: &Arc<Node>) -> Result<(SharePartition, i32, i64), Refused> {
         let leader_epoch = self.reign.0;
-        let read = node.share_state(&self.key, Asked::Read { leader_epoch });
-        let Answer::State(state) = read.await? else {
+        let read = || node.share_state(&self.key, Asked::Read { leader_epoch });
+        let mut answer = read().await;
+        let is_missing =
+            matches!(&answer, Err(refused) if refused.error == ErrorCode::InvalidRequest);
+        if is_missing && node.replace_lost_share_state(&self.key).await {
+            answer = read().await;
+        }
+        let Answer::State(state) = answer? else {
             return Err(ErrorCode::UnknownServerError.into());
         };
         let loaded = match state.start_offset {
