@@ -21,6 +21,7 @@ After the takeover:
   * records that the previous owner uploaded after this copy was made are added to each partition. If clients have already written to
     the partition here, none of those records are added, and they cannot be read
   * to keep such records, or topics that this cluster does not have, first run `dohle restore --topic` on a separate node
+  * a partition that gets newer records also loses those that the previous owner has deleted, but not during the retention hold
 ";
 
 #[derive(Debug, Args)]

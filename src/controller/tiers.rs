@@ -166,7 +166,8 @@ pub enum TierChange {
     /// Removes the head of a deleted topic. Any broker may send it.
     #[n(4)]
     Forget,
-    /// Like `Publish`, for the first list after a takeover of the bucket. It skips the former owner's revisions.
+    /// Like `Publish`, for the first list after a takeover of the bucket. It skips the former owner's revisions. Without a list, the tier may shrink: the
+    /// leader then uploads its local records again.
     #[n(5)]
     Succeed {
         #[n(0)]
@@ -279,7 +280,11 @@ fn apply(
             list,
         } => {
             (head.revision, head.start, head.list) = (next_revision, head.start_with(start), list);
-            return replace_list(current, revision, head);
+            let is_discarded =
+                list.is_none() && revision == current.revision && next_revision > revision;
+            if !is_discarded {
+                return replace_list(current, revision, head);
+            }
         }
         TierChange::Forget => return None,
     }

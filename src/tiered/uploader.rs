@@ -240,7 +240,27 @@ impl Objects for Uploader {
     }
 }
 
+/// Resumes the appends to a partition when it is dropped.
+pub(crate) struct Pause(Arc<Partition>);
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        self.0.resume_after_tier();
+    }
+}
+
 impl Environment for Uploader {
+    type Pause = Pause;
+
+    fn pause_appends(&self, log_end: Offset) -> Option<Pause> {
+        let is_paused = self.partition.pause_for_tier(log_end);
+        is_paused.then(|| Pause(Arc::clone(&self.partition)))
+    }
+
+    fn is_retention_held(&self) -> bool {
+        self.node.metadata().is_retention_held()
+    }
+
     fn random(&self) -> u64 {
         rand::random()
     }

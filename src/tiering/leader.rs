@@ -30,6 +30,8 @@ const MAX_RETRY_MS: i64 = 8_000;
 
 /// The operations that a leader needs besides those of the store.
 pub trait Environment: Objects {
+    type Pause;
+
     fn random(&self) -> u64;
 
     fn clock(&self) -> Tick;
@@ -42,6 +44,11 @@ pub trait Environment: Objects {
 
     /// The current end of the local log.
     fn log_end(&self) -> Offset;
+
+    /// Rejects appends until the result is dropped. `None` unless the local log ends at `log_end`.
+    fn pause_appends(&self, log_end: Offset) -> Option<Self::Pause>;
+
+    fn is_retention_held(&self) -> bool;
 
     /// Whether a remote segment and the local log have the same batch at `offset`.
     fn has_same_batch(
@@ -214,7 +221,7 @@ impl Leader {
         head: Arc<TierHead>,
         era: u32,
     ) -> Result<(), TierError> {
-        let next = succession::succeed(env, &head, era).await?;
+        let next = succession::succeed(env, &head, era, view.local_start).await?;
         let round = Round {
             env,
             view,
@@ -223,11 +230,13 @@ impl Leader {
             replaced: &mut self.replaced,
         };
         round.verify_list(&next.stored).await?;
-        if next.log_end.is_some_and(|end| end != env.log_end()) {
+        let pause = next.log_end.map(|end| env.pause_appends(end));
+        if matches!(pause, Some(None)) {
             let reason = "records were appended during the takeover";
             return Err(TierError::new(ErrorKind::NotCommitted, reason));
         }
         env.commit(next.change).await?;
+        drop(pause);
         self.sweeps.on_failure(env.clock());
         if let Some(end) = next.omitted_end {
             dohle_base::warn!(

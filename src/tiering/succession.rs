@@ -207,11 +207,12 @@ pub(crate) struct Succession {
     pub(crate) omitted_end: Option<Offset>,
 }
 
-/// Stores the list with which the owner in `era` continues the tier.
+/// Stores the list with which the owner in `era` continues the tier. The local log starts at `local_start`.
 pub(crate) async fn succeed(
     env: &impl Environment,
     head: &TierHead,
     era: u32,
+    local_start: Offset,
 ) -> Result<Succession, TierError> {
     let (directory, log_end) = (&head.directory, env.log_end());
     let keys = list_keys(env, directory).await?;
@@ -230,9 +231,21 @@ pub(crate) async fn succeed(
             return Err(TierError::new(ErrorKind::Missing, message));
         }
     };
-    let mut omitted_end = None;
-    if has_diverged(env, head, &segments, log_end).await? {
-        omitted_end = segments.last().map(|last| last.end);
+    let list_end = segments.last().map(|last| last.end);
+    let has_diverged = has_diverged(env, head, &segments, log_end).await?;
+    let omitted_end = list_end.filter(|_| has_diverged);
+    let first_local = local_start.max(head.start);
+    // The former owner has deleted records that the local log still has.
+    let has_last_copies = first_local < start.min(log_end);
+    if has_last_copies && (has_diverged || list_end <= Some(log_end)) {
+        (start, segments) = (first_local, Vec::new());
+    } else if has_last_copies && env.is_retention_held() {
+        let message = format!(
+            "{directory} has newer records, but lacks the offsets {first_local} to {start}, which this broker still has; copy those records if you \
+             need them. `dohle retention resume` deletes them, and continues from the bucket"
+        );
+        return Err(TierError::new(ErrorKind::NewerObjects, message));
+    } else if has_diverged {
         start = start.min(head.end());
         segments.retain(|segment| segment.start < head.end());
         if let Some(last) = segments.last_mut() {

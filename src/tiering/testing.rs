@@ -58,6 +58,7 @@ pub(crate) struct TestStore {
     pub(crate) log_end: Cell<Offset>,
     /// The local log and the remote segments have different batches.
     pub(crate) has_diverged: Cell<bool>,
+    pub(crate) is_held: Cell<bool>,
     random: Cell<u64>,
 }
 
@@ -82,6 +83,7 @@ impl TestStore {
             grace_ms: Cell::default(),
             log_end: Cell::default(),
             has_diverged: Cell::default(),
+            is_held: Cell::default(),
             random: Cell::new(1 << 32),
         }
     }
@@ -170,6 +172,16 @@ impl Objects for TestStore {
 }
 
 impl Environment for TestStore {
+    type Pause = ();
+
+    fn pause_appends(&self, log_end: Offset) -> Option<()> {
+        (log_end == self.log_end()).then_some(())
+    }
+
+    fn is_retention_held(&self) -> bool {
+        self.is_held.get()
+    }
+
     /// A list edit counts up from its random number.
     fn random(&self) -> u64 {
         self.random.replace(self.random.get() + 10_000)

@@ -177,7 +177,7 @@ impl Node {
         };
         if self.share_state(key, initialize).await.is_ok() {
             dohle_base::warn!(
-                group = &*key.group, topic_id = %key.topic, partition = key.partition,
+                share_partition = key.to_text(),
                 "the state of a share partition is missing; the group continues at its share.auto.offset.reset"
             );
         }

@@ -83,6 +83,8 @@ struct State {
     tier: Option<Box<Tier>>,
     /// This leader serves nothing until `restart_after_tier` has run.
     is_behind_tier: bool,
+    /// This leader serves nothing while it commits a tier that is ahead of its log.
+    awaits_tier: bool,
     /// `None` while another node leads.
     leading: Option<LeaderEpoch>,
     leader: NodeId,
@@ -160,6 +162,7 @@ impl Partition {
                 health: Health::default(),
                 tier: None,
                 is_behind_tier: false,
+                awaits_tier: false,
                 leading: None,
                 leader: NodeId::NONE,
                 me: NodeId::NONE,
@@ -507,7 +510,7 @@ impl State {
         self.usable()?;
         let leading = self
             .leading
-            .filter(|_| self.trust.yields().is_none() && !self.is_behind_tier);
+            .filter(|_| self.trust.yields().is_none() && !self.is_behind_tier && !self.awaits_tier);
         leading.ok_or(ErrorCode::NotLeaderOrFollower)
     }
 

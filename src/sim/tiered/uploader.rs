@@ -110,6 +110,16 @@ impl Objects for Uploader {
 }
 
 impl Environment for Uploader {
+    type Pause = ();
+
+    fn pause_appends(&self, log_end: Offset) -> Option<()> {
+        (log_end == self.log_end()).then_some(())
+    }
+
+    fn is_retention_held(&self) -> bool {
+        false
+    }
+
     fn random(&self) -> u64 {
         self.store.0.borrow_mut().chance.next()
     }

@@ -65,7 +65,7 @@ fn restored(start: i64) -> (TestStore, TierHead) {
 }
 
 fn take_over(store: &TestStore, old: &TierHead) -> (Succession, TierHead) {
-    let succession = run(succeed(store, old, 1)).unwrap();
+    let succession = run(succeed(store, old, 1, old.end())).unwrap();
     run(store.commit(succession.change.clone())).unwrap();
     (succession, store.head())
 }
@@ -125,7 +125,7 @@ fn segments_at_reused_offsets_are_omitted_but_kept_until_they_expire() {
 fn a_tier_without_any_list_is_not_replaced_by_an_empty_one() {
     let (store, old) = restored(0);
     store.objects.take();
-    let error = run(succeed(&store, &old, 1)).unwrap_err();
+    let error = run(succeed(&store, &old, 1, old.end())).unwrap_err();
     assert_eq!((error.kind, store.keys()), (ErrorKind::Missing, vec![]));
 }
 
@@ -158,4 +158,22 @@ fn a_head_that_began_at_the_local_start_keeps_the_earlier_segments() {
     let (succession, head) = take_over(&store, &old);
     assert_eq!((head.start, head.end()), (Offset(0), Offset(40)));
     assert_eq!(succession.stored.root.first(), Some(&segment(0, 0)));
+}
+
+#[test]
+fn local_records_that_the_former_owner_has_deleted_are_kept() {
+    for (log_end, has_diverged, is_held, expected) in [
+        (25, true, false, Ok((0, 0))),
+        (40, false, false, Ok((0, 0))),
+        (25, false, true, Err(ErrorKind::NewerObjects)),
+        (25, false, false, Ok((10, 40))),
+    ] {
+        let (store, old) = restored(10);
+        store.log_end.set(Offset(log_end));
+        store.has_diverged.set(has_diverged);
+        store.is_held.set(is_held);
+        let next = run(succeed(&store, &old, 1, Offset(0))).map_err(|error| error.kind);
+        let head = next.map(|next| run(store.commit(next.change)).unwrap());
+        assert_eq!(head.map(|head| (head.start.0, head.end().0)), expected);
+    }
 }

@@ -237,6 +237,18 @@ impl Partition {
             && log.end_of(0) <= log.log_start_offset()
     }
 
+    /// Rejects requests until `resume_after_tier`, unless the log has grown beyond `log_end`. Returns whether it does.
+    pub fn pause_for_tier(&self, log_end: Offset) -> bool {
+        let mut state = self.state.lock();
+        let can_pause = !state.awaits_tier && state.log.log_end_offset() == log_end;
+        state.awaits_tier |= can_pause;
+        can_pause
+    }
+
+    pub fn resume_after_tier(&self) {
+        self.state.lock().awaits_tier = false;
+    }
+
     /// The head of the tier, if this leader must call `restart_after_tier`.
     pub fn tier_ahead_of_log(&self) -> Option<Arc<TierHead>> {
         self.state.lock().tier_ahead_of_log().cloned()

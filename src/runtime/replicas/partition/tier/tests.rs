@@ -187,3 +187,14 @@ fn an_internal_topic_is_never_tiered() {
         assert_eq!(partition.tier_view(NOW).unwrap().is_some(), is_tiered);
     }
 }
+
+#[test]
+fn a_leader_serves_nothing_while_it_adopts_a_longer_tier() {
+    let partition = leader(3);
+    let epoch = || partition.state.lock().leading_epoch();
+    assert!(!partition.pause_for_tier(Offset(2)) && epoch().is_ok());
+    assert!(partition.pause_for_tier(Offset(3)));
+    assert_eq!(epoch(), Err(ErrorCode::NotLeaderOrFollower));
+    partition.resume_after_tier();
+    assert!(epoch().is_ok());
+}
