@@ -223,7 +223,7 @@ pub fn diverged_snapshot() -> Result<()> {
 }
 
 /// The producer id and epoch of a new instance of a transactional application.
-fn init_transactions(at: &str) -> Result<(i64, i64)> {
+fn init_transactions(at: &str) -> Result<(String, i64)> {
     settled(
         at,
         "FindCoordinator",
@@ -233,7 +233,7 @@ fn init_transactions(at: &str) -> Result<(i64, i64)> {
     let request = json!({"transactional_id": "app", "transaction_timeout_ms": 60_000});
     let response = settled(at, "InitProducerId", 2, &request)?;
     Ok((
-        number(&response["producer_id"]),
+        response["producer_id"].to_string(),
         number(&response["producer_epoch"]),
     ))
 }
