@@ -44,7 +44,7 @@ pub(crate) struct FolderContents<'a> {
 
 fn starts_with_valid_batch(storage: &dyn Storage, segment: &LogSegment) -> bool {
     let read = |length: usize| {
-        let mut bytes = (length as u64 <= segment.size()).then(|| vec![0; length])?;
+        let mut bytes = (length <= segment.size() as usize).then(|| vec![0; length])?;
         read_exact_at(&*segment.file(storage).ok()?, &mut bytes, 0).ok()?;
         Some(bytes)
     };
