@@ -75,6 +75,7 @@ fn paths_of(route: &str) -> Vec<String> {
             "{link}" => (parameter, &["l"]),
             "{id}" | "{node}" => (parameter, &["1"]),
             "{offsets}" => (parameter, &["0-1"]),
+            "{outcome}" => (parameter, &["abort"]),
             "{position}" => (parameter, &["0-0"]),
             "{logger}" => (parameter, &["dohle"]),
             _ => panic!("add a value for {parameter} of {route}"),

@@ -241,8 +241,8 @@ impl PartitionLog {
 
     /// Call before a roll. A new file stays empty until the next update.
     pub(crate) fn ensure_manifest_file(&mut self) -> io::Result<()> {
-        if !self.storage.exists(&self.dir.join(MANIFEST)) {
-            let next = self.dir.join(NEXT_MANIFEST);
+        let next = self.dir.join(NEXT_MANIFEST);
+        if !self.storage.exists(&self.dir.join(MANIFEST)) && !self.storage.exists(&next) {
             self.storage.open(&next, OpenMode::Create)?;
             self.manifest.listed_until.get_or_insert(Offset::ZERO);
         }

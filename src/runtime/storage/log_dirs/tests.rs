@@ -712,8 +712,13 @@ fn records_that_nobody_asked_to_delete_are_kept() {
     let mishaps: [(&str, Mishap); 3] = [
         ("metadata of a backup", |node, older| node.image = older),
         ("whose log it is was lost", |node, _| {
-            let path = Path::new("/a/t-0/partition.metadata");
-            node.disk.remove_file(path).unwrap();
+            // The manifest also names the log's topic.
+            let dir = Path::new("/a/t-0");
+            for file in node.disk.list(dir).unwrap() {
+                if file.name == "partition.metadata" || file.name.contains("manifest") {
+                    node.disk.remove_file(&dir.join(file.name)).unwrap();
+                }
+            }
         }),
         ("a topic that was made again elsewhere", |node, older| {
             node.image = older;
