@@ -105,8 +105,11 @@ pub async fn with_retention_hold(client: &Client, mut findings: Vec<Finding>) ->
     findings
 }
 
-/// One entry for each setting that applies to a topic, and one for the group offsets. Also returns the brokers that could not be reached.
-pub fn expiries(client: &Client) -> BoxFuture<'_, Result<(Vec<Expiry>, Vec<i32>), ClientError>> {
+/// The entries, and the brokers that could not be reached.
+type Expiries = (Vec<Expiry>, Vec<i32>);
+
+/// One entry for each setting that applies to a topic, and one for the group offsets.
+pub fn expiries(client: &Client) -> BoxFuture<'_, Result<Expiries, ClientError>> {
     Box::pin(async move {
         let metadata = client.metadata(None, false).await?;
         let mut topics: BTreeMap<String, Leaders> = BTreeMap::new();

@@ -239,10 +239,11 @@ impl PartitionLog {
         })
     }
 
-    /// Call before a roll. A new file stays empty until the next update.
+    /// Call before a roll. A new file stays empty until the next update, and means that no closed segment is durable yet. A log that
+    /// already has closed segments gets no such file, because recovery would then truncate at their damage.
     pub(crate) fn ensure_manifest_file(&mut self) -> io::Result<()> {
-        let next = self.dir.join(NEXT_MANIFEST);
-        if !self.storage.exists(&self.dir.join(MANIFEST)) && !self.storage.exists(&next) {
+        if self.segments.len() == 1 && !self.storage.exists(&self.dir.join(MANIFEST)) {
+            let next = self.dir.join(NEXT_MANIFEST);
             self.storage.open(&next, OpenMode::Create)?;
             self.manifest.listed_until.get_or_insert(Offset::ZERO);
         }

@@ -96,7 +96,9 @@ impl Producer {
         let mut builder = BatchBuilder::new(Offset(0), codec.copied().unwrap_or_default())
             .transactional(transaction.is_some())
             .producer(ProducerId(self.id), ProducerEpoch(self.epoch), *sequence);
-        let is_old = shared.has(Feature::OldTimestamps) && place.0 != EXPIRING;
+        // An old record never rolls a segment that begins with a transaction marker, and the final compaction needs a roll.
+        let is_draining = shared.is_draining.load(Ordering::Relaxed);
+        let is_old = shared.has(Feature::OldTimestamps) && place.0 != EXPIRING && !is_draining;
         let timestamp_ms = now_ms() - if is_old { OLD_MS } else { 0 };
         let (mut model, mut ids) = (shared.model(), Vec::new());
         for _ in 0..random.random_range(1..=4) {
@@ -106,7 +108,7 @@ impl Producer {
                 (place.0 == COMPACTED).then(|| first_key + random.random_range(0..KEYS_IN_USE));
             let is_tombstone = key.is_some()
                 && shared.has(Feature::Tombstones)
-                && !shared.is_draining.load(Ordering::Relaxed)
+                && !is_draining
                 && random.random_bool(0.35);
             let (key_text, value) = (key.map(|key| key.to_string()), topic.value(id));
             let header = Header {
