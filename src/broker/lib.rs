@@ -26,6 +26,7 @@ use dohle_runtime::monitoring::readiness::{Phase, Readiness};
 use dohle_runtime::storage::descriptor_budget::FileShares;
 use dohle_service::Stop;
 
+mod absent_brokers;
 mod access_warnings;
 mod certificate_names;
 mod check;

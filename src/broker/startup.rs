@@ -87,6 +87,8 @@ pub(crate) async fn start_node(
         let keys = &node.own_keys;
         registration::register(&node.metadata, config, keys, endpoints, directories).await?;
     }
+    let session_timeout_ms = config.broker_session_timeout_ms.unsigned_abs().into();
+    crate::absent_brokers::wait(&node.metadata, Duration::from_millis(session_timeout_ms)).await;
     let context = follow_metadata(config, live, &node, services, shutdown).await?;
     node.partitions.put_strays_aside(wall_clock());
     security::begin(&node.metadata, config).await?;

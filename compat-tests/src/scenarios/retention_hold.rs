@@ -20,7 +20,7 @@ pub fn listed() -> Vec<Test> {
     let scenarios: [(&str, OnBroker); 3] = [
         ("a_restore_keeps_inherited_retention", inherited),
         ("nothing_expires_until_it_is_resumed", held),
-        ("a_survivor_resumes_before_the_others_are_fenced", survivor),
+        ("a_survivor_resumes_without_the_other_brokers", survivor),
     ];
     let test =
         |(name, scenario)| Test::new(format!("retention_hold::{name}"), scenario).ours_only();
@@ -148,18 +148,28 @@ fn held(_shared: &str) -> Result<()> {
     Ok(())
 }
 
+/// The other broker's address may belong to the original cluster, which clients of the copy must not write to.
 fn survivor(_shared: &str) -> Result<()> {
-    let cluster = Cluster::start(2, &["broker.session.timeout.ms=60000"])?;
-    cluster.kill_all()?;
+    let cluster = Cluster::start(2, &["broker.session.timeout.ms=4000"])?;
     let dohle = |line: &str| -> Result<String> {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let (is_success, text) = outcome(&run_dohle(&cluster.node_dir(1), &words)?);
         ensure!(is_success, "{line}: {text}");
         Ok(text)
     };
+    let address = cluster.address(1);
+    dohle(&format!("topics create t --partitions 2 -b {address}"))?;
+    cluster.kill_all()?;
     dohle("standalone --config dohle.toml --yes")?;
     cluster.restart(1)?;
-    let resume = format!("retention resume --yes -b {}", cluster.address(1));
+    let leaders = wait::until("the survivor responds", wait::SOON, || {
+        Ok(crate::requests::leaders(&address, "t", wait::SOON).ok())
+    })?;
+    ensure!(
+        leaders.iter().all(|(leader, _)| *leader != 2),
+        "{leaders:?}"
+    );
+    let resume = format!("retention resume --yes -b {address}");
     let text = wait::until("retention resumes", wait::SOON, || Ok(dohle(&resume).ok()))?;
     ensure!(text.contains("retention has resumed"), "{text}");
     Ok(())

@@ -1,0 +1,52 @@
+//! Delays the start of a cluster's only voter until every other broker has connected or been fenced.
+//!
+//! The node may have started from a copy of another cluster's disk. Its metadata then has the addresses of that cluster's brokers, and a client that
+//! received them would produce to the original instead of the copy. Fenced brokers are not advertised.
+//!
+//! The brokers are not simply fenced at once: if they do belong to this cluster, they may have records that this node lacks, and must keep their leadership.
+
+use std::time::{Duration, Instant};
+
+use dohle_base::types::NodeId;
+use dohle_controller::MetadataImage;
+use dohle_runtime::ensemble::zab_peer::MetadataHandle;
+use dohle_zab::{Role, Status};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The controller fences a broker after one session timeout. The rest is a margin for a slow disk.
+const MAX_SESSION_TIMEOUTS: u32 = 3;
+
+pub(crate) async fn wait(metadata: &MetadataHandle, session_timeout: Duration) {
+    let (began, mut is_logged) = (Instant::now(), false);
+    while began.elapsed() < session_timeout * MAX_SESSION_TIMEOUTS
+        && let Ok(status) = metadata.status().await
+    {
+        let brokers = absent(&metadata.image(), &status);
+        if brokers.is_empty() {
+            return;
+        }
+        if !is_logged && began.elapsed() > session_timeout / 2 {
+            let brokers: Vec<i32> = brokers.iter().map(|broker| broker.0).collect();
+            dohle_base::info!(
+                ?brokers,
+                "waiting up to broker.session.timeout.ms for brokers to connect"
+            );
+            is_logged = true;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The brokers that clients would be sent to, although they have not connected to the only voter.
+fn absent(image: &MetadataImage, status: &Status) -> Vec<NodeId> {
+    if status.role != Role::Leader || status.voters.len() > 1 {
+        return Vec::new();
+    }
+    let is_connected =
+        |id| id == status.node || status.learners.iter().any(|learner| learner.node == id);
+    let advertised = image.brokers().filter(|broker| !broker.fenced);
+    advertised
+        .map(|broker| broker.id)
+        .filter(|id| !is_connected(*id))
+        .collect()
+}
