@@ -2,12 +2,10 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result};
 use conformance::apache_kafka;
 
-use crate::broker::FAILED;
 use crate::{paths, prepare, tools};
 
 pub struct ApacheKafka {
@@ -55,8 +53,6 @@ impl ApacheKafka {
 impl Drop for ApacheKafka {
     fn drop(&mut self) {
         self.server = None;
-        if !FAILED.load(Ordering::Relaxed) {
-            let _ = fs::remove_dir_all(&self.dir);
-        }
+        crate::run_dirs::discard(&self.dir);
     }
 }

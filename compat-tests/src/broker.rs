@@ -2,19 +2,16 @@
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{binary, paths, seen, wait};
-
-/// Set by the first failed test: then the directories of the brokers stay.
-pub static FAILED: AtomicBool = AtomicBool::new(false);
+use crate::ports::free_port;
+use crate::{binary, paths, run_dirs, seen, wait};
 
 /// An already running broker that the scenarios are shown to hold against, for instance Apache Kafka's.
 pub fn external() -> Option<String> {
@@ -309,15 +306,10 @@ impl Drop for Broker {
         }
         // A test has failed already where its broker has no log.
         let _ = seen::add(&self.log());
-        if !FAILED.load(Ordering::Relaxed) && self.dir.starts_with(paths::work_dir()) {
-            let _ = fs::remove_dir_all(&self.dir);
+        if self.dir.starts_with(paths::work_dir()) {
+            run_dirs::discard(&self.dir);
         }
     }
-}
-
-/// A port that nothing listens on now.
-pub fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
 /// Whether an ApiVersions request (version 0, correlation 7) gets an answer.

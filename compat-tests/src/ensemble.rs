@@ -3,23 +3,20 @@
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::broker::{Broker, FAILED, run_dohle};
+use crate::broker::{Broker, run_dohle};
 use crate::requests::connect;
 use crate::switch::Switch;
 use crate::{binary, paths, wait};
 
-/// From a node's Kafka port on, as `dohle cluster --help` says.
-const OFFSETS: [u16; 3] = [0, 100, 200];
+/// The distance from a node's Kafka port to its HTTP port.
 const HTTP: u16 = 200;
 
 /// The nodes of a cluster, numbered from 1.
@@ -150,7 +147,7 @@ impl Cluster {
         let nodes = brokers + controllers;
         let dir = paths::work_dir().join("run").join(paths::unique("cluster"));
         fs::create_dir_all(&dir)?;
-        let port = free_ports(nodes)?;
+        let port = crate::ports::for_cluster(nodes)?;
         let log = File::create(dir.join("cluster.log"))?;
         let mut command = Command::new(program);
         for option in set {
@@ -320,27 +317,8 @@ impl Drop for Cluster {
             let _ = kill_process(pid, Signal::TERM);
         }
         let _ = self.command.wait();
-        if !FAILED.load(Ordering::Relaxed) {
-            let _ = fs::remove_dir_all(&self.dir);
-        } else {
-            eprintln!("kept: {}", self.dir.display());
-        }
+        crate::run_dirs::discard(&self.dir);
     }
-}
-
-/// The first of as many free ports as a cluster takes. Below those that the system gives to connections: one of these would
-/// have the port of a node that is down for a moment.
-fn free_ports(nodes: u16) -> Result<u16> {
-    for _ in 0..200 {
-        let first = rand::random_range(10_000..30_000);
-        let mut all = OFFSETS
-            .iter()
-            .flat_map(|offset| (0..nodes).map(move |node| first + offset + node));
-        if all.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
-            return Ok(first);
-        }
-    }
-    bail!("no ports are free")
 }
 
 /// The last lines of a file.

@@ -7,14 +7,14 @@ use std::fs::{self, File};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::broker::{FAILED, answers, free_port};
+use crate::broker::answers;
 use crate::ensemble::log_tail;
+use crate::ports::free_port;
 use crate::{paths, prepare, wait};
 
 /// A JVM on a busy machine.
@@ -200,8 +200,6 @@ impl Drop for KafkaRelease {
             let _ = process.kill();
             let _ = process.wait();
         }
-        if !FAILED.load(Ordering::Relaxed) {
-            let _ = fs::remove_dir_all(&self.dir);
-        }
+        crate::run_dirs::discard(&self.dir);
     }
 }

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::broker::free_port;
+use crate::ports::free_port;
 use crate::wait;
 
 pub const REALM: &str = "A.TEST";

@@ -12,14 +12,12 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use tappers::{Interface, Tap};
 
-use crate::broker::FAILED;
 use crate::ensemble::{Nodes, log_tail};
 use crate::switch::Switch;
 use crate::switch::fabric::hardware_address;
@@ -379,11 +377,7 @@ impl Drop for NetworkCluster {
             let _ = child.kill();
             let _ = child.wait();
         }
-        if !FAILED.load(Ordering::Relaxed) && !std::thread::panicking() {
-            let _ = fs::remove_dir_all(&self.dir);
-        } else {
-            eprintln!("kept: {}", self.dir.display());
-        }
+        crate::run_dirs::discard(&self.dir);
     }
 }
 

@@ -12,7 +12,7 @@ use dohle::config::{BrokerConfig, Origin};
 use ring::hmac;
 use tempfile::TempDir;
 
-use crate::broker::free_port;
+use crate::ports::free_port;
 use crate::{prepare, wait};
 use proxy::Proxy;
 
@@ -318,6 +318,10 @@ impl Store {
         let mut data = runtime.block_on(bucket.get(key))?.to_vec();
         let middle = data.len() / 2;
         data[middle] ^= 1;
+        if self.kind == Kind::Folder {
+            // An upload would create a temporary file, which the broker may delete as an orphan.
+            return Ok(fs::write(self.dir.path().join("data").join(key), data)?);
+        }
         Ok(runtime.block_on(bucket.put(key, data.into()))?)
     }
 

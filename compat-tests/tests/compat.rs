@@ -1,24 +1,26 @@
 //! Builds the list of tests at run time, with one test for each pair of client and scenario, and runs them.
 //!
+//! `DOHLE_COMPAT=extended` or `all` selects more than the quick suite.
 //! `DOHLE_COMPAT_TARGET=host:port` runs them against an existing broker, such as Apache Kafka, to validate the scenarios themselves.
 //! `DOHLE_REQUIRE_ALL_CLIENTS=1` fails the tests that would otherwise be ignored because a toolchain is missing.
 
 use std::process::ExitCode;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use anyhow::{Result, anyhow};
-use compat_tests::broker::{self, Broker, FAILED};
+use compat_tests::broker::{self, Broker};
 use compat_tests::client::{CLIENTS, RDKAFKA_DRIVER};
 use compat_tests::manual::kafka_scripts::KAFKA_TOOL;
 use compat_tests::scenarios::{self, Test};
-use compat_tests::tools;
+use compat_tests::suites::{self, Suite};
+use compat_tests::{run_dirs, tools};
 use libtest_mimic::{Arguments, Failed, Trial};
 
 /// The broker that most scenarios share, started by the first of them.
 type Shared = Arc<OnceLock<Result<Broker, String>>>;
 
-fn main() -> ExitCode {
+fn main() -> Result<ExitCode> {
     let mut arguments = Arguments::from_args();
     // Most of the time is spent waiting for rebalances: more at once than there are cores.
     arguments.test_threads.get_or_insert(6);
@@ -26,8 +28,10 @@ fn main() -> ExitCode {
     let _ = KAFKA_TOOL.set(env!("CARGO_BIN_EXE_kafka-tool").into());
     let require_all = std::env::var("DOHLE_REQUIRE_ALL_CLIENTS").is_ok_and(|value| value == "1");
     let shared = Shared::default();
+    let suite = Suite::selected(arguments.filter.is_some())?;
     let trials = scenarios::listed()
         .into_iter()
+        .filter(|test| suite.contains(test))
         .map(|test| trial(test, require_all, &shared))
         .collect();
     let conclusion = libtest_mimic::run(&arguments, trials);
@@ -35,9 +39,13 @@ fn main() -> ExitCode {
         client.close();
     }
     tools::close();
-    // The shared broker ends here: a static would leave it running.
+    if conclusion.has_failed() {
+        run_dirs::keep_all();
+    }
+    // A broker in a static would never be stopped.
     drop(shared);
-    conclusion.exit_code()
+    suites::write_times()?;
+    Ok(conclusion.exit_code())
 }
 
 fn trial(test: Test, require_all: bool, shared: &Shared) -> Trial {
@@ -46,6 +54,7 @@ fn trial(test: Test, require_all: bool, shared: &Shared) -> Trial {
         missing,
         forbidden,
         ours_only,
+        is_extended: _,
         run,
     } = test;
     if ours_only && broker::external().is_some() {
@@ -65,12 +74,12 @@ fn trial(test: Test, require_all: bool, shared: &Shared) -> Trial {
             .with_ignored_flag(!require_all);
     }
     let shared = Arc::clone(shared);
-    Trial::test(name, move || {
-        let outcome = address(&shared, ours_only).and_then(|address| run(&address));
-        outcome.map_err(|error| {
-            FAILED.store(true, Ordering::Relaxed);
-            Failed::from(format!("{error:#}"))
-        })
+    Trial::test(name.clone(), move || {
+        let began = Instant::now();
+        let outcome = address(&shared, ours_only)
+            .and_then(|address| run_dirs::keeping_on_failure(|| run(&address)));
+        suites::record_time(name, began.elapsed());
+        outcome.map_err(|error| Failed::from(format!("{error:#}")))
     })
 }
 

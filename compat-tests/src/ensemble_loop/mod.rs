@@ -18,7 +18,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use crate::broker::FAILED;
 use crate::client::CLIENTS;
 use crate::ensemble::{Cluster, Nodes};
 use crate::history::{self, Topic, Watch};
@@ -108,7 +107,9 @@ pub fn run(options: &Options) -> Result<Summary> {
     let right = summary
         .as_ref()
         .is_ok_and(|summary| summary.check().is_ok());
-    FAILED.fetch_or(!right, Ordering::Relaxed);
+    if !right {
+        crate::run_dirs::keep_all();
+    }
     summary
 }
 

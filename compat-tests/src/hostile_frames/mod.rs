@@ -200,7 +200,7 @@ fn round(
             "{error:#}, after frames {frames:?}; log: {}",
             log.display()
         ));
-        crate::broker::FAILED.store(true, Ordering::Relaxed);
+        crate::run_dirs::keep_all();
     }
     Ok(())
 }

@@ -3,11 +3,8 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result, ensure};
-
-use crate::broker::FAILED;
 
 /// `FS_IOC_SHUTDOWN` with `FS_SHUTDOWN_FLAGS_NOLOGFLUSH`.
 const CUT: &str = "import fcntl,os,struct,sys; fcntl.ioctl(os.open(sys.argv[1],os.O_RDONLY),0x8004587D,struct.pack('I',2))";
@@ -81,8 +78,6 @@ impl Drop for Disk {
         if self.mounted {
             let _ = Command::new("umount").arg(&self.mount).status();
         }
-        if !FAILED.load(Ordering::Relaxed) {
-            let _ = std::fs::remove_dir_all(&self.dir);
-        }
+        crate::run_dirs::discard(&self.dir);
     }
 }

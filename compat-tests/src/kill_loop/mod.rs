@@ -15,7 +15,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use rustix::process::Signal;
 use serde::Serialize;
 
-use crate::broker::{Broker, FAILED};
+use crate::broker::Broker;
 use crate::history::judge::Verdict;
 use crate::history::{Clients, Promised, Topic, Watch};
 use crate::{paths, wait};
@@ -285,7 +285,7 @@ pub fn run(options: &Options) -> Result<Summary> {
             killed.and(churn)
         })
     });
-    let (churn, promised) = served.inspect_err(|_| FAILED.store(true, Ordering::Relaxed))?;
+    let (churn, promised) = served.inspect_err(|_| crate::run_dirs::keep_all())?;
     if !promised.stuck_producers().is_empty() {
         // While it can still be asked.
         victim.broker.keep_state();
@@ -329,7 +329,7 @@ fn finish(
     }
     complaints.truncate(20);
     if !complaints.is_empty() {
-        FAILED.store(true, Ordering::Relaxed);
+        crate::run_dirs::keep_all();
         complaints.push(format!("log: {}", victim.broker.log().display()));
     }
     Ok(Summary {

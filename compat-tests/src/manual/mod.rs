@@ -7,7 +7,6 @@ mod page;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -15,7 +14,6 @@ use anyhow::{Context as _, Result, bail, ensure};
 use self::kafka_scripts::Scripts;
 use self::machines::Machines;
 use self::page::{Block, CTRL_C, blocks, hosts};
-use crate::broker::FAILED;
 use crate::scenarios::{Test, tools};
 use crate::{binary, netns, paths};
 
@@ -130,9 +128,7 @@ fn read(name: &str, text: &str) -> Result<()> {
         .with_context(|| format!("{name}: what was written is in {}", dir.display()));
     drop(scripts);
     drop(machines);
-    if outcome.is_ok() && !FAILED.load(Ordering::Relaxed) {
-        fs::remove_dir_all(&dir)?;
-    }
+    crate::run_dirs::discard(&dir);
     outcome
 }
 

@@ -16,9 +16,9 @@ use rdkafka::{Offset, TopicPartitionList};
 
 use super::Test;
 use super::tools::NEEDS;
-use crate::broker::free_port;
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::ensemble_loop::{Options, run};
+use crate::ports::free_port;
 use crate::{netns, requests, tools, wait};
 
 type Scenario = fn(&str) -> Result<()>;

@@ -8,10 +8,11 @@ use serde_json::json;
 
 use super::Test;
 use super::transactions::{Producer, read};
-use crate::broker::{Broker, answers, free_port};
+use crate::broker::{Broker, answers};
 use crate::client::{CLIENTS, Client};
 use crate::driver::Driver;
 use crate::ensemble::{Cluster, Nodes as _};
+use crate::ports::free_port;
 use crate::{binary, requests, tools, wait};
 
 const OPTIONS: [&str; 3] = [

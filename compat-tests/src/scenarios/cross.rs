@@ -92,6 +92,7 @@ fn pair(writer: &'static Client, reader: &'static Client) -> Test {
         },
     );
     let missing = writer.missing().or_else(|| reader.missing());
+    test.is_extended = true;
     test.missing = missing.map(|program| format!("{program} is not installed"));
     test
 }

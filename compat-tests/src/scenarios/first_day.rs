@@ -12,8 +12,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::Signal;
 
 use super::{OnBroker, Test};
-use crate::broker::{Broker, answers, free_port};
+use crate::broker::{Broker, answers};
 use crate::ensemble::Cluster;
+use crate::ports::free_port;
 use crate::{binary, wait};
 
 pub fn listed() -> Vec<Test> {

@@ -10,8 +10,9 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{OnBroker, Test};
-use crate::broker::{Broker, answers, free_port};
+use crate::broker::{Broker, answers};
 use crate::ensemble::{Cluster, Nodes as _};
+use crate::ports::free_port;
 use crate::{binary, requests, wait};
 
 pub fn listed() -> Vec<Test> {

@@ -12,9 +12,10 @@ use serde_json::json;
 use super::links_in_trouble::{share_at, shared};
 use super::links_of_clusters::is_failing;
 use super::{Test, only_when_long};
-use crate::broker::{Broker, answers, free_port};
+use crate::broker::{Broker, answers};
 use crate::driver::LineProcess;
 use crate::kafka_release::KafkaRelease;
+use crate::ports::free_port;
 use crate::{paths, prepare, wait};
 
 /// A release of Kafka, and how many servers it has or dohle has.

@@ -18,10 +18,11 @@ use serde_json::{Value, json};
 use super::dohle::{Acks, rdkafka};
 use super::hostile::frame;
 use super::{OnBroker, Run, Test, tools};
-use crate::broker::{Broker, free_port};
+use crate::broker::Broker;
 use crate::client::CLIENTS;
 use crate::driver::Driver;
 use crate::ensemble::{Cluster, Nodes as _};
+use crate::ports::free_port;
 use crate::tools::{LOG_DIRS, ok};
 use crate::{paths, spoken, wait};
 

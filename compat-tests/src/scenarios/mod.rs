@@ -152,6 +152,8 @@ pub struct Test {
     pub forbidden: Option<String>,
     /// Needs a broker that is ours: its process, its data, its HTTP port.
     pub ours_only: bool,
+    /// Belongs to the extended suite, because it needs more than a Rust toolchain and a C compiler.
+    pub is_extended: bool,
     pub run: Boxed,
 }
 
@@ -165,11 +167,13 @@ impl Test {
             missing: None,
             forbidden: None,
             ours_only: false,
+            is_extended: false,
             run: Box::new(run),
         }
     }
 
     pub fn needs(mut self, programs: &[&str]) -> Self {
+        self.is_extended |= !programs.is_empty();
         let missing = programs
             .iter()
             .find(|program| !crate::prepare::installed(program));
@@ -281,6 +285,7 @@ fn of_client(
         }
         outcome
     });
+    test.is_extended = client.name != "rdkafka";
     test.missing = client
         .missing()
         .map(|program| format!("{program} is not installed"));

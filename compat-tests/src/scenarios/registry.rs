@@ -163,7 +163,7 @@ fn growth(_: &str) -> Result<()> {
     let rebalance =
         |is_on| requests::set_broker_config(&at, 1, "auto.rebalance.enable", is_on, wait::SOON);
     ensure!(rebalance("false")? == 0, "rebalancing is still enabled");
-    let second = cluster.join(2, crate::broker::free_port()?, &[])?;
+    let second = cluster.join(2, crate::ports::free_port()?, &[])?;
     let explain = || dohle(&second, "explain").unwrap_or_else(|error| format!("{error:#}"));
     wait::until("the missing replica is reported", wait::SOON, || {
         Ok(explain()

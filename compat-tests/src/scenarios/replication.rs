@@ -18,9 +18,9 @@ use serde_json::json;
 
 use super::load::PARTITIONS;
 use super::{Test, load};
-use crate::broker::free_port;
 use crate::client::CLIENTS;
 use crate::ensemble::{Cluster, Nodes as _};
+use crate::ports::free_port;
 use crate::wait;
 use crate::wire::{Blob, Outgoing};
 

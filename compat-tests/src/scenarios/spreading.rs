@@ -10,8 +10,9 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
 use super::Test;
 use super::replication::{create, create_with, partitions};
-use crate::broker::{free_port, run_dohle};
+use crate::broker::run_dohle;
 use crate::ensemble::{Cluster, Nodes as _};
+use crate::ports::free_port;
 use crate::wait;
 use crate::workers::{Protocol, Workers, feed};
 

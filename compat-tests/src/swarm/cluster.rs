@@ -260,7 +260,7 @@ impl Cluster {
     /// Writes the configuration file of the node in `slot`.
     pub fn configure(&self, slot: u16, id: u16) -> Result<()> {
         let options = self.options(slot, id);
-        self.with(slot, |node| node.configure(&options))
+        self.with(slot, |node| node.configure(options))
     }
 
     /// Starts a configured node.

@@ -53,9 +53,13 @@ impl Output {
     }
 }
 
+/// Numeric options that the previous release lacks.
+const NEWER_OPTIONS: [&str; 1] = ["remote.log.owner.heartbeat.interval.ms"];
+
 pub struct Node {
     pub dir: PathBuf,
     pub binary: PathBuf,
+    options: BTreeMap<String, String>,
     process: Option<Child>,
 }
 
@@ -65,6 +69,7 @@ impl Node {
         Ok(Self {
             dir,
             binary,
+            options: BTreeMap::new(),
             process: None,
         })
     }
@@ -78,9 +83,23 @@ impl Node {
         self.dir.join("dohle.log")
     }
 
-    pub fn configure(&self, options: &BTreeMap<String, String>) -> Result<()> {
-        let lines = options
+    pub fn configure(&mut self, options: BTreeMap<String, String>) -> Result<()> {
+        self.options = options;
+        self.write_options()
+    }
+
+    /// Omits the options that the node's release would reject.
+    fn write_options(&self) -> Result<()> {
+        let is_unknown = |name: &str| {
+            let line = format!("check --set {name}=1000");
+            NEWER_OPTIONS.contains(&name)
+                && run(&self.binary, &self.dir, &line, wait::SOON)
+                    .is_ok_and(|output| output.text.contains("unknown option"))
+        };
+        let lines = self
+            .options
             .iter()
+            .filter(|(name, _)| !is_unknown(name))
             .map(|(name, value)| format!("{} = {}\n", json!(name), json!(value)));
         Ok(fs::write(
             self.dir.join("dohle.toml"),
@@ -95,6 +114,7 @@ impl Node {
             "{} is already running",
             self.dir.display()
         );
+        self.write_options()?;
         let log = File::options().create(true).append(true).open(self.log())?;
         let mut command = Command::new(&self.binary);
         command.arg("dohle.toml").current_dir(&self.dir);

@@ -1,0 +1,55 @@
+//! Divides the tests into the quick suite, which `cargo test` runs, and the extended suite. Also records how long each test took.
+
+use std::fs;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+
+use crate::paths;
+use crate::scenarios::Test;
+
+/// The name prefixes of tests that are in the extended suite only because they are slow, or need root.
+const SLOW: &[&str] = &["manual::"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Suite {
+    Quick,
+    Extended,
+    All,
+}
+
+impl Suite {
+    /// Tests that are selected by name run regardless of their suite.
+    pub fn selected(has_filter: bool) -> Result<Self> {
+        match std::env::var("DOHLE_COMPAT").unwrap_or_default().as_str() {
+            "" if has_filter => Ok(Self::All),
+            "" | "quick" => Ok(Self::Quick),
+            "extended" => Ok(Self::Extended),
+            "all" => Ok(Self::All),
+            other => bail!("DOHLE_COMPAT={other}: expected quick, extended or all"),
+        }
+    }
+
+    pub fn contains(self, test: &Test) -> bool {
+        let is_slow = SLOW.iter().any(|prefix| test.name.starts_with(prefix));
+        self == Self::All || (self == Self::Extended) == (test.is_extended || is_slow)
+    }
+}
+
+static TIMES: Mutex<Vec<(Duration, String)>> = Mutex::new(Vec::new());
+
+pub fn record_time(test: String, time: Duration) {
+    let mut times = TIMES.lock().unwrap_or_else(PoisonError::into_inner);
+    times.push((time, test));
+}
+
+/// Writes `target/compat/times.tsv`, with the slowest test first.
+pub fn write_times() -> Result<()> {
+    let mut times = TIMES.lock().unwrap_or_else(PoisonError::into_inner);
+    times.sort();
+    let line = |(time, test): &(Duration, String)| format!("{:.1}\t{test}\n", time.as_secs_f64());
+    let text: String = times.iter().rev().map(line).collect();
+    fs::create_dir_all(paths::work_dir())?;
+    Ok(fs::write(paths::work_dir().join("times.tsv"), text)?)
+}
