@@ -82,14 +82,18 @@ fn relay(
     let (peer, proxy) = (source.peer_addr()?, source.local_addr()?);
     let source_slot = OnceLock::new();
     let admit = |bytes: usize| loop {
-        let mut state = lock(state);
-        let is_held = !state.isolated.is_empty() && {
-            let source = *source_slot.get_or_init(|| owner(&state.processes, peer, proxy));
+        let isolated = lock(state).isolated.clone();
+        let is_held = !isolated.is_empty() && {
+            // The lookup is slow, so it must not hold the lock that all connections share.
+            let source = *source_slot.get_or_init(|| {
+                let processes = lock(state).processes.clone();
+                owner(&processes, peer, proxy)
+            });
             // A connection without an owner belongs to a process that has exited, and must not outlast its isolation.
             let Some(source) = source else { return false };
-            source != target_slot
-                && (state.isolated.contains(&source) || state.isolated.contains(&target_slot))
+            source != target_slot && (isolated.contains(&source) || isolated.contains(&target_slot))
         };
+        let mut state = lock(state);
         if state.is_closed || !is_held {
             state.bytes += bytes as u64;
             return !state.is_closed;
