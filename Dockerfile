@@ -10,12 +10,10 @@ RUN set -eu; if [ "$TARGETARCH" != "$(dpkg --print-architecture)" ]; then \
     fi
 WORKDIR /build
 COPY . .
-RUN packages/image-files.sh "$TARGETARCH" /out
+RUN packages/image-files.sh "$TARGETARCH" /
 
 FROM busybox:1.37
 COPY --from=build /out/ /
-# BusyBox has no CA bundle. HTTPS requests need one, and so do cluster links to a source with a public certificate.
-COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY config/docker.toml /etc/dohle.toml
 COPY config/image/run config/image/kafka-storage /etc/kafka/docker/
 COPY config/image/confluent-run /etc/confluent/docker/run

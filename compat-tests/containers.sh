@@ -27,20 +27,11 @@ client=$PWD/compat-tests/clients/testcontainers
 base=localhost/dohle-test-base
 
 make_base() {
-    local root=$work/base applet
-    rm -rf "$root"
-    mkdir -p "$root"/{bin,etc,tmp,usr/bin,usr/sbin,var} "$work/package"
+    mkdir -p "$work/package"
     [ -x "$work/package/bin/busybox" ] || (cd "$work/package" && apt-get download --quiet --quiet busybox-static && dpkg --extract ./*.deb .)
-    cp "$work/package/bin/busybox" "$root/bin"
-    for applet in $("$root/bin/busybox" --list); do
-        [ "$applet" = busybox ] || ln -s busybox "$root/bin/$applet"
-    done
-    ln -s /bin/env "$root/usr/bin/env"
-    chmod 1777 "$root/tmp"
-    echo 'root:x:0:0:root:/root:/bin/sh' >"$root/etc/passwd"
-    # A static binary has none.
-    { ldd "$binary" 2>/dev/null || true; } | grep -o '/[^ ]*' | xargs --no-run-if-empty cp --dereference --parents --target-directory "$root" || true
-    tar -C "$root" -c . | podman import --quiet - "$base"
+    rm -rf "$work/base"
+    compat-tests/image-base.sh "$work/package/bin/busybox" "$binary" "$work/base"
+    tar -C "$work/base" -c . | podman import --quiet - "$base"
 }
 
 # What the parts need from package registries, which the private network cannot reach.
@@ -63,10 +54,8 @@ fetch_testcontainers() {
 if [ "${1-}" != inside ]; then
     parts=${*:-run volumes bitnami compose kubernetes helm testcontainers}
     make_base
-    # The stage `build` of the Dockerfile is this folder.
-    install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$work/stage/etc/ssl/certs/ca-certificates.crt"
-    strip -o "$work/stage/dohle" "$binary"
-    packages/image-files.sh "$(uname -m)" "$work/stage/out" "$work/stage/dohle"
+    strip -o "$work/dohle" "$binary"
+    packages/image-files.sh "$(uname -m)" "$work/stage" "$work/dohle"
     podman build --pull=never --build-arg "TARGETARCH=$(dpkg --print-architecture)" \
         --build-context "build=$work/stage" --build-context "busybox:1.37=container-image://$base" \
         --tag localhost/dohle --tag localhost/dohle:8.0.0 .

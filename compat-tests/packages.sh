@@ -16,7 +16,7 @@ if ! podman image exists $image; then
     [ -x "$work/system-with-cas/sbin/init" ] || debootstrap --variant=minbase --include=systemd-sysv,ca-certificates bookworm "$work/system-with-cas"
     tar -C "$work/system-with-cas" -c . | podman import - $image
 fi
-export DPKG_DEB_COMPRESSOR_TYPE=none GZIP=-1
+export DPKG_DEB_COMPRESSOR_TYPE=none DOHLE_GZIP_LEVEL=1
 for version in 0.2.0 0.2.1 0.2.2; do
     DOHLE_VERSION=$version packages/build.sh "$binary" >"$work/build.log" 2>&1 || { cat "$work/build.log"; exit 1; }
     cp target/packages/*.deb "$work"

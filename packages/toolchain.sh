@@ -41,6 +41,10 @@ build_static_binary() {
     binary=$(realpath "${CARGO_TARGET_DIR:-target}/$target/dist/dohle")
 }
 
+workspace_version() {
+    sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' Cargo.toml
+}
+
 # Prints the architecture of an executable, from the e_machine field of its ELF header.
 architecture_of() {
     case $(od -An -tx1 -j18 -N2 "$1" | tr -d ' ') in
