@@ -1,0 +1,27 @@
+#!/usr/bin/env bash
+# Builds a new project that depends on this checkout, and runs the Rust examples of docs/library.md as its tests.
+#
+#   compat-tests/library.sh [--check]     --check compiles without generating code, and runs nothing
+#
+# Users of the library do not get our Cargo.lock, so the project resolves the newest compatible version of every dependency.
+# The result can therefore change without a commit. That is why this check belongs to the release procedure and not to CI.
+set -euo pipefail
+case ${1-} in
+    '') cargo_command=(test) ;;
+    --check) cargo_command=(check --tests) ;;
+    *) echo "usage: $0 [--check]" >&2 && exit 2 ;;
+esac
+dohle=$(realpath "$(dirname "$0")/..")
+
+# Outside the checkout, the project inherits neither the workspace nor .cargo/config.toml.
+work=$(mktemp --directory)
+trap 'rm -rf "$work"' EXIT
+cargo new --quiet --lib --vcs none "$work/library-user"
+cd "$work/library-user"
+cargo add --dev --no-default-features --path "$dohle"
+awk '/^```rust/ { print "#[test]\nfn example_at_line_" NR "() {"; inside = 1; next }
+     inside && /^```/ { print "}"; inside = 0 }
+     inside' "$dohle/docs/library.md" >src/lib.rs
+grep -q 'dohle::Embedded' src/lib.rs || { echo "WRONG: docs/library.md has no Rust example" >&2 && exit 1; }
+
+CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo "${cargo_command[@]}" --target-dir "$dohle/target/library-user"
