@@ -59,7 +59,7 @@ fn put(storage: &dyn Storage, name: &str, bytes: &[u8]) -> Arc<dyn File> {
     file
 }
 
-/// A topic's options, some of them the fuzzer's.
+/// A topic config, with some options chosen by the fuzzer.
 fn options(input: &mut Input<'_>) -> LogConfig {
     let bits = input.u16();
     let has = |bit: u16| bits & 1 << bit != 0;
@@ -87,7 +87,7 @@ fn options(input: &mut Input<'_>) -> LogConfig {
     config
 }
 
-/// A batch that is sealed, of a head and a payload that need not be right.
+/// A batch with a correct CRC, whose header and payload may be invalid.
 fn sealed_batch(input: &mut Input<'_>) -> Vec<u8> {
     let codec = input.codec();
     let shape = input.u8();
@@ -122,7 +122,7 @@ fn sealed_batch(input: &mut Input<'_>) -> Vec<u8> {
     seal(header, codec, &payload)
 }
 
-/// What is found sound is what the topic wants, and is found sound again.
+/// A batch that passes validation conforms to the topic's config, and passes validation again.
 pub fn validation(data: &[u8]) {
     let mut input = Input(data);
     let config = options(&mut input);
@@ -202,8 +202,8 @@ fn records_are_as_wanted(
     }
 }
 
-/// A second look changes nothing; what the broker has stamped is first made the producer's again, and what it has
-/// compressed itself may hold records that no producer might compress.
+/// Validating again changes nothing. Fields that the broker has set are reset first. A batch that the broker has compressed may contain records
+/// that a producer would not be allowed to compress.
 fn accepted_again(config: &LogConfig, stored: &[u8], compressed_here: bool) {
     if config.log_append_time {
         return;
@@ -215,7 +215,7 @@ fn accepted_again(config: &LogConfig, stored: &[u8], compressed_here: bool) {
     if compressed_here {
         config.max_decompressed_bytes = usize::MAX;
     }
-    // Records that were stamped have other times underneath, which are looked at now.
+    // Batches with the log append time still contain their original timestamps, which are validated now.
     match validate(&stored, &"t-0", &config, AppendOrigin::Client, NOW) {
         Ok(again) => {
             assert_eq!(again.header.records_count, header.records_count);
@@ -234,13 +234,13 @@ pub fn offset_index(data: &[u8]) {
     let mut input = Input(data);
     let probe = input.u16();
     let next = OffsetEntry {
-        // Zeros cannot be told from the tail of a file that was made in full size.
+        // An all-zero entry is indistinguishable from the tail of a preallocated file.
         relative_offset: u32::from(input.u16()) << 8 | 1,
         position: u32::from(input.u16()) << 8,
     };
     let storage = storage_of(&[]);
     let file = put(&*storage, "0.index", input.0);
-    // A file is searched as it is, whatever is in it.
+    // Lookups must work on a file with any contents.
     let probes = [0, u32::from(probe), u32::from(probe) << 8, u32::MAX];
     for probe in probes {
         offset_index::floor_in_file(&*file, probe).unwrap();
@@ -343,7 +343,7 @@ pub fn transaction_index(data: &[u8]) {
         return;
     }
     let found = found.unwrap().aborted;
-    // Nothing is left out that ends at or after the start and began before the end, but what a later look decides.
+    // Every transaction that ends at or after the start and begins before the end is returned, unless a later lookup covers it.
     assert!(
         found
             .iter()
@@ -375,7 +375,7 @@ pub fn producer_snapshot(data: &[u8]) {
     let mut input = Input(data);
     let sealed = input.u8() % 2 == 0;
     let bytes = if sealed {
-        // The version, and the checksum and count that the entries want.
+        // Set the version, and the checksum and count that match the entries.
         let entries = input.0.len() / 46;
         let mut body = (entries as i32).to_be_bytes().to_vec();
         body.extend_from_slice(input.slice(entries * 46));
@@ -482,7 +482,7 @@ fn read_all(log: &PartitionLog) -> Vec<u8> {
     all
 }
 
-/// A segment, of batches that are sound and of bytes that are not.
+/// A segment that mixes valid batches and invalid bytes.
 fn segment(input: &mut Input<'_>, base: i64) -> (Vec<u8>, i64) {
     let mut bytes = Vec::new();
     let mut offset = base;
@@ -493,7 +493,7 @@ fn segment(input: &mut Input<'_>, base: i64) -> (Vec<u8>, i64) {
                 bytes.extend_from_slice(input.slice(len));
             }
             1 => {
-                // An offset of the fuzzer's.
+                // An offset chosen by the fuzzer.
                 let other = input.i64();
                 bytes.extend(batch_at(input, other, 0));
             }
@@ -522,7 +522,7 @@ fn segment(input: &mut Input<'_>, base: i64) -> (Vec<u8>, i64) {
     (bytes, offset)
 }
 
-/// Whatever lies there, it is opened or refused; opened again it is the same; and it takes what is appended.
+/// Any directory is either opened or rejected. Reopening gives the same log, and the log accepts appends.
 pub fn recovery(data: &[u8]) {
     let mut input = Input(data);
     let flags = input.u8();
@@ -550,7 +550,7 @@ pub fn recovery(data: &[u8]) {
         return;
     };
     if clean {
-        // What was shut down cleanly is believed as far as nobody looks.
+        // After a clean shutdown, the data is trusted without being read.
         return;
     }
     let ends = (log.log_start_offset(), log.log_end_offset());
@@ -577,7 +577,7 @@ pub fn recovery(data: &[u8]) {
     assert_eq!(log.log_end_offset(), end.plus(1));
 }
 
-/// One file of a journal: groups that are whole, of entries that need not make sense, and rubbish.
+/// A journal file: complete groups whose entries may be invalid, and garbage.
 fn journal_file(input: &mut Input<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
     let generation = u64::from(input.u8() % 4);
@@ -625,7 +625,7 @@ fn journal_file(input: &mut Input<'_>) -> Vec<u8> {
     bytes
 }
 
-/// A journal of any bytes is read as far as it makes sense, and replayed into a log; what is there is not appended twice.
+/// Any journal is read up to its first invalid part, and replayed into a log. Existing batches are not appended twice.
 pub fn journal(data: &[u8]) {
     let mut input = Input(data);
     let dir = Path::new(DIR);

@@ -21,7 +21,7 @@ use dohle_protocol::record_batch::{BatchBuilder, BatchHeader, Batches, Records};
 
 pub const DIR: &str = "/data/t-0";
 
-/// Nothing is due on its own: tests turn on what they are about.
+/// A config that triggers nothing by itself. Each test enables what it needs.
 pub fn config() -> LogConfig {
     LogConfig {
         segment_bytes: 1 << 30,
@@ -65,7 +65,7 @@ pub fn open_log(config: LogConfig, clean: bool, recovery_point: i64) -> OpenLog 
     }
 }
 
-/// The log of `t-0`, opened or made.
+/// Opens or creates the log of `t-0`.
 pub fn log(storage: &Arc<dyn Storage>, config: LogConfig) -> PartitionLog {
     let dir = Path::new(DIR);
     if !storage.exists(dir) {
@@ -74,7 +74,7 @@ pub fn log(storage: &Arc<dyn Storage>, config: LogConfig) -> PartitionLog {
     open(Arc::clone(storage), dir, open_log(config, true, 0), &|_| {}).unwrap()
 }
 
-/// One batch of records with a timestamp and a value of so many bytes.
+/// A batch of `records` records, each with `timestamp` and a value of `value_bytes` bytes.
 pub fn batch(timestamp: i64, records: usize, value_bytes: usize) -> Vec<u8> {
     let mut builder = BatchBuilder::new(Offset::ZERO, Compression::None);
     let value = vec![b'v'; value_bytes];
@@ -84,24 +84,23 @@ pub fn batch(timestamp: i64, records: usize, value_bytes: usize) -> Vec<u8> {
     builder.build()
 }
 
-/// At a time that is the largest timestamp of the batch.
+/// Appends a batch, using its largest timestamp as the current time.
 pub fn append(log: &mut PartitionLog, batch: &[u8]) -> AppendInfo {
     let now = BatchHeader::parse(batch).unwrap().max_timestamp;
     log.append_as_leader(batch, LeaderEpoch(0), AppendOrigin::Client, now)
         .unwrap()
 }
 
-/// Everything that is unflushed now.
 pub fn flush(log: &mut PartitionLog) {
     log.flush_now().unwrap();
 }
 
-/// The first record since a time.
+/// The first record at or after a timestamp.
 pub fn first_since(log: &mut PartitionLog, timestamp: i64) -> Option<TimestampOffset> {
     log.offset_for_timestamp(TimestampMs(timestamp)).unwrap()
 }
 
-/// The bytes that a read gives.
+/// The bytes that a read returns.
 pub fn read_bytes(
     log: &PartitionLog,
     start: i64,
@@ -146,7 +145,7 @@ pub fn all_batches(log: &PartitionLog, from: i64) -> Vec<(i64, i32, i32)> {
     found
 }
 
-/// A cleaner's host without threads: swaps at once, and does something else before each pause and each swap.
+/// A cleaning host without threads. It swaps immediately, and runs a callback before each pause and each swap.
 pub(crate) struct TestHost<'a> {
     pub(crate) log: std::cell::RefCell<&'a mut PartitionLog>,
     pub(crate) now: TimestampMs,

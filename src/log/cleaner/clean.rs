@@ -23,20 +23,20 @@ use dohle_base::disk::storage::{File, OpenMode, read_exact_at};
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_protocol::record_batch::{BatchError, BatchHeader, Batches, ensure_crc};
 
-/// A compressed batch is decompressed as a whole. One that becomes more, which no client makes by accident, must
-/// not take this server's memory, nor stand in the way of its log's compaction: it stays as it is.
+/// A compressed batch is decompressed in one piece. A batch above this limit, which no client produces by accident, is kept unchanged, so that
+/// it neither exhausts the broker's memory nor blocks compaction.
 pub(super) const MAX_DECOMPRESSED_BYTES: usize = if cfg!(test) { 1 << 20 } else { 256 << 20 };
 
-/// Why a cleaning ended before its end.
+/// Why a cleaning stopped early.
 #[derive(Debug, thiserror::Error)]
 pub enum CleanError {
-    /// The log was cut, deleted or moved, or the broker stops. Nothing is wrong.
+    /// The log was truncated, deleted or moved, or the broker is shutting down. This is not a failure.
     #[error("the operation was aborted")]
     Aborted,
-    /// A file cannot be read or written; the log is as it was.
+    /// A file cannot be read or written. The log is unchanged.
     #[error("disk error: {0}")]
     Disk(#[from] io::Error),
-    /// A swap failed half-way: the log must be opened anew.
+    /// A swap failed halfway. The log must be reopened.
     #[error("disk error while swapping segments: {0}")]
     Broken(io::Error),
     #[error("{} at byte {position}: {error}", .file.display())]
@@ -49,10 +49,10 @@ pub enum CleanError {
     TooLarge(String),
 }
 
-/// What a cleaning has done. Bytes are those of batches.
+/// Statistics of one cleaning. Byte counts cover batches only.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct CleanerStats {
-    /// Everything below is clean.
+    /// The log is clean below this offset.
     pub cleaned_to: Offset,
     pub map_bytes_read: u64,
     pub map_records_read: u64,
@@ -60,25 +60,25 @@ pub struct CleanerStats {
     pub bytes_written: u64,
     pub records_read: u64,
     pub records_written: u64,
-    /// Without a key: they went.
+    /// Records that were removed because they have no key.
     pub keyless_records: u64,
-    /// Batches too large to be looked into: they stayed as they were.
+    /// Batches that were too large to decompress, and were kept unchanged.
     pub oversized_batches: u64,
-    /// Of `log.cleaner.dedupe.buffer.size`, from 0 to 1.
+    /// The used fraction of `log.cleaner.dedupe.buffer.size`, from 0 to 1.
     pub buffer_utilization: f64,
     pub segments_before: usize,
     pub segments_after: usize,
 }
 
-/// Who a cleaning works for.
+/// The callbacks that a cleaning needs from its caller.
 pub trait CleaningHost {
-    /// So many bytes were read or written. Waits where that is too fast; an error ends the cleaning.
+    /// Reports bytes read or written, and sleeps to throttle the cleaner. An error stops the cleaning.
     fn pace(&self, bytes: usize) -> Result<(), CleanError>;
-    /// Puts a copy in its place, under the log's lock.
+    /// Swaps in a cleaned segment, under the log's lock.
     fn swap(&self, cleaned: CleanedSegment) -> Result<(), CleanError>;
 }
 
-/// The memory of one cleaner thread.
+/// The buffers of one cleaner thread.
 #[derive(Debug)]
 pub struct Cleaner {
     map: OffsetMap,
@@ -89,12 +89,11 @@ pub struct Cleaner {
 }
 
 impl Cleaner {
-    /// `log.cleaner.dedupe.buffer.size`, its load factor, and the size of the buffer for reading, and of that for
-    /// writing.
+    /// `dedupe_bytes` is `log.cleaner.dedupe.buffer.size`. The read buffer and the write buffer each have `io_buffer_bytes`.
     pub fn new(dedupe_bytes: u64, load_factor: f64, io_buffer_bytes: usize) -> Self {
         Self {
             map: OffsetMap::new(dedupe_bytes, load_factor, (rand::random(), rand::random())),
-            // At least one small batch.
+            // Large enough for one small batch.
             io_buffer_bytes: io_buffer_bytes.max(512),
             filter: BatchFilter::default(),
             read: Vec::new(),
@@ -155,7 +154,7 @@ impl Cleaner {
         Ok(stats)
     }
 
-    /// Takes the copy away that is not going to be swapped in.
+    /// Deletes a cleaned copy that will not be swapped in.
     fn give_up(&self, plan: &CleaningPlan, members: &[PlannedSegment], error: &CleanError) {
         let half_way = matches!(error, CleanError::Broken(_));
         if let Some(first) = members.first().filter(|_| !half_way) {
@@ -166,7 +165,7 @@ impl Cleaner {
         }
     }
 
-    /// The last offset of each key from the first dirty one on, until the end or until the map is full.
+    /// Maps each key to its last offset, from the first dirty offset until the end or until the map is full.
     fn build_map(
         &mut self,
         plan: &CleaningPlan,
@@ -178,7 +177,7 @@ impl Cleaner {
         let mut transactions = CleanedTransactions::new(&plan.aborted, plan.first_dirty);
         let dirty = |segment: &&PlannedSegment| segment.end_offset > plan.first_dirty;
         for segment in plan.segments.iter().filter(dirty) {
-            // An empty one may have no file.
+            // An empty segment may have no file.
             if segment.size > 0
                 && self.map_segment(plan, host, segment, &mut transactions, stats)?
             {
@@ -189,7 +188,7 @@ impl Cleaner {
         Ok(())
     }
 
-    /// True when the map is full.
+    /// Returns true if the map is full.
     fn map_segment(
         &mut self,
         plan: &CleaningPlan,
@@ -215,7 +214,7 @@ impl Cleaner {
                 let records = if aborted || header.is_control() {
                     None
                 } else {
-                    // Of one that is too large no key counts: what is older stays with it.
+                    // The keys of an oversized batch are not mapped, so it causes no older record to be removed.
                     let records = records_of(header, batch, MAX_DECOMPRESSED_BYTES, plain);
                     unless_oversized(records)?
                 };
@@ -241,7 +240,7 @@ impl Cleaner {
     }
 }
 
-/// Where to begin looking for an offset. The log's own segments are not asked: they make a file that is missing.
+/// The position at which to start scanning for an offset. Avoids the log's own segments, which would recreate a missing file.
 fn position_of(
     plan: &CleaningPlan,
     segment: &PlannedSegment,
@@ -261,7 +260,7 @@ fn position_of(
     }
 }
 
-/// The segments that begin below an offset, with the sizes of their indexes.
+/// The segments that start below `below`, with the sizes of their indexes.
 fn to_group(plan: &CleaningPlan, below: Offset) -> io::Result<Vec<GroupSegment>> {
     let entries = plan.storage.list(&plan.dir)?;
     let size_of = |base: Offset, kind| {
@@ -281,19 +280,19 @@ fn to_group(plan: &CleaningPlan, below: Offset) -> io::Result<Vec<GroupSegment>>
         .collect())
 }
 
-/// A segment's file that is read from.
+/// A segment file that the cleaner reads.
 struct Source {
     path: PathBuf,
     file: Arc<dyn File>,
     size: u32,
-    /// Where the next begins.
+    /// The base offset of the next segment.
     end_offset: Offset,
 }
 
 impl Source {
     fn open(plan: &CleaningPlan, segment: &PlannedSegment) -> Result<Self, CleanError> {
         let path = plan.dir.join(file_name(segment.base_offset, ".log"));
-        // A segment that is gone was cut off or deleted.
+        // A missing segment was truncated or deleted.
         let file = plan.storage.open(&path, OpenMode::Read);
         let file = file.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => CleanError::Aborted,
@@ -320,7 +319,7 @@ impl Source {
         })
     }
 
-    /// Shows every batch from a position on, a buffer at a time.
+    /// Visits every batch from position `from` on, reading one buffer at a time.
     fn batches(
         &self,
         from: u32,
@@ -363,7 +362,7 @@ impl Source {
                     Err(BatchError::Truncated { need, .. })
                         if position > start || (need > buffer.len() && need <= left) =>
                     {
-                        // The next round begins with it, and has room for it.
+                        // The next read starts at this batch, with a buffer large enough for it.
                         wanted = wanted.max(need);
                         break;
                     }
@@ -375,7 +374,7 @@ impl Source {
     }
 }
 
-/// A cleaning on its second way through the log.
+/// The cleaner's second pass over the log, which copies the retained records.
 struct Copying<'a> {
     plan: &'a CleaningPlan,
     host: &'a dyn CleaningHost,
@@ -384,7 +383,7 @@ struct Copying<'a> {
     stats: &'a mut CleanerStats,
 }
 
-/// The file that is written.
+/// The `.cleaned` file being written.
 struct Target {
     segment: LogSegment,
     file: Arc<dyn File>,
@@ -404,7 +403,7 @@ impl Target {
         Ok(())
     }
 
-    /// Writes what has gathered.
+    /// Writes out the buffer.
     fn drain(&mut self, buffer: &mut Vec<u8>, host: &dyn CleaningHost) -> Result<(), CleanError> {
         if !buffer.is_empty() {
             self.file
@@ -418,7 +417,7 @@ impl Target {
 }
 
 impl Copying<'_> {
-    /// Makes one segment of several: on disk when it returns.
+    /// Merges several segments into one, which is durable on return.
     fn copy(
         &mut self,
         cleaner: &mut Cleaner,
@@ -463,7 +462,7 @@ impl Copying<'_> {
         })
     }
 
-    /// When the last of the copied files was written: records without timestamps are as old as their file.
+    /// The modification time of the last source file. Records without timestamps take their age from it.
     fn last_written(&self, members: &[PlannedSegment]) -> Result<Option<TimestampMs>, CleanError> {
         let last = members.iter().rfind(|member| member.size > 0);
         last.map_or(Ok(None), |last| {
@@ -471,7 +470,7 @@ impl Copying<'_> {
         })
     }
 
-    /// Of the transactions that were aborted in the copied segments those stay that a reader must know of.
+    /// Writes the transaction index, with the aborted transactions that readers still need.
     fn write_aborted(&mut self, segment: &mut LogSegment) -> io::Result<()> {
         let path = segment.path(&format!(".txnindex{CLEANED}"));
         let mut index = TransactionIndex::default();

@@ -20,15 +20,15 @@ use dohle_protocol::record_batch::{
     ensure_crc,
 };
 
-/// The last that is known of a producer.
+/// The latest known state of a producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LastRecord {
-    /// `None`: known only by a marker.
+    /// `None` if the producer is known only from a marker.
     pub last_data_offset: Option<Offset>,
     pub epoch: ProducerEpoch,
 }
 
-/// What every batch of a cleaning is judged by.
+/// The rules that a cleaning applies to every batch.
 #[derive(Debug)]
 pub(super) struct FilterRules<'a> {
     pub(super) map: &'a OffsetMap,
@@ -37,24 +37,24 @@ pub(super) struct FilterRules<'a> {
     pub(super) now: TimestampMs,
     pub(super) delete_retention_ms: i64,
     pub(super) max_decompressed_bytes: usize,
-    /// A batch that nobody looked into is before these: what they delete may be in it.
+    /// Set after an oversized batch, which may contain the keys that later tombstones delete.
     pub(super) tombstones_stay: bool,
 }
 
-/// What became of a batch.
+/// The result of filtering a batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Filtered {
-    /// The batch as it was written; `None` when nothing of it was.
+    /// The header of the batch that was written, or `None` if the batch was dropped.
     pub(super) header: Option<BatchHeader>,
     pub(super) records_read: u64,
     pub(super) records_kept: u64,
-    /// Records without a key, which no compacted log should have: they go.
+    /// Records without a key. They are invalid in a compacted log, and are removed.
     pub(super) keyless: u64,
-    /// It becomes more than is decompressed, and stays as it is.
+    /// The batch exceeds the decompression limit, and is kept unchanged.
     pub(super) is_oversized: bool,
 }
 
-/// Buffers that are used for one batch after another.
+/// Buffers that are reused for every batch.
 #[derive(Debug, Default)]
 pub(super) struct BatchFilter {
     pub(super) plain: Vec<u8>,
@@ -62,7 +62,7 @@ pub(super) struct BatchFilter {
     written: Vec<u8>,
 }
 
-/// A record that stays: where its bytes are, and its delta.
+/// A retained record: its byte range and its delta.
 #[derive(Debug, Clone, Copy)]
 struct Kept {
     start: usize,
@@ -71,8 +71,7 @@ struct Kept {
 }
 
 impl BatchFilter {
-    /// Appends to `out` what stays of a batch. `may_discard`: aborted data, or a marker of a transaction without
-    /// data.
+    /// Appends the retained part of a batch to `out`. `may_discard` is set for aborted data, and for the marker of a transaction that has no data left.
     pub(super) fn filter(
         &mut self,
         rules: &FilterRules<'_>,
@@ -128,7 +127,7 @@ impl BatchFilter {
         Ok(found)
     }
 
-    /// Fills `kept`; whether a tombstone is among them.
+    /// Fills `kept`, and returns whether it includes a tombstone.
     fn select(
         &mut self,
         rules: &FilterRules<'_>,
@@ -153,7 +152,7 @@ impl BatchFilter {
         Ok(tombstones)
     }
 
-    /// Writes the batch anew with what is kept.
+    /// Rewrites the batch with only the retained records.
     fn rewrite(
         &mut self,
         header: &BatchHeader,
@@ -197,8 +196,7 @@ impl BatchFilter {
 }
 
 impl FilterRules<'_> {
-    /// Whether a batch without records stays as a head: the last of its producer, or the last below the high
-    /// watermark.
+    /// Whether to keep the header of an empty batch, because it is its producer's last batch or the last below the high watermark.
     fn needs_head(&self, header: &BatchHeader) -> bool {
         if header.next_offset() == self.high_watermark {
             return true;
@@ -273,7 +271,7 @@ pub(crate) fn retain_records(
     Ok(Some(out))
 }
 
-/// `None` of a batch that becomes more than is decompressed.
+/// Returns `None` for a batch that exceeds the decompression limit.
 pub(super) fn unless_oversized(
     records: Result<&[u8], BatchError>,
 ) -> Result<Option<&[u8]>, BatchError> {
@@ -284,7 +282,7 @@ pub(super) fn unless_oversized(
     }
 }
 
-/// The records of a batch, decompressed into `plain` where they are compressed.
+/// The records of a batch. Compressed records are decompressed into `plain`.
 pub(super) fn records_of<'a>(
     header: &BatchHeader,
     batch: &'a [u8],
@@ -301,7 +299,7 @@ pub(super) fn records_of<'a>(
     }
 }
 
-/// A head without records, as Kafka writes it.
+/// Writes a batch header without records, as Kafka does.
 fn write_empty(header: &BatchHeader, out: &mut Vec<u8>) -> Result<BatchHeader, BatchError> {
     let mut empty = *header;
     empty.attributes = BatchHeader::attributes_of(
@@ -321,7 +319,7 @@ fn write_empty(header: &BatchHeader, out: &mut Vec<u8>) -> Result<BatchHeader, B
     Ok(empty)
 }
 
-/// Writes the head before what stands in `out` behind it: length and CRC.
+/// Computes the length and CRC of the batch at `start` in `out`, and writes its header.
 fn seal(header: &mut BatchHeader, out: &mut [u8], start: usize) -> Result<(), BatchError> {
     let batch = out.get_mut(start..).unwrap_or_default();
     header.batch_length = i32::try_from(batch.len().saturating_sub(LOG_OVERHEAD))

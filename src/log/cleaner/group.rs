@@ -7,18 +7,18 @@ use std::ops::Range;
 
 use dohle_base::types::Offset;
 
-/// A segment as grouping sees it. Sizes in bytes.
+/// The facts about a segment that grouping needs. Sizes are in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct GroupSegment {
     pub(super) base_offset: Offset,
-    /// Where the next segment begins.
+    /// The base offset of the next segment.
     pub(super) end_offset: Offset,
     pub(super) size: u64,
     pub(super) index_size: u64,
     pub(super) time_index_size: u64,
 }
 
-/// Ranges of `segments`, all of them in order.
+/// Splits `segments` into consecutive ranges that cover all of them.
 pub(super) fn group_segments(
     segments: &[GroupSegment],
     segment_bytes: u64,
@@ -74,7 +74,7 @@ mod tests {
     fn neighbours_go_together_as_long_as_they_fit() {
         const FAR: i64 = i32::MAX as i64;
         type Rows = &'static [(i64, u64, u64, u64)];
-        // Base offset, size, index size and time index size; the end; how many are in each group.
+        // Segments (base offset, size, index size, time index size), the end offset, and the expected group sizes.
         let table: [(&str, Rows, i64, &[usize]); 8] = [
             ("nothing", &[], 0, &[]),
             ("one", &[(0, 99, 9, 9)], 10, &[1]),

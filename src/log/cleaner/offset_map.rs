@@ -13,12 +13,12 @@ use std::hash::Hasher;
 
 use dohle_base::types::Offset;
 
-/// High half, low half, offset + 1; all zero: empty.
+/// The high and low half of the hash, and offset + 1. An empty slot is all zeros.
 type Slot = [u64; 3];
 
 const SLOT_BYTES: u64 = 24;
 const EMPTY: Slot = [0; 3];
-/// Slots behind the last home, for what is pushed over it.
+/// Extra slots after the last home slot, for entries that collisions push past it.
 const SLACK: usize = 4096;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct OffsetMap {
     slots: Vec<Slot>,
     homes: usize,
     len: usize,
-    /// Keys at most.
+    /// The maximum number of keys.
     limit: usize,
     most_slots: usize,
     load_factor: f64,
@@ -35,7 +35,7 @@ pub(super) struct OffsetMap {
 }
 
 impl OffsetMap {
-    /// Takes no memory yet. `load_factor` is how full it may get.
+    /// Allocates nothing yet. `load_factor` is the maximum fraction of slots in use.
     pub(super) fn new(memory_bytes: u64, load_factor: f64, secret: (u64, u64)) -> Self {
         let most = usize::try_from(memory_bytes / SLOT_BYTES).unwrap_or(usize::MAX);
         Self {
@@ -50,7 +50,7 @@ impl OffsetMap {
         }
     }
 
-    /// Empties it, and takes as much memory as so many keys need, within the bound.
+    /// Clears the map, and allocates enough memory for `expected_keys`, up to the memory limit.
     pub(super) fn reset(&mut self, expected_keys: u64) {
         let load = if self.load_factor > 0.0 {
             self.load_factor.min(1.0)
@@ -65,7 +65,7 @@ impl OffsetMap {
         };
         self.limit = ((slots as f64 * load) as usize).clamp(1, slots);
         self.homes = slots - SLACK.min(slots / 16);
-        // Zeroed pages come from the system as they are touched.
+        // The OS provides zeroed pages lazily, on first access.
         self.slots = Vec::new();
         self.slots = vec![EMPTY; slots];
         self.len = 0;
@@ -88,7 +88,7 @@ impl OffsetMap {
         ((u128::from(high) * self.homes as u128) >> 64) as usize
     }
 
-    /// Where a hash is, or belongs.
+    /// The slot that contains a hash, or at which to insert it.
     fn place(&self, (high, low): (u64, u64)) -> usize {
         let mut at = self.home(high);
         while let Some(slot) = self.slots.get(at) {
@@ -101,7 +101,7 @@ impl OffsetMap {
         at
     }
 
-    /// False when there is no room for another key.
+    /// Returns false if there is no room for another key.
     pub(super) fn put(&mut self, key: &[u8], offset: Offset) -> bool {
         let (high, low) = self.hash(key);
         let at = self.place((high, low));
@@ -139,7 +139,7 @@ impl OffsetMap {
         (offset != 0 && (slot_high, slot_low) == (high, low)).then(|| Offset(offset as i64 - 1))
     }
 
-    /// The last offset that it knows of: what lies beyond is not judged by it.
+    /// The last offset that the map covers. The map does not apply to later records.
     pub(super) fn latest(&self) -> Offset {
         self.latest
     }
@@ -148,7 +148,7 @@ impl OffsetMap {
         self.latest = offset;
     }
 
-    /// How much of the memory it may have is taken by keys, from 0 to 1.
+    /// The fraction of the memory limit that keys occupy, from 0 to 1.
     pub(super) fn utilization(&self) -> f64 {
         self.len as f64 / self.most_slots as f64
     }
@@ -199,7 +199,7 @@ mod tests {
         let small = map(1 << 20, 0.9, 1000);
         assert!((1000..4000).contains(&small.slots.len()));
         assert_eq!(map(1 << 20, 0.9, u64::MAX).slots.len(), 1 << 20);
-        // As much as was expected fits.
+        // The expected number of keys always fits.
         for expected in [1, 5, 64, 1000, 50_000] {
             let mut map = map(1 << 20, 0.9, expected);
             for key in 0..expected {

@@ -7,10 +7,9 @@ use dohle_protocol::varint;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RawRecord<'a> {
-    /// All of it, its length field included.
+    /// The whole record, including its length field.
     pub(super) bytes: &'a [u8],
-    /// The record's attributes, and what follows the timestamp delta: what does not depend on the batch's base
-    /// timestamp.
+    /// The attributes and the bytes after the timestamp delta do not depend on the batch's base timestamp.
     pub(super) attributes: u8,
     pub(super) behind_timestamp: &'a [u8],
     pub(super) timestamp_delta: i64,
@@ -23,7 +22,7 @@ fn ends_early() -> BatchError {
     BatchError::invalid("truncated record")
 }
 
-/// Takes the next record off `rest`.
+/// Parses the next record, and advances `rest`.
 pub(super) fn next<'a>(rest: &mut &'a [u8]) -> Result<RawRecord<'a>, BatchError> {
     let all = *rest;
     let (size, taken) = varint::read_i32(all).ok_or_else(ends_early)?;
@@ -62,7 +61,7 @@ pub(super) fn next<'a>(rest: &mut &'a [u8]) -> Result<RawRecord<'a>, BatchError>
 }
 
 impl RawRecord<'_> {
-    /// Writes it with another timestamp delta.
+    /// Writes the record with a different timestamp delta.
     pub(super) fn write(&self, timestamp_delta: i64, out: &mut Vec<u8>) {
         if timestamp_delta == self.timestamp_delta {
             out.extend_from_slice(self.bytes);
@@ -118,7 +117,7 @@ mod tests {
             .iter()
             .for_each(|r| r.write(r.timestamp_delta, &mut copied));
         assert_eq!(copied, payload);
-        // Another base timestamp and back again.
+        // Change the base timestamp, and then change it back.
         let mut moved = Vec::new();
         records
             .iter()

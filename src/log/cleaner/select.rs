@@ -6,28 +6,28 @@
 
 use dohle_base::types::{Offset, TimestampMs};
 
-/// A log as selection sees it.
+/// The facts about a log that selection needs.
 #[derive(Debug)]
 pub(super) struct LogFacts<'a> {
-    /// Base offset and size, in order; the last is active.
+    /// The base offset and size of each segment, in order. The last is the active segment.
     pub(super) segments: &'a [(Offset, u32)],
     pub(super) log_start: Offset,
     pub(super) log_end: Offset,
-    /// Up to where it was cleaned last.
+    /// The offset at which the last cleaning ended.
     pub(super) checkpoint: Option<Offset>,
-    /// Nothing at or above is cleaned, whatever segment it is in.
+    /// Records at or above this offset are never cleaned.
     pub(super) bound: Offset,
 }
 
-/// What a cleaning of a log would do. Sizes in bytes.
+/// The range that a cleaning of a log would cover. Sizes are in bytes.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Cleanable {
     pub first_dirty: Offset,
-    /// The base offset of the first segment that is left alone.
+    /// The base offset of the first segment that is not cleaned.
     pub first_uncleanable: Offset,
     pub clean_bytes: u64,
     pub cleanable_bytes: u64,
-    /// How much longer than `max.compaction.lag.ms` something has waited.
+    /// By how much the oldest dirty record exceeds `max.compaction.lag.ms`.
     pub delay_ms: i64,
     /// `min.cleanable.dirty.ratio`.
     pub min_ratio: f64,
@@ -48,7 +48,7 @@ impl Cleanable {
     }
 }
 
-/// Where the dirty part begins: where the last cleaning ended, unless that lies outside the log.
+/// The first dirty offset: where the last cleaning ended, unless that is outside the log.
 pub(super) fn first_dirty(facts: &LogFacts<'_>) -> Offset {
     match facts.checkpoint {
         Some(offset) if offset >= facts.log_start && offset <= facts.log_end => offset,
@@ -56,14 +56,13 @@ pub(super) fn first_dirty(facts: &LogFacts<'_>) -> Offset {
     }
 }
 
-/// The offset that follows a segment is the base of the next; the one that holds an offset is the last that does
-/// not begin beyond it.
+/// The index of the segment that contains `offset`, which is the last one whose base offset is not above it.
 fn holding(segments: &[(Offset, u32)], offset: Offset) -> usize {
     let after = segments.partition_point(|(base, _)| *base <= offset);
     after.saturating_sub(1)
 }
 
-/// Segments before the active one, from the one that holds `from` on.
+/// The closed segments, starting with the one that contains `from`.
 pub(super) fn inactive_from(segments: &[(Offset, u32)], from: Offset) -> std::ops::Range<usize> {
     let active = segments.len().saturating_sub(1);
     holding(segments, from).min(active)..active
@@ -97,8 +96,7 @@ pub(super) fn cleanable(facts: &LogFacts<'_>) -> Cleanable {
     }
 }
 
-/// How much longer than `max_lag_ms` the oldest of some segments has waited, by their first timestamps; 0: not too
-/// long.
+/// By how much the oldest of the segments exceeds `max_lag_ms`, according to their first timestamps. Returns 0 if none exceeds it.
 pub(super) fn compaction_delay_ms(
     first_timestamps: impl IntoIterator<Item = TimestampMs>,
     max_lag_ms: i64,
@@ -111,7 +109,7 @@ pub(super) fn compaction_delay_ms(
         .map_or(0, |oldest| clean_until.saturating_sub(oldest.0).max(0))
 }
 
-/// The index of the one to clean now, if any is due.
+/// The index of the log to clean next, if any is due.
 pub fn filthiest<'a>(candidates: impl IntoIterator<Item = &'a Cleanable>) -> Option<usize> {
     let due = candidates
         .into_iter()
@@ -155,9 +153,9 @@ mod tests {
             ((Some(25), 50), (25, 40, 300, 600)),
             ((Some(40), 50), (40, 40, 700, 0)),
             ((Some(45), 50), (45, 40, 1500, 0)),
-            // Above the bound already.
+            // The checkpoint is already above the bound.
             ((Some(35), 12), (35, 30, 700, 0)),
-            // Outside the log: cleaned from the start.
+            // The checkpoint is outside the log, so cleaning begins at the log start.
             ((Some(5), 50), (10, 40, 0, 700)),
             ((Some(51), 50), (10, 40, 0, 700)),
         ];
@@ -245,7 +243,7 @@ mod tests {
             (at(&[]), 10, 0),
             (at(&[500, 700]), 600, 0),
             (at(&[500, 700]), 400, 100),
-            // Batches without a time say nothing.
+            // Batches without a timestamp are ignored.
             (at(&[-1, 0, 990]), 10, 0),
             (at(&[1]), i64::MAX, 0),
         ];

@@ -22,7 +22,7 @@ enum Phase {
     #[default]
     Idle,
     Running,
-    /// Whoever cleans does not know yet: its files are still being written.
+    /// The cleaner thread has not noticed the abort yet, and is still writing its files.
     Aborted,
 }
 
@@ -48,7 +48,7 @@ impl Cleaning {
         }
     }
 
-    /// What was written beyond since is dirty.
+    /// Records appended after a truncation to `end` are dirty.
     pub(crate) fn log_was_cut(&mut self, end: Offset) {
         self.abort();
         self.checkpoint = self.checkpoint.map(|clean| clean.min(end));
@@ -60,18 +60,18 @@ impl Cleaning {
 pub(super) struct PlannedSegment {
     pub(super) verifier: SegmentVerifier,
     pub(super) base_offset: Offset,
-    /// Where the next begins.
+    /// The base offset of the next segment.
     pub(super) end_offset: Offset,
     pub(super) size: u32,
 }
 
-/// All that a cleaning needs of a log, so that it can do without its lock.
+/// Everything that a cleaning needs from a log, so that it can run without the log's lock.
 #[derive(Debug)]
 pub struct CleaningPlan {
     pub(super) storage: Arc<dyn Storage>,
     pub(super) dir: Arc<Path>,
     pub(super) config: LogConfig,
-    /// Those below `first_uncleanable`.
+    /// The segments below `first_uncleanable`.
     pub(super) segments: Vec<PlannedSegment>,
     pub(super) first_dirty: Offset,
     pub(super) first_uncleanable: Offset,
@@ -85,30 +85,30 @@ impl CleaningPlan {
         &self.storage
     }
 
-    /// The partition's own directory when the cleaning began.
+    /// The partition directory at the start of the cleaning.
     pub fn directory(&self) -> &Path {
         &self.dir
     }
 
-    /// The part that was cleaned before ends here.
+    /// The end of the section that is already clean.
     pub fn first_dirty(&self) -> Offset {
         self.first_dirty
     }
 
-    /// Everything below may be replaced.
+    /// The segments below this offset may be replaced.
     pub fn first_uncleanable(&self) -> Offset {
         self.first_uncleanable
     }
 }
 
 impl PartitionLog {
-    /// Up to where it was cleaned; `None`: never. Belongs in the checkpoint of its directory.
+    /// The offset up to which the log is clean, or `None` if it was never cleaned. Stored in the log directory's cleaner checkpoint.
     pub fn cleaner_checkpoint(&self) -> Option<Offset> {
         self.cleaning.checkpoint
     }
 
-    /// As a checkpoint has it. One beyond the log's end is of a log that was cut, and would count what comes there as
-    /// clean once the log is long enough: then nothing is.
+    /// Restores the offset from a checkpoint. An offset beyond the log end predates a truncation and is ignored. Otherwise, new records would
+    /// count as clean once the log grew past it.
     pub fn set_cleaner_checkpoint(&mut self, offset: Option<Offset>) {
         self.cleaning.checkpoint = offset.filter(|at| *at <= self.log_end);
     }
@@ -117,7 +117,7 @@ impl PartitionLog {
         self.cleaning.uncleanable
     }
 
-    /// Not tried again as long as this log is open.
+    /// Prevents further cleanings until the log is reopened.
     pub fn mark_uncleanable(&mut self) {
         self.cleaning.uncleanable = true;
     }
@@ -131,17 +131,17 @@ impl PartitionLog {
         self.cleaning.phase != Phase::Idle
     }
 
-    /// Whether the cleaning that was begun may go on.
+    /// Whether the current cleaning may continue.
     pub fn may_go_on_cleaning(&self) -> bool {
         self.cleaning.is_running()
     }
 
-    /// Ends a cleaning before it changes anything more.
+    /// Aborts the current cleaning before it makes further changes.
     pub fn abort_cleaning(&mut self) {
         self.cleaning.abort();
     }
 
-    /// What a cleaning would do now, with nothing at or above the high watermark; `None` where there is none to do: another policy, or one under way.
+    /// The range below the high watermark that a cleaning would cover now. Returns `None` if the log is not compacted or is already being cleaned.
     pub fn cleanable(
         &mut self,
         high_watermark: Offset,
@@ -156,7 +156,7 @@ impl PartitionLog {
         self.would_clean(high_watermark, now).map(Some)
     }
 
-    /// The same for a log that cannot be cleaned: what is left lying.
+    /// Like `cleanable`, but also for an uncleanable log, where it gives the part that stays dirty.
     pub fn would_clean(
         &mut self,
         high_watermark: Offset,
@@ -198,7 +198,7 @@ impl PartitionLog {
         Ok(found)
     }
 
-    /// Takes the log for a cleaning, which must end with `end_cleaning`. `None` when there is nothing to do.
+    /// Reserves the log for a cleaning, which must finish with `end_cleaning`. Returns `None` if there is nothing to clean.
     pub fn begin_cleaning(
         &mut self,
         high_watermark: Offset,
@@ -255,7 +255,7 @@ impl PartitionLog {
         }))
     }
 
-    /// Whoever cleaned has let go. `cleaned_to` where everything below was swapped in.
+    /// Releases the log after a cleaning. `cleaned_to` is set if all segments below that offset were swapped in.
     pub fn end_cleaning(&mut self, cleaned_to: Option<Offset>) {
         if self.cleaning.is_running() && cleaned_to.is_some() {
             self.cleaning.checkpoint = cleaned_to;
@@ -265,7 +265,7 @@ impl PartitionLog {
     }
 }
 
-/// The base of the first segment with a record that came after a time.
+/// The base offset of the first segment with a record that is newer than the given time.
 fn first_younger(
     segments: &mut [LogSegment],
     storage: &dyn Storage,

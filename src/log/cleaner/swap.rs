@@ -25,12 +25,12 @@ use dohle_base::types::{Offset, TimestampMs};
 pub(crate) const CLEANED: &str = ".cleaned";
 const SWAP: &str = ".swap";
 const REPLACES: &str = ".replaces";
-/// What belongs to a segment.
+/// The file suffixes of a segment.
 const SEGMENT: [&str; 4] = [".log", ".index", ".timeindex", ".txnindex"];
-/// What a copy may have, in the order that they become `.swap` in.
+/// The files that a cleaned copy may have, in the order in which they are renamed to `.swap`.
 const COPY: [&str; 5] = [".index", ".timeindex", ".txnindex", REPLACES, ".log"];
 
-/// A copy that is on disk as `.cleaned`.
+/// A cleaned copy, stored in `.cleaned` files.
 #[derive(Debug)]
 pub struct CleanedSegment {
     pub segment: LogSegment,
@@ -48,7 +48,7 @@ fn place(dir: &Path, base_offset: Offset, kind: &str, suffix: &str) -> PathBuf {
     dir.join(file_name(base_offset, &format!("{kind}{suffix}")))
 }
 
-/// Takes away what a copy that came to nothing has left.
+/// Deletes the files of an abandoned copy.
 pub(crate) fn remove_cleaned(
     storage: &dyn Storage,
     dir: &Path,
@@ -58,7 +58,7 @@ pub(crate) fn remove_cleaned(
     remove_files(storage, &paths)
 }
 
-/// Writes down where the segments end that a copy replaces.
+/// Records the end offset of the segments that a copy replaces.
 pub(super) fn write_replaces(
     storage: &dyn Storage,
     dir: &Path,
@@ -94,8 +94,8 @@ impl PartitionLog {
         self.end_of(at + cleaned.replaced.len().saturating_sub(1))
     }
 
-    /// Swaps a copy in. The old files have another name then; before they are removed the directory must be synced.
-    /// `Aborted` and `Disk`: nothing was changed. `Broken`: the log in memory is not what is on disk.
+    /// Swaps in a cleaned copy and renames the old files. The directory must be synced before they are deleted. After `Aborted` or `Disk`,
+    /// nothing has changed. After `Broken`, the log in memory no longer matches the disk.
     pub fn swap_cleaned(
         &mut self,
         cleaned: CleanedSegment,
@@ -119,7 +119,7 @@ impl PartitionLog {
         })
     }
 
-    /// Where the segments are that a copy replaces, if they are as they were when it was made.
+    /// Locates the segments that a copy replaces, provided that they have not changed since it was written.
     fn find_replaced(&self, cleaned: &CleanedSegment) -> Result<usize, CleanError> {
         let base = cleaned.base_offset();
         let at = self
@@ -142,7 +142,7 @@ impl PartitionLog {
         }
     }
 
-    /// The names of the old files afterwards.
+    /// Returns the new names of the old files.
     fn rename_swapped(&self, cleaned: &CleanedSegment) -> io::Result<Vec<PathBuf>> {
         let (storage, dir, base) = (&*self.storage, &*self.dir, cleaned.base_offset());
         let mut copied = Vec::new();
@@ -157,7 +157,7 @@ impl PartitionLog {
         }
         let mut old = Vec::new();
         for (offset, _) in &cleaned.replaced {
-            // Truncations go back to the snapshots of segments that are there.
+            // Truncation only uses the producer snapshots of segments that still exist.
             let snapshot = (*offset != base).then_some(".snapshot");
             for kind in SEGMENT.into_iter().chain(snapshot) {
                 let from = place(dir, *offset, kind, "");
@@ -186,7 +186,7 @@ fn drop_suffix(
     remove_files(storage, &[place(dir, base_offset, REPLACES, SWAP)])
 }
 
-/// A file of a segment, or of a copy.
+/// Parses the name of a file of a segment or a copy.
 fn parse(name: &str) -> Option<(Offset, &str, &str)> {
     let (stem, rest) = name.split_at_checked(name.find('.')?)?;
     let offset = stem.parse().ok().map(Offset)?;
@@ -198,8 +198,7 @@ fn parse(name: &str) -> Option<(Offset, &str, &str)> {
     Some((offset, rest, ""))
 }
 
-/// Brings a directory from between into one of the two states. Changes nothing when it is in one. Gives what is there
-/// then.
+/// Completes or rolls back any interrupted swap in a directory, and returns the resulting entries.
 pub(crate) fn recover(storage: &dyn Storage, dir: &Path) -> io::Result<Vec<DirEntry>> {
     let entries = storage.list(dir)?;
     let names: Vec<&str> = entries.iter().map(|entry| entry.name.as_str()).collect();
@@ -213,7 +212,7 @@ pub(crate) fn recover(storage: &dyn Storage, dir: &Path) -> io::Result<Vec<DirEn
                 leftovers.push(dir.join(name));
             }
             Some((base, kind, SWAP)) => swaps.entry(base).or_default().push(kind),
-            // Kafka completes a swap of ours and leaves it lying.
+            // Kafka leaves this file behind when it completes a swap that dohle started.
             Some((_, REPLACES, "")) => leftovers.push(dir.join(name)),
             _ => {}
         }
@@ -223,7 +222,7 @@ pub(crate) fn recover(storage: &dyn Storage, dir: &Path) -> io::Result<Vec<DirEn
     }
     for (base, kinds) in &swaps {
         if cleaned.contains(base) {
-            // Before its last `.cleaned` is gone: without one it would have happened.
+            // Delete these before the last `.cleaned` file. Without a `.cleaned` file, the swap would count as committed.
             let paths: Vec<_> = kinds
                 .iter()
                 .map(|kind| place(dir, *base, kind, SWAP))
@@ -246,7 +245,7 @@ fn complete(
     names: &[&str],
 ) -> io::Result<()> {
     dohle_base::info!(dir = %dir.display(), %base_offset, "completing an interrupted swap of a compacted segment");
-    // Without the log among them the old files were gone already.
+    // If the `.log` file is not among them, the old files have already been removed.
     if kinds.contains(&".log") {
         let end = replaced_end(storage, dir, base_offset, kinds)?;
         let is_old = |name: &&&str| {
@@ -266,7 +265,7 @@ fn complete(
     drop_suffix(storage, dir, base_offset, &there)
 }
 
-/// Where the segments end that a copy replaces.
+/// The end offset of the segments that a copy replaces.
 fn replaced_end(
     storage: &dyn Storage,
     dir: &Path,
@@ -285,7 +284,7 @@ fn replaced_end(
             .map(Offset)
             .ok_or_else(|| invalid("the .replaces file is damaged"));
     }
-    // Of one segment, or Kafka's: what is left in it says how far it reached.
+    // The copy replaces a single segment, or Kafka wrote it. Its remaining batches determine its end.
     let path = place(dir, base_offset, ".log", SWAP);
     let file = storage.open(&path, OpenMode::Read)?;
     let size = u32::try_from(file.len()?).map_err(|_| invalid("the segment file is too large"))?;

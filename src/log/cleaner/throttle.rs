@@ -13,7 +13,7 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// So many bytes were read or written; how long to wait before the next. `now` counts from anywhere.
+    /// Records bytes read or written, and returns how long to wait before continuing. `now` may have any origin.
     pub fn observe(&mut self, now: Duration, bytes: usize, bytes_per_second: f64) -> Duration {
         let since = *self.since.get_or_insert(now);
         self.bytes += bytes as f64;
@@ -42,13 +42,13 @@ mod tests {
             let mut now = 5 * MS;
             let mut bytes = 0usize;
             while now < 60_000 * MS {
-                // As fast as 10 MB a second.
+                // Offer 10 MB per second.
                 bytes += 50_000;
                 now += 5 * MS;
                 now += throttle.observe(now, 50_000, rate);
             }
             let average = bytes as f64 / now.as_secs_f64();
-            // The first look comes after 300 ms at full speed, and is paid for at once.
+            // The first check comes after 300 ms at full speed, and compensates for the excess immediately.
             assert!(average <= rate * 1.02, "{average} of {rate}");
             assert!(average >= rate * 0.9, "{average} of {rate}");
         }

@@ -21,16 +21,16 @@ struct Ongoing {
 
 #[derive(Debug, Default)]
 pub(super) struct CleanedTransactions {
-    /// Those that were not reached yet, by first offset.
+    /// The aborted transactions that have not been reached yet, ordered by first offset.
     aborted: VecDeque<AbortedTxn>,
     ongoing_aborted: BTreeMap<ProducerId, Ongoing>,
     ongoing_committed: BTreeSet<ProducerId>,
-    /// Entries for the transaction index of the segment that is written now.
+    /// Entries for the transaction index of the segment being written.
     pub(super) retained: Vec<AbortedTxn>,
 }
 
 impl CleanedTransactions {
-    /// Of all aborted transactions those that end at or after where the first batch will be.
+    /// Keeps the aborted transactions that end at or after `from`, the offset of the first batch.
     pub(super) fn new(aborted: &[AbortedTxn], from: Offset) -> Self {
         let mut aborted: Vec<_> = aborted
             .iter()
@@ -58,7 +58,7 @@ impl CleanedTransactions {
         }
     }
 
-    /// Whether a batch may go whatever its keys: aborted data, or a marker of a transaction without data.
+    /// Whether a batch can be discarded regardless of its keys: aborted data, or the marker of a transaction that has no data left.
     pub(super) fn may_discard(
         &mut self,
         header: &BatchHeader,
@@ -99,7 +99,7 @@ impl CleanedTransactions {
                 _ => true,
             },
             Some(COMMIT) => !self.ongoing_committed.remove(&producer),
-            // A leader change and the like.
+            // Other control records, such as leader changes.
             _ => false,
         }
     }
@@ -162,11 +162,11 @@ mod tests {
             // Committed: the producer's aborted transaction is over.
             (data(8, 2, true), false),
             (marker(9, 2, COMMIT), false),
-            // Nothing of their transactions is there any more.
+            // These markers' transactions have no data left.
             (marker(10, 2, COMMIT), true),
             (marker(11, 1, ABORT), true),
             (marker(12, 4, ABORT), true),
-            // Not a transaction's marker.
+            // Not a transaction marker.
             (marker(13, 4, 2), false),
         ];
         let (bytes, expected): (Vec<_>, Vec<_>) = batches.into_iter().unzip();
@@ -180,7 +180,7 @@ mod tests {
         let mut found = CleanedTransactions::new(&all, Offset(5));
         let batches = [data(5, 1, true), marker(9, 1, ABORT), data(10, 1, true)];
         assert_eq!(verdicts(&mut found, &batches), [true, false, false]);
-        // One that began before is known by its marker.
+        // A transaction that began earlier is found by its marker's offset.
         let mut found = CleanedTransactions::new(&all, Offset(3));
         let batches = [data(3, 1, true), marker(4, 1, ABORT), data(5, 1, true)];
         assert_eq!(verdicts(&mut found, &batches), [true, false, true]);

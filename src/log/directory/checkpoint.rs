@@ -21,7 +21,7 @@ pub(crate) const LEADER_EPOCHS: &str = "leader-epoch-checkpoint";
 pub(crate) const PARTITION_METADATA: &str = "partition.metadata";
 pub(crate) const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 
-/// Reads a small file whole; `None` when there is none.
+/// Reads a whole small file. Returns `None` if it does not exist.
 pub(crate) fn read_text(storage: &dyn Storage, path: &Path) -> io::Result<Option<String>> {
     let file = match storage.open(path, OpenMode::Read) {
         Ok(file) => file,
@@ -69,7 +69,7 @@ fn read_lenient(storage: &dyn Storage, path: &Path) -> io::Result<Option<String>
     })
 }
 
-/// The lines of a checkpoint: a version (0), a count, and so many entries. `None` when it is damaged.
+/// Parses a checkpoint: a version (0), a count, and that many entries. Returns `None` if it is corrupt.
 fn entries(text: &str) -> Option<Vec<&str>> {
     let mut lines = text.lines();
     if lines.next()? != "0" {
@@ -90,11 +90,11 @@ fn checkpoint<T: std::fmt::Display>(entries: impl ExactSizeIterator<Item = T>) -
     text
 }
 
-/// What an offset checkpoint says.
+/// The contents of an offset checkpoint.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Offsets {
-    /// Rises from one checkpoint of a directory to the next: see `replica_store`. It stands in a line of its own, in the
-    /// place of a topic that nobody can create. Kafka and earlier releases pass over it, and write none.
+    /// Increases with every checkpoint of a directory (see `replica_store`). It is stored as a separate line, under a topic name that clients
+    /// cannot create. Kafka and earlier releases ignore the line and do not write it.
     pub(crate) number: Option<u64>,
     pub(crate) by_name: BTreeMap<TopicPartition, Offset>,
 }
@@ -110,7 +110,7 @@ fn checksum<'a>(lines: impl Iterator<Item = &'a str>) -> u32 {
     })
 }
 
-/// A damaged file is logged and read as empty.
+/// A corrupt file is logged and treated as empty.
 pub(crate) fn read_offsets(storage: &dyn Storage, path: &Path) -> io::Result<Offsets> {
     let Some(text) = read_lenient(storage, path)? else {
         return Ok(Offsets::default());
@@ -165,7 +165,7 @@ pub(crate) fn write_offsets(
     write_atomically(storage, path, checkpoint(lines.into_iter()).as_bytes())
 }
 
-/// A partition's epochs and where each began. A damaged file is logged and read as empty.
+/// Reads a partition's leader epochs and their start offsets. A corrupt file is logged and treated as empty.
 pub(crate) fn read_epochs(
     storage: &dyn Storage,
     path: &Path,
@@ -206,12 +206,12 @@ pub(crate) fn epochs_text(epochs: &[(LeaderEpoch, Offset)]) -> String {
     checkpoint(lines)
 }
 
-/// Whose topic a partition's folder belongs to.
+/// Identifies the topic that a partition directory belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PartitionMetadata {
     pub topic_id: TopicId,
-    /// Checkpoints of the log directory up to this number say nothing of this log: it was made, or begun again, after them.
-    /// Kafka and earlier releases do not read so far.
+    /// Checkpoints up to this number do not apply to this log, because it was created or reset after them. Kafka and earlier releases do not
+    /// read this line.
     pub(crate) after_checkpoint: u64,
 }
 

@@ -15,15 +15,15 @@ use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use dohle_base::disk::storage::{Storage, write_atomically};
 use dohle_base::types::{NodeId, TopicId};
 
-/// What only Kafka writes: its metadata log, and what `kafka-storage.sh format` leaves for the first start.
+/// Entries that only Kafka creates: its metadata log, and the file that `kafka-storage.sh format` writes for the first start.
 const KAFKAS_OWN: [&str; 2] = ["__cluster_metadata-0", "bootstrap.checkpoint"];
 
-/// What a start takes a directory for where it would be refused otherwise.
+/// Exceptions that let startup accept a directory that it would otherwise reject.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Admitted {
-    /// `log.dirs.allow.other.files`: a new one may hold what is somebody else's.
+    /// `log.dirs.allow.other.files`: a new directory may contain unrelated files.
     pub other_files: bool,
-    /// Other servers have the metadata that was in the first one.
+    /// Other nodes have the metadata that the first directory has lost.
     pub lost_metadata: bool,
 }
 
@@ -31,23 +31,23 @@ pub struct Admitted {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StartingNode<'a> {
     pub(crate) node: NodeId,
-    /// `None` before it has joined one.
+    /// `None` until the node has joined a cluster.
     pub(crate) cluster: Option<&'a str>,
     pub(crate) admitted: Admitted,
 }
 
-/// A directory as it is before anything is written to it.
+/// The state of a directory before anything is written to it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Seen {
     pub(crate) path: PathBuf,
-    /// `meta.properties`; a new one has none.
+    /// The contents of `meta.properties`. A new directory has none.
     meta: Option<String>,
     kafkas: Option<&'static str>,
-    /// The cluster's metadata lies here.
+    /// The directory contains the cluster's metadata.
     has_metadata: bool,
-    /// The first thing in a new one that is not the file system's own.
+    /// In a new directory, the first entry that does not belong to the file system.
     holds: Option<String>,
-    /// It is new, and has what an import leaves that was ended.
+    /// The directory is new, and contains the remains of an interrupted import.
     is_half_imported: bool,
 }
 
@@ -60,7 +60,7 @@ impl Seen {
             .map(|(_, value)| value.trim().replace('\\', ""))
     }
 
-    /// It was never this server's.
+    /// Whether the directory belongs to Kafka or contains unrelated files.
     pub(crate) fn is_somebodys(&self) -> bool {
         self.kafkas.is_some() || self.holds.is_some()
     }
@@ -84,13 +84,13 @@ pub(crate) fn look(storage: &dyn Storage, dir: &Path) -> Result<Seen, OpenError>
         is_half_imported: false,
     };
     if seen.value("broker.id").is_some() {
-        // Of a broker that had ZooKeeper beside it.
+        // Written by a Kafka broker in ZooKeeper mode.
         seen.kafkas = Some(META_PROPERTIES);
     }
     if seen.meta.is_none() {
         let entries = storage.list(dir).map_err(OpenError::at(dir))?;
         seen.is_half_imported = entries.iter().any(|entry| entry.name == IMPORTING);
-        // A start that was interrupted leaves the beginning of `meta.properties`.
+        // An interrupted startup can leave a partial `meta.properties`.
         let is_own = |name: &str| is_file_systems_own(name) || name.starts_with(META_PROPERTIES);
         let mut others = entries.into_iter().filter(|entry| !is_own(&entry.name));
         seen.holds = others.next().map(|entry| entry.name);
@@ -98,8 +98,8 @@ pub(crate) fn look(storage: &dyn Storage, dir: &Path) -> Result<Seen, OpenError>
     Ok(seen)
 }
 
-/// Whether all of them together, the first of `log.dirs` first, can be this node's. Nothing was written yet, and nothing is if
-/// they cannot.
+/// Checks that the directories, in the order of `log.dirs`, can all belong to this node. Runs before anything is written, so a failure leaves
+/// them untouched.
 pub(crate) fn judge(dirs: &[Seen], claimant: StartingNode<'_>) -> Result<(), OpenError> {
     for (at, dir) in dirs.iter().enumerate() {
         if let Some(found) = dir.kafkas {
@@ -149,7 +149,7 @@ pub(crate) fn judge(dirs: &[Seen], claimant: StartingNode<'_>) -> Result<(), Ope
     }
 }
 
-/// The metadata of the logs lies in the first directory: a start without it would begin another cluster beside them.
+/// The metadata is stored in the first directory. Starting without it would bootstrap a new cluster next to the existing logs.
 fn judge_metadata(dirs: &[Seen], admitted: Admitted) -> Result<(), OpenError> {
     let Some((first, others)) = dirs.split_first().filter(|(first, _)| !first.has_metadata) else {
         return Ok(());
@@ -178,7 +178,7 @@ fn judge_metadata(dirs: &[Seen], admitted: Admitted) -> Result<(), OpenError> {
     }
 }
 
-/// Marks a directory as this node's, and this cluster's if there is one. Returns its id.
+/// Marks a directory as belonging to this node, and to its cluster if it has one. Returns the directory id.
 pub(crate) fn mark(
     storage: &dyn Storage,
     dir: &Seen,
@@ -189,7 +189,7 @@ pub(crate) fn mark(
     let text = match (&dir.meta, dir.id()) {
         (Some(_), Some(id)) if new_cluster.is_none() => return Ok(id),
         (None, _) => "#\n".to_owned(),
-        // From before directories had ids (KIP-858), or from before this node's first cluster.
+        // The file predates directory ids (KIP-858), or the node had not joined a cluster yet.
         (Some(text), _) => {
             let kept = text
                 .lines()

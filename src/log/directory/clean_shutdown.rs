@@ -10,12 +10,13 @@ use crate::{LogDir, LogManager};
 use dohle_base::disk::storage::write_atomically;
 use dohle_base::types::Zxid;
 
-/// Kafka's own words around the epoch.
+/// The JSON that Kafka writes around the epoch.
 const BEFORE: &str = r#"{"version":0,"brokerEpoch":"#;
 const AFTER: &str = "}";
 
 impl LogManager {
-    /// Every log in the directory is closed, every checkpoint written, and all of it is on disk. `None`: the broker was not registered.
+    /// Call this once all logs in the directory are closed and all checkpoints are written and durable. `epoch` is `None` if the broker was not
+    /// registered.
     pub fn mark_clean(&self, dir: &LogDir, epoch: Option<Zxid>) -> io::Result<()> {
         let epoch = epoch.and_then(|epoch| i64::try_from(epoch.0).ok());
         let text = format!("{BEFORE}{}{AFTER}", epoch.unwrap_or(-1));
@@ -23,7 +24,7 @@ impl LogManager {
         write_atomically(&**self.storage(), &path, text.as_bytes())
     }
 
-    /// The broker epoch that ended with all log directories clean. To be asked before they are loaded.
+    /// The broker epoch in which all log directories were shut down cleanly. Must be called before they are loaded.
     pub fn ended_cleanly(&self) -> Option<Zxid> {
         let epoch = |dir: &LogDir| {
             let path = dir.path().join(CLEAN_SHUTDOWN);

@@ -40,7 +40,7 @@ impl LogManager {
         Ok((owner == Some(node.to_string())).then_some(dir))
     }
 
-    /// For a server that has others to take the metadata from; to be asked before `claim`. One that is alone is refused there.
+    /// For a node that can fetch the metadata from other nodes. Must be called before `claim`, which rejects a single node that has lost its metadata.
     pub fn forget_lost_vote(&self) -> Result<(), OpenError> {
         let Some(dir) = self.dirs().first().map(|dir| dir.path()) else {
             return Ok(());
@@ -51,7 +51,7 @@ impl LogManager {
             return Ok(());
         }
         for other in self.dirs().iter().filter(|other| other.is_online()) {
-            // It is not gone, and `claim` says where it is.
+            // The metadata is in another directory, which `claim` reports.
             if has_ensemble(storage, &other.path().join(ZAB_DIR))? {
                 return Ok(());
             }

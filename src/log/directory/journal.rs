@@ -26,18 +26,17 @@ use dohle_base::types::{Offset, PartitionId, TopicId};
 pub(crate) const MAGIC: u32 = 0x444a_4731;
 /// Magic, CRC, length, generation, group, entries.
 pub(crate) const GROUP_HEADER_BYTES: usize = 4 + 4 + 4 + 8 + 4 + 4;
-/// Where the CRC's and the length's reach begins.
+/// The start of the bytes that the CRC and the length cover.
 pub(crate) const CRC_FROM: usize = 8;
 pub(crate) const LENGTH_FROM: usize = 12;
 /// Topic id, partition, kind, offset, length.
 pub(crate) const ENTRY_HEADER_BYTES: usize = 16 + 4 + 1 + 8 + 4;
 
-/// What an entry says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EntryKind {
-    /// Batches from an offset on.
+    /// Batches that start at an offset.
     Batches = 0,
-    /// Earlier entries of this log no longer count: its own files have all that is left of it.
+    /// Invalidates the log's earlier entries. Its own files contain all its remaining data.
     Void = 1,
 }
 
@@ -55,23 +54,23 @@ pub(crate) fn path(dir: &Path, which: usize) -> PathBuf {
     dir.join(format!("durable-{which}.journal"))
 }
 
-/// Whether a directory has ever had one.
+/// Whether the directory has ever had a journal.
 pub(crate) fn exists(storage: &dyn Storage, dir: &Path) -> bool {
     (0..2).any(|which| storage.exists(&path(dir, which)))
 }
 
-/// Why a group was not made safe.
+/// Why a group did not become durable.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// Nothing was promised and nothing is known to be lost: the logs' own files may still take it.
+    /// Nothing was acknowledged or is known to be lost. The logs can still flush the data to their own files.
     #[error("cannot write the journal: {0}")]
     Write(io::Error),
-    /// Nobody knows what the disk has: the directory cannot be trusted any more.
+    /// The state of the disk is unknown, so the directory can no longer be trusted.
     #[error("cannot flush the journal: {0}")]
     Sync(io::Error),
 }
 
-/// Which log an entry is of.
+/// Identifies the log that an entry belongs to.
 pub type JournalKey = (TopicId, PartitionId);
 
 /// The journal of one log directory.
@@ -82,29 +81,27 @@ pub struct Journal {
     /// Of one file.
     capacity: u64,
     writing: Mutex<Writing>,
-    /// Of the active file.
+    /// The generation of the active file.
     generation: AtomicU64,
-    /// Logs that are no longer in the directory and may have entries, with the generation in which they left. Never waits for
-    /// the disk.
+    /// Logs that have left the directory and may still have entries, with the generation in which they left. Never locked during disk I/O.
     left: Mutex<HashMap<JournalKey, u64>>,
-    /// Held while logs that come back are voided: who is there again by then must not be.
+    /// Held while the entries of returning logs are invalidated, so that a log that has already returned is not invalidated again.
     coming: Mutex<()>,
 }
 
 #[derive(Debug)]
 struct Writing {
     active: usize,
-    /// Of the active file; `None` until something is written to it.
+    /// The writer of the active file. `None` until the first write to it.
     writer: Option<BlockWriter>,
     generation: u64,
     groups: u32,
-    /// A sync failed: what comes behind that group might never be found.
+    /// A sync failed, so recovery might never find the groups after the failed one.
     failed: bool,
 }
 
 impl Journal {
-    /// The directory's journal files are empty or do not exist: see `journal_replay::discard`. Each must be prepared
-    /// before it is written.
+    /// The directory's journal files must be empty or missing (see `journal_replay::discard`). Each must be prepared before it is written.
     pub fn new(storage: Arc<dyn Storage>, dir: PathBuf, capacity: u64) -> Self {
         Self {
             storage,
@@ -123,19 +120,19 @@ impl Journal {
         }
     }
 
-    /// Whether a group with such parts fits behind what is there. When it does not, the logs with batches in the
-    /// *other* file must be settled, and then `switch` called.
+    /// Whether a group of this size fits in the rest of the active file. If not, flush the logs that have batches in the *other* file, and then
+    /// call `switch`.
     pub fn fits(&self, parts: usize, bytes: usize) -> bool {
         self.writing.lock().position() + group_bytes(parts, bytes) <= self.capacity
     }
 
-    /// Whether it would fit into an empty file.
+    /// Whether a group of this size fits in an empty file.
     pub fn can_hold(&self, parts: usize, bytes: usize) -> bool {
         group_bytes(parts, bytes) <= self.capacity
     }
 
-    /// Goes on at the start of the other file; what is in it is not needed any more. Only for a group that is written there
-    /// then: a file whose turn is passed over keeps its old entries, and the other one loses what says that they are void.
+    /// Continues at the start of the other file, whose contents are no longer needed. A group must be written right afterwards. A skipped file
+    /// would keep its old entries, while the entries that invalidate them were overwritten.
     pub fn switch(&self) {
         let mut writing = self.writing.lock();
         writing.active = 1 - writing.active;
@@ -145,11 +142,11 @@ impl Journal {
         let generation = writing.generation;
         self.generation.store(generation, Ordering::SeqCst);
         drop(writing);
-        // What this file had goes only with the first group that is written to it.
+        // The file's old entries remain until the first group is written to it.
         self.left.lock().retain(|_, left| *left + 2 >= generation);
     }
 
-    /// Makes the parts safe, all or none. Parts of logs that were cut since are passed over. Blocks on the disk.
+    /// Makes the parts durable atomically, skipping those whose logs have since been truncated. Blocks on disk I/O.
     pub fn write(&self, parts: &[&JournalPart]) -> Result<(), JournalError> {
         let mut writing = self.writing.lock();
         let group = self.begin_group(&mut writing)?;
@@ -165,8 +162,8 @@ impl Journal {
         writing.finish_group(entries)
     }
 
-    /// From here on no earlier entry of these logs counts: their own files have all that is left of them. One sync for
-    /// all; none where nothing was ever written. Goes beyond the file's length where it has to.
+    /// Invalidates all earlier entries of these logs, whose own files must contain their remaining data. Needs one sync, or none if the journal
+    /// was never written. Extends the file if necessary.
     pub fn void(&self, logs: &[JournalKey]) -> Result<(), JournalError> {
         let mut writing = self.writing.lock();
         let is_empty = writing.generation == 1 && writing.groups == 0;
@@ -180,14 +177,14 @@ impl Journal {
         writing.finish_group(logs.len())
     }
 
-    /// A log that may have entries is no longer in the directory, and what of it was on its way here is outdated.
+    /// Records that a log, which may still have entries, has left the directory. Its pending parts are stale.
     pub fn log_left(&self, id: JournalKey) {
         let generation = self.generation.load(Ordering::SeqCst);
         self.left.lock().insert(id, generation);
     }
 
-    /// Before a log comes, empty or as a copy, that may have been here before: what the journal has of it is of another
-    /// life. All who have left are voided together, so that many who come back wait for one sync.
+    /// Call this before creating a log or a copy that may have been in this directory before, to invalidate its old entries. All departed logs
+    /// are invalidated together, so that many returning logs need only one sync.
     pub fn log_comes(&self, id: JournalKey) -> Result<(), JournalError> {
         let _coming = self.coming.lock();
         let all = self.left.lock().clone();
@@ -199,7 +196,7 @@ impl Journal {
         Ok(())
     }
 
-    /// One that was begun before and not finished is forgotten.
+    /// Discards any unfinished group.
     fn begin_group<'a>(
         &self,
         writing: &'a mut Writing,
@@ -222,7 +219,7 @@ impl Journal {
         Ok(writer)
     }
 
-    /// Which of the two files is written now.
+    /// The index of the active file.
     pub fn active(&self) -> usize {
         self.writing.lock().active
     }
@@ -232,13 +229,13 @@ impl Journal {
         self.writing.lock().position() * 100 / self.capacity.max(1)
     }
 
-    /// The disk that the journal and its logs are on; `None` where it cannot be synced as a whole.
+    /// The file system of the journal and its logs, or `None` if it cannot be synced as a whole.
     pub fn file_system(&self) -> Option<Arc<dyn FileSystem>> {
         self.storage.file_system(&self.dir).ok()
     }
 
-    /// What makes a file ready to be written: its name and its whole length are brought to disk, as a sync is
-    /// cheap only where it changes no more than what is in a file. To be done once, away from what is in a hurry.
+    /// The work that prepares a file: it makes the file's name and full length durable, because a sync is cheap only if it changes no metadata.
+    /// Run it once, off the latency-sensitive path.
     pub fn preparation(
         &self,
         which: usize,
@@ -251,7 +248,7 @@ impl Journal {
         self.preparation_with(which, Arc::new(urgency))
     }
 
-    /// The same for who may need the file sooner than it thinks now, or not at all.
+    /// Like `preparation`, for a caller that may need to speed it up or cancel it.
     pub fn preparation_with(
         &self,
         which: usize,
@@ -302,7 +299,7 @@ impl Writing {
         Ok(())
     }
 
-    /// Behind the last group of the active file.
+    /// The end of the last group in the active file.
     fn position(&self) -> u64 {
         self.writer.as_ref().map_or(0, BlockWriter::position)
     }

@@ -12,7 +12,7 @@ use dohle_base::disk::storage::File;
 
 const HURRIED_STEP_BYTES: usize = 256 << 10;
 const STEP_BYTES: usize = 128 << 10;
-/// The rest behind a step is so many times as long as the step.
+/// The pause after a step, as a multiple of the step's duration.
 const REST_FACTOR: u32 = if cfg!(test) { 0 } else { 20 };
 const LONGEST_REST: Duration = Duration::from_secs(2);
 
@@ -24,7 +24,7 @@ enum Level {
     GivenUp,
 }
 
-/// How soon a file is needed. It only ever rises.
+/// How soon a file is needed. The level never decreases.
 #[derive(Debug, Default)]
 pub struct Urgency {
     level: Mutex<Level>,
@@ -32,12 +32,12 @@ pub struct Urgency {
 }
 
 impl Urgency {
-    /// Somebody would use the file now.
+    /// A write could use the file now.
     pub fn hurry(&self) {
         self.raise(Level::Hurry);
     }
 
-    /// Nobody will: it stays as long as it is, and the next preparation goes on from there.
+    /// The file is no longer needed. It keeps its current length, and the next preparation resumes from there.
     pub fn give_up(&self) {
         self.raise(Level::GivenUp);
     }
@@ -59,7 +59,7 @@ impl Urgency {
     }
 }
 
-/// Makes the file so long, and syncs it. `Interrupted`: it was given up.
+/// Extends the file to `length`, and syncs it. Fails with `Interrupted` if it was canceled.
 pub(crate) fn fill(file: &dyn File, length: u64, urgency: &Urgency) -> io::Result<()> {
     let zeros = vec![0; HURRIED_STEP_BYTES];
     let mut position = file.len()?;

@@ -19,7 +19,7 @@ use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use dohle_protocol::record_batch::Batches;
 
-/// Where a log's batches are.
+/// The location of a log's batches in the journal.
 #[derive(Debug, Clone)]
 struct Journaled {
     file: Arc<dyn File>,
@@ -28,25 +28,25 @@ struct Journaled {
     from: Offset,
 }
 
-/// What the journal of a directory holds, log by log, in order.
+/// The entries of a directory's journal, per log and in order.
 #[derive(Debug, Default)]
 pub struct JournalContents {
     logs: HashMap<(TopicId, PartitionId), Vec<Journaled>>,
 }
 
-/// The file of a journal, walked group by group.
+/// Iterates over the groups of a journal file.
 struct Groups {
     file: Arc<dyn File>,
     len: u64,
     position: u64,
-    /// Generation and number of the group before.
+    /// The generation and number of the previous group.
     last: Option<(u64, u32)>,
 }
 
 struct Group {
     generation: u64,
     entries: u32,
-    /// Behind the header.
+    /// The position after the header.
     position: u64,
     bytes: Vec<u8>,
 }
@@ -60,7 +60,7 @@ impl Groups {
         }
     }
 
-    /// `None` where the file ends, or what follows was never finished.
+    /// Returns `None` at the end of the file, or at an incomplete group.
     fn next(&mut self) -> io::Result<Option<Group>> {
         let mut header = [0; GROUP_HEADER_BYTES];
         if self.position + GROUP_HEADER_BYTES as u64 > self.len {
@@ -116,7 +116,7 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
         .map_or(0, u32::from_be_bytes)
 }
 
-/// What was made safe in a directory's journal. One that does not exist holds nothing.
+/// Reads the durable entries of a directory's journal. A missing journal is treated as empty.
 pub fn read(storage: &dyn Storage, dir: &Path) -> io::Result<JournalContents> {
     let mut files = Vec::new();
     for which in 0..2 {
@@ -140,7 +140,7 @@ pub fn read(storage: &dyn Storage, dir: &Path) -> io::Result<JournalContents> {
     Ok(contents)
 }
 
-/// `None` says that no earlier entry of the log counts.
+/// `None` invalidates the log's earlier entries.
 type Keyed = ((TopicId, PartitionId), Option<Journaled>);
 
 fn read_file(file: Arc<dyn File>) -> io::Result<Option<(u64, Vec<Keyed>)>> {
@@ -200,7 +200,7 @@ impl JournalContents {
         self.logs.is_empty()
     }
 
-    /// Appends what the log lacks, and flushes it. How many bytes that were.
+    /// Appends the batches that the log lacks, and flushes it. Returns the number of bytes appended.
     #[cfg(any(test, fuzzing, feature = "test-hooks"))]
     pub fn replay(&self, log: &mut PartitionLog) -> io::Result<u64> {
         let appended = self.append_to(log)?;
@@ -210,13 +210,13 @@ impl JournalContents {
         Ok(appended)
     }
 
-    /// Such a log must be flushed before the journal is emptied.
+    /// Whether the log has entries. If so, it must be flushed before the journal is emptied.
     pub fn knows(&self, log: &PartitionLog) -> bool {
         self.logs
             .contains_key(&(log.topic_id(), log.topic_partition().partition))
     }
 
-    /// The same without the flush.
+    /// Like `replay`, but does not flush.
     pub(crate) fn append_to(&self, log: &mut PartitionLog) -> io::Result<u64> {
         let key = (log.topic_id(), log.topic_partition().partition);
         let Some(entries) = self.logs.get(&key) else {
@@ -320,7 +320,7 @@ fn append_missing(log: &mut PartitionLog, bytes: &[u8]) -> io::Result<u64> {
             continue;
         }
         if header.base_offset < log.log_end_offset() && log.size_bytes() == 0 {
-            // The log starts within this batch, and its file has lost it.
+            // The log start is inside this batch, which is missing from the log's file.
             log.begin_with(header.base_offset)?;
         }
         log.append_as_follower(batch, LeaderEpoch(i32::MAX), header.max_timestamp)
@@ -331,7 +331,7 @@ fn append_missing(log: &mut PartitionLog, bytes: &[u8]) -> io::Result<u64> {
     Ok(appended)
 }
 
-/// Empties a directory's journal: every log in it is flushed by its own files.
+/// Empties a directory's journal. All its logs must have been flushed to their own files.
 pub fn discard(storage: &dyn Storage, dir: &Path) -> io::Result<()> {
     for which in 0..2 {
         let path = path(dir, which);

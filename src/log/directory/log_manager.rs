@@ -20,11 +20,11 @@ use dohle_base::disk::log_dir_storage::{LogDirStorage, in_words};
 use dohle_base::disk::storage::{Lock, Space, Storage};
 use dohle_base::types::{NodeId, TimestampMs, TopicId, TopicPartition};
 
-/// Where the ZAB peer keeps its own files, in the first log directory.
+/// The subdirectory of the first log directory that holds ZAB's files.
 pub const ZAB_DIR: &str = "zab";
 
 const LOCK: &str = ".lock";
-/// How often a start says how far it is.
+/// How often startup logs its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Why the directories cannot be used.
@@ -97,13 +97,13 @@ impl OpenError {
 pub struct LogManager {
     storage: Arc<dyn Storage>,
     dirs: Vec<Arc<LogDir>>,
-    /// What each of them remembers, in the same order.
+    /// The replica state of each directory, in the same order.
     stores: Vec<ReplicaStore>,
     failures: Arc<LogDirFailureChannel>,
     admitted: Admitted,
-    /// Held for the process's life.
+    /// Held until the process exits.
     _locks: Vec<Box<dyn std::any::Any + Send + Sync>>,
-    /// The lock files that were not there before.
+    /// The lock files that this process created.
     new_locks: Vec<PathBuf>,
 }
 
@@ -115,7 +115,7 @@ fn take(storage: &dyn Storage, dir: &Path) -> Result<Lock, OpenError> {
 }
 
 impl LogManager {
-    /// Takes the directories, making those that do not exist. The logs in them are opened by `load`.
+    /// Locks the directories, and creates the missing ones. `load` opens their logs.
     pub fn open(plain: Arc<dyn Storage>, dirs: Vec<PathBuf>) -> Result<Self, OpenError> {
         let failures = Arc::new(LogDirFailureChannel::default());
         let dirs: Vec<Arc<LogDir>> = dirs
@@ -138,7 +138,7 @@ impl LogManager {
         logs.for_each_online(|dir| {
             let path = dir.path().join(LOCK);
             let is_new = !logs.storage.exists(&path);
-            // Not watched: a path that cannot be had is no disk that has failed.
+            // Bypass failure detection: a path that cannot be locked is not a failed disk.
             locks.push(take(&*plain, dir.path())?);
             new_locks.extend(is_new.then_some(path));
             Ok(())
@@ -147,8 +147,8 @@ impl LogManager {
         Ok(logs)
     }
 
-    /// Does something with every directory that is online. One that fails in it is offline from then on, unless it
-    /// is the first. What is no disk's fault ends it.
+    /// Runs `act` on every online directory. A directory that fails goes offline, unless it is the first. Any error other than a disk failure
+    /// stops the iteration.
     fn for_each_online(
         &self,
         mut act: impl FnMut(&Arc<LogDir>) -> Result<(), OpenError>,
@@ -167,27 +167,27 @@ impl LogManager {
         Ok(())
     }
 
-    /// Every file below the directories goes through it.
+    /// All file access in the log directories goes through this storage.
     pub fn storage(&self) -> &Arc<dyn Storage> {
         &self.storage
     }
 
-    /// As configured; the first holds the metadata.
+    /// In the configured order. The first holds the metadata.
     pub fn dirs(&self) -> &[Arc<LogDir>] {
         &self.dirs
     }
 
-    /// The directory that a path lies in.
+    /// The log directory that contains `path`.
     pub fn dir_of(&self, path: &Path) -> Option<&Arc<LogDir>> {
         self.dirs.iter().find(|dir| path.starts_with(dir.path()))
     }
 
-    /// What each directory remembers of its replicas.
+    /// The replica state of each directory.
     pub fn stores(&self) -> &[ReplicaStore] {
         &self.stores
     }
 
-    /// The same of the directory that a path lies in.
+    /// The replica state of the directory that contains `path`.
     pub fn store_of(&self, path: &Path) -> io::Result<&ReplicaStore> {
         let mut stores = self.stores.iter();
         let store = stores.find(|store| path.starts_with(store.dir().path()));
@@ -200,8 +200,8 @@ impl LogManager {
         &self.failures
     }
 
-    /// Where the next log may go, the best first: that is the directory that holds the fewest, of those that have
-    /// room. A cordoned one only where every one is: what the controller gives this broker must lie somewhere.
+    /// The candidate directories for a new log, best first: of those with free space, the one with the fewest logs. Cordoned directories are
+    /// used only if all are cordoned, because an assigned replica must be stored somewhere.
     pub fn dirs_for_new_log(&self) -> Vec<Arc<LogDir>> {
         let online = self.dirs.iter().filter(|dir| dir.is_online());
         let mut dirs: Vec<Arc<LogDir>> = online.cloned().collect();
@@ -217,14 +217,14 @@ impl LogManager {
         self.storage.space(dir)
     }
 
-    /// What a start takes directories for where it would be refused otherwise.
+    /// Sets the exceptions that let startup accept directories that it would otherwise reject.
     pub fn admitting(mut self, admitted: Admitted) -> Self {
         self.admitted = admitted;
         self
     }
 
-    /// Checks that the directories are this node's and this cluster's, and marks new ones so (`meta.properties`). Without a
-    /// cluster, before the node has joined one: that they can be. Returns the ids of those that are online.
+    /// Checks that the directories belong to this node and cluster, and writes `meta.properties` to new ones. Before the node has joined a
+    /// cluster, checks only that they can belong to it. Returns the ids of the online directories.
     pub fn claim(&self, node: NodeId, cluster_id: Option<&str>) -> Result<Vec<TopicId>, OpenError> {
         let claimant = StartingNode {
             node,
@@ -249,33 +249,32 @@ impl LogManager {
         Ok(claimed)
     }
 
-    /// Takes the lock file out of what is somebody else's.
+    /// Removes the lock file from directories that do not belong to dohle.
     fn leave_as_found(&self, seen: &[claim::Seen]) {
         let somebodys = seen.iter().filter(|dir| dir.is_somebodys());
         for lock in somebodys.map(|dir| dir.path.join(LOCK)) {
             if self.new_locks.contains(&lock) {
-                // The start fails for a better reason.
+                // Startup is already failing with a more useful error.
                 let _ = self.storage.remove_file(&lock);
             }
         }
     }
 
-    /// So many segment files are open at most.
+    /// Limits the number of open segment files.
     pub fn limit_open_files(&self, limit: usize) {
         if let Some(files) = self.storage.open_files() {
             files.set_limit(limit);
         }
     }
 
-    /// Closes the segment files that nobody has asked for since the last call.
+    /// Closes the segment files that have not been used since the last call.
     pub fn close_idle_files(&self) {
         if let Some(files) = self.storage.open_files() {
             files.close_idle();
         }
     }
 
-    /// Opens every log there is, recovering them after a crash; how far depends on a topic's own options: a compacted
-    /// log has holes.
+    /// Opens all logs, and recovers them after a crash. Recovery depends on the topic's config, because a compacted log has gaps.
     pub fn load(
         &self,
         config_of: &dyn Fn(&str) -> LogConfig,
@@ -332,7 +331,7 @@ impl LogManager {
         self.store_of(log.directory())?.put_aside(log, why, now)
     }
 
-    /// Files that retention renamed.
+    /// Schedules the deletion of files that retention has renamed.
     pub fn doom(&self, files: FilesToDelete) {
         let first = files.paths.first().map(|path| self.store_of(path));
         if let Some(Ok(store)) = first {
@@ -340,14 +339,14 @@ impl LogManager {
         }
     }
 
-    /// Removes what has been renamed for long enough.
+    /// Deletes the renamed files whose delay has expired.
     pub fn remove_doomed(&self, now: TimestampMs) {
         for store in &self.stores {
             store.remove_doomed(|remove_at| remove_at <= now);
         }
     }
 
-    /// Removes what has been renamed in a directory, however short ago: its disk is full.
+    /// Deletes all renamed files in a directory without waiting for the delay, because its disk is full.
     pub fn remove_doomed_in(&self, dir: &LogDir) {
         if let Ok(store) = self.store_of(dir.path()) {
             store.remove_doomed(|_| true);

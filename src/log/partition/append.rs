@@ -15,24 +15,24 @@ pub struct AppendInfo {
     pub first_offset: Offset,
     pub last_offset: Offset,
     pub max_timestamp: TimestampMs,
-    /// With `message.timestamp.type=LogAppendTime`, and of a duplicate.
+    /// Set with `message.timestamp.type=LogAppendTime`, and for a duplicate.
     pub log_append_time: Option<TimestampMs>,
     pub log_start_offset: Offset,
     pub records: usize,
     /// 0 for a duplicate.
     pub bytes: usize,
-    /// The batch was there already; the offsets are those it has.
+    /// The batch was already in the log, and the offsets are those of the original.
     pub duplicate: bool,
 }
 
-/// One record that made its batch be refused.
+/// A record that caused its batch to be rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordProblem {
     pub batch_index: i32,
     pub message: String,
 }
 
-/// Why nothing was appended. `Disk` is the disk's fault, `UnexpectedOffset` the leader's, the rest the client's.
+/// Why an append failed. `Disk` is caused by the disk, `UnexpectedOffset` by the leader, and the rest by the client.
 #[derive(Debug, thiserror::Error)]
 pub enum AppendError {
     #[error("{0}")]
@@ -55,7 +55,7 @@ pub enum AppendError {
         message: String,
         problems: Vec<RecordProblem>,
     },
-    /// A batch that no segment may hold.
+    /// The batch is larger than a segment.
     #[error(
         "message batch size is {size} bytes in append to partition {partition}, which exceeds the maximum configured segment size of {max}"
     )]
@@ -66,7 +66,7 @@ pub enum AppendError {
     },
     #[error("{0}")]
     ProducerState(#[from] ProducerStateError),
-    /// A leader's batch that does not follow what is here.
+    /// A batch from the leader overlaps the local log.
     #[error(
         "unexpected offset in append to {partition}: {found} is less than the next offset {log_end}"
     )]
@@ -105,7 +105,7 @@ impl AppendError {
         matches!(self, AppendError::Disk(_))
     }
 
-    /// What Kafka tells besides the code: only where records are to blame. And a full disk, which it does not know.
+    /// The error message for the client. Kafka sends one only for invalid records. dohle also sends one for a full disk.
     pub fn client_message(&self) -> Option<String> {
         match self {
             AppendError::Timestamps { message, .. } | AppendError::Records { message, .. } => {
@@ -118,7 +118,7 @@ impl AppendError {
         }
     }
 
-    /// Whether Kafka tells where the log begins: where it had begun to look at the records.
+    /// Whether the response includes the log start offset. Kafka includes it once it has begun to validate the records.
     pub fn tells_log_start(&self) -> bool {
         match self {
             AppendError::Batch(error) => error.code() != ErrorCode::CorruptMessage,

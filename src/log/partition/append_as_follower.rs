@@ -11,10 +11,10 @@ use dohle_base::types::{LeaderEpoch, TimestampMs};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchError, BatchHeader, Batches, ensure_crc};
 
-/// A batch of the leader's, and what it says of a transaction.
+/// A batch from the leader, and its transaction marker if it is one.
 type LeadersBatch = (BatchHeader, Option<EndTxnMarker>);
 
-/// The batches that are checked and not yet written.
+/// Batches that are validated but not yet written.
 #[derive(Debug, Default)]
 struct Pending {
     batches: Vec<LeadersBatch>,
@@ -23,9 +23,9 @@ struct Pending {
 }
 
 impl PartitionLog {
-    /// Appends whole batches as they are; a batch cut off at the end is left out, and so is what comes from
-    /// a later epoch than the replica knows (`None` when nothing is left). All of it is checked before any of
-    /// it is written. Producers are not doubted: the leader has done that.
+    /// Appends complete batches unchanged. Skips a partial batch at the end, and batches from a later epoch than the replica knows. Returns
+    /// `None` if no batch remains. All batches are validated before any is written. Producer state is not validated, because the leader has
+    /// done that.
     pub fn append_as_follower(
         &mut self,
         records: &[u8],
@@ -52,7 +52,7 @@ impl PartitionLog {
             bytes: headers().map(BatchHeader::size_in_bytes).sum(),
             duplicate: false,
         };
-        // What begins at the end wrote nothing here; the batches say whose they are.
+        // An epoch that starts at the log end has no records here. The batches carry their own epochs.
         self.epochs_dirty |= self.epochs.truncate_from_end(self.log_end);
         let mut pending = Pending::default();
         for batch in batches {
@@ -123,8 +123,8 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// A leader's log may have holes where it was compacted. The new segment begins before the hole where it can: one
-    /// between two segments looks like a lost end after a crash.
+    /// A compacted leader log may have gaps. If possible, start the new segment before the gap, because after a crash a gap between two
+    /// segments looks like a lost tail.
     fn roll_for(&mut self, batch: &BatchHeader) -> io::Result<()> {
         if batch.last_offset().0.saturating_sub(self.log_end.0) <= LARGEST_RELATIVE_OFFSET {
             return self.roll();

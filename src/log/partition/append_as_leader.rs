@@ -18,7 +18,7 @@ use dohle_protocol::record_batch::{BatchError, BatchHeader, stored_prefix};
 use dohle_protocol::record_summary::RecordSummary;
 
 impl PartitionLog {
-    /// Appends one batch under this node's leadership.
+    /// Appends one batch as the partition's leader.
     pub fn append_as_leader(
         &mut self,
         records: &[u8],
@@ -48,7 +48,7 @@ impl PartitionLog {
                 first_offset: known.first_offset(),
                 last_offset: known.last_offset,
                 max_timestamp: known.timestamp,
-                // As Kafka, whichever time it is.
+                // Kafka returns the stored timestamp regardless of the timestamp type.
                 log_append_time: Some(known.timestamp),
                 log_start_offset: self.log_start,
                 records: 0,
@@ -76,13 +76,13 @@ impl PartitionLog {
         })
     }
 
-    /// From now on clients write here: none of their batches begins a transaction that no coordinator knows of.
+    /// Enables transaction verification, so that no client batch starts a transaction that its coordinator does not know.
     pub fn require_verification(&mut self) {
         self.verifications.are_required = true;
     }
 
-    /// A producer is about to write a batch of a transaction. `None`: it may. Else its coordinator is to be asked, and
-    /// `transaction_verified` told what it says.
+    /// Call this before appending a transactional batch. `None` means that it may be appended. Otherwise, ask the coordinator, and pass its
+    /// confirmation to `transaction_verified`.
     pub fn begin_transaction(
         &mut self,
         new: NewTransaction,
@@ -95,12 +95,12 @@ impl PartitionLog {
         }
     }
 
-    /// The transaction's coordinator knows this partition to be part of it.
+    /// Records the coordinator's confirmation that this partition is part of the transaction.
     pub fn transaction_verified(&mut self, producer: ProducerId, guard: VerificationGuard) {
         self.verifications.verified(producer, guard);
     }
 
-    /// What a client writes in a transaction belongs to one that is open, or begins one that its coordinator knows.
+    /// A client's transactional batch must belong to an open transaction, or start a verified one.
     fn check_transaction(
         &self,
         batch: &BatchHeader,
@@ -146,7 +146,7 @@ impl PartitionLog {
         )
     }
 
-    /// One write behind the last batch. It is part of the log once it is recorded.
+    /// Writes after the last batch. The data is not part of the log until `record` is called.
     pub(crate) fn write_at_end(&mut self, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
         self.ensure_made()?;
         let storage = Arc::clone(&self.storage);
@@ -162,8 +162,7 @@ impl PartitionLog {
         written
     }
 
-    /// What reached the file behind the last batch is overwritten, or cut off at a start; trying to cut it now
-    /// may fail as the write did.
+    /// Truncates bytes after the last batch. This may fail as the write did, but the next append overwrites them, or recovery truncates them.
     fn cut_unrecorded(&self) {
         if let Ok(active) = self.active() {
             let end = u64::from(active.size());
@@ -172,8 +171,8 @@ impl PartitionLog {
         }
     }
 
-    /// A batch that was written is part of the log now. It is not when its transaction cannot be put down as
-    /// aborted: readers would take it for committed.
+    /// Adds a written batch to the log. Fails if an abort cannot be added to the transaction index, because readers would treat the transaction
+    /// as committed.
     pub fn record(
         &mut self,
         batch: &ProducerBatch<'_>,
@@ -212,7 +211,7 @@ impl PartitionLog {
     }
 }
 
-/// What a control batch says of a transaction.
+/// The transaction marker in a control batch.
 pub(crate) fn marker_of(
     header: &BatchHeader,
     batch: &[u8],

@@ -13,20 +13,20 @@ use crate::directory::checkpoint::{self, LEADER_EPOCHS};
 use dohle_base::disk::storage::{File, OpenMode, Storage};
 use dohle_base::types::{LeaderEpoch, Offset};
 
-/// The text that waits to be put in place; a crash may leave it.
+/// The new version of the file, before it is renamed. A crash may leave it behind.
 pub(crate) const NEW_EPOCHS: &str = "leader-epoch-checkpoint.swap";
 
 #[derive(Debug, Default)]
 struct UnderWay {
     last: u64,
-    /// The number of the text that waits.
+    /// The number of the pending version.
     waiting: Option<u64>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct EpochFile(Arc<Mutex<UnderWay>>);
 
-/// A text that may be put in place once it is on disk.
+/// A new version of the file, which may be renamed into place once it is durable.
 #[derive(Debug)]
 pub(crate) struct NewEpochs {
     number: u64,
@@ -35,17 +35,17 @@ pub(crate) struct NewEpochs {
 }
 
 impl EpochFile {
-    /// A flush has them, and has not put them in place.
+    /// Whether a flush has a pending version that it has not renamed yet.
     pub(crate) fn is_under_way(&self) -> bool {
         self.0.lock().waiting.is_some()
     }
 
-    /// What waits is never put in place: the log has another directory, or another log its own. Whether there was anything.
+    /// Cancels the pending rename, because the log has moved or another log has its directory. Returns whether a version was pending.
     pub(crate) fn give_up(&self) -> bool {
         self.0.lock().waiting.take().is_some()
     }
 
-    /// Durable when it returns.
+    /// The file is durable on return.
     pub(crate) fn write(
         &self,
         storage: &dyn Storage,
@@ -58,7 +58,7 @@ impl EpochFile {
         Ok(())
     }
 
-    /// The file is to be synced first. While another text waits, only `write` is right.
+    /// Writes a pending version, which must be synced before it is renamed. If another version is pending, use `write` instead.
     pub(crate) fn prepare(
         &self,
         storage: &dyn Storage,
@@ -82,7 +82,7 @@ impl EpochFile {
 }
 
 impl NewEpochs {
-    /// The new name is durable when the directory has been synced.
+    /// The rename is durable once the directory has been synced.
     pub(crate) fn put_in_place(&self, storage: &dyn Storage) -> io::Result<()> {
         let mut under_way = self.under_way.lock();
         if under_way.waiting == Some(self.number) {
@@ -105,7 +105,7 @@ mod tests {
         epochs.unwrap().iter().map(|(epoch, _)| epoch.0).collect()
     }
 
-    /// Thousands of logs may get their first records at once: what each syncs alone, all wait for.
+    /// Thousands of logs may get their first records at once, and all of them would wait for each separate sync.
     #[test]
     fn a_flush_syncs_nothing_before_it_runs() {
         let disk = FaultStorage::new(Arc::new(MemStorage::default()));
@@ -155,7 +155,7 @@ mod tests {
         let elsewhere = Path::new("/elsewhere");
         storage.rename(Path::new(DIR), elsewhere).unwrap();
         log.moved_to(elsewhere.to_owned());
-        // Another log has its name by now, and a text of its own that waits.
+        // Another log now has the same name, and its own pending version.
         storage.create_dir_all(Path::new(DIR)).unwrap();
         let others = Path::new(DIR).join(NEW_EPOCHS);
         storage.open(&others, OpenMode::Create).unwrap();

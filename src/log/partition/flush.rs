@@ -19,39 +19,40 @@ use crate::integrity::ManifestUpdate;
 use dohle_base::disk::storage::{File, FileSystem, OpenMode, Storage};
 use dohle_base::types::{Offset, PartitionId, TopicId};
 
-/// From so many logs on, a start or a stop syncs the file system instead of their files, although it waits for what others have written then.
+/// With this many logs or more, startup and shutdown sync the whole file system instead of each file, although that also waits for other
+/// programs' writes.
 pub const MANY_LOGS: usize = 256;
 
-/// At most, of logs that have their small files written: each keeps about four open until it is done.
+/// The maximum number of logs per flush that write their small files. Each keeps about four files open until the flush ends.
 pub fn flushed_together() -> usize {
     (dohle_base::disk::open_files::held_at_most() / 4).clamp(32, 1024)
 }
 
-/// The end of a log as a flush saw it.
+/// The log end at the start of a flush.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FlushPoint {
     pub offset: Offset,
-    /// The active segment, and the bytes in it.
+    /// The active segment and its size in bytes.
     pub segment: Offset,
     pub position: u32,
 }
 
-/// What a flush of the files has to sync.
+/// The files that a flush must sync.
 #[derive(Debug)]
 pub struct FlushWork {
     storage: Arc<dyn Storage>,
     files: Vec<Arc<dyn File>>,
-    /// Put in place when all files are synced.
+    /// Renamed into place after all files are synced.
     epochs: Option<NewEpochs>,
     dirs: Vec<PathBuf>,
     /// Written last: it lists only what is durable.
     manifest: Option<ManifestUpdate>,
-    /// What is safe when it is done.
+    /// The log is durable up to this point once the work is done.
     pub up_to: FlushPoint,
 }
 
 impl FlushWork {
-    /// Blocks on the disk.
+    /// Blocks on disk I/O.
     pub fn run(mut self) -> io::Result<()> {
         for file in &self.files {
             file.sync_data()?;
@@ -63,13 +64,14 @@ impl FlushWork {
         self.manifest.as_ref().map_or(Ok(()), ManifestUpdate::run)
     }
 
-    /// All by their file system: files first, and then the names that take their place by it. After an error each can still be run by itself.
+    /// Runs all flushes by syncing the file system: first for the files, and then for the renames. After an error, each flush can still be run
+    /// separately.
     pub fn run_together<'a>(
         works: impl Iterator<Item = &'a mut Self>,
         file_system: &dyn FileSystem,
     ) -> io::Result<()> {
         file_system.sync()?;
-        // A rename that replaces a file may wait for the disk, which frees its blocks.
+        // A rename that replaces a file may block while the old file's blocks are freed.
         const THREADS: usize = 8;
         let mut works: Vec<&mut Self> = works.collect();
         let renamed: Vec<&mut Self> = works
@@ -95,7 +97,7 @@ impl FlushWork {
         failure.into_inner().map_or(Ok(()), Err)
     }
 
-    /// For who has synced the files in another way. Whether names have changed by it, which are to be synced, too.
+    /// For callers that have synced the files by other means. Returns whether a file was renamed, in which case the directory must be synced too.
     pub fn put_in_place(&mut self) -> io::Result<bool> {
         if let Some(epochs) = &self.epochs {
             epochs.put_in_place(&*self.storage)?;
@@ -104,17 +106,17 @@ impl FlushWork {
     }
 }
 
-/// Batches for the journal: a range of a segment file, whole batches.
+/// A range of complete batches in a segment file, to be copied to the journal.
 #[derive(Debug)]
 pub struct JournalPart {
     pub topic_id: TopicId,
     pub partition: PartitionId,
-    /// Where the batches begin: everything before is safe already.
+    /// The first offset of the batches. All earlier records are already durable.
     pub from: Offset,
     pub file: Arc<dyn File>,
     pub position: u32,
     pub len: u32,
-    /// What is safe when it is done.
+    /// The log is durable up to this point once the work is done.
     pub up_to: FlushPoint,
     outdated: Arc<AtomicBool>,
 }
@@ -124,20 +126,20 @@ impl JournalPart {
         self.len as usize
     }
 
-    /// The log was cut or deleted since: what is at this place of its file may be something else.
+    /// Whether the log has since been truncated or deleted, so that this range of the file may hold different data.
     pub(crate) fn is_outdated(&self) -> bool {
         self.outdated.load(Ordering::Acquire)
     }
 }
 
-/// Flushes that have begun and not finished, and how far the log was cut meanwhile.
+/// The flushes in progress, and the lowest offset to which the log was truncated while they ran.
 #[derive(Debug, Default)]
 pub struct FlushesInFlight {
     count: usize,
     cut_to: Option<Offset>,
-    /// Shared by the parts for the journal that were gathered since the log was last cut; `None` where there are none.
+    /// Shared by the journal parts created since the last truncation. `None` if there are none.
     outdated: Option<Arc<AtomicBool>>,
-    /// The small files that they sync, and whether they sync names. A later flush may end first, so it does the same.
+    /// The small files that these flushes sync, and whether they sync directories. A later flush may finish first, so it must sync the same.
     small_files: Vec<Arc<dyn File>>,
     syncs_names: bool,
     /// Bytes given to the journal since the last flush of the files began.
@@ -149,7 +151,7 @@ impl FlushesInFlight {
         self.count += 1;
     }
 
-    /// What lies beyond is not what a flush under way has seen there.
+    /// Flushes in progress do not cover records that are appended beyond `end` after this truncation.
     pub(crate) fn log_was_cut(&mut self, end: Offset) {
         if self.count > 0 {
             self.cut_to = Some(self.cut_to.map_or(end, |earlier| earlier.min(end)));
@@ -159,7 +161,7 @@ impl FlushesInFlight {
         }
     }
 
-    /// How far a flush counts that finishes now.
+    /// The offset that a flush makes durable if it finishes now.
     fn finish(&mut self, up_to: Offset) -> Offset {
         let up_to = self.cut_to.map_or(up_to, |cut| cut.min(up_to));
         self.count = self.count.saturating_sub(1);
@@ -173,7 +175,7 @@ impl FlushesInFlight {
 }
 
 impl PartitionLog {
-    /// Gathers a flush of the files. `None` when they have everything.
+    /// Prepares a flush of the log's files. Returns `None` if they are already flushed.
     pub fn begin_flush(&mut self) -> io::Result<Option<FlushWork>> {
         if self.flushed >= self.log_end {
             return Ok(None);
@@ -182,13 +184,13 @@ impl PartitionLog {
         self.gather(up_to).map(Some)
     }
 
-    /// Gathers a flush of the files, whatever they have: of a log that may be empty and still has to be found.
+    /// Prepares a flush unconditionally, for a log that may be empty but must be found after a crash.
     pub fn begin_flush_of_all(&mut self) -> io::Result<FlushWork> {
         let up_to = self.end_point()?;
         self.gather(up_to)
     }
 
-    /// The same before a clean close, which then has no epochs to sync.
+    /// Prepares the flush before a clean close, including the leader epochs, so that the close need not sync them.
     pub fn begin_last_flush(&mut self) -> io::Result<Option<FlushWork>> {
         match self.is_made() && self.has_news_of_epochs() {
             true => self.begin_flush_of_all().map(Some),
@@ -196,7 +198,7 @@ impl PartitionLog {
         }
     }
 
-    /// Whether the active segment has had no flush since it was begun or opened.
+    /// Whether the active segment has not been flushed since it was created or opened.
     pub fn needs_first_flush(&self) -> bool {
         let active = self.segments.last().map(|active| active.base_offset());
         self.durable_mark.map(|mark| mark.segment) != active
@@ -208,12 +210,11 @@ impl PartitionLog {
         self.flushes.journaled_bytes
     }
 
-    /// Whether a flush has begun and not ended.
     pub fn is_flushing(&self) -> bool {
         self.flushes.count > 0
     }
 
-    /// A whole flush of the files, while nobody else uses the log. Blocks on the disk.
+    /// Flushes the files synchronously, while the caller has exclusive access to the log. Blocks on disk I/O.
     pub(crate) fn flush_now(&mut self) -> io::Result<()> {
         if let Some(work) = self.begin_flush()? {
             let up_to = work.up_to;
@@ -223,8 +224,8 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Gathers a flush of the files that moves the recovery point to the durable offset, and
-    /// that offset nowhere: the journal's part in this log is over then.
+    /// Prepares a flush that advances the recovery point to the durable offset, and leaves the durable offset unchanged. Afterwards, the log no
+    /// longer depends on the journal.
     pub fn begin_settling(&mut self) -> io::Result<Option<FlushWork>> {
         if self.flushed >= self.durable {
             return Ok(None);
@@ -258,8 +259,7 @@ impl PartitionLog {
             }
         }
         let segments = self.unflushed_segments()?;
-        // Nothing can fail from here on. Indexes and snapshots go first: their segment is not read again
-        // once the recovery point has passed it.
+        // Nothing can fail from here on. Indexes and snapshots are synced first, because recovery does not reread a segment below the recovery point.
         let small_files = &mut self.flushes.small_files;
         small_files.extend(std::mem::take(&mut self.unsynced).into_iter().chain(rest));
         let files = small_files.iter().cloned().chain(segments).collect();
@@ -284,7 +284,7 @@ impl PartitionLog {
         })
     }
 
-    /// Segments with something at or above the recovery point.
+    /// The segments with records at or above the recovery point.
     pub(crate) fn unflushed_segments(&self) -> io::Result<Vec<Arc<dyn File>>> {
         let after = self.segments.iter().skip(1).map(Some).chain([None]);
         let with_next = self.segments.iter().zip(after);
@@ -297,15 +297,15 @@ impl PartitionLog {
             .collect()
     }
 
-    /// The work of `begin_flush` or `begin_settling` is on disk.
+    /// Records that the work from `begin_flush` or `begin_settling` is durable.
     pub fn finish_flush(&mut self, point: FlushPoint) {
         let reached = self.flushes.finish(point.offset).min(self.log_end);
         self.flushed = self.flushed.max(reached);
         self.durable_up_to(reached, point);
     }
 
-    /// The batches that are not safe yet, for the journal; `None` when this log must be flushed by its files: that was
-    /// never done (its own name may not be on disk), a segment was rolled since, or there are more than `max_bytes`.
+    /// The batches that are not durable yet, for the journal. Returns `None` if the log's own files must be flushed instead: the log has never
+    /// been flushed (so its directory may not be durable), a segment has rolled since, or the batches exceed `max_bytes`.
     pub fn begin_journal(&mut self, max_bytes: u32) -> io::Result<Option<JournalPart>> {
         let up_to = self.end_point()?;
         let Some(mark) = self.durable_mark.filter(|mark| {
@@ -332,7 +332,7 @@ impl PartitionLog {
         }))
     }
 
-    /// The part of `begin_journal` is on disk, in the journal. Nothing has come of it where the log was cut meanwhile.
+    /// Records that the part from `begin_journal` is durable in the journal. The part is ignored if the log was truncated in the meantime.
     pub fn finish_journal(&mut self, point: FlushPoint) {
         if self.flushes.cut_to.is_some() {
             return self.abandon_flush();
@@ -341,7 +341,7 @@ impl PartitionLog {
         self.durable_up_to(reached, point);
     }
 
-    /// A flush that began will not finish, and nothing has come of it.
+    /// Cancels a flush that has begun. It makes nothing durable.
     pub fn abandon_flush(&mut self) {
         self.flushes.finish(Offset::ZERO);
     }
@@ -349,13 +349,12 @@ impl PartitionLog {
     fn durable_up_to(&mut self, reached: Offset, point: FlushPoint) {
         if reached > self.durable {
             self.durable = reached;
-            // A flush that a truncation overtook saw the log end somewhere else.
+            // If the log was truncated during the flush, the flush point is stale.
             self.durable_mark = Some(point).filter(|point| point.offset == reached);
         }
     }
 
-    /// Whether `flush.messages` asks for a flush now, or a rolled segment waits to leave the recovery's
-    /// way.
+    /// Whether `flush.messages` requires a flush, or a rolled segment must be flushed so that recovery can skip it.
     pub fn flush_is_due(&self) -> bool {
         self.log_end.0 - self.durable.0 >= self.config.flush_messages || !self.unsynced.is_empty()
     }

@@ -12,13 +12,13 @@ use dohle_protocol::record_batch::BatchHeader;
 
 const LONGEST_NAME: usize = 255;
 
-/// Whether Kafka's name for the copy fits a file system (KAFKA-4893): it is not cut.
+/// Whether Kafka's name for the future replica fits the file system's limit (KAFKA-4893). The name is never truncated.
 pub fn can_be_moved(topic_partition: &TopicPartition) -> bool {
-    // A dot and a uuid without dashes.
+    // A dot and a UUID without dashes.
     topic_partition.to_string().len() + 1 + 32 + FUTURE_SUFFIX.len() <= LONGEST_NAME
 }
 
-/// How far the log that is copied reaches: what of a copy is beyond it is not part of it any more.
+/// The valid range of the source log. The future replica must discard anything outside it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CopyBounds {
     pub log_start: Offset,
@@ -31,7 +31,7 @@ impl PartitionLog {
         name.is_some_and(|name| name.to_string_lossy().ends_with(FUTURE_SUFFIX))
     }
 
-    /// What a copy that ends at `end`, with a last batch of `epoch`, has to be cut to.
+    /// The range to which a future replica must be truncated, if it ends at `end` with a batch of `epoch`.
     pub fn copy_bounds(&self, end: Offset, epoch: Option<LeaderEpoch>) -> CopyBounds {
         let of_epoch = epoch.and_then(|epoch| self.end_offset_for_epoch(epoch));
         let valid_end = of_epoch.map_or(self.log_end, |(_, end)| end.min(self.log_end));
@@ -41,7 +41,7 @@ impl PartitionLog {
         }
     }
 
-    /// Cuts a copy to what is still in the log that is copied.
+    /// Truncates a future replica to the records that are still in the source log.
     pub fn keep_to(&mut self, bounds: CopyBounds) -> io::Result<()> {
         if bounds.log_start > self.log_end {
             return self.truncate_fully_and_start_at(bounds.log_start);
@@ -50,22 +50,20 @@ impl PartitionLog {
         self.delete_records_before(bounds.log_start)
     }
 
-    /// Appends whole batches of the log that is copied. The first of all may begin before the log start, in
-    /// its middle DeleteRecords has cut.
+    /// Appends complete batches from the source log. The very first may begin before the log start, if DeleteRecords moved the start into it.
     pub fn append_copied(&mut self, records: &[u8], now: TimestampMs) -> Result<(), AppendError> {
         let start = self.log_start;
         let first = BatchHeader::parse(records)?.base_offset;
         if self.log_end == start && first < start {
             self.truncate_fully_and_start_at(first)?;
         }
-        // The log's own epochs are not doubted.
+        // The source log's epochs need no validation.
         self.append_as_follower(records, LeaderEpoch(i32::MAX), now)?;
         self.delete_records_before(start)?;
         Ok(())
     }
 
-    /// A copy that is complete takes over what is known besides the batches: epochs without records, and
-    /// producers whose batches are gone.
+    /// Gives a complete future replica the state that its batches do not contain: epochs without records, and producers whose batches were deleted.
     pub fn take_state_of(&mut self, log: &PartitionLog) -> io::Result<()> {
         self.epochs = log.epochs.clone();
         self.epochs.truncate_from_start(self.log_start);

@@ -6,12 +6,12 @@ use dohle_base::types::{LeaderEpoch, Offset};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LeaderEpochCache {
-    /// Epoch and the first offset it wrote.
+    /// Each epoch and its start offset.
     entries: Vec<(LeaderEpoch, Offset)>,
 }
 
 impl LeaderEpochCache {
-    /// What does not ascend is dropped: it comes from a damaged file.
+    /// Drops entries that are out of order, which come from a corrupt file.
     pub fn new(entries: Vec<(LeaderEpoch, Offset)>) -> Self {
         let mut cache = Self::default();
         for (epoch, start) in entries {
@@ -28,7 +28,7 @@ impl LeaderEpochCache {
         self.entries.last().map(|(epoch, _)| *epoch)
     }
 
-    /// An epoch begins. True when that was news.
+    /// Records the start of an epoch. Returns true if the epoch is new.
     pub fn assign(&mut self, epoch: LeaderEpoch, start: Offset) -> bool {
         if epoch.0 < 0 || self.latest().is_some_and(|latest| latest >= epoch) {
             return false;
@@ -44,15 +44,15 @@ impl LeaderEpochCache {
         true
     }
 
-    /// The epoch that wrote an offset.
+    /// The epoch that contains an offset.
     pub fn epoch_of(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.entries.partition_point(|(_, start)| *start <= offset);
         let at = after.checked_sub(1)?;
         self.entries.get(at).map(|(epoch, _)| *epoch)
     }
 
-    /// For OffsetForLeaderEpoch: the largest epoch that is not beyond the one asked for, and where it
-    /// ended. `None` when nothing is known that far back, or that far ahead.
+    /// For OffsetForLeaderEpoch: the largest epoch not above `wanted`, and its end offset. Returns `None` if the cache has no information about
+    /// `wanted`.
     pub fn end_offset_for(
         &self,
         wanted: LeaderEpoch,
@@ -68,19 +68,19 @@ impl LeaderEpochCache {
             .map_or(log_end, |(_, next_start)| *next_start);
         match after.checked_sub(1).and_then(|at| self.entries.get(at)) {
             Some((epoch, _)) => Some((*epoch, end)),
-            // Older than everything kept: it ended before the first.
+            // `wanted` is older than every cached epoch, so it ended no later than the start of the first.
             None => Some((wanted, end)),
         }
     }
 
-    /// The log ends here now. True when an epoch went.
+    /// Removes the epochs that start at or after `end`. Returns true if any was removed.
     pub fn truncate_from_end(&mut self, end: Offset) -> bool {
         let before = self.entries.len();
         self.entries.retain(|(_, start)| *start < end);
         before != self.entries.len()
     }
 
-    /// The log starts here now: the epoch that covers the start begins there. True when something changed.
+    /// Removes the epochs before `start`, and moves the start of the epoch that contains it to `start`. Returns true if anything changed.
     pub fn truncate_from_start(&mut self, start: Offset) -> bool {
         let after = self.entries.partition_point(|(_, begin)| *begin <= start);
         let Some(covering) = after.checked_sub(1) else {

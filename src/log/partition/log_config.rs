@@ -3,17 +3,16 @@
 use dohle_base::config::{CleanupPolicy, CompressionType, TimestampType, TopicConfig};
 use dohle_protocol::compression::{CodecLevel, Compression};
 
-/// How a log is compacted.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CompactionConfig {
     pub min_dirty_ratio: f64,
     pub min_lag_ms: i64,
     pub max_lag_ms: i64,
-    /// How long a tombstone stays.
+    /// How long tombstones are retained.
     pub delete_retention_ms: i64,
 }
 
-/// Changed while running by `PartitionLog::set_config`.
+/// Can be changed at runtime with `PartitionLog::set_config`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LogConfig {
     pub segment_bytes: u32,
@@ -21,28 +20,28 @@ pub struct LogConfig {
     pub segment_jitter_ms: i64,
     pub index_interval_bytes: u32,
     pub segment_index_bytes: u32,
-    /// -1: for ever.
+    /// -1 means unlimited.
     pub retention_ms: i64,
-    /// -1: without limit.
+    /// -1 means unlimited.
     pub retention_bytes: i64,
     pub cleanup_policy: CleanupPolicy,
     pub compaction: CompactionConfig,
-    /// What batches are compressed with; `None`: as they come.
+    /// The codec for stored batches. `None` keeps the producer's codec.
     pub compression: Option<CodecLevel>,
     pub log_append_time: bool,
     pub timestamp_before_max_ms: i64,
     pub timestamp_after_max_ms: i64,
     pub max_message_bytes: i32,
-    /// Of one record in a compressed batch.
+    /// The size limit of one record in a compressed batch.
     pub max_decompressed_bytes: usize,
     pub file_delete_delay_ms: i64,
     pub flush_messages: i64,
-    /// New segments take their full size on disk at once.
+    /// Whether new segments reserve their full size on disk.
     pub preallocate: bool,
 }
 
 impl LogConfig {
-    /// When a segment ends whatever its size: what is to be compacted in time must not stay active.
+    /// The age at which a segment rolls. The maximum compaction lag limits it, because the active segment is never compacted.
     pub fn max_segment_ms(&self) -> i64 {
         if self.cleanup_policy.compact && self.compaction.max_lag_ms > 0 {
             return self.segment_ms.min(self.compaction.max_lag_ms);
@@ -84,7 +83,7 @@ impl From<&TopicConfig> for LogConfig {
 }
 
 fn compression(topic: &TopicConfig) -> Option<CodecLevel> {
-    // gzip's -1 is its own default.
+    // For gzip, -1 selects the default level.
     let gzip = Some(topic.compression_gzip_level).filter(|level| *level > 0);
     let (codec, level) = match topic.compression_type {
         CompressionType::Producer => return None,

@@ -21,13 +21,13 @@ use dohle_protocol::record_batch::{
 use dohle_protocol::record_summary::RecordSummary;
 use dohle_protocol::record_walk::{RecordHead, RecordShape, RecordSink, walk_records};
 
-/// What depends on the version of the Produce request is checked by the API.
+/// The API layer performs the checks that depend on the Produce version.
 const ANY_PRODUCE_VERSION: i16 = i16::MAX;
 
-/// As many problems as Kafka quotes in its message.
+/// The number of record errors that Kafka quotes in its error message.
 const QUOTED_PROBLEMS: usize = 3;
 
-/// A batch as it may be stored.
+/// A validated batch, ready to be stored.
 #[derive(Debug)]
 pub struct Validated<'a> {
     pub header: BatchHeader,
@@ -35,7 +35,7 @@ pub struct Validated<'a> {
     pub log_append_time: Option<TimestampMs>,
 }
 
-/// Checks the one batch of `records` for a log of `partition`.
+/// Validates the single batch in `records` for `partition`.
 pub fn validate<'a>(
     records: &'a [u8],
     partition: &dyn Display,
@@ -67,7 +67,7 @@ pub(super) fn validate_summarized<'a>(
     let recompress = config
         .compression
         .filter(|wanted| wanted.codec != compression)
-        // Markers stay as they are.
+        // Markers are never recompressed.
         .filter(|_| !(header.is_control() && compression == Compression::None));
     let checks = Checks {
         partition,
@@ -151,20 +151,20 @@ impl RecordSink for Rebuild {
     }
 }
 
-/// What is asked of the records of one batch.
+/// The checks for the records of one batch.
 struct Checks<'a> {
     partition: &'a dyn Display,
     config: &'a LogConfig,
     header: &'a BatchHeader,
     batch: &'a [u8],
-    /// Kafka's messages tell whether it has decoded the record or skipped through it.
+    /// Kafka's error messages differ depending on whether it decoded the record fully or partially.
     partial: bool,
     keys: bool,
     now: TimestampMs,
 }
 
 impl Checks<'_> {
-    /// The largest time of a batch that may stay as it is.
+    /// Validates a batch that needs no recompression, and returns its largest timestamp.
     fn walk(&self, known: Option<&RecordSummary>) -> Result<TimestampMs, AppendError> {
         let mut summary = RecordSummary::new(self.header);
         match known.filter(|known| known.covers(self.header, self.config.max_decompressed_bytes)) {
@@ -180,7 +180,7 @@ impl Checks<'_> {
         Ok(TimestampMs(summary.max_timestamp))
     }
 
-    /// The batch in another compression, and its largest time.
+    /// Recompresses the batch. Returns the new batch and its largest timestamp.
     fn rebuild(&self, codec: CodecLevel) -> Result<(Vec<u8>, TimestampMs), AppendError> {
         let mut rebuild = Rebuild {
             summary: RecordSummary::new(self.header),
@@ -204,7 +204,7 @@ impl Checks<'_> {
         walk_records(self.batch, self.header, max, sink)
     }
 
-    /// Looks at each record only when one of them may be at fault.
+    /// Inspects the individual records only if the summary shows that one may be invalid.
     fn check(&self, summary: &RecordSummary) -> Result<(), AppendError> {
         let stamped = self.header.timestamp_type() == TimestampType::LogAppendTime;
         let timely = if self.config.log_append_time {
@@ -228,14 +228,14 @@ impl Checks<'_> {
         refuse(found)
     }
 
-    /// Kafka's arithmetic, which wraps.
+    /// Uses wrapping arithmetic, as Kafka does.
     fn is_timely(&self, timestamp: i64) -> bool {
         let behind = self.now.0.wrapping_sub(timestamp);
         behind <= self.config.timestamp_before_max_ms
             && behind.wrapping_neg() <= self.config.timestamp_after_max_ms
     }
 
-    /// And so is every time between two of which this is said: the one time that passes by wrapping lies outside.
+    /// If two timestamps pass this check, so does every timestamp between them. It excludes the one value that passes only by wrapping.
     fn is_surely_timely(&self, timestamp: i64) -> bool {
         self.is_timely(timestamp) && self.now.0.wrapping_sub(timestamp) != i64::MIN
     }
@@ -272,7 +272,7 @@ fn refuse(found: Problems<'_, '_>) -> Result<(), AppendError> {
     })
 }
 
-/// Looks at each record by itself.
+/// Checks each record individually.
 struct Problems<'c, 'a> {
     checks: &'c Checks<'a>,
     index: i32,
@@ -326,7 +326,7 @@ impl Problems<'_, '_> {
         if header.timestamp_type() != TimestampType::LogAppendTime {
             return None;
         }
-        // Kafka shows a size of null as it came when it has skipped the record, and as 0 when it has read it.
+        // For a null size, Kafka prints the raw value if it decoded the record partially, and 0 if it decoded it fully.
         let size = |size: i32| if *partial { size } else { size.max(0) };
         Some(format!(
             "Invalid timestamp type in message {}DefaultRecord(offset={offset}, timestamp={timestamp}, key={} bytes, value={} bytes). Producer should not set timestamp type to LogAppendTime.",

@@ -30,10 +30,10 @@ use dohle_base::disk::storage::{File, OpenMode, Storage, write_atomically};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
 use dohle_protocol::record_batch::BatchHeader;
 
-/// How many of the last batches' places are kept: readers at the tail need no index and no disk.
+/// The number of recent batch positions that are kept in memory, so that tail reads need neither the index nor the disk.
 pub(crate) const RECENT_BATCHES: usize = 64;
 
-/// Where a batch of the active segment is.
+/// The location of a batch in the active segment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RecentBatch {
     pub(crate) base_offset: Offset,
@@ -42,17 +42,16 @@ pub(crate) struct RecentBatch {
     pub(crate) size: u32,
 }
 
-/// A range of one segment file that begins with a batch.
+/// A range of one segment file that starts at a batch boundary.
 #[derive(Debug, Clone)]
 pub struct FetchedSlice {
     pub file: Arc<dyn File>,
     pub position: u64,
     pub len: u32,
     pub first_offset: Offset,
-    /// Behind the last batch in it; `None` where that is not known without reading on.
+    /// The offset after the last batch in the range, or `None` if it is unknown without further reads.
     pub next_offset: Option<Offset>,
-    /// It begins with one of the last few batches appended since the log was opened: in memory, unless
-    /// that is long ago.
+    /// The range starts at one of the last few batches appended since the log was opened. It is in the page cache, unless that was long ago.
     pub is_recent: bool,
 }
 
@@ -66,12 +65,12 @@ pub enum ReadError {
     },
     #[error("disk error: {0}")]
     Io(#[from] io::Error),
-    /// Only where it was not to be waited for.
+    /// Returned only by non-blocking reads.
     #[error(transparent)]
     NotCached(NotCached),
 }
 
-/// A record found by its time.
+/// The result of a lookup by timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimestampOffset {
     pub timestamp: TimestampMs,
@@ -79,7 +78,7 @@ pub struct TimestampOffset {
     pub leader_epoch: LeaderEpoch,
 }
 
-/// What `recovery` and `LogManager` make a log from.
+/// The parts from which `recovery` and `LogManager` build a log.
 #[derive(Debug)]
 pub struct LogParts {
     pub storage: Arc<dyn Storage>,
@@ -92,11 +91,11 @@ pub struct LogParts {
     pub producers: ProducerStateManager,
     pub log_start: Offset,
     pub log_end: Offset,
-    /// What the recovery point says is on disk.
+    /// The recovery point.
     pub flushed: Offset,
-    /// The newest producer snapshot.
+    /// The offset of the newest producer snapshot.
     pub(crate) snapshot_offset: Option<Offset>,
-    /// Not even the directory exists yet.
+    /// The directory has not been created yet.
     pub(crate) unmade: bool,
 }
 
@@ -114,33 +113,32 @@ pub struct PartitionLog {
     pub producers: ProducerStateManager,
     pub log_start: Offset,
     pub log_end: Offset,
-    /// The recovery point: everything below is in the files on disk.
+    /// The recovery point: all records below it are durable in the log's own files.
     pub flushed: Offset,
-    /// Everything below is on disk, in the files or in the journal.
+    /// All records below this offset are durable, in the log's files or in the journal.
     pub durable: Offset,
-    /// Where `durable` is, once a flush of the files has seen it: until then not even the log's own name may be
-    /// on disk.
+    /// The file position of `durable`. `None` until a flush of the files, because until then even the log's directory may not be durable.
     pub(crate) durable_mark: Option<FlushPoint>,
-    /// Not even the directory exists yet: see `ensure_made`.
+    /// The directory has not been created yet: see `ensure_made`.
     unmade: bool,
-    /// The epochs in memory are ahead of their file.
+    /// The epochs in memory are newer than their checkpoint file.
     pub(crate) epochs_dirty: bool,
-    /// The file lacks the epoch that began last.
+    /// The checkpoint file lacks the latest epoch.
     epoch_began: bool,
     epoch_file: EpochFile,
-    /// Names were made in the directory since it was synced.
+    /// Files have been created in the directory since its last sync.
     pub(crate) names_dirty: bool,
-    /// `partition.metadata` was not synced yet.
+    /// `partition.metadata` has not been synced yet.
     pub(crate) metadata_dirty: bool,
-    /// Bytes of the segments that are no longer active.
+    /// The total size of the closed segments.
     pub(crate) retired_bytes: u64,
     pub(crate) snapshot_offset: Option<Offset>,
-    /// Written beside the log and not synced: the next flush does it.
+    /// Auxiliary files that have been written but not synced. The next flush syncs them.
     pub unsynced: Vec<Arc<dyn File>>,
     pub flushes: FlushesInFlight,
-    /// The journal may have entries of it.
+    /// The journal may have entries for this log.
     pub(crate) is_journaled: bool,
-    /// Which checkpoints speak of it.
+    /// Determines which checkpoints apply to this log.
     pub life: Life,
     pub(crate) cleaning: Cleaning,
     pub(crate) verifications: Verifications,
@@ -199,12 +197,12 @@ impl PartitionLog {
         self.topic_id
     }
 
-    /// The partition's own directory.
+    /// The partition directory.
     pub fn directory(&self) -> &Path {
         &self.dir
     }
 
-    /// The log directory it lies in.
+    /// The log directory that contains the partition directory.
     pub fn parent_directory(&self) -> &Path {
         self.dir.parent().unwrap_or(&self.dir)
     }
@@ -217,12 +215,12 @@ impl PartitionLog {
         self.log_end
     }
 
-    /// Everything below is on disk.
+    /// All records below this offset are durable.
     pub fn durable_offset(&self) -> Offset {
         self.durable
     }
 
-    /// Everything below is on disk in the log's own files: a recovery reads on from here.
+    /// All records below this offset are durable in the log's own files. Recovery starts here.
     pub fn recovery_point(&self) -> Offset {
         self.flushed
     }
@@ -244,12 +242,12 @@ impl PartitionLog {
         self.verifications.expire(silent_since);
     }
 
-    /// Transactions that ended below are decided for good.
+    /// Transactions that ended below the high watermark become stable.
     pub fn on_high_watermark_updated(&mut self, high_watermark: Offset) {
         self.producers.decided_below(high_watermark);
     }
 
-    /// Where the first transaction begins that is not decided for good.
+    /// The first offset of the earliest transaction that is not stable yet.
     pub fn first_unstable_offset(&self) -> Option<Offset> {
         let unstable = self.producers.first_unstable_offset().into_iter();
         let unstable = unstable.chain(self.producers_unknown_from).min()?;
@@ -267,7 +265,7 @@ impl PartitionLog {
         self.config = config;
     }
 
-    /// Makes the directory of a new log, and says in it whose it is. Whatever makes or lists files calls it first.
+    /// Creates a new log's directory and its `partition.metadata`. Must be called before creating or listing files.
     pub fn ensure_made(&mut self) -> io::Result<()> {
         if !self.unmade {
             return Ok(());
@@ -306,7 +304,7 @@ impl PartitionLog {
         Ok(true)
     }
 
-    /// What `partition.metadata` says.
+    /// The contents of `partition.metadata`.
     pub fn metadata(&self) -> PartitionMetadata {
         PartitionMetadata {
             topic_id: self.topic_id,
@@ -318,7 +316,7 @@ impl PartitionLog {
         !self.unmade
     }
 
-    /// This node leads from here on, under a new epoch.
+    /// Records that this broker leads from offset `start`, in a new epoch.
     pub fn assign_epoch_start(&mut self, epoch: LeaderEpoch, start: Offset) {
         self.epoch_began |= self.epochs.assign(epoch, start);
     }
@@ -327,7 +325,8 @@ impl PartitionLog {
         self.epochs.end_offset_for(epoch, self.log_end)
     }
 
-    /// The same for who leads in epoch `current`. The log may have nothing of that yet: a mirrored one has only the epochs of what was copied.
+    /// The end offset of an epoch, for the leader of epoch `current`. The log may have no entry for `current` yet, because a mirror topic has
+    /// only the epochs of the copied records.
     pub fn end_offset_up_to(
         &self,
         epoch: LeaderEpoch,
@@ -363,8 +362,8 @@ impl PartitionLog {
             .ok_or_else(|| io::Error::other("the log has no segments"))
     }
 
-    /// Whether a batch goes into a new segment. Kafka's rule: the active one is full, too old, its indexes
-    /// are full, or its base is too far away. `pending` bytes come before the batch.
+    /// Whether a batch needs a new segment. As in Kafka, it does if the active segment is full or too old, its indexes are full, or the
+    /// relative offset would overflow. `pending` bytes precede the batch.
     pub(crate) fn must_roll(
         &mut self,
         batch: &BatchHeader,
@@ -391,7 +390,7 @@ impl PartitionLog {
             return Ok(false);
         }
         let index_full = active.indexes().is_some_and(|indexes| {
-            // The time index keeps a place for the entry that ends it.
+            // The time index reserves a slot for its final entry.
             indexes.offsets.len() as u64 >= index_bytes / offset_index::ENTRY_BYTES
                 || indexes.times.len() as u64 + 1 >= index_bytes / time_index::ENTRY_BYTES
         });
@@ -399,7 +398,7 @@ impl PartitionLog {
         Ok(filled + size > segment_bytes || index_full || age_ms > lifetime)
     }
 
-    /// Spreads the rolls of a topic's partitions: the same for a segment however often it is asked.
+    /// Spreads out the rolls of a topic's partitions. The value is constant for each segment.
     fn jitter_ms(&self) -> i64 {
         let limit = self.config.segment_jitter_ms.min(self.config.segment_ms);
         let Some(active) = self.segments.last().filter(|_| limit > 0) else {
@@ -410,8 +409,8 @@ impl PartitionLog {
         (seed.wrapping_mul(0x9E37_79B9_7F4A_7C15_u64 as i64) >> 1).rem_euclid(limit)
     }
 
-    /// The active segment ends here, a new one begins at the log's end. A failure (a full disk) changes nothing
-    /// that is seen, and the next try begins anew.
+    /// Closes the active segment, and starts a new one at the log end. A failure, such as a full disk, has no visible effect, and the roll can
+    /// be retried.
     pub fn roll(&mut self) -> io::Result<()> {
         self.ensure_made()?;
         let storage = Arc::clone(&self.storage);
@@ -430,18 +429,17 @@ impl PartitionLog {
         self.manifest.is_stale = true;
         let at = self.segments.len().saturating_sub(2);
         if let Some(retired) = self.segments.get_mut(at) {
-            // They are written: nothing is left that could fail for want of room.
+            // The indexes are already written, so this cannot fail for lack of space.
             self.unsynced.extend(retired.retire(&*storage)?);
             self.retired_bytes += u64::from(retired.size());
         }
         Ok(())
     }
 
-    /// An empty segment becomes the active one.
+    /// Makes a new, empty segment the active one.
     pub(crate) fn start_segment(&mut self, base_offset: Offset) -> io::Result<()> {
         let mut segment = LogSegment::new(Arc::clone(&self.dir), base_offset, 0);
-        // Made at once: without it the log's end would be lost when older segments go. What a failed
-        // start may have left there is not part of the log.
+        // Create the file now, or the log end would be lost when older segments are deleted. Discard anything that a failed attempt left in it.
         segment.file(&*self.storage)?.truncate(0)?;
         segment.start_empty();
         self.segments.push(segment);
@@ -450,7 +448,7 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Writes the producers as of the log's end, unless that was done.
+    /// Writes a producer snapshot at the log end, unless one exists.
     pub(crate) fn write_producer_snapshot(&mut self) -> io::Result<Option<Arc<dyn File>>> {
         if self.snapshot_offset == Some(self.log_end) || self.producers_unknown_from.is_some() {
             return Ok(None);
@@ -468,7 +466,7 @@ impl PartitionLog {
         Ok(file)
     }
 
-    /// Brings the small files up to date: for a flush, and for a clean close.
+    /// Updates the leader epoch file, for a flush or a clean close.
     pub(crate) fn write_epochs(&mut self) -> io::Result<()> {
         if self.epochs_dirty || self.epoch_began || self.epoch_file.is_under_way() {
             let epochs = self.epochs.entries();
@@ -479,10 +477,10 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// The same for a flush, which syncs them with the rest. `None`: they are on disk.
+    /// Like `write_epochs`, but the flush syncs the file along with the others. Returns `None` if the epochs are already durable.
     pub(crate) fn prepare_epochs(&mut self) -> io::Result<Option<(Arc<dyn File>, NewEpochs)>> {
         if self.epoch_file.is_under_way() {
-            // This flush may be over before the one that has them.
+            // This flush may finish before the one that has the pending version.
             self.write_epochs()?;
         }
         if !self.epochs_dirty && !self.epoch_began {
@@ -495,35 +493,33 @@ impl PartitionLog {
         Ok(Some(prepared))
     }
 
-    /// A flush under way must not put them where another log's are.
+    /// Prevents a flush in progress from overwriting another log's epoch file.
     pub(crate) fn give_up_epochs_under_way(&mut self) {
         self.epochs_dirty |= self.epoch_file.give_up();
     }
 
-    /// An epoch that has written nothing says nothing of the log: the next one begins at the same offset and takes its
-    /// place.
+    /// An epoch without records carries no information: the next epoch starts at the same offset and replaces it.
     pub(crate) fn has_news_of_epochs(&self) -> bool {
         let latest = self.epochs.entries().last();
         self.epochs_dirty
             || self.epoch_began && latest.is_some_and(|(_, start)| *start < self.log_end)
     }
 
-    /// Writes what the next start needs so that it need not read the log, and syncs that: its own files, for what others
-    /// write to the disk is not to be waited for. The caller has flushed the log, and an error says that it has not: then
-    /// no start may take it for whole.
+    /// Writes and syncs the files that let the next startup skip recovery. Only this log's files are synced, to avoid waiting for other
+    /// writers. The caller must have flushed the log. After an error, the shutdown must not be marked as clean.
     pub fn close_clean(&mut self) -> io::Result<()> {
         self.write_for_next_start()?;
         self.sync_rest()
     }
 
-    /// The same for who syncs the file system afterwards.
+    /// Like `close_clean`, for a caller that syncs the file system afterwards.
     pub fn close_unsynced(&mut self) -> io::Result<()> {
         self.write_for_next_start()?;
         self.unsynced.clear();
         Ok(())
     }
 
-    /// Whether a clean close has more to write than a flush.
+    /// Whether a clean close must also write a producer snapshot.
     pub fn lacks_snapshot(&self) -> bool {
         self.snapshot_offset != Some(self.log_end) && self.log_end != Offset::ZERO
     }
@@ -556,7 +552,7 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// What lies beside the batches. An index without an entry is as good as none.
+    /// Syncs the auxiliary files. An empty index is equivalent to a missing one.
     fn sync_rest(&mut self) -> io::Result<()> {
         let files = std::mem::take(&mut self.unsynced);
         if files.is_empty() {
@@ -582,7 +578,7 @@ impl PartitionLog {
         self.segments.iter().any(LogSegment::is_open)
     }
 
-    /// The directory was renamed.
+    /// Records that the directory was renamed.
     pub(crate) fn moved_to(&mut self, dir: PathBuf) {
         self.give_up_epochs_under_way();
         self.manifest.cancel_updates();
@@ -594,7 +590,7 @@ impl PartitionLog {
     }
 }
 
-/// Removes files of which some may not exist.
+/// Deletes files, and ignores those that do not exist.
 pub(crate) fn remove_files(storage: &dyn Storage, paths: &[PathBuf]) -> io::Result<()> {
     for path in paths {
         match storage.remove_file(path) {

@@ -17,7 +17,7 @@ use dohle_base::types::{Offset, TimestampMs};
 use dohle_protocol::record_batch::{BatchHeader, Batches};
 use dohle_protocol::record_walk::{MAX_DECOMPRESSED_BYTES, RecordShape, RecordSink, walk_records};
 
-/// Where a batch begins and ends in its segment.
+/// The byte range of a batch in its segment.
 #[derive(Debug, Clone, Copy)]
 struct Place {
     position: u32,
@@ -46,9 +46,8 @@ impl From<ScannedBatch> for Place {
 }
 
 impl PartitionLog {
-    /// The batches from the one that holds `start` up to `bound` (exclusive), at most `max_bytes` of them, in
-    /// one range of one file. With `min_one_batch` the first comes whole, however large. `None` when there is
-    /// nothing to give.
+    /// Returns one file range with the batches from the one that contains `start` up to `bound` (exclusive), limited to `max_bytes`. With
+    /// `min_one_batch`, the first batch is returned even if it is larger. Returns `None` if there is nothing to read.
     pub fn read(
         &self,
         start: Offset,
@@ -59,7 +58,7 @@ impl PartitionLog {
         self.read_as(Reads::Blocking, start, max_bytes, bound, min_one_batch)
     }
 
-    /// The same, and whether it may wait for the disk where it has to look something up.
+    /// Like `read`. `reads` determines whether lookups may block on the disk.
     pub fn read_as(
         &self,
         reads: Reads,
@@ -100,13 +99,12 @@ impl PartitionLog {
         }
     }
 
-    /// The transactions that reach into a range of offsets (`to` is exclusive) and were aborted. Its end is not beyond
-    /// the last stable offset.
+    /// The aborted transactions that overlap `from..to`. `to` must not exceed the last stable offset.
     pub fn collect_aborted(&self, from: Offset, to: Offset) -> io::Result<Vec<AbortedTxn>> {
         self.verifying(|| self.find_aborted(Reads::Blocking, from, to))
     }
 
-    /// The same, and whether it may wait for the disk.
+    /// Like `collect_aborted`. `reads` determines whether it may block on the disk.
     pub fn collect_aborted_as(
         &self,
         reads: Reads,
@@ -219,7 +217,7 @@ impl PartitionLog {
             return Ok(None);
         }
         let limit = first.position.saturating_add(wanted.max(first.size));
-        // Whole batches only: what a reader gets cut off it must ask for again.
+        // Return only complete batches. A reader would have to fetch a partial batch again.
         let boundary = if limit >= end {
             Some(end)
         } else {
@@ -243,7 +241,7 @@ impl PartitionLog {
         }))
     }
 
-    /// The base offset of the batch that begins at a position.
+    /// The base offset of the batch at `position`.
     fn offset_at(&self, reader: SegmentReader<'_>, position: u32) -> io::Result<Offset> {
         let recent = self.recent_in(reader.segment).into_iter().flatten().rev();
         if let Some(batch) = recent.take_while(|b| b.position >= position).last()
@@ -254,7 +252,7 @@ impl PartitionLog {
         reader.base_offset_at(position)
     }
 
-    /// The last known start of a batch in `from..=limit`.
+    /// The last known batch boundary in `from..=limit`.
     fn batch_boundary(
         &self,
         reader: SegmentReader<'_>,
@@ -273,7 +271,7 @@ impl PartitionLog {
             .max())
     }
 
-    /// The last batches, where they lie in this segment.
+    /// The recent batches, if they are in this segment.
     fn recent_in(&self, segment: &LogSegment) -> Option<&VecDeque<RecentBatch>> {
         let active = self.segments.last()?;
         (active.base_offset() == segment.base_offset()).then_some(&self.recent)
@@ -324,8 +322,8 @@ impl PartitionLog {
         })
     }
 
-    /// Where the first record at or after `from` may be that has a timestamp of at least `timestamp`. What comes back is searched
-    /// without the log's lock, for that may take a while; where nothing is found, the next search begins at its end.
+    /// The range that may contain the first record at or after `from` with a timestamp of at least `timestamp`. Searching it can be slow, so
+    /// the caller does that without the log's lock. If nothing is found, the next search starts at the end of the range.
     pub fn search_by_time(
         &mut self,
         timestamp: TimestampMs,
@@ -388,7 +386,7 @@ impl PartitionLog {
         }))
     }
 
-    /// The first record at or after the log's start with a timestamp of at least `timestamp`, for who has the log to himself.
+    /// The first record at or after the log start with a timestamp of at least `timestamp`. For callers with exclusive access to the log.
     pub fn offset_for_timestamp(
         &mut self,
         timestamp: TimestampMs,
@@ -404,13 +402,13 @@ impl PartitionLog {
         Ok(None)
     }
 
-    /// The same of the record with the largest timestamp; the first such.
+    /// The first record with the largest timestamp. For callers with exclusive access to the log.
     pub fn offset_of_max_timestamp(&mut self) -> io::Result<Option<TimestampOffset>> {
         let search = self.search_latest()?;
         search.map_or(Ok(None), |search| search.run())
     }
 
-    /// Where the record with the largest timestamp is.
+    /// The range that contains the record with the largest timestamp.
     pub fn search_latest(&mut self) -> io::Result<Option<TimeSearch>> {
         let storage = Arc::clone(&self.storage);
         let mut best: Option<(TimestampMs, usize)> = None;
@@ -431,7 +429,7 @@ impl PartitionLog {
     }
 }
 
-/// A stretch of a segment that is looked through for a record that is new enough.
+/// A range of a segment in which to search for a record by timestamp.
 #[derive(Debug)]
 pub struct TimeSearch {
     verifier: SegmentVerifier,
@@ -442,12 +440,12 @@ pub struct TimeSearch {
     end: u32,
     timestamp: TimestampMs,
     from: Offset,
-    /// Where its segment ends.
+    /// The end offset of the segment.
     pub next: Offset,
 }
 
 impl TimeSearch {
-    /// Blocks on the disk. An error may mean that the log was cut meanwhile: whoever leads it then knows better.
+    /// Blocks on disk I/O. An error may mean that the log was truncated in the meantime, in which case the new leader has the right answer.
     pub fn run(&self) -> io::Result<Option<TimestampOffset>> {
         let mut scan = BatchScan::new(Arc::clone(&self.file), self.position, self.end);
         let (mut position, mut verified) = (self.position, 0);

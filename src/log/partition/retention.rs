@@ -23,11 +23,11 @@ pub struct FilesToDelete {
 }
 
 pub(crate) const DELETED: &str = ".deleted";
-/// All but the transaction index.
+/// All files except the transaction index.
 const DOOMED_FIRST: [&str; 4] = [".log", ".index", ".timeindex", ".snapshot"];
 
 impl PartitionLog {
-    /// Moves the log start up. The caller has bounded it by the high watermark.
+    /// Advances the log start. The caller must limit `offset` to the high watermark.
     pub fn delete_records_before(&mut self, offset: Offset) -> io::Result<()> {
         if offset > self.log_start {
             self.log_start = offset.min(self.log_end);
@@ -37,8 +37,8 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Renames what `retention.ms`, `retention.bytes` and the log start let go. `bound` is the high watermark:
-    /// nothing at or above it goes.
+    /// Renames for deletion the segments that `retention.ms`, `retention.bytes` or the log start have expired. Records at or above `bound`, the
+    /// high watermark, are kept.
     pub fn delete_old_segments(
         &mut self,
         bound: Offset,
@@ -55,7 +55,7 @@ impl PartitionLog {
         now: TimestampMs,
         applies_retention: bool,
     ) -> io::Result<Option<FilesToDelete>> {
-        // Nothing was ever in it, or what it holds is being replaced.
+        // The log has never had records, or the cleaner is replacing its segments.
         if self.log_end == Offset::ZERO || self.cleaning.is_running() {
             return Ok(None);
         }
@@ -74,7 +74,7 @@ impl PartitionLog {
             if !is_disk_full(&error) {
                 return Err(error);
             }
-            // There is no room for a new segment before the older ones have made it.
+            // There is no space for a new segment until the older ones are deleted.
             count -= 1;
         }
         if count == 0 {
@@ -83,7 +83,7 @@ impl PartitionLog {
         if self.is_tiered {
             self.sync_before_deletion(count)?;
         }
-        // The new name must be there before the old ones go.
+        // The new segment's directory entry must be durable before the old ones are removed.
         self.storage.sync_dir(&self.dir)?;
         let mut paths = Vec::new();
         let gone: Vec<_> = self.segments.drain(..count).collect();
@@ -101,7 +101,7 @@ impl PartitionLog {
             paths.extend(self.rename_doomed(segment.base_offset(), &DOOMED_FIRST)?);
         }
         if gone.iter().any(LogSegment::has_aborted) {
-            // A log that came back after a crash without it would show what was aborted.
+            // A segment that reappeared after a crash without its transaction index would expose aborted records.
             self.storage.sync_dir(&self.dir)?;
         }
         for segment in &gone {
@@ -146,7 +146,7 @@ impl PartitionLog {
         })
     }
 
-    /// Gives back what `preallocate` has reserved, once it is turned off.
+    /// Releases preallocated space after `preallocate` is turned off.
     pub fn release_unwanted_reserve(&mut self) -> io::Result<()> {
         if !self.config.preallocate && self.active()?.holds_reserve() {
             let storage = Arc::clone(&self.storage);
@@ -155,8 +155,8 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Ends the active segment when DeleteRecords has left nothing of it. Kafka keeps such a segment until it is
-    /// full or old; on a full disk it is what takes the room.
+    /// Rolls the active segment if DeleteRecords has deleted all its records. Kafka keeps such a segment until it is full or old, but a full
+    /// disk needs the space.
     pub fn roll_if_all_deleted(&mut self) -> io::Result<()> {
         if self.log_start == self.log_end && self.active()?.size() > 0 {
             self.roll()?;
@@ -179,7 +179,7 @@ impl PartitionLog {
         Ok(renamed)
     }
 
-    /// Where the segment after the one at `at` begins.
+    /// The base offset of the segment after the one at index `at`.
     pub fn end_of(&self, at: usize) -> Offset {
         self.segments
             .get(at + 1)
@@ -237,7 +237,7 @@ impl PartitionLog {
         let last = self.segments.len().saturating_sub(1);
         for (at, segment) in self.segments.iter().enumerate() {
             let size = u64::from(segment.size());
-            // One that compaction has emptied goes with those before and behind it.
+            // A segment that compaction has emptied is deleted with its neighbors.
             let is_fresh = size == 0 && at == last;
             if is_fresh || size > excess || self.end_of(at) > bound {
                 break;

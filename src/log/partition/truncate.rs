@@ -15,7 +15,7 @@ use dohle_base::disk::storage::write_atomically;
 use dohle_base::types::Offset;
 
 impl PartitionLog {
-    /// Nothing at or beyond `offset` is left, and that is on disk. False when there was nothing.
+    /// Durably removes all records at or beyond `offset`. Returns false if there were none.
     pub fn truncate_to(&mut self, offset: Offset) -> io::Result<bool> {
         let is_cut = self.cut_files(offset)?;
         if is_cut {
@@ -24,11 +24,10 @@ impl PartitionLog {
         Ok(is_cut)
     }
 
-    /// The same, but for the last sync: before it nothing may be appended.
+    /// Like `truncate_to`, but without the final sync. Nothing may be appended until that sync.
     pub(crate) fn cut_files(&mut self, offset: Offset) -> io::Result<bool> {
         if offset >= self.log_end {
-            // An epoch that began here and wrote nothing may not be one of the leader's: a follower that named it would be
-            // told to cut for ever.
+            // An epoch that started here without records may be unknown to the leader. A follower that sent it would be told to truncate forever.
             self.epochs_dirty |= self.epochs.truncate_from_end(self.log_end);
             return Ok(false);
         }
@@ -70,8 +69,8 @@ impl PartitionLog {
         Ok(true)
     }
 
-    /// Nothing is left, and the next batch gets `offset`. Before anything goes the log begins a new life: what checkpoints say
-    /// of the old one, a log start above `offset` for example, must not be believed of what comes.
+    /// Empties the log, so that the next batch starts at `offset`. The log first starts a new incarnation, so that old checkpoints, such as a
+    /// log start above `offset`, do not apply to the new records.
     pub fn truncate_fully_and_start_at(&mut self, offset: Offset) -> io::Result<()> {
         self.reset(offset, ProducerStateManager::default())
     }
@@ -123,13 +122,13 @@ impl PartitionLog {
         }
         self.producers = producers;
         self.write_epochs()?;
-        // Without it the log could come back from before.
+        // Without this sync, the old log could reappear after a crash.
         storage.sync_dir(&self.dir)?;
         (self.flushed, self.durable) = (offset, offset);
         Ok(())
     }
 
-    /// An empty log begins with a batch that reaches beyond its end. The log start stays below that end until it is set again.
+    /// Restarts an empty log at a batch that straddles its log end. The log start stays below the old end until it is set again.
     pub(crate) fn begin_with(&mut self, batch: Offset) -> io::Result<()> {
         self.remove_manifest()?;
         let gone = std::mem::take(&mut self.segments);
@@ -139,7 +138,7 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Another log is to have its name.
+    /// Call this before another log takes this log's name.
     pub(crate) fn is_out_of_use(&mut self) {
         self.give_up_epochs_under_way();
         self.manifest.cancel_updates();
@@ -159,7 +158,7 @@ impl PartitionLog {
         self.recent.clear();
     }
 
-    /// Takes the snapshots beyond the end away, loads the last one before it, and replays the rest.
+    /// Deletes the snapshots beyond the log end, loads the last remaining one, and replays the batches after it.
     fn rebuild_producers(&mut self) -> io::Result<()> {
         let mut snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
         snapshots.remove_beyond(self.log_end)?;

@@ -40,7 +40,7 @@ impl<'a> ProducerSnapshots<'a> {
         Ok(Self::among(&storage.list(dir)?, storage, dir))
     }
 
-    /// Of all that the directory has.
+    /// Finds the snapshots among a directory's entries.
     pub fn among(entries: &[DirEntry], storage: &'a dyn Storage, dir: &'a Path) -> Self {
         let offset = |name: &str| name.strip_suffix(".snapshot")?.parse().ok().map(Offset);
         let offsets = entries.iter().filter_map(|entry| offset(&entry.name));
@@ -53,7 +53,7 @@ impl<'a> ProducerSnapshots<'a> {
         }
     }
 
-    /// Kept are those of segments, which truncations go back to, and the newest.
+    /// Keeps the newest snapshot, and those at segment boundaries, which truncation uses.
     pub fn remove_strays(&mut self, segments: &[LogSegment]) -> io::Result<()> {
         let newest = self.offsets.last().copied();
         self.keep(|offset| {
@@ -77,7 +77,7 @@ impl<'a> ProducerSnapshots<'a> {
         remove_files(self.storage, &gone.collect::<Vec<_>>())
     }
 
-    /// The newest readable one that is not beyond an offset, and the offset it stands for.
+    /// Loads the newest readable snapshot at or below `up_to`, and returns it with its offset.
     pub fn load(&self, up_to: Offset) -> io::Result<Option<(ProducerStateManager, Offset)>> {
         let usable = |offset: &&Offset| **offset <= up_to;
         for offset in self.offsets.iter().rev().filter(usable) {
@@ -106,7 +106,7 @@ pub(crate) fn write_snapshot(
     let bytes = producer_snapshot::encode(producers);
     file.truncate(0)?;
     if let Err(error) = file.write_at(&mut [IoSlice::new(&bytes)], 0) {
-        // Half of one helps nobody; a start passes it over.
+        // A partial snapshot is useless. Startup ignores it if this deletion fails.
         let _ = storage.remove_file(path);
         return Err(error);
     }
@@ -171,7 +171,7 @@ pub(crate) struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    /// The producers as of an offset, and the offset of the snapshot that they come from.
+    /// The producer state at an offset, and the offset of the snapshot that it was built from.
     pub(crate) fn producers_at(
         &self,
         segments: &[LogSegment],
@@ -295,7 +295,7 @@ impl PartitionLog {
     }
 }
 
-/// Records a batch that the log holds. Returns the transaction that it has aborted.
+/// Applies a stored batch to the producer state. Returns the transaction that it aborts, if any.
 pub(crate) fn record_producer(
     producers: &mut ProducerStateManager,
     header: &BatchHeader,

@@ -44,7 +44,7 @@ pub(crate) fn encode(state: &ProducerStateManager) -> Vec<u8> {
     bytes
 }
 
-/// `None` when the bytes are damaged: the producers are then rebuilt from further back.
+/// Returns `None` for a corrupt snapshot. The state is then rebuilt from an earlier point.
 pub(crate) fn decode(bytes: &[u8]) -> Option<ProducerStateManager> {
     let [v0, v1, c0, c1, c2, c3, n0, n1, n2, n3] = *bytes.first_chunk::<HEAD_BYTES>()?;
     let crc = u32::from_be_bytes([c0, c1, c2, c3]);
@@ -126,7 +126,7 @@ mod tests {
         );
     }
 
-    /// Read by Kafka's own `kafka-dump-log` without complaint.
+    /// Kafka's `kafka-dump-log` reads these bytes without errors.
     #[test]
     fn the_bytes_are_kafkas() {
         let entry = |offset, delta, sequence, timestamp| ProducerEntry {

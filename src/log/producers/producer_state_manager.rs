@@ -15,13 +15,13 @@ use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchHeader, increment_sequence};
 
-/// How many batches of each producer are remembered: as many as it may have in flight.
+/// The number of batches retained per producer, which equals its maximum number of in-flight requests.
 const BATCHES_KEPT: usize = 5;
 
-/// Before a transaction that should have been ended counts as late.
+/// The grace period before an overdue transaction counts as late.
 const LATE_TRANSACTION_BUFFER_MS: i64 = 5 * 60 * 1000;
 
-/// From this transaction version on every transaction has an epoch of its own (KIP-890).
+/// The first transaction version that bumps the epoch for every transaction (KIP-890).
 const EPOCH_BUMPED_SINCE: i16 = 2;
 
 /// One batch that a producer wrote.
@@ -48,7 +48,7 @@ pub struct ProducerEntry {
     pub epoch: ProducerEpoch,
     pub batches: VecDeque<BatchMetadata>,
     pub last_timestamp: TimestampMs,
-    /// Of the last marker; -1 before the first.
+    /// The epoch of the last marker, or -1 before the first.
     pub coordinator_epoch: i32,
     pub current_txn_first_offset: Option<Offset>,
 }
@@ -84,11 +84,11 @@ pub enum ProducerStateError {
     },
 }
 
-/// What a check found.
+/// The result of checking a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Checked {
     Fresh,
-    /// It is in the log already.
+    /// The batch is already in the log.
     Duplicate(BatchMetadata),
 }
 
@@ -96,7 +96,7 @@ pub enum Checked {
 #[derive(Debug, Clone, Copy)]
 pub struct ProducerBatch<'a> {
     pub header: &'a BatchHeader,
-    /// Where it lies, whatever the header says.
+    /// The batch's offset in the log, which may differ from the one in the header.
     pub base_offset: Offset,
     pub last_offset: Offset,
     pub marker: Option<EndTxnMarker>,
@@ -107,7 +107,7 @@ pub struct ProducerStateManager {
     producers: HashMap<ProducerId, ProducerEntry>,
     /// Open transactions by their first offset.
     ongoing: BTreeMap<Offset, ProducerId>,
-    /// Transactions whose marker may not be below the high watermark: from the first offset to the marker's.
+    /// Transactions whose marker may not be below the high watermark yet. Maps the first offset to the marker's offset.
     unreplicated: BTreeMap<Offset, Offset>,
 }
 
@@ -157,32 +157,32 @@ impl ProducerStateManager {
         self.producers.get(&producer)
     }
 
-    /// By producer id.
+    /// Sorted by producer id.
     pub fn entries(&self) -> Vec<(ProducerId, &ProducerEntry)> {
         let mut entries: Vec<_> = self.producers.iter().map(|(id, e)| (*id, e)).collect();
         entries.sort_by_key(|(id, _)| *id);
         entries
     }
 
-    /// Where the first transaction begins that is not decided, or whose decision may still be lost.
+    /// The first offset of the earliest transaction that is open, or whose marker could still be lost.
     pub fn first_unstable_offset(&self) -> Option<Offset> {
         let open = self.ongoing.keys().next();
         let unreplicated = self.unreplicated.keys().next();
         open.into_iter().chain(unreplicated).min().copied()
     }
 
-    /// Whose transaction begins first, of those that are open.
+    /// The producer of the earliest open transaction.
     pub fn first_undecided_producer(&self) -> Option<ProducerId> {
         self.ongoing.values().next().copied()
     }
 
-    /// Where the first open transaction begins: the cleaner goes no further.
+    /// The first offset of the earliest open transaction. The cleaner stops there.
     pub fn first_undecided_offset(&self) -> Option<Offset> {
         self.ongoing.keys().next().copied()
     }
 
-    /// Whether the oldest open transaction should have been ended long ago (Kafka's `hasLateTransaction`): its producer
-    /// has written nothing for longer than a transaction may take.
+    /// Whether the oldest open transaction is overdue (Kafka's `hasLateTransaction`): its producer has written nothing for longer than the
+    /// maximum transaction timeout.
     pub fn has_late_transaction(&self, now: TimestampMs, max_timeout_ms: i64) -> bool {
         let oldest = self.ongoing.first_key_value();
         let producer = oldest.and_then(|(_, producer)| self.producers.get(producer));
@@ -192,14 +192,14 @@ impl ProducerStateManager {
         })
     }
 
-    /// What ends below an offset that is replicated, or cut off at the log's start, is decided for good.
+    /// Marks transactions that ended below `offset` as stable. `offset` is the high watermark or the log start.
     pub(crate) fn decided_below(&mut self, offset: Offset) {
         if !self.unreplicated.is_empty() {
             self.unreplicated.retain(|_, marker| *marker >= offset);
         }
     }
 
-    /// Whether a producer has a transaction open in this epoch; an error if a later one has been seen.
+    /// Whether a producer has an open transaction in this epoch. Fails if a later epoch has been seen.
     pub(crate) fn has_ongoing_transaction(
         &self,
         producer: ProducerId,
@@ -216,13 +216,13 @@ impl ProducerStateManager {
         }
     }
 
-    /// Whether the producer's last batches are remembered.
+    /// Whether the producer's last batches are retained.
     pub(crate) fn remembers(&self, producer: ProducerId) -> bool {
         let entry = self.producers.get(&producer);
         entry.is_some_and(|entry| !entry.batches.is_empty())
     }
 
-    /// Whether a batch of this node's own may be appended.
+    /// Whether this broker, as the leader, may append a batch.
     pub fn check(
         &self,
         batch: &BatchHeader,
@@ -267,7 +267,7 @@ impl ProducerStateManager {
     /// Records a batch that is in the log.
     pub fn update(&mut self, batch: &ProducerBatch<'_>) {
         let header = batch.header;
-        // A control batch without a record says nothing.
+        // An empty control batch has no effect.
         if !header.has_producer_id() || (header.is_control() && batch.marker.is_none()) {
             return;
         }
@@ -343,7 +343,7 @@ impl ProducerStateManager {
         }
     }
 
-    /// Forgets who has been silent for long, but nobody with a transaction open.
+    /// Removes idle producers, unless they have an open transaction.
     pub fn expire(&mut self, silent_since: TimestampMs) {
         self.producers.retain(|_, entry| {
             entry.current_txn_first_offset.is_some() || entry.last_timestamp > silent_since
@@ -383,7 +383,7 @@ impl ProducerEntry {
                 increment_sequence(last.last_sequence, 1),
                 last.last_sequence,
             ),
-            // A new epoch; or only known by its epoch, as a transaction marker leaves it.
+            // Either a new epoch, or a producer that has no batches, as after a transaction marker.
             _ => (0, -1),
         };
         if batch.base_sequence == expected {
@@ -404,8 +404,8 @@ impl ProducerEntry {
     ) -> Result<Checked, ProducerStateError> {
         self.check_epoch(batch)?;
         let bumped = matches!(origin, AppendOrigin::Marker { transaction_version } if transaction_version >= EPOCH_BUMPED_SINCE);
-        // The transaction's own epoch is one larger than its batches'. The same again is a marker that a
-        // coordinator repeats, or one of a producer whose epochs are used up.
+        // A marker's epoch is one higher than that of its batches. An equal epoch means that the coordinator is retrying the marker, or that
+        // the producer's epochs are exhausted.
         let repeated = self.current_txn_first_offset.is_none()
             || batch.producer_epoch == ProducerEpoch(i16::MAX);
         if bumped && batch.producer_epoch == self.epoch && !repeated {

@@ -11,17 +11,17 @@ use super::producer_state_manager::ProducerStateError;
 use dohle_base::types::{ProducerEpoch, ProducerId, TimestampMs};
 use dohle_protocol::record_batch::BatchHeader;
 
-/// Names one question to a coordinator.
+/// Identifies one verification request to a coordinator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VerificationGuard(u64);
 
-/// What a producer is about to write.
+/// The transaction that a producer is about to write to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewTransaction {
     pub producer_id: ProducerId,
     pub epoch: ProducerEpoch,
     pub base_sequence: i32,
-    /// Partitions join by being written to: every transaction has an epoch of its own.
+    /// Writing to a partition adds it to the transaction, and every transaction has its own epoch.
     pub joins: bool,
 }
 
@@ -29,7 +29,7 @@ pub struct NewTransaction {
 struct Verification {
     guard: VerificationGuard,
     epoch: ProducerEpoch,
-    /// The lowest sequence that was to be written: one behind it would lock it out for good.
+    /// The lowest sequence that the producer has tried to write. Appending a later one first would block it permanently.
     lowest_sequence: i32,
     joins: bool,
     is_verified: bool,
@@ -38,14 +38,14 @@ struct Verification {
 
 #[derive(Debug, Default)]
 pub(crate) struct Verifications {
-    /// Only where clients write: a log by itself takes what it is given.
+    /// Set only for logs that clients write to. Other logs accept every batch.
     pub(crate) are_required: bool,
     by_producer: HashMap<ProducerId, Verification>,
     guards: u64,
 }
 
 impl Verifications {
-    /// A question begins; `None` when its answer is here already.
+    /// Starts a verification. Returns `None` if the transaction is already verified.
     pub(crate) fn begin(
         &mut self,
         new: NewTransaction,
@@ -73,7 +73,7 @@ impl Verifications {
         Some(guard)
     }
 
-    /// The coordinator knows this partition to be part of the transaction.
+    /// Records the coordinator's confirmation that this partition is part of the transaction.
     pub(crate) fn verified(&mut self, producer_id: ProducerId, guard: VerificationGuard) {
         if let Some(known) = self.by_producer.get_mut(&producer_id)
             && known.guard == guard
@@ -82,7 +82,7 @@ impl Verifications {
         }
     }
 
-    /// Whether a batch may begin its transaction. `is_known`: the partition remembers batches of its producer.
+    /// Whether a batch may start its transaction. `is_known` is set if the partition has batches of this producer.
     pub(crate) fn check(
         &self,
         batch: &BatchHeader,
@@ -113,9 +113,9 @@ impl Verifications {
         Ok(())
     }
 
-    /// A transactional batch or a marker is in the log: what was asked before it is settled.
+    /// Ends the producer's verification once a transactional batch or a marker is appended.
     pub(crate) fn on_appended(&mut self, batch: &BatchHeader) {
-        // The marker of the transaction before has the epoch of the next one, which may have asked already.
+        // The previous transaction's marker has the epoch of the next transaction, whose verification may have started already.
         let is_next = |known: &Verification| {
             known.joins && batch.is_control() && known.epoch == batch.producer_epoch
         };
@@ -126,7 +126,7 @@ impl Verifications {
         }
     }
 
-    /// Forgets questions of long ago.
+    /// Removes old verifications.
     pub(crate) fn expire(&mut self, before: TimestampMs) {
         self.by_producer.retain(|_, known| known.since > before);
     }
@@ -171,7 +171,7 @@ mod tests {
         let refused = Err(ProducerStateError::NotInTransaction { producer: PRODUCER });
         assert_eq!(verifications.check(&first, true, false), refused);
         let guard = begin(&mut verifications, new(0, 3, false)).unwrap();
-        // Who asks meanwhile hears the same answer.
+        // A concurrent request gets the same guard.
         assert_eq!(begin(&mut verifications, new(0, 5, false)), Some(guard));
         assert_eq!(verifications.check(&first, true, false), refused);
         verifications.verified(PRODUCER, guard);
@@ -198,7 +198,7 @@ mod tests {
         let batch = header(&txn_batch(7, 0, 0));
         assert!(verifications.check(&batch, true, true).is_err());
 
-        // Where each transaction has its epoch, the marker of the one before ends nothing.
+        // With one epoch per transaction, the previous transaction's marker does not end the verification.
         let guard = begin(&mut verifications, new(1, 0, true)).unwrap();
         let mut marker = header(&txn_marker(7, false, 0));
         marker.producer_epoch = ProducerEpoch(1);
@@ -217,7 +217,7 @@ mod tests {
         let batch = header(&txn_batch(7, 4, 0));
         assert!(verifications.check(&batch, true, false).is_err());
         assert_eq!(verifications.check(&batch, true, true), Ok(()));
-        // Offsets have no sequences.
+        // Offset commits have no sequence numbers.
         assert_eq!(verifications.check(&batch, false, false), Ok(()));
     }
 }

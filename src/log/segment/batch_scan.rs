@@ -7,10 +7,10 @@ use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::{File, read_exact_at};
 use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES};
 
-/// Read at once: several small batches' headers, or one.
+/// The size of one read, which covers the headers of several small batches or of one large batch.
 const CHUNK_BYTES: usize = 4096;
 
-/// A batch and where it is.
+/// A batch header and its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScannedBatch {
     pub(crate) header: BatchHeader,
@@ -30,7 +30,7 @@ impl ScannedBatch {
     }
 }
 
-/// Ends at the end of the segment; what is not a whole batch is an error, and the last item.
+/// Iterates to the end of the segment. An incomplete batch yields an error and ends the iteration.
 #[derive(Debug)]
 pub(crate) struct BatchScan {
     file: Arc<dyn File>,

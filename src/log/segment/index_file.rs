@@ -8,20 +8,19 @@ use std::io::{self, IoSlice};
 use crate::integrity::blocks::FileChecksum;
 use dohle_base::disk::storage::{File, read_exact_at};
 
-/// What an index is made of.
 pub(crate) trait IndexEntry: Copy {
     const BYTES: u64;
-    /// What the index is called in an error.
+    /// The index's name in error messages.
     const NAME: &'static str;
 
-    /// From as many bytes as an entry has.
+    /// Decodes an entry from exactly `BYTES` bytes.
     fn from_bytes(bytes: &[u8]) -> Self;
     fn put_bytes(&self, into: &mut Vec<u8>);
-    /// To the segment's base.
+    /// The offset relative to the segment's base offset.
     fn relative_offset(&self) -> u32;
-    /// Whether a file may hold it behind another.
+    /// Whether this entry may follow `last` in a file.
     fn may_follow(&self, last: &Self) -> bool;
-    /// Whether it says something that the last one does not.
+    /// Whether this entry adds information after `last`.
     fn is_news_after(&self, last: &Self) -> bool;
 }
 
@@ -29,7 +28,7 @@ pub(crate) trait IndexEntry: Copy {
 #[derive(Debug)]
 pub(crate) struct IndexFile<E> {
     entries: Vec<E>,
-    /// Entries that are in the file already.
+    /// The number of entries that are already in the file.
     written: usize,
 }
 
@@ -43,7 +42,7 @@ impl<E> Default for IndexFile<E> {
 }
 
 impl<E: IndexEntry> IndexFile<E> {
-    /// Reads a file whole; fails on entries that do not ascend, as a file that was torn has.
+    /// Reads a whole file. Fails if the entries are out of order, as after a torn write.
     pub(crate) fn load(file: &dyn File) -> io::Result<Self> {
         let count = file.len()? / E::BYTES;
         let mut bytes = vec![0; usize::try_from(count * E::BYTES).unwrap_or(usize::MAX)];
@@ -91,13 +90,13 @@ impl<E: IndexEntry> IndexFile<E> {
         self.entries.last().copied()
     }
 
-    /// The last entry of which something is true that is true of all before it.
+    /// The last entry that satisfies `holds`, which must be true for a prefix of the entries.
     pub(crate) fn last_where(&self, holds: impl Fn(&E) -> bool) -> Option<E> {
         let after = self.entries.partition_point(holds);
         self.entries.get(after.checked_sub(1)?).copied()
     }
 
-    /// The first entry of which something is not true that is true of all before it.
+    /// The first entry that does not satisfy `holds`, which must be true for a prefix of the entries.
     pub(crate) fn first_where_not(&self, holds: impl Fn(&E) -> bool) -> Option<E> {
         let at = self.entries.partition_point(holds);
         self.entries.get(at).copied()
@@ -122,7 +121,7 @@ impl<E: IndexEntry> IndexFile<E> {
             })
     }
 
-    /// Brings the file up to date. What it held beyond the entries is cut off.
+    /// Updates the file, and truncates it after the last entry.
     pub(crate) fn write(&mut self, file: &dyn File) -> io::Result<()> {
         let mut bytes = Vec::new();
         for entry in self.entries.get(self.written..).unwrap_or_default() {
@@ -141,7 +140,7 @@ impl<E: IndexEntry> IndexFile<E> {
     }
 }
 
-/// As [`IndexFile::last_where`], of an old segment.
+/// Like [`IndexFile::last_where`], for a closed segment.
 pub(crate) fn last_in_file<E: IndexEntry>(
     file: &dyn File,
     holds: impl Fn(&E) -> bool,
@@ -149,7 +148,7 @@ pub(crate) fn last_in_file<E: IndexEntry>(
     Ok(split_file(file, holds)?.0)
 }
 
-/// As [`IndexFile::first_where_not`], of an old segment.
+/// Like [`IndexFile::first_where_not`], for a closed segment.
 pub(crate) fn first_not_in_file<E: IndexEntry>(
     file: &dyn File,
     holds: impl Fn(&E) -> bool,
@@ -157,7 +156,7 @@ pub(crate) fn first_not_in_file<E: IndexEntry>(
     Ok(split_file(file, holds)?.1)
 }
 
-/// The entries on both sides of where something stops being true. The file is searched, not read whole.
+/// The entries on either side of the point where `holds` becomes false. Uses a binary search instead of reading the whole file.
 fn split_file<E: IndexEntry>(
     file: &dyn File,
     holds: impl Fn(&E) -> bool,
@@ -169,7 +168,7 @@ fn split_file<E: IndexEntry>(
         let middle = low + (high - low) / 2;
         read_exact_at(file, &mut bytes, middle * E::BYTES)?;
         let entry = E::from_bytes(&bytes);
-        // Zeroes behind the first entry are a preallocated tail.
+        // Zeros after the first entry are a preallocated tail.
         let is_tail = middle > 0 && is_zero(&bytes);
         if is_tail || !holds(&entry) {
             next = (!is_tail).then_some(entry);

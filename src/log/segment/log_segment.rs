@@ -26,7 +26,7 @@ use dohle_base::disk::storage::{File, OpenMode, Storage};
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_protocol::record_batch::BatchHeader;
 
-/// From a segment's base: its indexes, and Kafka's, have 31 bits for it.
+/// The indexes, like Kafka's, store offsets relative to the segment's base in 31 bits.
 pub(crate) const LARGEST_RELATIVE_OFFSET: i64 = i32::MAX as i64;
 
 /// The largest timestamp of a segment, and the last offset of a batch that has it.
@@ -36,7 +36,7 @@ pub struct Largest {
     pub(crate) offset: Offset,
 }
 
-/// What belongs to an active segment only.
+/// The in-memory indexes of the active segment.
 #[derive(Debug, Default)]
 pub(crate) struct Indexes {
     pub(crate) offsets: OffsetIndex,
@@ -44,11 +44,11 @@ pub(crate) struct Indexes {
     bytes_since_entry: u32,
 }
 
-/// Room on the disk behind the end of a segment.
+/// Whether disk space is preallocated after the end of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reserve {
     None,
-    /// After a crash nobody knows.
+    /// Unknown, after a crash.
     Suspected,
     Held,
 }
@@ -58,26 +58,26 @@ pub struct LogSegment {
     dir: Arc<Path>,
     base_offset: Offset,
     size: u32,
-    /// `None` until it is known: an old segment's is in its time index.
+    /// `None` until it is known. For a closed segment, it is read from the time index.
     largest: Option<Largest>,
     /// `largest` comes from the batches or the manifest, and not just from a time index without a checksum.
     is_largest_confirmed: bool,
-    /// The largest of the first batch: the age of the segment counts from it. `None` until it is known.
+    /// The largest timestamp of the first batch, from which the segment's age is measured. `None` until it is known.
     first_timestamp: Option<TimestampMs>,
-    /// When it was first asked for its age: where batches have no timestamps, the age counts from it.
+    /// The time of the first age check. The age is measured from it if the batches have no timestamps.
     first_asked: Option<TimestampMs>,
     indexes: Option<Indexes>,
     reserve: Reserve,
-    /// One of its index files is not there.
+    /// One of the index files is missing.
     lacks_indexes: bool,
     aborted: TransactionIndex,
     file: Arc<OpenFile>,
-    /// The offset index of one that is not active.
+    /// The offset index file of a closed segment.
     index: Arc<OpenFile>,
     state: Arc<Mutex<SegmentState>>,
 }
 
-/// Nobody asks for it any more: what was removed gives its room back.
+/// Closes the files, so that deleted files release their space.
 impl Drop for LogSegment {
     fn drop(&mut self) {
         self.file.close();
@@ -85,7 +85,7 @@ impl Drop for LogSegment {
     }
 }
 
-/// `00000000000000000042.log` and the like.
+/// For example, `00000000000000000042.log`.
 pub(crate) fn file_name(base_offset: Offset, suffix: &str) -> String {
     format!("{:020}{suffix}", base_offset.0)
 }
@@ -112,12 +112,12 @@ impl LogSegment {
         }
     }
 
-    /// The transaction index that its file holds.
+    /// Sets the transaction index to match its file.
     pub(crate) fn set_transaction_index(&mut self, index: TransactionIndex) {
         self.aborted = index;
     }
 
-    /// The directory has another name now; open files stay what they are.
+    /// Records that the directory was renamed. Open files remain valid.
     pub(crate) fn moved_to(&mut self, dir: Arc<Path>) {
         self.dir = dir;
         self.state().on_files_changed();
@@ -131,7 +131,7 @@ impl LogSegment {
         self.size
     }
 
-    /// How long it has been filled, as a batch with `timestamp` that comes now sees it.
+    /// The segment's age, relative to a new batch with `timestamp`.
     pub(crate) fn age_ms(
         &mut self,
         storage: &dyn Storage,
@@ -145,7 +145,7 @@ impl LogSegment {
         })
     }
 
-    /// The largest of its first batch.
+    /// The largest timestamp of the first batch.
     pub(crate) fn first_timestamp(
         &mut self,
         storage: &dyn Storage,
@@ -175,12 +175,12 @@ impl LogSegment {
         self.dir.join(file_name(self.base_offset, suffix))
     }
 
-    /// 0 for what lies before the segment, in a hole that compaction has left.
+    /// Returns 0 for an offset before the segment, in a gap left by compaction.
     pub(crate) fn relative(&self, offset: Offset) -> u32 {
         u32::try_from((offset.0 - self.base_offset.0).max(0)).unwrap_or(u32::MAX)
     }
 
-    /// The log file, opened or made if it is not open.
+    /// The log file. Opens or creates it if necessary.
     pub fn file(&self, storage: &dyn Storage) -> io::Result<Arc<dyn File>> {
         let path = || self.path(".log");
         let (file, opened) = self.file.get(|| storage.open(&path(), OpenMode::Create))?;
@@ -190,13 +190,13 @@ impl LogSegment {
         Ok(file)
     }
 
-    /// Lets go of the files; the next use opens them again.
+    /// Closes the files. The next use reopens them.
     pub(crate) fn close_file(&self) {
         self.file.close();
         self.index.close();
     }
 
-    /// The offset index's file of a segment that is not active; `None` where there is none.
+    /// The offset index file of a closed segment, or `None` if it does not exist.
     pub(crate) fn index_file(&self, storage: &dyn Storage) -> io::Result<Option<Arc<dyn File>>> {
         let open = || storage.open(&self.path(".index"), OpenMode::Read);
         match self.index.get(open) {
@@ -223,7 +223,7 @@ impl LogSegment {
         self.aborted.is_open()
     }
 
-    /// The transaction index's file; `None` when there is nothing in it.
+    /// The transaction index file, or `None` if the index is empty.
     pub(crate) fn aborted_file(&self, storage: &dyn Storage) -> io::Result<Option<Arc<dyn File>>> {
         self.aborted.file(storage, &self.path(".txnindex"))
     }
@@ -233,7 +233,7 @@ impl LogSegment {
         self.aborted.close_file();
     }
 
-    /// Looks things up, whatever it takes.
+    /// A reader that may block on the disk.
     fn reader<'a>(&'a self, storage: &'a dyn Storage) -> SegmentReader<'a> {
         SegmentReader {
             segment: self,
@@ -251,8 +251,7 @@ impl LogSegment {
         });
     }
 
-    /// Loads an active segment's indexes as the files have them. An error says that they must be
-    /// rebuilt.
+    /// Loads the active segment's indexes from their files. After an error, they must be rebuilt.
     pub(crate) fn load_indexes(&mut self, storage: &dyn Storage) -> io::Result<()> {
         if self.size == 0 {
             self.start_empty();
@@ -323,7 +322,7 @@ impl LogSegment {
             Err(error) => return Err(error),
         };
         if last.is_none() && self.size > 0 {
-            // No index, or no timestamps: the batches say which.
+            // Either the index is missing or the batches have no timestamps. Scan the batches to find out.
             self.recount_largest(storage, self.largest_of(None))?;
         }
         let largest = self.largest.unwrap_or_else(|| self.largest_of(last));
@@ -331,7 +330,7 @@ impl LogSegment {
         Ok(largest)
     }
 
-    /// What retention goes by: the largest timestamp, or when the file was written where there is none.
+    /// The time that retention uses: the largest timestamp or, without one, the file's modification time.
     pub(crate) fn last_written(
         &mut self,
         storage: &dyn Storage,
@@ -347,7 +346,7 @@ impl LogSegment {
         self.file(storage)?.modified()
     }
 
-    /// Takes room on the disk for a segment of so many bytes.
+    /// Preallocates `bytes` of disk space for the segment.
     pub fn reserve(&mut self, storage: &dyn Storage, bytes: u32) -> io::Result<()> {
         self.reserve = Reserve::Held;
         self.file(storage)?.reserve(u64::from(bytes))
@@ -361,7 +360,7 @@ impl LogSegment {
         self.reserve == Reserve::Held
     }
 
-    /// Gives back what was reserved behind the end. The file does not get younger by that.
+    /// Releases the preallocated space after the end, and preserves the file's modification time.
     pub(crate) fn release_reserve(&mut self, storage: &dyn Storage) -> io::Result<()> {
         if self.reserve == Reserve::None {
             return Ok(());
@@ -376,7 +375,7 @@ impl LogSegment {
         Ok(())
     }
 
-    /// Writes batches at the end. Not in the indexes yet: see `record`.
+    /// Writes batches at the end of the file. `record` adds them to the indexes.
     pub fn write(&mut self, storage: &dyn Storage, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
         let file = self.file(storage)?;
         file.write_at(slices, u64::from(self.size))
@@ -423,7 +422,7 @@ impl LogSegment {
         }
     }
 
-    /// Brings the index files up to date: what a reader of the files, or a clean start, needs.
+    /// Updates the index files, for external readers and for a clean startup.
     pub(crate) fn write_indexes(
         &mut self,
         storage: &dyn Storage,
@@ -460,12 +459,12 @@ impl LogSegment {
         Ok(vec![index, time])
     }
 
-    /// No longer appended to: the indexes are on file and leave memory. Returns the files.
+    /// Closes the segment for appends: writes the indexes and frees their memory. Returns the index files.
     pub fn retire(&mut self, storage: &dyn Storage) -> io::Result<Vec<Arc<dyn File>>> {
         self.retire_as(storage, "")
     }
 
-    /// The same with another end to the files' names: a copy gets its own name later.
+    /// Like `retire`, but adds a suffix to the file names, for a copy that is renamed later.
     pub(crate) fn retire_as(
         &mut self,
         storage: &dyn Storage,
@@ -484,7 +483,7 @@ impl LogSegment {
         !self.aborted.is_empty()
     }
 
-    /// A transaction that the batch behind the last one aborts.
+    /// Records a transaction that the next batch aborts.
     pub(crate) fn record_aborted(
         &mut self,
         storage: &dyn Storage,
@@ -497,7 +496,7 @@ impl LogSegment {
         self.aborted.append(storage, &path, aborted)
     }
 
-    /// The transactions that were aborted in this segment and reach into a range of offsets.
+    /// The transactions that were aborted in this segment and overlap an offset range.
     pub fn collect_aborted(
         &self,
         storage: &dyn Storage,
@@ -528,7 +527,7 @@ impl LogSegment {
         }
     }
 
-    /// The batches from a position on.
+    /// The batches from position `from` on.
     pub(crate) fn scan(&self, storage: &dyn Storage, from: u32) -> io::Result<BatchScan> {
         self.reader(storage).scan(from)
     }
@@ -538,7 +537,7 @@ impl LogSegment {
         self.reader(storage).find(offset)
     }
 
-    /// Where to begin looking for the first batch that has a timestamp of at least `timestamp` and ends at or after an offset.
+    /// Where to start scanning for the first batch that has a timestamp of at least `timestamp` and ends at or after an offset.
     pub(crate) fn time_floor(
         &self,
         storage: &dyn Storage,
@@ -557,7 +556,7 @@ impl LogSegment {
         };
         let before = match ceiling {
             Some(entry) => i64::from(entry.relative_offset) - 1,
-            // It came behind all entries.
+            // The timestamp is later than all index entries.
             None => LARGEST_RELATIVE_OFFSET,
         };
         let before = self.base_offset.plus(before);
@@ -574,8 +573,8 @@ impl LogSegment {
         ]
     }
 
-    /// Removes all of them, the last first: a crash on the way leaves no hole. The logs go for good before their indexes go: one
-    /// that came back after a crash without its transaction index would show what was aborted.
+    /// Deletes the segments, last first, so that a crash leaves no gap. The `.log` files are durably deleted before their indexes. A segment
+    /// that reappeared without its transaction index would expose aborted records.
     pub(crate) fn remove_all(
         storage: &dyn Storage,
         dir: &Path,

@@ -12,7 +12,7 @@ pub(crate) const ENTRY_BYTES: u64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OffsetEntry {
-    /// Of the last record of the batch that ends the interval.
+    /// The offset of the last record of the batch that ends the interval.
     pub(crate) relative_offset: u32,
     pub(crate) position: u32,
 }
@@ -50,20 +50,20 @@ impl IndexEntry for OffsetEntry {
 pub(crate) type OffsetIndex = IndexFile<OffsetEntry>;
 
 impl OffsetIndex {
-    /// Where to start looking for an offset: at the last entry that is not beyond it.
+    /// Where to start scanning for an offset: at the last entry that is not above it.
     pub(crate) fn floor(&self, relative_offset: u32) -> u32 {
         self.last_where(|entry| entry.relative_offset <= relative_offset)
             .map_or(0, |entry| entry.position)
     }
 
-    /// The last entry's position that is not beyond one.
+    /// The last indexed position that is not above `position`.
     pub(crate) fn floor_position(&self, position: u32) -> Option<u32> {
         self.last_where(|entry| entry.position <= position)
             .map(|entry| entry.position)
     }
 }
 
-/// Where to start looking for an offset in an old segment.
+/// Where to start scanning for an offset in a closed segment.
 pub(crate) fn floor_in_file(file: &dyn File, relative_offset: u32) -> io::Result<u32> {
     Ok(entry_in_file(file, relative_offset)?.map_or(0, |entry| entry.position))
 }
@@ -78,7 +78,7 @@ pub(crate) fn entry_in_file(
     })
 }
 
-/// The last entry's position in an old segment that is not beyond one.
+/// The last indexed position in a closed segment that is not above `position`.
 pub(crate) fn floor_position_in_file(file: &dyn File, position: u32) -> io::Result<Option<u32>> {
     let floor = last_in_file(file, |entry: &OffsetEntry| entry.position <= position)?;
     Ok(floor.map(|entry| entry.position))
@@ -174,7 +174,7 @@ mod tests {
         ] {
             assert!(OffsetIndex::load(&*file(&bytes)).is_err(), "{what}");
         }
-        // A cut entry is none.
+        // A partial entry is ignored.
         assert_eq!(OffsetIndex::load(&*file(&KAFKAS[..13])).unwrap().len(), 1);
     }
 

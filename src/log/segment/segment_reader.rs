@@ -21,22 +21,21 @@ use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::{File, OpenMode, Storage, is_cached};
 use dohle_base::types::Offset;
 
-/// A scan that has to wait brings in so much: what it will look at next, most likely.
+/// The number of bytes that a scan prefetches on a cache miss. It will most likely read them next.
 const SCAN_BYTES: u64 = 64 << 10;
 
-/// How a look-up treats the disk.
+/// Whether a lookup may block on the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reads {
-    /// Waits for it.
+    /// The lookup waits for the disk.
     Blocking,
-    /// Not at all: what is not open or not in memory ends it.
+    /// The lookup fails if a file is not open or its data is not cached.
     Cached,
-    /// The same, but the files of the segment with this base offset may be opened: their names and inodes have been
-    /// read in.
+    /// Like `Cached`, but may open the files of the segment with this base offset, whose directory entries and inodes have been prefetched.
     CachedAfterOpen(Offset),
 }
 
-/// What is missing in memory.
+/// Describes a cache miss.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("the data is not cached in memory")]
 pub struct NotCached(Missing);
@@ -48,7 +47,7 @@ enum Missing {
         position: u64,
         len: u64,
     },
-    /// The storage is known to the log only.
+    /// Only the log knows the storage, and fills it in with `below`.
     Names {
         storage: Option<Arc<dyn Storage>>,
         segment: Offset,
@@ -83,12 +82,12 @@ impl NotCached {
         })
     }
 
-    /// Unpacks an error of a look-up; `Err` gives back any other.
+    /// Extracts a cache miss from a lookup's error. Any other error is returned as `Err`.
     pub fn of(error: io::Error) -> Result<Self, io::Error> {
         error.downcast::<Self>()
     }
 
-    /// Where names are to be looked up.
+    /// Sets the storage in which to look up file names.
     pub fn below(mut self, storage: &Arc<dyn Storage>) -> Self {
         if let Missing::Names { storage: below, .. } = &mut self.0 {
             *below = Some(Arc::clone(storage));
@@ -96,7 +95,7 @@ impl NotCached {
         self
     }
 
-    /// How the look-up is made again when this has been read in.
+    /// The mode in which to retry the lookup after `read_in`.
     pub fn next_reads(&self, reads: Reads) -> Reads {
         match &self.0 {
             Missing::Names { segment, .. } => Reads::CachedAfterOpen(*segment),
@@ -104,7 +103,7 @@ impl NotCached {
         }
     }
 
-    /// In bytes; 0 where it is only names.
+    /// The number of missing bytes, or 0 if only file names are missing.
     pub fn len(&self) -> u64 {
         match &self.0 {
             Missing::Range { len, .. } => *len,
@@ -116,7 +115,7 @@ impl NotCached {
         self.len() == 0
     }
 
-    /// Brings it into memory. Blocks on the disk. What fails here fails again in the look-up, which says so.
+    /// Loads the missing data into the cache. Blocks on disk I/O. Errors are ignored, because the retried lookup reports them.
     pub fn read_in(&self) {
         match &self.0 {
             Missing::Range {
@@ -147,11 +146,11 @@ impl From<NotCached> for io::Error {
     }
 }
 
-/// A file of which only what is in memory is read.
+/// A file whose reads succeed only for cached data.
 #[derive(Debug)]
 struct CachedFile {
     inner: Arc<dyn File>,
-    /// What a miss brings in: so many bytes from where it was, or the whole file.
+    /// The number of bytes to prefetch from the position of a miss, or `None` for the whole file.
     brings_in: Option<u64>,
 }
 
@@ -190,7 +189,7 @@ impl File for CachedFile {
     }
 }
 
-/// A segment, and how it is read.
+/// A segment and a read mode.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SegmentReader<'a> {
     pub(crate) segment: &'a LogSegment,
@@ -199,7 +198,7 @@ pub(crate) struct SegmentReader<'a> {
 }
 
 impl SegmentReader<'_> {
-    /// Files are opened by whoever may wait for that.
+    /// Only a caller that may block opens files.
     fn expect_open(&self, is_open: impl FnOnce() -> bool) -> io::Result<()> {
         match self.reads {
             Reads::Blocking => Ok(()),
@@ -209,7 +208,7 @@ impl SegmentReader<'_> {
         }
     }
 
-    /// The log file itself.
+    /// The `.log` file.
     pub(crate) fn file(&self) -> io::Result<Arc<dyn File>> {
         self.expect_open(|| self.segment.is_open())?;
         self.segment.file(self.storage)
@@ -226,7 +225,7 @@ impl SegmentReader<'_> {
         .into()
     }
 
-    /// The transactions that were aborted in this segment and reach into a range of offsets.
+    /// The transactions that were aborted in this segment and overlap an offset range.
     pub(crate) fn collect_aborted(
         &self,
         from: Offset,
@@ -234,7 +233,7 @@ impl SegmentReader<'_> {
     ) -> io::Result<TxnIndexSearchResult> {
         if self.reads != Reads::Blocking && self.segment.has_aborted() {
             self.expect_open(|| self.segment.is_aborted_open())?;
-            // A short file: all of it is brought in.
+            // The file is small, so a miss prefetches all of it.
             if let Some(file) = self.segment.aborted_file(self.storage)? {
                 let len = file.len()?;
                 if !is_cached(&*file, 0, len) {
@@ -252,14 +251,14 @@ impl SegmentReader<'_> {
         }
     }
 
-    /// `None`: there is none.
+    /// Returns `None` if the file does not exist.
     fn index(&self) -> io::Result<Option<Arc<dyn File>>> {
         self.expect_open(|| self.segment.is_index_open())?;
         let file = self.segment.index_file(self.storage)?;
         Ok(file.map(|file| self.through(file, None)))
     }
 
-    /// The batches from a position on.
+    /// The batches from position `from` on.
     pub(crate) fn scan(&self, from: u32) -> io::Result<BatchScan> {
         let file = self.through(self.file()?, Some(SCAN_BYTES));
         Ok(BatchScan::new(file, from, self.segment.size()))
@@ -296,7 +295,7 @@ impl SegmentReader<'_> {
         Ok(None)
     }
 
-    /// The base offset of the batch that begins at a position.
+    /// The base offset of the batch at `position`.
     pub(crate) fn base_offset_at(&self, position: u32) -> io::Result<Offset> {
         let mut base_offset = [0; 8];
         let file = self.through(self.file()?, Some(SCAN_BYTES));
@@ -315,7 +314,7 @@ impl SegmentReader<'_> {
         }
     }
 
-    /// The last indexed start of a batch that is not beyond a position.
+    /// The last indexed batch boundary that is not above `position`.
     pub(crate) fn indexed_position(&self, position: u32) -> io::Result<Option<u32>> {
         if let Some(indexes) = self.segment.indexes() {
             return Ok(indexes.offsets.floor_position(position));

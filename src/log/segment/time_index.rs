@@ -42,7 +42,7 @@ impl IndexEntry for TimeEntry {
         self.timestamp >= last.timestamp && self.relative_offset >= last.relative_offset
     }
 
-    /// Says nothing new unless the timestamp is larger than the last one's.
+    /// An entry is useful only if its timestamp is larger than the last one's.
     fn is_news_after(&self, last: &Self) -> bool {
         self.timestamp > last.timestamp && self.relative_offset > last.relative_offset
     }
@@ -51,14 +51,14 @@ impl IndexEntry for TimeEntry {
 pub(crate) type TimeIndex = IndexFile<TimeEntry>;
 
 impl TimeIndex {
-    /// The first entry that is not older than a time. Something that new was not there yet when the offset index got its last entry
-    /// before that one: both get theirs together.
+    /// The first entry with a timestamp of at least `timestamp`. Both indexes get their entries together, so no such record existed yet at the
+    /// previous entry of the offset index.
     pub(crate) fn ceiling(&self, timestamp: TimestampMs) -> Option<TimeEntry> {
         self.first_where_not(|entry| entry.timestamp < timestamp)
     }
 }
 
-/// Searches an old segment's file.
+/// Searches the file of a closed segment.
 pub(crate) fn ceiling_in_file(
     file: &dyn File,
     timestamp: TimestampMs,
@@ -107,7 +107,7 @@ mod tests {
         let file = file(&[]);
         let mut index = TimeIndex::default();
         index.push(entry(1_700_000_002_707, 69));
-        // Nothing new: not larger.
+        // Ignored, because the timestamp is not larger.
         index.push(entry(1_700_000_002_707, 90));
         index.push(entry(1_700_000_004_607, 115));
         index.write(&*file).unwrap();

@@ -18,17 +18,17 @@ use dohle_base::types::{Offset, ProducerId};
 pub(crate) const ENTRY_BYTES: u64 = 34;
 const VERSION: i16 = 0;
 
-/// Entries that are read at once.
+/// The number of entries per read.
 const CHUNK_ENTRIES: u64 = 120;
 
-/// A transaction of a partition that came to nothing.
+/// An aborted transaction in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AbortedTxn {
     pub producer_id: ProducerId,
     pub first_offset: Offset,
-    /// The marker's.
+    /// The offset of the abort marker.
     pub last_offset: Offset,
-    /// Everything below was decided once the marker was there.
+    /// The last stable offset right after the marker was written.
     pub last_stable_offset: Offset,
 }
 
@@ -71,11 +71,11 @@ fn invalid(message: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
-/// What a search of one segment found.
+/// The result of searching one segment.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct TxnIndexSearchResult {
     pub(crate) aborted: Vec<AbortedTxn>,
-    /// Later segments have nothing to add.
+    /// Later segments need not be searched.
     pub(crate) complete: bool,
 }
 
@@ -97,7 +97,7 @@ impl Default for TransactionIndex {
 }
 
 impl TransactionIndex {
-    /// A file of so many bytes; a cut entry at its end does not count.
+    /// The index for a file of `bytes` bytes. A partial entry at the end is ignored.
     pub(crate) fn of_len(bytes: u64) -> Self {
         Self {
             entries: bytes / ENTRY_BYTES,
@@ -134,12 +134,12 @@ impl TransactionIndex {
         self.file.lock().is_some()
     }
 
-    /// Every later use opens the file again.
+    /// Every later use reopens the file.
     pub(crate) fn close_file(&self) {
         *self.file.lock() = None;
     }
 
-    /// The file; `None` when there is none and none is needed.
+    /// Returns `None` if the file does not exist and is not needed.
     pub(crate) fn file(
         &self,
         storage: &dyn Storage,
@@ -161,7 +161,7 @@ impl TransactionIndex {
         Ok(file)
     }
 
-    /// Counts only once it is written.
+    /// The entry is counted only after the write succeeds.
     pub(crate) fn append(
         &mut self,
         storage: &dyn Storage,
@@ -170,7 +170,7 @@ impl TransactionIndex {
     ) -> io::Result<()> {
         let file = self.open(storage, path)?;
         let end = self.entries * ENTRY_BYTES;
-        // What lies behind was cut off an index that is gone, or written by an append that failed.
+        // Any further bytes are left over from a discarded index or a failed append.
         if file.len()? > end {
             file.truncate(end)?;
         }
@@ -182,7 +182,7 @@ impl TransactionIndex {
         Ok(())
     }
 
-    /// Nothing is left of it, and nothing comes back after a crash.
+    /// Empties the index durably.
     pub(crate) fn reset(&mut self, storage: &dyn Storage, path: &Path) -> io::Result<()> {
         *self = Self::default();
         match storage.open(path, OpenMode::Write) {
@@ -196,7 +196,7 @@ impl TransactionIndex {
         }
     }
 
-    /// Drops the transactions whose marker is at or beyond an offset, for good.
+    /// Durably removes the transactions whose marker is at or beyond an offset.
     pub(crate) fn truncate(
         &mut self,
         storage: &dyn Storage,
@@ -214,7 +214,7 @@ impl TransactionIndex {
         Ok(())
     }
 
-    /// What a reader must know of that reads from `fetch_offset` up to `upper_bound` (exclusive).
+    /// The aborted transactions that a reader of `fetch_offset..upper_bound` needs.
     pub(crate) fn collect_aborted(
         &self,
         storage: &dyn Storage,
@@ -243,7 +243,7 @@ impl TransactionIndex {
         Ok(all)
     }
 
-    /// An error says that the file is not the index of a segment with these offsets, and must be made anew.
+    /// Fails if the file does not match a segment with these offsets. The index must then be rebuilt.
     pub(crate) fn sanity_check(
         &self,
         storage: &dyn Storage,
@@ -291,7 +291,7 @@ impl TransactionIndex {
         Ok(low)
     }
 
-    /// From an entry on, until `look` has seen enough.
+    /// Visits the entries from a given one on, until `look` stops the walk.
     fn walk(
         &self,
         storage: &dyn Storage,
@@ -393,7 +393,7 @@ mod tests {
     #[test]
     fn a_reader_is_told_of_what_overlaps_its_range() {
         let (storage, path) = (storage(), Path::new(PATH));
-        // The second began first and ended last but one; the third was still open then.
+        // The second transaction started first and ended second to last, while the third was still open.
         let txns = [
             txn(0, 5, 10, 2),
             txn(1, 2, 20, 17),

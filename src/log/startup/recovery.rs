@@ -22,22 +22,22 @@ use dohle_base::disk::storage::{DirEntry, Storage};
 use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
 use dohle_protocol::record_batch::BatchHeader;
 
-/// What the checkpoints and metadata say of a log that is opened.
+/// The checkpointed state and metadata with which a log is opened.
 #[derive(Debug, Clone)]
 pub struct OpenLog {
     pub topic_partition: TopicPartition,
     pub topic_id: TopicId,
     pub config: LogConfig,
-    /// Everything below was on disk.
+    /// All records below this offset were durable.
     pub recovery_point: Offset,
     /// From the checkpoint: DeleteRecords may have moved it above the first segment.
     pub log_start: Offset,
     pub clean: bool,
-    /// Its directory has a journal: who compacted here has done so below the recovery point.
+    /// The log directory has a journal, so any compaction took place below the recovery point.
     pub has_journal: bool,
 }
 
-/// Opens what is there. `progress` hears of bytes read in a recovery.
+/// Opens an existing log. `progress` is called with the bytes that recovery reads.
 pub fn open(
     storage: Arc<dyn Storage>,
     dir: &Path,
@@ -108,7 +108,7 @@ pub(crate) fn open_cleaned(
         log_start,
     };
     let (producers, snapshot_offset) = match recovered {
-        // After a crash the files beside a snapshot are not known to be up to date.
+        // After a crash, the snapshot files may be stale.
         Some(producers) => (producers, None),
         None => sources
             .producers_at(&segments, log_end)
@@ -127,7 +127,7 @@ pub(crate) fn open_cleaned(
         producers: producers.state,
         log_start,
         log_end,
-        // What a crash left in the page cache may not be on disk yet.
+        // After a process crash, data in the page cache may not be durable yet.
         flushed: clean_end.map_or(open.recovery_point.min(log_end), |_| log_end),
         snapshot_offset,
         unmade: false,
@@ -347,7 +347,7 @@ impl<'a> Opening<'a> {
     }
 }
 
-/// An empty log of which nothing is on disk yet, not even its directory.
+/// An empty log that has no directory yet.
 pub(crate) fn unmade(
     storage: Arc<dyn Storage>,
     dir: &Path,
@@ -375,8 +375,7 @@ pub(crate) fn unmade(
     })
 }
 
-/// The log's end, found behind the last index entry; `None` when the files are not as a clean shutdown
-/// leaves them.
+/// Finds the log end by scanning from the last index entry. Returns `None` if the files are inconsistent with a clean shutdown.
 fn end_after_clean_shutdown(storage: &dyn Storage, segments: &mut [LogSegment]) -> Option<Offset> {
     let active = segments.last_mut()?;
     let listed = active.state().blocks.clone();
@@ -396,7 +395,7 @@ fn end_after_clean_shutdown(storage: &dyn Storage, segments: &mut [LogSegment]) 
     let mut has_largest = largest.timestamp.0 < 0;
     for batch in active.scan(storage, from).ok()? {
         let header = batch.ok()?.header;
-        // By a time index that has lost something, look-ups would pass over these records. An entry of time 0 may look like none.
+        // With an incomplete time index, lookups would skip these records. An entry with timestamp 0 may look like an empty one.
         if header.max_timestamp > largest.timestamp.max(TimestampMs(0)) {
             return None;
         }
@@ -415,12 +414,12 @@ fn is_largest(header: &BatchHeader, largest: Largest) -> bool {
     header.max_timestamp == largest.timestamp && header.last_offset() == largest.offset
 }
 
-/// The segments that opening a log will go through, in bytes; 0 after a clean shutdown.
+/// The total size of the segments that recovery will read. It is 0 after a clean shutdown.
 pub(crate) fn bytes_to_read(storage: &dyn Storage, dir: &Path, open: &OpenLog) -> io::Result<u64> {
     if open.clean {
         return Ok(0);
     }
-    // Names of one length: they are listed in the order of the offsets.
+    // The names have equal lengths, so they are listed in offset order.
     let segment = |entry: &DirEntry| {
         let base: i64 = entry.name.strip_suffix(".log")?.parse().ok()?;
         Some((Offset(base), entry.len))

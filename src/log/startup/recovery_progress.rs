@@ -20,22 +20,22 @@ pub struct RecoveryProgress {
     changed: Condvar,
 }
 
-/// A moment of it.
+/// A snapshot of the recovery's progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecoveryState {
     pub logs: usize,
     pub logs_done: usize,
-    /// What has to be read: segments that were not known to be on disk.
+    /// The total size of the segments that were not known to be durable, and must be read.
     pub bytes: u64,
     pub bytes_done: u64,
-    /// At the pace so far; `None` while there is none.
+    /// The estimated remaining time at the rate so far, or `None` if there is no rate yet.
     pub left: Option<Duration>,
 }
 
 impl RecoveryState {
     fn new(logs: (usize, usize), bytes: (u64, u64), elapsed: Duration) -> Self {
         let ((logs, logs_done), (bytes, bytes_done)) = (logs, bytes);
-        // Logs that need no reading take their time too; where there is much to read, that decides.
+        // Estimate by bytes if there are any to read. Otherwise estimate by logs, which also take time to open.
         let part_left = if bytes > 0 && bytes_done > 0 {
             Some(bytes.saturating_sub(bytes_done) as f64 / bytes_done as f64)
         } else if bytes == 0 && logs_done > 0 {
@@ -72,7 +72,7 @@ impl fmt::Display for RecoveryState {
 }
 
 impl RecoveryProgress {
-    /// So many logs wait to be opened, and so many bytes in them to be read.
+    /// Adds to the number of logs to open and bytes to read.
     pub fn expect(&self, logs: usize, bytes: u64) {
         self.started.get_or_init(Instant::now);
         self.logs.fetch_add(logs, Ordering::Relaxed);
@@ -98,7 +98,7 @@ impl RecoveryProgress {
         )
     }
 
-    /// Calls `say` now and then, on a thread beside, while `work` runs.
+    /// Calls `say` periodically on another thread while `work` runs.
     pub fn during<T>(
         &self,
         every: Duration,
@@ -120,7 +120,7 @@ impl RecoveryProgress {
     }
 }
 
-/// However the work ends.
+/// Marks the work as finished on drop, however it ends.
 struct Finish<'a>(&'a RecoveryProgress);
 
 impl Drop for Finish<'_> {
@@ -181,7 +181,7 @@ mod tests {
             || {
                 progress.bytes_read(40);
                 progress.log_opened();
-                // It ends when something was said.
+                // The work ends once its progress has been reported.
                 heard.iter().find(|state| state.bytes_done == 40)
             },
         );

@@ -23,8 +23,8 @@ use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::{File, Storage};
 use dohle_base::types::{LeaderEpoch, Offset};
 
-/// Where a recovery begins, of segments in their order. One that ends at the recovery point is looked at too: it may have
-/// been rolled since, and its indexes not synced.
+/// The index of the first segment to recover. A segment that ends at the recovery point is included, because it may have rolled since without
+/// its indexes being synced.
 pub(crate) fn first_to_read(bases: impl Iterator<Item = Offset>, recovery_point: Offset) -> usize {
     let before = bases.take_while(|base| *base < recovery_point).count();
     before.saturating_sub(1)

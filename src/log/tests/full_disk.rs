@@ -39,7 +39,7 @@ fn batch(n: i32) -> Vec<u8> {
 }
 
 fn try_append(log: &mut PartitionLog, n: i32) -> Result<bool, AppendError> {
-    // Each under an epoch of its own: a flush writes them.
+    // Each batch has its own epoch, so that a flush writes the epoch file.
     let (epoch, now) = (LeaderEpoch(n), TimestampMs(i64::from(n)));
     let info = log.append_as_leader(&batch(n), epoch, AppendOrigin::Client, now)?;
     Ok(info.duplicate)
@@ -58,7 +58,7 @@ fn expected(batches: i32) -> Vec<(i64, i32, i32)> {
     (0..batches).map(|n| (i64::from(n) * 2, n, 2)).collect()
 }
 
-/// That a segment was rolled for a batch that did not come is no harm.
+/// The visible state of a log. A roll for a batch that then failed is harmless, and is not included.
 fn seen(log: &PartitionLog) -> (Offset, Offset, u64, Vec<(i64, i32, i32)>) {
     (
         log.log_end_offset(),
@@ -73,7 +73,7 @@ fn reopen(storage: &Arc<dyn Storage>, log: &PartitionLog) -> PartitionLog {
     open(Arc::clone(storage), Path::new(DIR), found, &|_| {}).unwrap()
 }
 
-/// How often the disk was full.
+/// Returns how often the disk was full.
 fn live(disk: &FaultStorage, crash: bool) -> usize {
     let storage: Arc<dyn Storage> = Arc::new(disk.clone());
     let mut log = log(&storage, small());
@@ -89,7 +89,7 @@ fn live(disk: &FaultStorage, crash: bool) -> usize {
                 if crash {
                     log = reopen(&storage, &log);
                     assert_eq!(all_batches(&log, 0), expected(n));
-                    // The last of each producer is known: a snapshot has no more.
+                    // Only each producer's last batch is known, because a snapshot stores no more.
                     for known in (n - 2).max(0)..n {
                         assert!(try_append(&mut log, known).unwrap(), "batch {known}");
                     }
@@ -138,12 +138,12 @@ fn a_disk_that_is_full_after_any_byte_loses_nothing_and_goes_on_when_it_has_room
             disk.room(room);
             refused += live(&disk, crash);
         }
-        // The last bytes are written when nobody asks any more: at the end of the life.
+        // The last bytes are written at the end of the run, when no request can be rejected.
         assert!(refused as u64 > written / 8, "{refused} of {written}");
     }
 }
 
-/// Retention is how a full disk gets room: it must not need any.
+/// Retention frees space on a full disk, so it must not need any.
 #[test]
 fn old_segments_go_without_room_for_a_new_one() {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
@@ -172,7 +172,7 @@ fn old_segments_go_without_room_for_a_new_one() {
     );
 }
 
-/// DeleteRecords up to the end gives back the active segment, too.
+/// DeleteRecords up to the log end also frees the active segment.
 #[test]
 fn what_was_deleted_to_the_end_takes_no_room() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
@@ -207,7 +207,7 @@ fn what_was_deleted_to_the_end_takes_no_room() {
     assert_eq!(log.segment_count(), 1);
 }
 
-/// Until the next segment is there, the active one goes on with all its entries.
+/// Until the next segment exists, the active segment keeps all its index entries.
 #[test]
 fn a_roll_without_room_for_a_snapshot_or_a_segment_leaves_the_active_one_as_it_was() {
     let indexes = |failing: Option<&str>| {
@@ -244,12 +244,12 @@ fn a_roll_without_room_for_a_snapshot_or_a_segment_leaves_the_active_one_as_it_w
     for kind in [".snapshot", ".log"] {
         let [found, found_times] = indexes(Some(kind));
         assert_eq!(found, offsets, "{kind}");
-        // What the attempt wrote may have an entry of its own.
+        // The failed attempt may have added an entry.
         assert!(found_times.len() >= times.len(), "{kind}");
     }
 }
 
-/// What a flush that could not begin was to sync is synced by the next.
+/// If a flush cannot begin, the next one syncs its files.
 #[test]
 fn a_settling_without_room_to_begin_forgets_no_file() {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
@@ -260,7 +260,7 @@ fn a_settling_without_room_to_begin_forgets_no_file() {
     try_append(&mut log, 1).unwrap();
     let part = log.begin_journal(u32::MAX).unwrap().unwrap();
     log.finish_journal(part.up_to);
-    // Something only the journal has, a rolled segment, and epochs to write.
+    // The log has data that is only in the journal, a rolled segment, and unwritten epochs.
     log.roll().unwrap();
     log.assign_epoch_start(LeaderEpoch(9), log.log_end_offset());
     for failing in ["leader-epoch-checkpoint.swap", "leader-epoch-checkpoint"] {

@@ -28,7 +28,7 @@ enum Action {
         timestamp: i64,
         who: Who,
     },
-    /// A transaction of one of the transactional producers ends; it may not have begun.
+    /// Writes a marker for a transactional producer, which may have no open transaction.
     EndTxn {
         producer: i64,
         committed: bool,
@@ -97,9 +97,9 @@ struct ModelBatch {
     producer: Option<i64>,
     last_sequence: i32,
     transactional: bool,
-    /// Whether it commits, of a marker.
+    /// For a marker, whether it commits.
     marker: Option<bool>,
-    /// As sent: all but the first sixteen bytes is stored.
+    /// The batch as sent. All but the first sixteen bytes are stored unchanged.
     bytes: Vec<u8>,
 }
 
@@ -114,7 +114,7 @@ struct Model {
     batches: Vec<ModelBatch>,
     start: i64,
     end: i64,
-    /// Below is on disk, and below that in the log's own files.
+    /// The durable offset, and the offset up to which the log's own files are flushed.
     durable: i64,
     recovery_point: i64,
     high_watermark: i64,
@@ -130,7 +130,7 @@ fn small() -> LogConfig {
     }
 }
 
-/// A log and what should be in it.
+/// A log and its expected contents.
 struct Life {
     storage: Arc<dyn Storage>,
     log: PartitionLog,
@@ -138,7 +138,7 @@ struct Life {
     model: Model,
 }
 
-/// So small that its files take turns often.
+/// A small journal, so that it switches files often.
 fn journal(storage: &Arc<dyn Storage>) -> Journal {
     let journal = Journal::new(Arc::clone(storage), Path::new("/data").into(), 3000);
     (0..2).for_each(|which| journal.preparation(which, true)().unwrap());
@@ -305,7 +305,7 @@ impl Life {
         self.model.recovery_point = self.model.end;
     }
 
-    /// The log's own files have all that the journal has.
+    /// Flushes the journaled data to the log's own files.
     fn settle(&mut self) {
         if let Some(work) = self.log.begin_settling().unwrap() {
             let up_to = work.up_to;
@@ -315,7 +315,7 @@ impl Life {
         self.model.recovery_point = self.log.recovery_point().0;
     }
 
-    /// As is due before anything that was made safe is taken back.
+    /// Required before any durable data is removed.
     fn void_journal(&mut self) {
         self.settle();
         if !self.journal.fits(1, 0) {
@@ -345,9 +345,9 @@ impl Life {
         model.start = model.start.min(model.end);
         model.durable = model.durable.min(model.end);
         model.recovery_point = model.recovery_point.min(model.end);
-        // A leader that has cut its log leads under another epoch.
+        // After a truncation, the broker leads in a new epoch.
         self.model.epoch += 1;
-        // Which transactions were replicated is not remembered.
+        // Which transactions were replicated is not persisted.
         self.high_watermark(self.model.end);
     }
 
@@ -383,7 +383,7 @@ impl Life {
             assert!(bytes.is_some() || too_old || gone.base < self.model.start);
         }
         if let Some(bytes) = bytes {
-            // Never more than one segment too much; never less than was asked for.
+            // The log exceeds the limit by at most one segment, and is never reduced below it.
             assert!(self.log.size_bytes() < u64::from(bytes) + 2 * 2000);
         }
         if let Some(files) = files {
@@ -410,7 +410,7 @@ impl Life {
         self.journal = journal(&self.storage);
         self.model.recovery_point = self.log.recovery_point().0;
         self.model.durable = self.log.durable_offset().0;
-        // Nothing is lost but by a crash of the disk.
+        // Only a disk crash loses data.
         self.high_watermark(self.model.end);
     }
 
@@ -433,7 +433,7 @@ impl Life {
     }
 }
 
-/// The index files of segments that are no longer active point at batches.
+/// Checks that the index entries of closed segments point at batches.
 fn check_index_files(storage: &dyn Storage, log: &PartitionLog) {
     for segment in log.segments.iter().rev().skip(1) {
         let positions: Vec<(i64, u32)> = segment
@@ -500,8 +500,8 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, max_shrink_iters: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// After a crash at any step, whatever luck does with the unsynced, the log is a beginning of what was
-    /// appended, with all that was flushed in it.
+    /// After a crash at any step, and whatever happens to unsynced data, the log is a prefix of what was appended, and includes everything that
+    /// was flushed.
     #[test]
     fn a_crash_takes_only_what_was_not_flushed(
         actions in vec(action(), 1..25),
@@ -511,7 +511,7 @@ proptest! {
         let mut life = Life::new(Arc::new(disk.clone()));
         let dir = Path::new(DIR);
         disk.sync_dir(Path::new("/data")).unwrap();
-        // The model after each action, and how many steps the disk had taken then.
+        // The model after each action, with the disk's step count at that point.
         let mut moments = vec![(disk.steps(), life.model.clone())];
         for action in actions.iter().filter(survives_model) {
             life.act(action);
@@ -529,7 +529,7 @@ proptest! {
     }
 }
 
-/// What makes the log another one is left out: the model tells of one log and its beginnings.
+/// Excludes the actions that replace the log's contents, because the model describes one log and its prefixes.
 fn survives_model(action: &&Action) -> bool {
     !matches!(
         action,
@@ -547,7 +547,7 @@ fn recover_and_check(storage: &Arc<dyn Storage>, dir: &Path, models: [&Model; 2]
     let durable = before.durable.min(after.durable).min(after.end);
     let recovery_point = before.recovery_point.min(after.recovery_point);
     let mut config = small();
-    // Nothing here was cleaned: a log that may be is recovered like any other.
+    // Nothing has been cleaned, so a compacted log must recover like any other.
     config.cleanup_policy.compact = before.batches.len() % 2 == 1;
     let opened = open_log(config, false, recovery_point.min(after.end));
     let mut log = open(Arc::clone(storage), dir, opened.clone(), &|_| {}).unwrap();
@@ -585,7 +585,7 @@ fn recover_and_check(storage: &Arc<dyn Storage>, dir: &Path, models: [&Model; 2]
             .collect::<Vec<_>>()
             == found
     };
-    // Two ways on from one log may only differ in what the batches hold.
+    // Two continuations of the same log may differ only in the contents of their batches.
     let told: Vec<Told> = models
         .map(beginning)
         .iter()

@@ -71,7 +71,7 @@ fn aborted(log: &PartitionLog, from: i64, to: i64) -> Vec<AbortedTxn> {
     log.collect_aborted(Offset(from), Offset(to)).unwrap()
 }
 
-/// Producers 1 and 2 are aborted, 1 across a roll at 3; 3 is open.
+/// The transactions of producers 1 and 2 are aborted, and that of producer 1 spans a roll at offset 3. That of producer 3 is open.
 fn three_transactions(storage: &Arc<dyn Storage>) -> PartitionLog {
     let mut log = log(storage, config());
     send(&mut log, 1, 0);
@@ -160,7 +160,7 @@ fn recovery_makes_the_indexes_of_what_it_reads_anew() {
 fn the_snapshot_at_a_segment_says_which_transactions_it_begins_with() {
     let storage = memory();
     drop(three_transactions(&storage));
-    // Without it the state is read out of the segment before.
+    // Without the snapshot, the state is rebuilt from the previous segment.
     for removed in [false, true] {
         if removed {
             storage
@@ -221,7 +221,7 @@ fn deletion_takes_the_index_with_its_segment() {
     let doomed = path("00000000000000000000.txnindex.deleted");
     assert!(files.paths.contains(&doomed));
     assert_eq!(aborted(&log, 3, 4), [txn(1, 0, 5, 4)]);
-    // What began before the start is unstable from the start on.
+    // A transaction that began before the log start is unstable from the log start on.
     assert_eq!(log.first_unstable_offset(), Some(Offset(3)));
     log.delete_records_before(Offset(6)).unwrap();
     assert_eq!(log.first_unstable_offset(), Some(Offset(6)));
@@ -291,7 +291,7 @@ fn what_may_not_be_appended_says_why() {
     let refused = try_append(&mut log, &data(1, 1, 0), AppendOrigin::Client);
     assert_eq!(code(refused), ErrorCode::InvalidProducerEpoch);
     assert_eq!(log.log_end_offset(), Offset(2));
-    // A control batch of a producer that ends no transaction.
+    // A producer's control batch that is not a transaction marker.
     let mut builder = BatchBuilder::new(Offset::ZERO, Compression::None)
         .producer(ProducerId(1), ProducerEpoch(2), -1)
         .control(true);
@@ -311,7 +311,7 @@ fn an_abort_that_cannot_be_put_down_is_not_in_the_log() {
         coordinator_epoch: 0,
     };
     let batch = marker.to_batch(ProducerId(1), ProducerEpoch(0), TimestampMs(1000));
-    // The batch reaches the log file, its transaction no index.
+    // The batch is written to the log file, but the write to the transaction index fails.
     disk.fail_after(Some(1));
     let failed = try_append(&mut log, &batch, AppendOrigin::Coordinator).unwrap_err();
     assert!(failed.is_disk_failure());
@@ -345,7 +345,7 @@ fn an_entry_that_was_cut_off_does_not_come_back() {
     end(&mut log, 1, false);
     log.roll().unwrap();
     flush(&mut log);
-    // The same transaction is committed in another history, in a segment that recovery passes by.
+    // After the truncation, the same transaction is committed, in a segment that recovery skips.
     log.truncate_to(Offset(1)).unwrap();
     end(&mut log, 1, true);
     log.roll().unwrap();
@@ -402,7 +402,7 @@ fn a_reader_in_a_hole_begins_behind_it() {
     let (first, rest) = second.split_at(second.len() / 11);
     leader.truncate_fully_and_start_at(Offset(0)).unwrap();
     send(&mut leader, 9, 0);
-    // What a compacted leader has: nothing between 1, where a segment begins, and 11.
+    // As on a compacted leader, there are no records between offset 1, where a segment starts, and 11.
     for (segment_bytes, bytes) in [(first.len() as u32, first), (1 << 20, rest)] {
         let config = LogConfig {
             segment_bytes,
@@ -443,7 +443,7 @@ fn a_missing_index_of_an_old_segment_is_made_anew() {
     }
 }
 
-/// Who loses the indexes of a segment loses the transaction index, too, and nothing else says that it was there.
+/// If a segment's indexes are lost, its transaction index is probably lost too, and nothing else shows that it existed.
 #[test]
 fn a_missing_index_takes_the_transaction_index_for_missing() {
     let storage = memory();

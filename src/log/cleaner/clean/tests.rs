@@ -41,7 +41,7 @@ fn keyed(records: &[(&str, Option<&str>)]) -> Vec<u8> {
     builder.build()
 }
 
-/// Offset, key and value of all there is, in the log's order.
+/// The offset, key and value of every record, in log order.
 fn contents(log: &PartitionLog) -> Vec<(i64, String, Option<String>)> {
     let mut found = Vec::new();
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
@@ -72,7 +72,7 @@ fn offsets(log: &PartitionLog) -> Vec<i64> {
         .collect()
 }
 
-/// A log with each of `rounds` times «a» to «d», a segment a round, and an active segment with one record.
+/// A log with `rounds` segments that each contain the keys "a" to "d", and an active segment with one record.
 fn log_of(storage: &Arc<dyn Storage>, config: LogConfig, rounds: usize) -> PartitionLog {
     let mut log = test_log::log(storage, config);
     fill(&mut log, rounds);
@@ -117,12 +117,12 @@ fn the_last_of_each_key_below_the_active_segment_stays() {
     assert!(names(&storage).iter().all(|name| !name.ends_with(CLEANED)
         && !name.ends_with(".swap")
         && !name.ends_with(".deleted")));
-    // There is nothing more to do.
+    // Nothing remains to be cleaned.
     assert!(clean(&mut log, &mut cleaner(), (13, 1000)).is_none());
-    // A reader of what is gone goes on with what is left.
+    // A read at a removed offset continues with the next remaining record.
     let bytes = test_log::read_bytes(&log, 0, 1 << 20, 13, true);
     assert_eq!(BatchHeader::parse(&bytes).unwrap().base_offset, Offset(8));
-    // And so after a restart.
+    // The same holds after a restart.
     let again = open(
         Arc::clone(&storage),
         Path::new(DIR),
@@ -152,13 +152,13 @@ fn a_copy_is_as_old_as_what_was_copied() {
 
 #[test]
 fn nothing_beyond_the_bounds_is_touched() {
-    // High watermark, flushed, min lag: what is left.
+    // High watermark, flushed, minimum lag, and the expected remaining offsets.
     let table: [(i64, bool, i64, &[i64]); 5] = [
         (13, true, 0, &[8, 9, 10, 11, 12]),
         (11, true, 0, &[4, 5, 6, 7, 8, 9, 10, 11, 12]),
         (3, true, 0, &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]),
         (13, false, 0, &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]),
-        // All were written at 100: at 1000 they are not old enough.
+        // All records were written at 100, so at 1000 they are not old enough.
         (13, true, 901, &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]),
     ];
     for (bound, flushed, min_lag, left) in table {
@@ -182,7 +182,7 @@ fn a_log_is_cleaned_when_it_is_dirty_enough_or_has_waited_too_long() {
     let storage = storage();
     let mut log = log_of(&storage, config.clone(), 3);
     assert!(clean(&mut log, &mut cleaner(), (13, 1000)).is_some());
-    // Three records beside four clean ones are less than half.
+    // Three dirty records against four clean ones are less than half.
     for key in ["a", "b"] {
         append(&mut log, &keyed(&[(key, Some("n"))]));
     }
@@ -195,7 +195,7 @@ fn a_log_is_cleaned_when_it_is_dirty_enough_or_has_waited_too_long() {
     assert!(clean(&mut log, &mut cleaner(), (16, 1000)).is_none());
     assert!(clean(&mut log, &mut cleaner(), (16, 1001)).is_some());
     assert_eq!(offsets(&log), [10, 11, 13, 14, 15]);
-    // Another policy is not compaction's.
+    // A log with another cleanup policy is not compacted.
     let mut log = log_of(&storage_of(), compacted(), 3);
     log.set_config(test_log::config());
     assert!(clean(&mut log, &mut cleaner(), (13, 1000)).is_none());
@@ -313,7 +313,7 @@ fn damage_ends_a_cleaning_and_leaves_the_log() {
     }
 }
 
-/// Whatever happens to a log while it is cleaned: the cleaning ends and changes nothing of what came of it.
+/// Any concurrent change to the log aborts the cleaning, which leaves the result of that change intact.
 #[test]
 fn a_log_that_changes_meanwhile_ends_its_cleaning() {
     type Change = fn(&mut PartitionLog);
@@ -352,7 +352,7 @@ fn a_log_that_changes_meanwhile_ends_its_cleaning() {
         ),
     ];
     for (what, change, ends) in changes {
-        // Before each pause of a cleaning in turn.
+        // Apply the change at each pause of the cleaning in turn.
         for at in 0.. {
             let storage = storage();
             let mut log = log_of(&storage, compacted(), 3);
@@ -410,7 +410,7 @@ fn one_cleaning_at_a_time_and_no_retention_meanwhile() {
     assert!(log.begin_cleaning(bounds, now).unwrap().is_none());
     log.delete_records_before(Offset(8)).unwrap();
     assert_eq!(log.delete_old_segments(Offset(13), now).unwrap(), None);
-    // Until the other one is really gone.
+    // A new cleaning cannot start until the aborted one has ended.
     log.abort_cleaning();
     assert!(log.begin_cleaning(bounds, now).unwrap().is_none());
     log.end_cleaning(None);
@@ -430,7 +430,7 @@ fn a_checkpoint_follows_the_log() {
         .unwrap();
     log.truncate_to(Offset(9)).unwrap();
     assert_eq!(log.cleaner_checkpoint(), Some(Offset(9)));
-    // What is written there now is dirty.
+    // Records appended at those offsets are dirty.
     for key in ["a", "b", "a"] {
         append(&mut log, &keyed(&[(key, Some("new"))]));
     }
@@ -443,7 +443,7 @@ fn a_checkpoint_follows_the_log() {
     assert_eq!(offsets(&log), [10, 11, 12]);
 }
 
-/// The hole ends in a segment with index entries of its own, all of them beyond the hole.
+/// The gap ends in a segment whose index entries all lie beyond the gap.
 #[test]
 fn a_reader_in_a_hole_comes_to_the_next_batch() {
     let storage = storage();
@@ -480,7 +480,7 @@ fn a_reader_in_a_hole_comes_to_the_next_batch() {
     }
 }
 
-/// Kafka's end is where it was asked to be, not where the next batch begins.
+/// As in Kafka, the log ends at the requested offset, not at the start of the next batch.
 #[test]
 fn a_cut_in_a_hole_ends_the_log_there() {
     let storage = storage();
@@ -497,7 +497,7 @@ fn a_cut_in_a_hole_ends_the_log_there() {
     );
 }
 
-/// As a zip bomb, or a producer with a very good codec.
+/// Such a batch can come from a zip bomb, or from a producer whose data compresses very well.
 #[test]
 fn a_batch_that_becomes_too_much_stays_and_the_log_is_cleaned_around_it() {
     let large = "x".repeat(2 << 20);
@@ -551,19 +551,19 @@ fn a_batch_that_becomes_too_much_stays_and_the_log_is_cleaned_around_it() {
             .unwrap();
         assert_eq!((stats.oversized_batches, stats.cleaned_to), (1, Offset(8)));
         assert_eq!((stats.records_read, stats.records_written), (8, 6));
-        // What it may have deleted, and what deletes something in it, is there.
+        // The records that the batch may supersede, and the tombstone for one of its keys, are kept.
         assert_eq!(headers(&log), [(0, 1), (3, 2), (5, 3), (8, 1)], "{codec:?}");
         let bound = end(&mut log);
         let stats = clean(&mut log, &mut cleaner(), (bound, 2000))
             .unwrap()
             .unwrap();
         assert_eq!(stats.oversized_batches, 1);
-        // The tombstone of `a` before it is over; the one of `b` behind it must not be.
+        // The tombstone for `a` precedes the batch and expires. The tombstone for `b` follows it and must be kept.
         assert_eq!(headers(&log), [(3, 2), (5, 3), (8, 1), (9, 1)], "{codec:?}");
     }
 }
 
-/// The end was lost in a crash after the cleaning; what was written there since is not clean.
+/// A crash after the cleaning lost the log's tail. Records appended since then are not clean.
 #[test]
 fn a_checkpoint_beyond_the_end_of_a_shorter_log_does_not_count() {
     let storage = storage();

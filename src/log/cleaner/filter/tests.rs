@@ -14,7 +14,7 @@ struct Setting {
     now: i64,
 }
 
-/// A map that knows so many offsets, and the last of some keys.
+/// An offset map that covers the offsets up to `latest`, and has the last offsets of `keys`.
 fn setting(latest: i64, keys: &[(&str, i64)]) -> Setting {
     let mut map = OffsetMap::new(1 << 16, 0.9, (3, 4));
     map.reset(1000);
@@ -67,7 +67,7 @@ impl Setting {
 
 type Row = (i64, i64, Option<Vec<u8>>, Option<Vec<u8>>);
 
-/// Offset, timestamp, key and value of what is in a batch.
+/// The offset, timestamp, key and value of each record in a batch.
 fn rows(batch: &[u8]) -> Vec<Row> {
     let records = Records::new(batch, 1 << 20).unwrap();
     let row = |record: dohle_protocol::record_batch::Record<'_>| {
@@ -85,7 +85,7 @@ fn offsets(batch: &[u8]) -> Vec<i64> {
     rows(batch).into_iter().map(|row| row.0).collect()
 }
 
-/// Records from offset 10 on: key, whether it has a value; timestamps count up from 100.
+/// A builder for a batch that starts at offset 10.
 fn builder(compression: Compression) -> BatchBuilder {
     BatchBuilder::new(Offset(10), compression)
         .leader_epoch(LeaderEpoch(3))
@@ -114,7 +114,7 @@ fn batch(records: &[(&str, bool)]) -> Vec<u8> {
 fn only_the_last_of_a_key_stays_and_nothing_moves() {
     let input = batch(&[("a", true), ("b", true), ("c", true), ("d", true)]);
     let (found, out) = setting(20, &[("a", 15), ("b", 11), ("d", 14)]).filter(&input);
-    // «c» is unknown to the map: nothing newer was seen.
+    // "c" is not in the map, so it has no newer record.
     assert_eq!(offsets(&out), [11, 12]);
     assert_eq!((found.records_read, found.records_kept), (4, 2));
     let before = BatchHeader::parse(&input).unwrap();
@@ -140,7 +140,7 @@ fn what_the_map_has_not_seen_stays() {
         offsets(&setting(11, &[("a", 11)]).filter(&input).1),
         [11, 12]
     );
-    // All of it: the very bytes.
+    // If every record is retained, the bytes are identical.
     let (found, out) = setting(9, &[("a", 9)]).filter(&input);
     assert_eq!(out, input);
     assert_eq!(found.records_kept, 3);
@@ -168,16 +168,16 @@ fn records_without_a_key_go() {
 fn a_tombstone_stays_until_its_horizon() {
     let input = batch(&[("a", true), ("b", false), ("c", true)]);
     let mut at = setting(20, &[("a", 10), ("b", 11), ("c", 12)]);
-    // The first cleaning that meets it says until when.
+    // The first cleaning that sees the tombstone sets the delete horizon.
     let (found, first) = at.filter(&input);
     let header = found.header.unwrap();
     assert_eq!(header.delete_horizon(), Some(TimestampMs(NOW + RETENTION)));
     assert_eq!(rows(&first), rows(&input), "times and offsets stay");
     assert_eq!(header.max_timestamp.0, 102);
-    // The next ones leave it.
+    // Later cleanings keep the tombstone.
     at.now = NOW + RETENTION - 1;
     assert_eq!(at.filter(&first).1, first);
-    // What goes meanwhile goes, and the horizon stays what it was.
+    // Removing other records in the meantime does not change the horizon.
     let other = {
         let mut other = setting(20, &[("a", 15), ("b", 11), ("c", 12)]);
         other.now = at.now;
@@ -189,7 +189,7 @@ fn a_tombstone_stays_until_its_horizon() {
         header.delete_horizon()
     );
     assert_eq!(rows(&other.1), rows(&input)[1..]);
-    // When the time has come the tombstone goes.
+    // The tombstone is removed at the horizon.
     at.now = NOW + RETENTION;
     let (found, last) = at.filter(&first);
     assert_eq!(offsets(&last), [10, 12]);
@@ -198,7 +198,7 @@ fn a_tombstone_stays_until_its_horizon() {
         header.delete_horizon()
     );
     assert_eq!(rows(&last)[1], rows(&input)[2]);
-    // A batch of nothing else goes with it.
+    // A batch that contains only the tombstone is removed with it.
     let alone = setting(20, &[]);
     let (_, first) = alone.filter(&batch(&[("b", false)]));
     let mut later = setting(20, &[]);
@@ -211,7 +211,7 @@ fn a_superseded_tombstone_sets_no_horizon() {
     let input = batch(&[("a", true), ("b", false)]);
     let (found, _) = setting(20, &[("b", 19)]).filter(&input);
     assert_eq!(found.header.unwrap().delete_horizon(), None);
-    // One that the map has not seen does: it is a tombstone all the same.
+    // A tombstone beyond the map's range also gets a delete horizon.
     let (found, _) = setting(9, &[]).filter(&input);
     assert!(found.header.unwrap().delete_horizon().is_some());
 }
@@ -245,14 +245,14 @@ fn the_last_batch_of_a_producer_stays_as_a_head() {
                 (header.producer_id, header.producer_epoch),
                 (before.producer_id, before.producer_epoch)
             );
-            // And stays so, until the producer has written something else.
+            // The batch is kept until the producer writes a newer one.
             assert_eq!(at.filter(&out).1, out);
             at.last_records
                 .insert(ProducerId(7), last(Some(Offset(30)), 1));
             assert!(at.filter(&out).1.is_empty());
         }
     }
-    // A batch without a producer is nobody's last.
+    // A batch without a producer id is never kept as a producer's last batch.
     let mut plain = BatchBuilder::new(Offset(10), Compression::None);
     fill(&mut plain, &[("a", true)]);
     let mut at = setting(20, &[("a", 15)]);
@@ -301,9 +301,9 @@ fn a_marker_goes_a_horizon_after_its_data() {
     marker.append(TimestampMs(100), Some(&[0, 0, 0, 1]), Some(&[0; 6]), &[]);
     let marker = marker.build();
     let mut at = setting(20, &[]);
-    // There is data: it stays as it is, whatever its key.
+    // The transaction still has data, so the marker is kept unchanged, regardless of its key.
     assert_eq!(at.filter(&marker).1, marker);
-    // Its data is gone.
+    // The transaction's data has been removed.
     let (found, waiting) = at.filter_as(&marker, true);
     let header = found.header.unwrap();
     assert_eq!(header.delete_horizon(), Some(TimestampMs(NOW + RETENTION)));
@@ -313,9 +313,9 @@ fn a_marker_goes_a_horizon_after_its_data() {
     assert_eq!(at.filter_as(&waiting, true).1, waiting);
     at.now = NOW + RETENTION;
     assert!(at.filter_as(&waiting, true).1.is_empty());
-    // Data that turned up again (it cannot) keeps it.
+    // If the data reappeared (which cannot happen), the marker would be kept.
     assert_eq!(at.filter(&waiting).1, waiting);
-    // All that is known of a producer.
+    // The producer is known only from this marker.
     let of = |epoch| LastRecord {
         last_data_offset: None,
         epoch: ProducerEpoch(epoch),

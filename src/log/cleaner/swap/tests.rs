@@ -12,7 +12,7 @@ use dohle_protocol::record_batch::BatchBuilder;
 
 const DIR: &str = "/d";
 
-/// `base.kind` with a content that says whose it is.
+/// Creates `base.kind` files whose contents identify their origin.
 fn directory(files: &[(&str, &str)]) -> MemStorage {
     let storage = MemStorage::default();
     storage.create_dir_all(Path::new(DIR)).unwrap();
@@ -188,7 +188,7 @@ fn a_directory_is_brought_into_one_of_two_states() {
     }
 }
 
-/// As Kafka leaves it, a copy says by its last batch how far it reached.
+/// For a copy that Kafka left, the last batch determines the end of the replaced range.
 #[test]
 fn without_a_word_of_what_it_replaces_a_copy_reaches_to_its_end() {
     let mut batch = BatchBuilder::new(Offset(0), Compression::None).last_offset(Offset(24));
@@ -224,7 +224,7 @@ fn a_damaged_file_stops_the_start() {
     assert_eq!(files(&storage), before);
 }
 
-/// The order in which a crash finds either the one or the other.
+/// This order ensures that recovery after a crash finds either the old or the new state.
 #[test]
 fn a_copy_is_complete_before_an_old_file_goes_and_the_log_gets_its_name_first() {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
@@ -256,7 +256,7 @@ fn a_copy_is_complete_before_an_old_file_goes_and_the_log_gets_its_name_first() 
         })
         .collect();
     let expected = [
-        // The copy, the log at last: from there on nothing of it is missing.
+        // The copy's files, with the `.log` file last. After that, the copy is complete.
         (0, "index.cleaned"),
         (0, "timeindex.cleaned"),
         (0, "txnindex.cleaned"),
@@ -271,7 +271,7 @@ fn a_copy_is_complete_before_an_old_file_goes_and_the_log_gets_its_name_first() 
         (2, "timeindex"),
         (2, "txnindex"),
         (2, "snapshot"),
-        // The log first: while it is `.swap`, whatever has its own name is taken for the old.
+        // The `.log` file first: while it is `.swap`, recovery treats any file without a suffix as old.
         (0, "log.swap"),
         (0, "timeindex.swap"),
         (0, "index.swap"),

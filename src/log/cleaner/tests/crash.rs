@@ -23,7 +23,7 @@ use dohle_base::types::{Offset, TimestampMs};
 
 type Moment = (usize, Vec<ModelBatch>);
 
-/// Swaps, and notes what the log is afterwards.
+/// Performs the swaps, and records the log's state after each one.
 struct Watching<'a> {
     log: RefCell<&'a mut PartitionLog>,
     disk: CrashStorage,
@@ -47,7 +47,7 @@ impl CleaningHost for Watching<'_> {
     }
 }
 
-/// Cleans everything there is to clean; the log before it, after each swap, and at the end.
+/// Cleans the whole log. Returns its state before the cleaning, after each swap, and at the end.
 fn clean_watched(life: &mut Life, disk: &CrashStorage, now: i64) -> Vec<Moment> {
     let bounds = Offset(life.model.end);
     life.log.on_high_watermark_updated(Offset(life.model.end));
@@ -107,7 +107,7 @@ fn recover_and_check(left: &Arc<dyn Storage>, config: &LogConfig, end: i64) -> V
     found
 }
 
-/// How many states were recovered to that are not the last one.
+/// Returns how many recoveries ended in a state other than the final one.
 fn check_every_crash(
     disk: &CrashStorage,
     moments: &[Moment],
@@ -133,7 +133,7 @@ fn check_every_crash(
                     "a crash after step {steps} ({luck:?}) left neither"
                 );
                 undone += usize::from(found == *before);
-                // What is synced stays done.
+                // A synced step is never undone.
                 assert!(steps < *to || found == *after, "{steps} {luck:?}");
             }
         }
@@ -178,7 +178,7 @@ fn every_step_of_a_cleaning_may_be_the_last() {
     assert!(undone > 100, "{undone}");
 }
 
-/// What is recovered from is recovered from again when the recovery is cut off.
+/// An interrupted recovery can be repeated.
 #[test]
 fn a_recovery_may_be_cut_off_too() {
     let (disk, mut life) = new_life();
@@ -212,7 +212,7 @@ fn a_recovery_may_be_cut_off_too() {
     let mut between = 0;
     for steps in first..=last {
         let left = disk.after_crash(steps, CrashOutcome::Everything);
-        // The same files on a disk that is going to crash once more.
+        // Copy the files to a disk that will crash again.
         let second = CrashStorage::default();
         second.create_dir_all(Path::new(DIR)).unwrap();
         for entry in left.list(Path::new(DIR)).unwrap() {
@@ -257,7 +257,7 @@ fn a_recovery_may_be_cut_off_too() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 5, max_shrink_iters: 50, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Cleanings of logs that were cleaned before.
+    /// Includes logs that have been cleaned before.
     #[test]
     fn any_log_survives_any_crash_of_its_cleaning(
         parts in vec((vec(batch(), 1..14), 0i64..400), 1..4),

@@ -43,10 +43,10 @@ pub(crate) enum Action {
     },
 }
 
-/// What is appended.
+/// A batch to append.
 #[derive(Debug, Clone)]
 pub(crate) struct Batch {
-    /// Key, whether it has a value.
+    /// Each record's key, and whether it has a value.
     pub(crate) records: Vec<(u8, bool)>,
     pub(crate) codec: u8,
     pub(crate) producer: Option<u8>,
@@ -154,7 +154,7 @@ impl Model {
         batch.kind == Kind::Transactional && self.aborted.iter().any(of)
     }
 
-    /// What Kafka's cleaner does, with all the memory it wants.
+    /// A model of Kafka's cleaner, with unlimited memory.
     fn clean(
         &mut self,
         (first_dirty, cleaned_to, read_to): (i64, i64, i64),
@@ -221,7 +221,7 @@ impl Model {
     }
 }
 
-/// A log and what should be in it.
+/// A log and its expected contents.
 pub(crate) struct Life {
     pub(crate) storage: Arc<dyn Storage>,
     pub(crate) log: PartitionLog,
@@ -270,7 +270,7 @@ impl Life {
     }
 
     fn append(&mut self, batch: &Batch) {
-        // Few are compressed: it takes long.
+        // Compress only a few batches, because compression is slow.
         let codec = if batch.codec < 5 { batch.codec } else { 0 };
         let mut builder = BatchBuilder::new(Offset::ZERO, Compression::from_id(codec).unwrap());
         let mut producer = None;
@@ -398,7 +398,7 @@ impl Life {
         assert!(cleaned_to <= bound.min(self.model.flushed).min(stable));
         let active = self.log.segments.last().unwrap().base_offset();
         assert!(cleaned_to <= active.0);
-        // The segment that the map knows a part of is read whole.
+        // The cleaner reads the whole segment, even if the map covers only a part of it.
         let read_to = bases.iter().find(|base| base.0 >= cleaned_to).unwrap().0;
         self.model
             .clean((first_dirty, cleaned_to, read_to), bound, now);
@@ -420,7 +420,7 @@ impl Life {
         self.know_producers();
     }
 
-    /// After a truncation or a restart the log says what it still knows.
+    /// After a truncation or a restart, take the producer state from the log.
     fn know_producers(&mut self) {
         let entries = self.log.producers().entries();
         let model = &mut self.model;
@@ -452,7 +452,7 @@ impl Life {
             .first()
             .map_or(Offset::ZERO, |s| s.base_offset());
         self.model.batches.retain(|batch| batch.base >= first.0);
-        // Only what is below the start goes: nothing else was asked for.
+        // Only segments below the log start are deleted, because no other retention applies.
         assert_eq!(self.log.log_start_offset().0, self.model.start);
     }
 
@@ -469,14 +469,14 @@ impl Life {
         };
         self.log = open(Arc::clone(&self.storage), Path::new(DIR), opened, &|_| {}).unwrap();
         self.log.set_cleaner_checkpoint(checkpoint);
-        // Where the end was cut in a hole it goes back to what is there, as Kafka's.
+        // As in Kafka, a log end that was truncated into a gap falls back to the last existing batch.
         let model = &mut self.model;
         let end = self.log.log_end_offset().0;
         let last = model.batches.last().map_or(0, |batch| batch.last + 1);
         assert!(end <= model.end && end >= last, "{end}");
         model.end = end;
         model.flushed = model.flushed.min(end);
-        // Every producer of whom there is a batch goes on where it was.
+        // Every producer that still has a batch keeps its state.
         for (id, entry) in before.entries() {
             let last = |entry: &crate::ProducerEntry| {
                 let last = entry.batches.back()?;
@@ -484,7 +484,7 @@ impl Life {
             };
             let all = self.log.producers().entries();
             let after = all.iter().find(|(known, _)| *known == id);
-            // A snapshot may know of one that was cleaned away for a later one, which was then cut off.
+            // A snapshot may refer to a batch that compaction removed in favor of a later one, which was then truncated.
             let is_there = |offset| self.model.batches.iter().any(|batch| batch.last == offset);
             if last(entry).is_some_and(|(_, offset)| is_there(offset)) {
                 assert_eq!(after.and_then(|(_, entry)| last(entry)), last(entry));
@@ -503,7 +503,7 @@ impl Life {
     }
 }
 
-/// A reader is told of every aborted batch that it may still meet.
+/// A reader receives the aborted transaction of every aborted batch that it can still encounter.
 fn check_aborted(log: &PartitionLog, model: &Model) {
     let end = log.first_unstable_offset().unwrap_or(Offset(model.end));
     let known = log.collect_aborted(Offset(model.start), end).unwrap();
@@ -518,7 +518,7 @@ fn check_aborted(log: &PartitionLog, model: &Model) {
         let visible = batch.base >= model.start && batch.last < end.0;
         assert!(told || !visible || batch.records.is_empty(), "{batch:?}");
     }
-    // And of nothing else.
+    // No other transaction is reported as aborted.
     for txn in known {
         assert!(
             model.aborted.iter().any(|(id, _, last)| {
@@ -529,7 +529,7 @@ fn check_aborted(log: &PartitionLog, model: &Model) {
     }
 }
 
-/// Everything in the files, batch by batch.
+/// All batches in the log's files.
 pub(crate) fn batches_of(log: &PartitionLog) -> Vec<ModelBatch> {
     let mut found = Vec::new();
     let storage = &*log.storage;
@@ -570,7 +570,7 @@ pub(crate) fn batches_of(log: &PartitionLog) -> Vec<ModelBatch> {
 }
 
 fn check_contents(log: &PartitionLog, model: &Model) {
-    // Segments wholly below the start may be gone.
+    // Segments entirely below the log start may have been deleted.
     let beyond = |batches: &[ModelBatch]| -> Vec<ModelBatch> {
         let beyond = batches.iter().filter(|batch| batch.last >= model.start);
         beyond.cloned().collect()
@@ -582,7 +582,7 @@ fn check_contents(log: &PartitionLog, model: &Model) {
     assert_eq!(found.len(), wanted.len());
 }
 
-/// From any offset, in a hole or not, a reader comes to the next batch there is.
+/// A read at any offset, including one in a gap, returns the next existing batch.
 pub(crate) fn check_reads(log: &PartitionLog, model: &Model) {
     for offset in model.start..model.end {
         for bound in [model.end, (offset + model.end) / 2] {

@@ -6,7 +6,7 @@ use dohle_base::disk::memory::MemStorage;
 
 const OURS: &str = "cluster.id=c\ndirectory.id=tYGMhc_aQXejKsXptq15Rw\nnode.id=1\n";
 
-/// A directory of the table: `new`, or what is in it, by commas.
+/// Builds a directory for the table. `what` is `new`, or a comma-separated list of contents.
 fn seen(path: &str, what: &str) -> Seen {
     let has = |word: &str| what.split(',').any(|found| found == word);
     let id = Uuid::from_u128(path.len() as u128 + u128::from(path.as_bytes()[1]));
@@ -25,7 +25,7 @@ fn seen(path: &str, what: &str) -> Seen {
     }
 }
 
-/// Directories in their order, what is admitted, and whom the refusal names, in which words.
+/// Each row has the directories in order, the exceptions, and the expected directory and wording of the error.
 #[test]
 fn all_directories_are_judged_together() {
     let nothing = Admitted::default();
@@ -41,9 +41,9 @@ fn all_directories_are_judged_together() {
         (&["new"][..], nothing, None),
         (&["new", "new"], nothing, None),
         (&["ours,zab", "ours"], nothing, None),
-        // One that was added, or whose disk was replaced: what lay there is the partitions' affair.
+        // A directory was added, or its disk was replaced. Missing logs are handled per partition.
         (&["ours,zab", "new"], nothing, None),
-        // A first start that ended before there was a cluster.
+        // The first startup stopped before a cluster existed.
         (&["begun", "begun"], nothing, None),
         (&["begun,zab", "new"], nothing, None),
         (
@@ -108,7 +108,7 @@ fn put(storage: &Arc<dyn Storage>, path: &str, text: &str) {
     write_atomically(&**storage, path, text.as_bytes()).unwrap();
 }
 
-/// What a volume has before anybody used it is no reason, what a user has is; the first refusal leaves all of them as they were.
+/// The entries of a fresh volume are accepted, but a user's files are not. A rejection leaves every directory unchanged.
 #[test]
 fn nothing_is_written_before_every_directory_was_looked_at() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());

@@ -20,7 +20,7 @@ fn prepared(storage: &Arc<dyn Storage>, capacity: u64) -> Journal {
     journal
 }
 
-/// A log whose names are on disk, with one batch in it.
+/// A log with one batch, whose directory entries are durable.
 fn rooted(storage: &Arc<dyn Storage>, partition: i32) -> PartitionLog {
     let path = dir().join(format!("t-{partition}"));
     storage.create_dir_all(&path).unwrap();
@@ -34,7 +34,7 @@ fn rooted(storage: &Arc<dyn Storage>, partition: i32) -> PartitionLog {
     log
 }
 
-/// As it is after a crash, the journal not yet replayed.
+/// Opens the log as after a crash, before the journal is replayed.
 fn recovered(storage: &Arc<dyn Storage>, log: &PartitionLog) -> PartitionLog {
     let opened = OpenLog {
         topic_partition: log.topic_partition().clone(),
@@ -89,8 +89,8 @@ fn one_sync_makes_many_logs_safe() {
     }
 }
 
-/// The name of a new segment may be on disk before the end of the one before, which the journal has. Kafka's own cleaner
-/// leaves holes that look the same, but never one of ours above the recovery point.
+/// A new segment's directory entry can be durable while the tail of the previous segment is only in the journal. Kafka's cleaner leaves gaps
+/// that look the same, but dohle's never does above the recovery point.
 #[test]
 fn a_lost_end_is_not_taken_for_a_hole_of_compaction() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
@@ -123,7 +123,7 @@ fn a_lost_end_is_not_taken_for_a_hole_of_compaction() {
     assert_eq!(after.log_end_offset(), Offset(4));
 }
 
-/// A copy of a compacted log, or a follower's, takes the holes over.
+/// A follower or a copy of a compacted log reproduces its gaps.
 #[test]
 fn the_holes_of_a_leader_are_no_lost_ends() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
@@ -132,7 +132,7 @@ fn the_holes_of_a_leader_are_no_lost_ends() {
     for base in [100, 200, 1 << 40, (1 << 40) + 5] {
         let mut copied = batch(2, 1, 100);
         copied[..8].copy_from_slice(&i64::to_be_bytes(base));
-        // Each where a segment begins.
+        // Put each gap at a segment boundary.
         log.set_config(LogConfig {
             segment_bytes: 1,
             ..config()
@@ -182,7 +182,7 @@ fn files_take_turns_and_the_older_is_read_first() {
         append(&mut log, &batch(round, 1, 300));
         let part = log.begin_journal(u32::MAX).unwrap().unwrap();
         if !journal.fits(1, part.bytes()) {
-            // What the file to come has is in the log's own.
+            // Flush the log, so that the next journal file can be overwritten.
             if switches > 0 {
                 let work = log.begin_settling().unwrap();
                 if let Some(work) = work {
@@ -244,7 +244,7 @@ fn a_group_counts_whole_and_in_its_place_only() {
     let file = storage.open(&path(&dir(), 0), OpenMode::Write).unwrap();
     let mut whole = vec![0; usize::try_from(journal.writing.lock().position()).unwrap()];
     read_exact_at(&*file, &mut whole, 0).unwrap();
-    // Every byte of the third group spoilt in turn: the first two still count.
+    // Corrupt each byte of the third group in turn. The first two groups remain valid.
     let third = usize::try_from(ends[2]).unwrap()..usize::try_from(ends[3]).unwrap();
     for at in third {
         let mut spoilt = whole.clone();
@@ -255,13 +255,13 @@ fn a_group_counts_whole_and_in_its_place_only() {
         cut.truncate_to(Offset(1)).unwrap();
         contents.replay(&mut cut).unwrap();
         assert_eq!(cut.log_end_offset(), Offset(3), "byte {at}");
-        // The log is as it was for the next byte.
+        // Restore the file for the next iteration.
         file.write_at(&mut [IoSlice::new(&whole)], 0).unwrap();
         let contents = journal_replay::read(&*storage, &dir()).unwrap();
         contents.replay(&mut cut).unwrap();
         assert_eq!(cut.log_end_offset(), Offset(5));
     }
-    // Anything for a length.
+    // Truncate the file at every length.
     for cut_at in 0..whole.len() {
         file.truncate(cut_at as u64).unwrap();
         journal_replay::read(&*storage, &dir()).unwrap();
@@ -280,7 +280,7 @@ fn an_older_generation_behind_the_end_is_not_read() {
         journaled(&journal, &mut [&mut log]);
     }
     flush(&mut log);
-    // Twice round: the first file is begun anew and holds one group, as long as each before.
+    // After two switches, the first file is reused and holds one group, of the same length as each earlier one.
     journal.switch();
     journal.switch();
     append(&mut log, &batch(7, 1, 50));
@@ -304,7 +304,7 @@ fn behind_a_group_whose_sync_failed_nothing_is_written() {
     let journal = prepared(&storage, 1 << 20);
     append(&mut log, &batch(2, 1, 100));
     let part = log.begin_journal(u32::MAX).unwrap().unwrap();
-    // The write goes through, its sync does not.
+    // The write succeeds, but its sync fails.
     disk.fail_after(Some(1));
     assert!(matches!(
         journal.write(&[&part]),
@@ -322,7 +322,7 @@ fn behind_a_group_whose_sync_failed_nothing_is_written() {
     assert_eq!(disk.steps(), steps);
 }
 
-/// The file whose turn has come keeps its old entries until something is written to it.
+/// After a switch, the active file keeps its old entries until it is written.
 #[test]
 fn who_comes_back_is_voided_as_long_as_a_file_has_something_of_it() {
     for switches in 0..3 {
@@ -348,7 +348,7 @@ fn who_comes_back_is_voided_as_long_as_a_file_has_something_of_it() {
     }
 }
 
-/// Metadata is applied by who says so.
+/// The caller is the task that applies metadata, which must not block.
 #[test]
 fn who_leaves_does_not_wait_for_the_disk() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());

@@ -104,7 +104,7 @@ fn a_directory_is_one_nodes_of_one_cluster() {
         manager(&storage).claim(NodeId(1), Some("c1")).unwrap(),
         first
     );
-    // As Kafka leaves a directory whose metadata is elsewhere, and as ours are that were not the first.
+    // This resembles a Kafka directory whose metadata is elsewhere, or any dohle directory but the first.
     let error = logs.claim(NodeId(1), None).unwrap_err().to_string();
     assert!(
         error.contains("logs of cluster c1 but no cluster metadata (the zab directory)"),
@@ -125,7 +125,7 @@ fn a_directory_is_one_nodes_of_one_cluster() {
         let error = logs.claim(NodeId(node), Some(cluster)).unwrap_err();
         assert_eq!(error.to_string(), said);
     }
-    // As Kafka's own `kafka-storage` writes it.
+    // As written by Kafka's `kafka-storage` tool.
     let kafkas = "#\n#Tue Nov 24 08:00:00 UTC 2026\ncluster.id=c1\ndirectory.id=tYGMhc_aQXejKsXptq15Rw\nnode.id=1\nversion=1\n";
     let path = Path::new(DIR).join(META_PROPERTIES);
     write_atomically(&*storage, &path, kafkas.as_bytes()).unwrap();
@@ -148,7 +148,7 @@ fn a_path_that_cannot_be_had_is_no_disk_that_has_failed() {
         let helps = ". The path or one of its parents is a file: set log.dirs to a directory";
         assert!(error.ends_with(helps), "{error}");
     }
-    // One of several takes what lies there with it, and nothing else.
+    // If one of several directories fails, only its own logs are affected.
     let dirs = vec![dir.path().join("data"), file];
     let logs = LogManager::open(Arc::new(RealStorage), dirs).unwrap();
     assert_eq!(
@@ -188,7 +188,7 @@ fn a_deleted_log_is_out_of_the_way_at_once_and_gone_later() {
         assert_eq!(deleted.len(), 1);
         assert!(deleted[0].len() <= 255, "{}", deleted[0].len());
         assert!(deleted[0].starts_with(if topic == "t" { "t-12." } else { "xxx" }));
-        // Whoever reads it still can; the name is free.
+        // Existing readers can continue, and the name can be reused.
         assert_eq!(all_batches(&log, 0).len(), 1);
         let again = logs
             .create(&name, id(2), config(), &logs.dirs()[0])
@@ -244,7 +244,7 @@ fn whose_data_it_is_is_on_disk_with_the_first_flush() {
     assert_eq!(found[0].log.topic_id(), id(9));
     assert_eq!(found[0].log.log_end_offset(), Offset(1));
 
-    // Before, the crash may leave an empty file: the log is put aside, and the broker starts.
+    // Before the flush, a crash may leave an empty file. The log is renamed to `-stray`, and the broker starts.
     let before: Arc<dyn Storage> =
         Arc::new(disk.after_crash(unflushed, dohle_base::disk::crash::CrashOutcome::Everything));
     let log_dir = Path::new(DIR).join("t-0");
@@ -257,7 +257,7 @@ fn whose_data_it_is_is_on_disk_with_the_first_flush() {
     let strays = |names: BTreeSet<String>| names.iter().filter(|n| n.ends_with("-stray")).count();
     assert_eq!(strays(names(&before)), 1);
 
-    // Where no record is in it either, there is nothing to put aside.
+    // A log without records is not kept as a stray.
     let stray = names(&before).into_iter().find(|n| n.ends_with("-stray"));
     let stray = Path::new(DIR).join(stray.unwrap());
     before.rename(&stray, &log_dir).unwrap();
@@ -267,7 +267,7 @@ fn whose_data_it_is_is_on_disk_with_the_first_flush() {
     assert!(!before.exists(&log_dir));
 }
 
-/// See `a_lost_end_is_not_taken_for_a_hole_of_compaction`: that there is a journal is seen by its files.
+/// See `a_lost_end_is_not_taken_for_a_hole_of_compaction`. Startup detects the journal by its files.
 #[test]
 fn the_lost_end_of_a_compacted_log_comes_from_the_journal() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
@@ -363,7 +363,7 @@ fn opening_many_clean_logs_keeps_no_file_open() {
     assert!(!found[0].log.holds_open_files());
 }
 
-/// What other programs have written to the same disk can take minutes.
+/// Syncing other programs' writes to the same disk can take minutes.
 #[test]
 fn a_clean_stop_syncs_its_own_files_and_not_the_file_system() {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
@@ -441,7 +441,7 @@ fn a_new_log_needs_no_file_before_its_first_append() {
     );
     let there: Vec<bool> = (0..4).map(|n| storage.exists(&path(n))).collect();
     assert_eq!(there, [true, true, false, false]);
-    // What lies where a new log is to be is nobody's to write over.
+    // Existing data at the path of a new log must not be overwritten.
     let again = make(0);
     assert!(!again.is_made() && !storage.exists(&path(0)));
     let stray = |name: &str| name.starts_with("t-0.") && name.ends_with("-stray");

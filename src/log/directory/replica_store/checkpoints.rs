@@ -26,7 +26,7 @@ pub enum CheckpointKind {
     RecoveryPoint,
     HighWatermark,
     LogStartOffset,
-    /// Up to where logs were compacted.
+    /// The offsets up to which logs have been compacted.
     Cleaner,
 }
 
@@ -79,12 +79,12 @@ impl CheckpointCount {
     }
 }
 
-/// Since when a log is the one it is.
+/// Identifies one incarnation of a log, by the checkpoint after which it was created or reset.
 #[derive(Debug, Default, Clone)]
 pub struct Life {
-    /// Checkpoints up to this one say nothing of it.
+    /// Checkpoints up to this number do not apply to the log.
     pub(crate) after_checkpoint: u64,
-    /// `None` for a log that no directory keeps.
+    /// `None` for a log that no log directory manages.
     count: Option<Arc<CheckpointCount>>,
 }
 
@@ -104,14 +104,14 @@ impl Life {
         self.count.is_some()
     }
 
-    /// One that begins now; `None` where no checkpoint can have spoken of this one.
+    /// A new incarnation that starts now, or `None` if no checkpoint can refer to the current one.
     pub fn next(&self) -> Option<Self> {
         let count = self.count.as_ref()?;
         (count.now() > self.after_checkpoint).then(|| Self::new(count))
     }
 }
 
-/// What the checkpoints say of one log.
+/// The checkpointed offsets of one log.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Remembered {
     pub(super) recovery_point: Offset,
@@ -120,7 +120,7 @@ pub(super) struct Remembered {
     pub(super) cleaned: Option<Offset>,
 }
 
-/// The checkpoints of a directory as a start finds them.
+/// The checkpoints that startup found in a directory.
 #[derive(Debug)]
 pub(super) struct Found(BTreeMap<CheckpointKind, Offsets>);
 
@@ -130,7 +130,7 @@ impl Found {
         numbers.max().unwrap_or(0)
     }
 
-    /// Of the log that has this name since then.
+    /// The offsets of the log that has had this name since checkpoint `after_checkpoint`.
     pub(super) fn of(&self, name: &TopicPartition, after_checkpoint: u64) -> Remembered {
         let say = |kind| {
             let offsets = self.0.get(&kind)?;
@@ -139,7 +139,7 @@ impl Found {
         };
         let cleaned = say(CheckpointKind::Cleaner);
         Remembered {
-            // Only what is flushed is cleaned.
+            // Only flushed data is ever cleaned.
             recovery_point: say(CheckpointKind::RecoveryPoint)
                 .max(cleaned)
                 .unwrap_or_default(),
@@ -149,7 +149,7 @@ impl Found {
         }
     }
 
-    /// The logs that had committed records, by their names.
+    /// The logs that had committed records, by name.
     pub(super) fn committed(&self) -> impl Iterator<Item = (&TopicPartition, &Offset)> {
         let offsets = self.0.get(&CheckpointKind::HighWatermark).into_iter();
         let all = offsets.flat_map(|offsets| offsets.by_name.iter());
@@ -161,20 +161,20 @@ impl Found {
         offsets.by_name.get(&fingerprint_key(topic)).copied()
     }
 
-    /// Whether this one could be read. An earlier release and Kafka write no number.
+    /// Whether this checkpoint could be read. Earlier releases and Kafka write no number.
     pub(super) fn is_readable(&self, kind: CheckpointKind) -> bool {
         let offsets = self.0.get(&kind);
         offsets.is_some_and(|offsets| offsets.number.is_some() || !offsets.by_name.is_empty())
     }
 
-    /// Whether there is one without a number.
+    /// Whether this checkpoint exists but has no number.
     pub(super) fn is_unnumbered(&self, kind: CheckpointKind) -> bool {
         let offsets = self.0.get(&kind);
         offsets.is_some_and(|offsets| offsets.number.is_none() && !offsets.by_name.is_empty())
     }
 }
 
-/// One checkpoint that is being gathered.
+/// A checkpoint that is being built.
 #[derive(Debug)]
 pub struct CheckpointDraft {
     kind: CheckpointKind,
@@ -182,18 +182,17 @@ pub struct CheckpointDraft {
     offsets: Vec<(TopicPartition, Offset)>,
     /// Of a high watermark checkpoint: the topics that have committed records.
     topics: HashMap<TopicId, Arc<str>>,
-    /// The same for the same logs and offsets in any order.
+    /// A hash of the logs and offsets that does not depend on their order.
     digest: u64,
-    /// Every log that is in it will believe it.
+    /// The checkpoint's number is high enough to apply to every log in it.
     is_believed: bool,
 }
 
 impl CheckpointDraft {
-    /// What there is to say of a log. Of a copy that is on its way here that is only where it starts: until it is a log it is
-    /// read again after a crash.
+    /// Adds a log's offset. For a future replica, only the log start is stored, because it is fully recovered after a crash.
     pub fn add(&mut self, log: &PartitionLog, high_watermark: Offset) {
         let offset = match self.kind {
-            // A log start of 0 goes without saying.
+            // A log start of 0 is the default, and is omitted.
             CheckpointKind::LogStartOffset => {
                 Some(log.storable_log_start(log.recovery_point())).filter(|start| start.0 > 0)
             }
@@ -210,7 +209,7 @@ impl CheckpointDraft {
         let life = log.life.after_checkpoint;
         (log.topic_id(), name.partition, life, offset).hash(&mut hasher);
         self.digest = self.digest.wrapping_add(hasher.finish());
-        // One that came while others were gathered does not: the next checkpoint is for it.
+        // A log that was created while the draft was being built ignores this checkpoint, and needs another one.
         self.is_believed &= life < self.number;
         self.offsets.push((name.clone(), offset));
         if self.kind == CheckpointKind::HighWatermark && offset.0 > 0 {
@@ -221,8 +220,8 @@ impl CheckpointDraft {
     }
 }
 
-/// What each file says, as a digest and a count. Held while one is gathered and written: what was gathered earlier must not be
-/// written behind what was gathered later.
+/// The digest and entry count of each checkpoint file. Locked while a checkpoint is built and written, so that an older one never overwrites a
+/// newer one.
 pub(super) type Written = Mutex<HashMap<CheckpointKind, (u64, usize)>>;
 
 impl ReplicaStore {
@@ -246,8 +245,8 @@ impl ReplicaStore {
         Ok(found)
     }
 
-    /// Writes one of the checkpoints, unless it says the same already: with many partitions at rest the writing would be most
-    /// of a node's work. `gather` adds every log of the directory.
+    /// Writes a checkpoint unless it is unchanged. With many idle partitions, rewriting it would be most of a node's work. `gather` adds every
+    /// log of the directory.
     pub fn checkpoint(
         &self,
         kind: CheckpointKind,
@@ -288,8 +287,8 @@ impl ReplicaStore {
         Ok(())
     }
 
-    /// The same where what the file says must not stay. On a full disk it goes instead, if a start finds out by itself what it
-    /// said.
+    /// Like `checkpoint`, for a file whose current contents must not survive. On a full disk, the file is deleted instead, provided that
+    /// startup can reconstruct its contents.
     pub(super) fn correct_checkpoint(
         &self,
         kind: CheckpointKind,

@@ -25,23 +25,23 @@ use dohle_base::disk::storage::File;
 use dohle_base::parallel;
 use dohle_base::types::Offset;
 
-/// Files synced at the same time.
+/// The number of files that are synced in parallel.
 const SYNC_THREADS: usize = 8;
-/// From so many on the whole file system is.
+/// With this many files or more, the whole file system is synced instead.
 const MANY_FILES: usize = 32;
 
-/// What is left to do for a log that was cut: see `ReplicaStore::settle_cuts`.
+/// The remaining work after a log's truncation: see `ReplicaStore::settle_cuts`.
 #[derive(Debug)]
 pub struct CutLog {
     id: JournalKey,
     is_journaled: bool,
     files: Vec<Arc<dyn File>>,
-    /// Its folder, where names in it have changed.
+    /// The partition directory, if its entries have changed.
     folder: Option<PathBuf>,
 }
 
 impl PartitionLog {
-    /// Cuts what lies at `end` and beyond. `None`: nothing is left to do, for no directory keeps the log, or nothing was cut.
+    /// Truncates the log to `end`. Returns `None` if no work remains, because nothing was removed or no log directory manages the log.
     pub fn cut_to(&mut self, end: Offset) -> io::Result<Option<CutLog>> {
         if !self.life.is_kept() {
             self.truncate_to(end)?;
@@ -53,7 +53,7 @@ impl PartitionLog {
         }
     }
 
-    /// Nothing is left, and the next batch gets `offset`.
+    /// Empties the log. The next batch starts at `offset`.
     pub fn begin_anew_at(&mut self, offset: Offset) -> io::Result<Option<CutLog>> {
         self.truncate_fully_and_start_at(offset)?;
         self.after_cut()
@@ -82,15 +82,15 @@ impl PartitionLog {
         }))
     }
 
-    /// The journal has nothing of it any more.
+    /// Records that the journal has no more entries for this log.
     pub fn cut_settled(&mut self) {
         self.is_journaled = false;
     }
 }
 
 impl ReplicaStore {
-    /// Steps 2 to 4 for logs of this directory that were cut together. Blocks on the disk; what fails leaves a directory that
-    /// cannot be trusted. `gather` adds every log of the directory to a checkpoint.
+    /// Performs steps 2 to 4 for logs of this directory that were truncated together. Blocks on disk I/O. After a failure, the directory cannot
+    /// be trusted. `gather` adds every log of the directory to a checkpoint.
     pub fn settle_cuts(
         &self,
         cuts: &[&CutLog],
@@ -108,7 +108,7 @@ impl ReplicaStore {
         Ok(())
     }
 
-    /// Of many files the syncs would each wait for a commit of the file system that can be one.
+    /// With many files, one file system commit replaces a separate commit for each file.
     fn sync_cuts(&self, cuts: &[&CutLog]) -> io::Result<()> {
         let files = cuts.iter().map(|cut| cut.files.len()).sum::<usize>();
         if files >= MANY_FILES

@@ -16,7 +16,7 @@ pub(crate) const STRAY_SUFFIX: &str = "-stray";
 pub(crate) const FUTURE_SUFFIX: &str = "-future";
 const LONGEST_NAME: usize = 255;
 
-/// What a segment has, what stands beside it, and what of either is being replaced.
+/// The suffixes of a segment's files and related files, including those that are being replaced.
 const SEGMENT_FILES: [&str; 6] = [
     ".log",
     ".index",
@@ -27,16 +27,16 @@ const SEGMENT_FILES: [&str; 6] = [
 ];
 const UNFINISHED: [&str; 4] = [".deleted", ".cleaned", ".swap", ".tmp"];
 
-/// What a folder's name says that it is.
+/// The kind of a directory, according to its name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Named {
     Log(TopicPartition),
-    /// On its way here from another directory.
+    /// A future replica, which is being moved here from another log directory.
     Copy(TopicPartition),
-    /// Of a replica that is no more.
+    /// A deleted replica.
     Deleted,
     Stray,
-    /// No log, and known.
+    /// A known entry that is not a log.
     Beside,
     Other,
 }
@@ -61,13 +61,12 @@ pub(super) fn named(name: &str) -> Named {
     }
 }
 
-/// What a file system, or a system of containers on it, has in the root of a volume. Nobody loses anything by a log directory
-/// beside it.
+/// Whether a file system or container runtime creates this entry in the root of a volume. A log directory can safely coexist with it.
 pub(crate) fn is_file_systems_own(name: &str) -> bool {
     name == "lost+found" || name.starts_with('.')
 }
 
-/// `TOPIC-PARTITION.UUID-suffix`, the uuid without dashes; a long topic was cut.
+/// Matches `TOPIC-PARTITION.UUID-suffix`. The UUID has no dashes, and a long topic name may be truncated.
 fn is_put_away(name: &str, suffix: &str) -> bool {
     let log = name
         .strip_suffix(suffix)
@@ -78,7 +77,7 @@ fn is_put_away(name: &str, suffix: &str) -> bool {
     })
 }
 
-/// Whether all that is in a folder is a log's.
+/// Whether a directory contains only the files of a log.
 pub(super) fn holds_only_a_log(entries: &[DirEntry]) -> bool {
     entries
         .iter()
@@ -100,8 +99,7 @@ fn is_a_logs(name: &str) -> bool {
     name == LEADER_EPOCHS || name == PARTITION_METADATA || SEGMENT_FILES.into_iter().any(of_segment)
 }
 
-/// Kafka's name for the folder of a log that is out of use. Its topic is cut where the name would be too long for a file
-/// system.
+/// Kafka's name for the directory of a log that is not in use. The topic is truncated if the name would be too long for the file system.
 pub(crate) fn put_away_name(log: &TopicPartition, suffix: &str) -> String {
     let suffix = format!("-{}.{}{suffix}", log.partition, Uuid::new_v4().simple());
     let room = LONGEST_NAME.saturating_sub(suffix.len());

@@ -58,8 +58,7 @@ pub struct ReplicaStore {
     count: Arc<checkpoints::CheckpointCount>,
     written: checkpoints::Written,
     journal: OnceLock<Arc<Journal>>,
-    /// Known since before anything was written, so that it knows of every error since; `None` where it cannot be synced as a
-    /// whole.
+    /// Opened before any write, so that it reports every later error. `None` if the file system cannot be synced as a whole.
     file_system: OnceLock<Option<Arc<dyn FileSystem>>>,
     doomed: Mutex<PendingDeletions>,
     /// Logs that had committed records and are missing, each with its topic's fingerprint if the checkpoint has one.
@@ -92,7 +91,7 @@ impl ReplicaStore {
         self.dir.path()
     }
 
-    /// The journal of the directory, with files of so many bytes. Made once.
+    /// The directory's journal, with files of `capacity` bytes. The first call creates it.
     pub fn begin_journal(&self, capacity: u64) -> Arc<Journal> {
         let journal = || {
             let storage = Arc::clone(&self.storage);
@@ -101,12 +100,12 @@ impl ReplicaStore {
         Arc::clone(self.journal.get_or_init(journal))
     }
 
-    /// Makes a replica, which may have been here before, or another one under its name. In this order:
+    /// Creates a replica. The directory may have held the same replica before, or another with the same name. The steps are:
     ///
-    /// 1. What the journal has of an earlier life of it no longer counts: synced.
-    /// 2. What lies under its name gets another name.
-    /// 3. Its folder, and in it whose it is and since when, with the first append or `ensure_made`. Not synced before the log's first
-    ///    flush: until then nothing in it was promised, and committed metadata would have it made again.
+    /// 1. Durably invalidate the journal entries of an earlier incarnation.
+    /// 2. Rename any existing directory with this name.
+    /// 3. On the first append or `ensure_made`, create the partition directory with the topic id and checkpoint number. It is not synced until
+    ///    the log's first flush: nothing has been acknowledged by then, and the committed metadata would recreate it.
     pub fn make(
         &self,
         name: &TopicPartition,
@@ -133,7 +132,7 @@ impl ReplicaStore {
         }
     }
 
-    /// Makes a log's name free. Somebody's folder that is no log stays where it is.
+    /// Frees a log's directory name. A directory that does not contain a log is left in place.
     fn clear(&self, path: &Path, name: &TopicPartition) -> io::Result<()> {
         if !self.storage.exists(path) {
             return Ok(());
@@ -153,10 +152,9 @@ impl ReplicaStore {
         self.rename_aside(path, name, "its directory name is needed for a new log")
     }
 
-    /// Deletes a replica. Its folder gets another name; its files go after the delay, when nobody reads them any more. Nothing
-    /// is synced, and nothing else is written: the checkpoints do not count for whoever has the name next, and
-    /// what the journal has is voided should this replica come back (`make`). A crash may bring the folder back, and metadata
-    /// that does not know it.
+    /// Deletes a replica. Its directory is renamed, and the files are deleted after the delay, when reads have finished. Nothing is synced and
+    /// nothing else is written: the next log with this name ignores the existing checkpoints, and `make` invalidates the journal entries if
+    /// this replica returns. After a crash, the directory may reappear although the metadata no longer lists it.
     pub fn delete(&self, log: &mut PartitionLog, now: TimestampMs) -> io::Result<()> {
         self.dir.log_removed();
         log.is_out_of_use();
@@ -178,8 +176,8 @@ impl ReplicaStore {
         Ok(())
     }
 
-    /// Takes a log out of the way that belongs to no partition here. Nobody asked to delete its records: they stay, until
-    /// somebody does it by hand. One without any goes.
+    /// Renames a log that belongs to no partition on this broker. No deletion was requested, so its records are kept until an operator deletes
+    /// them. An empty log is deleted.
     pub fn put_aside(&self, mut log: PartitionLog, why: &str, now: TimestampMs) -> io::Result<()> {
         if log.size_bytes() == 0 {
             return self.delete(&mut log, now);
@@ -201,17 +199,17 @@ impl ReplicaStore {
         Ok(())
     }
 
-    /// Files that retention renamed.
+    /// Schedules the deletion of files that retention has renamed.
     pub fn doom(&self, files: FilesToDelete) {
         self.doomed.lock().files.push(files);
     }
 
-    /// Removes what has been renamed for long enough.
+    /// Deletes the renamed files whose delay has expired.
     pub fn remove_doomed(&self, is_due: impl Fn(TimestampMs) -> bool) {
         self.remove_doomed_while(is_due, || true);
     }
 
-    /// What is left when it ends early, the next start finds by its name.
+    /// If this stops early, the next startup finds the remaining files by their names.
     pub fn remove_doomed_while(
         &self,
         is_due: impl Fn(TimestampMs) -> bool,
@@ -250,7 +248,7 @@ impl ReplicaStore {
         }
     }
 
-    /// The one place that deletes a folder. False, and nothing is done, where anything but a log's own files is in it.
+    /// The only function that deletes a directory. Returns false and does nothing if it contains anything but a log's files.
     fn remove_log(&self, folder: &Path) -> io::Result<bool> {
         if !holds_only_a_log(&self.storage.list(folder)?) {
             return Ok(false);

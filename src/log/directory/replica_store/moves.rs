@@ -19,8 +19,8 @@ use crate::startup::recovery;
 use dohle_base::types::TimestampMs;
 
 impl ReplicaStore {
-    /// An empty copy of a log in this directory. The log itself is on disk from here on: it must not be taken for lost because
-    /// only its copy is found.
+    /// Creates an empty future replica in this directory. The source log is created on disk first, so that startup never finds only the copy
+    /// and considers the log lost.
     pub fn create_future(&self, log: &mut PartitionLog) -> io::Result<PartitionLog> {
         log.ensure_made()?;
         self.storage.sync_dir(log.directory())?;
@@ -44,7 +44,7 @@ impl ReplicaStore {
         Ok(future)
     }
 
-    /// The copy, which lies here, gets the log's name.
+    /// Renames the future replica in this directory to the log's name.
     pub fn promote(&self, future: &mut PartitionLog) -> io::Result<()> {
         let name = future.topic_partition().clone();
         self.forget_journaled(&name, future.topic_id())?;
@@ -55,7 +55,7 @@ impl ReplicaStore {
         Ok(())
     }
 
-    /// What `promote` has done is on disk: now the old log, which lies in another directory, may go.
+    /// Makes the rename of `promote` durable, and then deletes the old log in the other directory.
     pub fn finish_promotion(
         &self,
         (old, of): (&mut PartitionLog, &ReplicaStore),

@@ -29,22 +29,23 @@ use dohle_base::disk::storage::{DirEntry, FileSystem, write_atomically};
 use dohle_base::parallel;
 use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
 
-/// So many names of what is left alone are told.
+/// The maximum number of ignored entries that are logged by name.
 const TOLD_AT_MOST: usize = 10;
-/// So many deleted logs give a full disk room for the start. Thousands would take minutes: the rest goes while the node serves.
+/// The number of deleted logs that startup removes, to free space on a full disk. Thousands would take minutes, so the rest are removed while
+/// the node is serving.
 const REMOVED_AT_ONCE: usize = 32;
 
-/// A log that was found, with the high watermark that was checkpointed for it.
+/// A log that was found at startup, with its checkpointed high watermark.
 #[derive(Debug)]
 pub struct FoundLog {
     pub log: PartitionLog,
-    /// A copy that was on its way to its directory.
+    /// The log is a future replica, from an unfinished move to this directory.
     pub is_future: bool,
     pub high_watermark: Offset,
 }
 
 impl FoundLog {
-    /// Whether it ends before what was committed.
+    /// Whether the log ends below its checkpointed high watermark.
     pub fn is_short(&self) -> bool {
         !self.is_future && self.log.log_end_offset() < self.high_watermark
     }
@@ -61,20 +62,20 @@ struct Waiting {
 
 /// How a directory's logs are opened.
 pub struct Opening<'a> {
-    /// How far to recover depends on a topic's own options: a compacted log has holes.
+    /// Recovery depends on the topic's config, because a compacted log has gaps.
     pub(crate) config_of: &'a dyn Fn(&str) -> LogConfig,
     pub threads: usize,
     pub progress: &'a RecoveryProgress,
 }
 
 impl ReplicaStore {
-    /// Opens every log. In this order, so that a crash on the way leaves a directory that is started the same way again:
+    /// Opens every log. The steps are ordered so that startup can be repeated after a crash at any point:
     ///
-    /// 1. The mark of a clean shutdown goes: from here on the directory is in use.
-    /// 2. Logs are recovered, with what the journal has, and flushed.
-    /// 3. The checkpoints are written where they were not up to date. The recovery points come before there may be a journal again: from then on
-    ///    a hole above one is a loss.
-    /// 4. The journal is emptied.
+    /// 1. Remove the clean shutdown marker. The directory is now in use.
+    /// 2. Recover the logs, replay the journal, and flush.
+    /// 3. Rewrite stale checkpoints. The recovery points must be written before a new journal can exist, because from then on a gap above a
+    ///    recovery point means lost data.
+    /// 4. Empty the journal.
     pub fn load(&self, opening: &Opening<'_>) -> Result<Vec<FoundLog>, OpenError> {
         let (storage, dir) = (&*self.storage, self.path());
         let at_dir = || OpenError::at(dir);
@@ -108,7 +109,7 @@ impl ReplicaStore {
         *self.vanished.lock() = gone
             .filter(|(_, (_, topic))| clean || topic.is_some())
             .collect();
-        // This start acts on it. The next one must not again, whatever was decided meanwhile.
+        // This startup handles the short log. The next one must not handle it again, whatever was decided in between.
         let is_any_short = logs.iter().any(FoundLog::is_short);
         for kind in CheckpointKind::ALL {
             let is_due = kind == CheckpointKind::RecoveryPoint && !clean
@@ -161,7 +162,7 @@ impl ReplicaStore {
         opening: &Opening<'_>,
     ) -> Result<Vec<Waiting>, OpenError> {
         let (storage, dir) = (&*self.storage, self.path());
-        // A recovery point that is lost says nothing of holes.
+        // Without the recovery points, gaps cannot be interpreted as lost data.
         let has_journal =
             journal::exists(storage, dir) && found.is_readable(CheckpointKind::RecoveryPoint);
         let entries = storage.list(dir).map_err(OpenError::at(dir))?;
@@ -196,7 +197,7 @@ impl ReplicaStore {
                 }
             };
             let Some(metadata) = self.whose(&path, &log).map_err(at_path())? else {
-                // A new one that was never flushed leaves an empty folder.
+                // A new log that was never flushed can leave an empty directory.
                 if !storage.list(&path).is_ok_and(|files| files.is_empty()) {
                     others.push(name);
                 }
@@ -205,7 +206,7 @@ impl ReplicaStore {
             self.count.go_on_from(metadata.after_checkpoint);
             let mut remembered = found.of(&log, metadata.after_checkpoint);
             if is_copy {
-                // It is read again: see `CheckpointDraft::add`.
+                // A future replica is fully recovered: see `CheckpointDraft::add`.
                 remembered.recovery_point = Offset::ZERO;
             }
             waiting.push(Waiting {
@@ -227,7 +228,7 @@ impl ReplicaStore {
         Ok(waiting)
     }
 
-    /// Whose a folder with a log's name is. `None`: of nobody, or not any more.
+    /// Determines the topic that a partition directory belongs to. Returns `None` if it does not, or no longer, belong to any.
     fn whose(&self, path: &Path, name: &TopicPartition) -> io::Result<Option<PartitionMetadata>> {
         let found = checkpoint::read_partition_metadata(&*self.storage, path);
         if let Some(owner) = self.restore_owner(path, &found)? {
@@ -235,7 +236,7 @@ impl ReplicaStore {
         }
         match found {
             Ok(Some(metadata)) => Ok(Some(metadata)),
-            // A log without it is a log all the same; nobody's, until somebody says whose.
+            // A log without this file is still a log. Its topic id is unknown until one is assigned.
             Ok(None) => {
                 let files = self.storage.list(path)?;
                 let is_log = !files.is_empty() && holds_only_a_log(&files);
@@ -272,7 +273,7 @@ impl ReplicaStore {
         Ok(Some(owner))
     }
 
-    /// A log of which nobody knows whose it is: out of the way with it, for good where no record is in it.
+    /// Renames a log whose topic cannot be identified, or deletes it if it has no records.
     fn put_damaged_aside(
         &self,
         path: &Path,
@@ -307,8 +308,8 @@ impl ReplicaStore {
         }
     }
 
-    /// In the order in which they are to be opened from the end: first those with the most to read, so that no
-    /// thread is left alone with a long one.
+    /// Sorts the logs so that those with the most bytes to read are at the end, and are opened first. This keeps one thread from finishing long
+    /// after the others.
     fn with_bytes_to_read(
         &self,
         waiting: Vec<Waiting>,
@@ -369,7 +370,7 @@ impl ReplicaStore {
         )?;
         log.life = Life::since(waiting.after_checkpoint, &self.count);
         let is_future = log.is_future();
-        // The journal is of logs, not of their copies.
+        // The journal has no entries for future replicas.
         if !is_future {
             journal.append_to(&mut log)?;
         }
@@ -381,8 +382,8 @@ impl ReplicaStore {
         })
     }
 
-    /// What a crash has left in the page cache may not be on disk; who reads a log once it is led must not have to wait
-    /// for that. Where there is no room for it now, the flusher does it later, unless only the journal has some of it.
+    /// After a process crash, data in the page cache may not be durable. Flush it now, so that readers need not wait once the broker leads the
+    /// log. On a full disk, the flusher does this later, unless some of the data is only in the journal.
     fn flush_recovered(
         &self,
         logs: &mut [FoundLog],
@@ -415,7 +416,7 @@ impl ReplicaStore {
     }
 }
 
-/// One whose flush cannot begin is left as it is.
+/// Skips a log whose flush cannot be started.
 fn flush_together(logs: &mut [&mut FoundLog], file_system: &dyn FileSystem) -> io::Result<()> {
     let begun = logs
         .iter_mut()
@@ -426,7 +427,7 @@ fn flush_together(logs: &mut [&mut FoundLog], file_system: &dyn FileSystem) -> i
     for (work, one) in begun {
         let up_to = work.up_to;
         if !is_done {
-            // The error may be of somebody else's files: each knows of its own.
+            // The error may concern other files. Flushing each log separately reveals its own errors.
             work.run()?;
         }
         one.log.finish_flush(up_to);
@@ -434,7 +435,7 @@ fn flush_together(logs: &mut [&mut FoundLog], file_system: &dyn FileSystem) -> i
     Ok(())
 }
 
-/// What can wait for room does.
+/// Tolerates a full disk or a process limit, for work that can be done later.
 fn unless_full(done: io::Result<()>, at: &Path, what: &str) -> io::Result<()> {
     match done {
         Err(error) if is_disk_full(&error) || is_process_limit(&error) => {

@@ -44,7 +44,7 @@ fn append_each(log: &mut PartitionLog, batches: i64) {
     }
 }
 
-/// Ten records, of which eight are deleted, clean up to there, and all that in the checkpoints.
+/// A log with ten records, of which eight are deleted and cleaned, with up-to-date checkpoints.
 fn filled(logs: &LogManager) -> PartitionLog {
     let mut log = make(logs, 1);
     append_each(&mut log, 10);
@@ -55,7 +55,7 @@ fn filled(logs: &LogManager) -> PartitionLog {
     log
 }
 
-/// How a name comes to stand for something else, and where the log begins then.
+/// A way to reuse a log's name. Returns the new log and its start offset.
 type Reuse = fn(&LogManager, PartitionLog) -> (PartitionLog, i64);
 
 const REUSES: [(&str, Reuse); 5] = [
@@ -99,7 +99,7 @@ fn checkpoints_speak_of_the_log_that_had_the_name_then() {
         let (logs, _) = start(&storage);
         let (mut log, begin) = reuse(&logs, filled(&logs));
         append_each(&mut log, 4);
-        // Killed before anything is checkpointed again.
+        // Simulate a kill before the next checkpoint.
         let (logs, found) = start(&storage);
         let [found] = &found[..] else {
             panic!("{what}: {found:?}")
@@ -109,14 +109,14 @@ fn checkpoints_speak_of_the_log_that_had_the_name_then() {
         assert_eq!(all_batches(&found.log, begin).len(), 4, "{what}");
         assert_eq!(found.high_watermark, Offset::ZERO, "{what}");
         assert_eq!(found.log.cleaner_checkpoint(), None, "{what}");
-        // What is said of it from now on is believed.
+        // Later checkpoints apply to the new log.
         write_checkpoints(&logs, &found.log);
         let (_, found) = start(&storage);
         assert_eq!(found[0].high_watermark, Offset(begin + 4), "{what}");
     }
 }
 
-/// Below a recovery point that was of what is gone, damage would not be noticed.
+/// Damage below the recovery point of a previous incarnation would go unnoticed.
 #[test]
 fn what_a_torn_write_has_damaged_comes_from_the_journal() {
     type Renewal = fn(&LogManager, PartitionLog) -> PartitionLog;
@@ -180,7 +180,7 @@ fn a_log_that_starts_within_a_batch_of_the_journal_is_whole_after_a_crash() {
     }
 }
 
-/// Its holes are above every recovery point then.
+/// Without a recovery point, all of the log's gaps are above it.
 #[test]
 fn a_compacted_log_is_whole_without_a_recovery_point() {
     for (compact, is_there) in [(true, false), (true, true), (false, false), (false, true)] {
@@ -215,7 +215,7 @@ fn a_compacted_log_is_whole_without_a_recovery_point() {
     }
 }
 
-/// What says whose it is may be lost with the power, however clean the stop before.
+/// A power failure can lose the partition's metadata file, even after a clean shutdown.
 #[test]
 fn an_empty_log_that_was_never_flushed_keeps_no_directory_from_starting() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
@@ -228,7 +228,7 @@ fn an_empty_log_that_was_never_flushed_keeps_no_directory_from_starting() {
     assert!(start(&storage).1.is_empty());
 }
 
-/// As earlier releases and Kafka write them.
+/// Earlier releases and Kafka write such checkpoints.
 #[test]
 fn checkpoints_without_a_number_are_believed_and_get_one() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
@@ -258,7 +258,7 @@ fn checkpoints_without_a_number_are_believed_and_get_one() {
     assert_eq!(found[0].high_watermark, Offset::ZERO);
 }
 
-/// How a log loses what the journal has of it, and where it ends then.
+/// Each case removes journaled records from a log, and returns the new log end.
 #[test]
 fn what_was_cut_does_not_come_back_from_the_journal() {
     type Cut = fn(&LogManager, PartitionLog) -> (PartitionLog, i64);
@@ -294,14 +294,14 @@ fn what_was_cut_does_not_come_back_from_the_journal() {
             let gather = |draft: &mut CheckpointDraft| draft.add(&log, log.log_end_offset());
             store.settle_cuts(&[&cut], &gather).unwrap();
         }
-        // Behind where the journal's entries begin, before where they end.
+        // The log now ends within the range of the journal's entries.
         append_each(&mut log, 4);
         let (_, found) = start(&storage);
         assert_eq!(found[0].log.log_end_offset(), Offset(end + 4), "{what}");
     }
 }
 
-/// The flusher has gathered it, and comes to the journal when another log has the name.
+/// The flusher collects the data, but reaches the journal only after another log has taken the name.
 #[test]
 fn what_was_on_its_way_to_the_journal_is_not_written_of_a_log_that_is_gone() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
@@ -320,7 +320,7 @@ fn what_was_on_its_way_to_the_journal_is_not_written_of_a_log_that_is_gone() {
     assert_eq!(found[0].log.log_end_offset(), Offset(3));
 }
 
-/// The journal alone may have what is left of a log: that is on disk elsewhere before its entries are voided.
+/// The remaining records may be only in the journal. They must be durable elsewhere before their entries are invalidated.
 #[test]
 fn a_cut_loses_nothing_that_it_leaves() {
     let disk = CrashStorage::default();
@@ -350,7 +350,7 @@ fn a_cut_loses_nothing_that_it_leaves() {
     );
 }
 
-/// After a change of leaders thousands may have to be.
+/// A leader change can require thousands of logs to be truncated.
 #[test]
 fn many_logs_are_cut_by_a_few_syncs() {
     let disk = CrashStorage::default();
@@ -428,7 +428,7 @@ fn what_is_no_log_is_left_alone() {
     ] {
         assert!(is_there(&format!("{theirs}/result.csv")), "{theirs}");
     }
-    // A topic of such a name goes without that partition.
+    // A topic with this name cannot create that partition.
     let id = TopicId(Uuid::from_u128(1));
     let refused = logs.stores()[0].make(&TopicPartition::new("run", 1), id, config());
     assert!(
@@ -438,7 +438,7 @@ fn what_is_no_log_is_left_alone() {
             .contains("/data/run-1 already exists and is not a partition directory of this broker")
     );
     assert!(is_there("run-1/result.csv"));
-    // What somebody has put into a log's folder outlives the log.
+    // Unrelated files in a partition directory survive the log's deletion.
     let mut log = make(&logs, 1);
     append_each(&mut log, 1);
     put("t-0", "notes.txt");

@@ -159,7 +159,7 @@ fn the_records_of_a_compressed_batch_are_bounded_each() {
     }
 }
 
-/// A batch of these bytes as its records, sealed.
+/// A batch with these bytes as its records, and a correct CRC.
 fn of_payload(
     codec: Compression,
     records: &[u8],
@@ -206,7 +206,7 @@ fn records_are_looked_at_on_the_ordinary_path() {
         }
         assert_eq!(found(&two[..7]), Err(ErrorCode::InvalidRecord));
         assert_eq!(found(&[two, two].concat()), Err(ErrorCode::InvalidRecord));
-        // What is made anew is numbered anew.
+        // A recompressed batch is renumbered.
         let bytes = of_payload(codec, &changed(10, 4), |_| {});
         let other = if codec == Compression::Lz4 {
             Compression::Gzip
@@ -281,7 +281,7 @@ fn compacted_topics_need_keys() {
     );
     assert_eq!(error.record_errors().len(), 1);
     assert_eq!(error.record_errors()[0].batch_index, 1);
-    // A coordinator knows what it writes.
+    // Coordinators are exempt from this check.
     assert!(validate(&bytes, &"t-0", &compacted, AppendOrigin::Coordinator, NOW).is_ok());
 }
 
@@ -312,10 +312,10 @@ fn timestamps_are_held_to_their_window() {
             }
         }
     }
-    // No timestamp is no wrong one.
+    // A missing timestamp is not an invalid one.
     let none = batch(Compression::None, &[(-1, None)]).build();
     assert!(check(&none, &window).is_ok());
-    // Without a lower bound the head is enough; the upper one still holds.
+    // Without a lower bound, checking the header is enough. The upper bound still applies.
     let upper = LogConfig {
         timestamp_after_max_ms: 10,
         ..config()
@@ -346,7 +346,7 @@ fn the_broker_stamps_where_the_topic_asks_for_it() {
             .iter()
             .all(|record| record.unwrap().timestamp == NOW)
     );
-    // What a client has stamped for the broker is refused.
+    // A client batch that is already marked as `LogAppendTime` is rejected.
     let stamped = BatchBuilder::new(Offset::ZERO, Compression::None)
         .log_append_time(NOW)
         .append(NOW, None, None, &[])
@@ -355,7 +355,7 @@ fn the_broker_stamps_where_the_topic_asks_for_it() {
         refusal(&stamped, &stamping).code(),
         ErrorCode::InvalidTimestamp
     );
-    // Where the producer stamps, the batch says so in the end.
+    // On a `CreateTime` topic, the stored batch has that timestamp type.
     let checked = check(&stamped, &config()).unwrap();
     assert_eq!(checked.header.timestamp_type(), TimestampType::CreateTime);
     ensure_crc(&checked.bytes).unwrap();

@@ -98,7 +98,7 @@ fn a_producers_batch_is_in_the_log_once() {
         .unwrap_err();
     assert_eq!(gap.code(), ErrorCode::OutOfOrderSequenceNumber);
 
-    // A restart remembers the last batch of each producer, clean or not.
+    // Each producer's last batch survives a restart, whether clean or not.
     flush(&mut log);
     log.close_clean().unwrap();
     for clean in [true, false] {
@@ -137,7 +137,6 @@ fn a_failed_write_changes_nothing() {
     assert_eq!(all_batches(&log, 0), [(0, 0, 2), (2, 0, 2)]);
 }
 
-/// When does the next batch begin a new segment?
 #[test]
 fn segments_roll_by_size_age_index_and_distance() {
     let size = batch(0, 1, 100).len() as u32;
@@ -168,7 +167,7 @@ fn segments_roll_by_size_age_index_and_distance() {
             &[5000, 6000, 6001, 7001, 7002],
             &[0, 2, 4],
         ),
-        // Older records do not make it older.
+        // Records with older timestamps do not age the segment.
         ("age back", by_age.clone(), &[5000, 1, 5999, 6001], &[0, 3]),
         ("index", by_index, &[1, 2, 3, 4, 5, 6], &[0, 2, 4]),
         ("never", config(), &[0, 1 << 40, 2, 3], &[0]),
@@ -315,7 +314,7 @@ fn a_clean_stop_writes_down_an_epoch_only_with_what_it_wrote() {
     assert_eq!(lead(3, &|_| {}), "");
     assert_eq!(lead(4, &|log| (appended(log), flush(log)).1), "0\n1\n4 0\n");
     assert_eq!(lead(5, &|_| {}), "0\n1\n4 0\n");
-    // Whoever has flushed it.
+    // As if the log had been flushed by other means.
     let elsewhere = |log: &mut PartitionLog| (appended(log), log.flushed = log.log_end).1;
     assert_eq!(lead(6, &elsewhere), "0\n2\n4 0\n6 1\n");
     let shorter = |log: &mut PartitionLog| log.delete_records_before(Offset(1)).unwrap();
@@ -388,7 +387,7 @@ fn a_follower_takes_what_its_leader_has() {
         assert_eq!(error.code(), code, "{what}");
         assert_eq!(log.log_end_offset(), Offset(9), "{what}");
     }
-    // Written by a leader that this replica has not heard of yet.
+    // Written in a leader epoch that this replica does not know yet.
     let later = [leaders(9, 3, 1), leaders(10, 4, 1)].concat();
     log.append_as_follower(&later, LeaderEpoch(3), TimestampMs(0))
         .unwrap();
@@ -433,7 +432,7 @@ fn a_cut_log_goes_on_from_there() {
         assert_eq!(log.epochs.entries().len() as i64, end / 2, "{cut}");
         let all: u64 = log.segments.iter().map(|s| u64::from(s.size())).sum();
         assert_eq!(log.size_bytes(), all, "{cut}");
-        // The producer is where it was then.
+        // The producer's state is rolled back too.
         if end > 0 {
             assert!(
                 append(&mut log, &from_producer(end as i32 - 2, 2)).duplicate,
@@ -491,7 +490,7 @@ fn a_log_can_start_over_elsewhere() {
     );
     append(&mut log, &batch(0, 1, 1));
     assert_eq!(all_batches(&log, 1000), [(1000, 0, 1)]);
-    // Cut to before its start, it starts there.
+    // Truncating below the log start moves the log start there.
     log.truncate_to(Offset(7)).unwrap();
     assert_eq!(
         (log.log_start_offset(), log.log_end_offset()),
@@ -628,7 +627,7 @@ fn a_flush_that_overtakes_another_leaves_nothing_to_it() {
     let recovered = open(left, Path::new(DIR), open_log(config(), false, 0), &|_| {});
     assert_eq!(recovered.unwrap().log_end_offset(), Offset(2));
 
-    // Once both have ended, a flush is one sync again.
+    // Once both have finished, a flush needs only one sync again.
     let up_to = slow.up_to;
     slow.run().unwrap();
     log.finish_flush(up_to);
@@ -688,7 +687,7 @@ fn an_epoch_that_wrote_nothing_goes_when_a_leader_has_no_such() {
     assert_eq!(log.latest_epoch(), Some(LeaderEpoch(1)));
 }
 
-/// The file of epochs may be of before the cut: it is written with the next flush.
+/// The epoch file may predate the truncation, because it is written by the next flush.
 #[test]
 fn the_epochs_of_a_log_that_was_cut_are_those_of_its_batches() {
     let storage = memory();
@@ -709,7 +708,7 @@ fn the_epochs_of_a_log_that_was_cut_are_those_of_its_batches() {
     assert_eq!(log.leader_epochs().entries(), epochs);
 }
 
-/// A log with a hole would lose what is behind it.
+/// A log with a gap would lose the records after it.
 #[test]
 fn a_cut_that_does_not_get_to_its_end_leaves_no_hole() {
     let disk = FaultStorage::new(memory());

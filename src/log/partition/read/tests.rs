@@ -11,7 +11,7 @@ use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::{BatchBuilder, Batches};
 
-/// Readers at the end of a log need nothing from the disk but what they asked for.
+/// A tail read needs no disk access other than for the records themselves.
 #[test]
 fn a_read_at_the_tail_asks_the_disk_nothing() {
     let disk = CrashStorage::default();
@@ -68,7 +68,7 @@ fn a_slice_says_where_the_next_one_begins() {
                 slice.next_offset.is_none_or(|told| told == next),
                 "{max_bytes} {at}"
             );
-            // Beyond the distance of two index entries it is known.
+            // The next offset is known if the range is longer than one index interval.
             assert!(
                 slice.next_offset.is_some() || max_bytes < 5_000,
                 "{max_bytes} {at}"
@@ -79,7 +79,7 @@ fn a_slice_says_where_the_next_one_begins() {
     }
 }
 
-/// The limit is for what producers send: it may be lowered later, and the broker compresses what came in plain.
+/// The limit applies only to produced batches. It may be lowered later, and the broker may compress batches that arrived uncompressed.
 #[test]
 fn records_beyond_the_limit_of_today_are_found_by_their_time() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
@@ -99,7 +99,7 @@ fn records_beyond_the_limit_of_today_are_found_by_their_time() {
     assert_eq!(largest.unwrap().offset, Offset(1));
 }
 
-/// Whatever the timestamps are and wherever the log starts, a search begins an index entry or two before the record.
+/// For any timestamps and any log start, a search starts at most two index entries before the record.
 #[test]
 fn a_search_by_time_does_not_go_through_the_segment() {
     let disk = CrashStorage::default();
@@ -109,7 +109,7 @@ fn a_search_by_time_does_not_go_through_the_segment() {
         ..config()
     };
     let mut log = log(&storage, indexed);
-    // 3,000 batches at 7 (a backfill), some that are newer, and again many that are not.
+    // 3,000 batches with timestamp 7 (a backfill), a few newer ones, and many more with timestamp 7.
     for n in 0..6_000 {
         let at = if (3_000..3_010).contains(&n) { n } else { 7 };
         append(&mut log, &batch(at, 1, 100));
@@ -168,7 +168,7 @@ fn a_time_index_that_has_lost_its_end_hides_no_record() {
         let found = first_since(&mut log, 1_049).map(|found| found.offset.0);
         assert_eq!(found, Some(49), "{left} of {entries} entries");
     }
-    // Its one entry is of no record.
+    // The only remaining entry matches no record.
     times.truncate(12).unwrap();
     let untrue = [5_000_i64.to_be_bytes().as_slice(), &40_i32.to_be_bytes()].concat();
     times.write_at(&mut [IoSlice::new(&untrue)], 0).unwrap();

@@ -4,7 +4,7 @@ use crate::test_log::{append, batch, config, log};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::Storage;
 
-/// Segments of one batch of 100 bytes of value each, with these timestamps; the last is active.
+/// One segment per timestamp, each with one batch that has a 100-byte value. The last is active.
 fn with(timestamps: &[i64], config: LogConfig) -> PartitionLog {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
     let mut log = log(&storage, config);
@@ -168,7 +168,7 @@ fn what_preallocate_has_reserved_is_given_back_once_it_is_off() {
     }
 }
 
-/// Nobody knows then whether there was a reserve.
+/// After a crash, it is unknown whether space was preallocated.
 #[test]
 fn what_was_reserved_before_a_crash_is_given_back_by_the_next_roll() {
     use std::os::unix::fs::MetadataExt as _;
@@ -219,7 +219,7 @@ fn without_timestamps_age_is_the_files() {
     assert!(written.0 > 1_500_000_000_000);
     assert_eq!(kept(&mut log, 1, written.0 + 3_600_000), [0]);
     assert_eq!(kept(&mut log, 1, written.0 + 3_600_001), [1]);
-    // Where nobody knows, nothing goes.
+    // A segment of unknown age is not deleted.
     let mut log = with(
         &[-1],
         LogConfig {

@@ -54,7 +54,7 @@ fn sequences_follow_each_other() {
         (known.first_offset(), known.last_offset),
         (Offset(0), Offset(2))
     );
-    // The same start with another length is no duplicate.
+    // The same first sequence with a different length is not a duplicate.
     assert!(check(&state, &batch(0, 5, 2)).is_err());
 }
 
@@ -68,7 +68,7 @@ fn a_new_epoch_starts_at_zero_and_fences_the_old() {
         check(&state, &batch(3, 2, 1)),
         Err(ProducerStateError::StaleEpoch { .. })
     ));
-    // What the old epoch wrote does not count as a duplicate.
+    // Batches from the old epoch do not count as duplicates.
     assert!(matches!(
         check(&state, &batch(4, 0, 2)),
         Err(ProducerStateError::OutOfOrder { .. })
@@ -100,7 +100,7 @@ fn silent_producers_are_forgotten() {
     assert!(state.is_empty());
 }
 
-/// A log of transactions: what the state says at each of its offsets.
+/// A log of transactions, for checking the producer state at each offset.
 #[derive(Default)]
 struct Transactions {
     state: ProducerStateManager,
@@ -205,7 +205,7 @@ fn a_transaction_is_unstable_until_its_marker_is_replicated() {
     log.data(2, 0, 0);
     log.data(1, 0, 1);
     assert_eq!((log.unstable(), log.undecided()), (Some(0), Some(0)));
-    // 3: the first one ends; the second is open, and was open when it ended.
+    // Offset 3: the first transaction ends while the second is still open.
     assert_eq!(log.end(1, false), aborted(1, 0, 3, 1));
     assert_eq!((log.unstable(), log.undecided()), (Some(0), Some(1)));
     // The marker must be below the high watermark, not at it.
@@ -213,15 +213,15 @@ fn a_transaction_is_unstable_until_its_marker_is_replicated() {
     assert_eq!(log.unstable(), Some(0));
     log.state.decided_below(Offset(4));
     assert_eq!(log.unstable(), Some(1));
-    // 4: a commit is no abort.
+    // Offset 4: a commit returns no aborted transaction.
     assert_eq!(log.end(2, true), None);
     assert_eq!((log.unstable(), log.undecided()), (Some(1), None));
     log.state.decided_below(Offset(5));
     assert_eq!(log.unstable(), None);
-    // 5: a marker without a transaction ends none.
+    // Offset 5: a marker without an open transaction aborts nothing.
     assert_eq!(log.end(1, false), None);
     assert_eq!(log.unstable(), None);
-    // 6, 7: alone it is stable up to its own end.
+    // Offsets 6 and 7: with no other open transaction, the last stable offset is this one's end.
     log.data(1, 0, 2);
     assert_eq!(log.end(1, false), aborted(1, 6, 7, 8));
 }
@@ -281,14 +281,14 @@ fn old_epochs_are_fenced_and_a_markers_epoch_fences() {
         assert_eq!(log.try_data(&old, origin), Err(stale(3, 4)));
     }
     assert_eq!(log.try_marker(1, 3, marker(true, 7), 0), Err(stale(3, 4)));
-    // The epoch is new: its batches begin at 0, and those of the old one are forgotten.
+    // In the new epoch, sequences start at 0, and the old epoch's batches are forgotten.
     let gap = Transactions::header(1, 4, 1, true);
     assert!(matches!(
         log.try_data(&gap, AppendOrigin::Client),
         Err(ProducerStateError::OutOfOrder { current: -1, .. })
     ));
     log.data(1, 4, 0);
-    // A coordinator's batches have no sequence that anybody keeps.
+    // The sequences of a coordinator's batches are not tracked.
     let gap = Transactions::header(1, 4, 9, true);
     let taken = log.try_data(&gap, AppendOrigin::Coordinator);
     assert_eq!(taken, Ok(Checked::Fresh));
@@ -318,10 +318,10 @@ fn with_bumped_epochs_a_marker_must_have_the_next_one() {
     // Version 1 allows the epoch of the batches, version 2 does not.
     assert!(log.try_marker(1, 3, marker(true, 0), 2).is_err());
     assert_eq!(log.try_marker(1, 4, marker(true, 0), 2), Ok(None));
-    // A coordinator may say it twice.
+    // A coordinator may retry a marker.
     assert_eq!(log.try_marker(1, 4, marker(true, 0), 2), Ok(None));
     assert!(log.try_marker(1, 3, marker(true, 0), 2).is_err());
-    // The last epoch there is has no next one.
+    // The maximum epoch cannot be bumped.
     let mut log = Transactions::default();
     log.data(1, i16::MAX, 0);
     assert!(log.try_marker(1, i16::MAX, marker(true, 0), 2).is_ok());

@@ -6,7 +6,7 @@ use dohle_base::disk::cold::ColdStorage;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::types::{LeaderEpoch, TimestampMs};
 
-/// Several segments with sparse indexes, and an active one longer than what is remembered of it.
+/// Several segments with sparse indexes, and an active segment with more batches than the list of recent batches holds.
 fn filled(storage: &Arc<dyn Storage>) -> PartitionLog {
     let config = LogConfig {
         segment_bytes: 100_000,
@@ -33,7 +33,7 @@ fn read(
     log.read_as(reads, Offset(start), max_bytes, log.log_end_offset(), true)
 }
 
-/// What a reader does that must not wait; how often something was missing.
+/// Reads as a non-blocking reader does. Also returns the number of cache misses.
 fn read_cached(log: &PartitionLog, start: i64, max_bytes: usize) -> (FetchedSlice, usize) {
     let mut reads = Reads::Cached;
     for missed in 0.. {
@@ -63,7 +63,7 @@ fn a_look_up_that_must_not_wait_finds_the_same_and_never_asks_the_disk() {
                 .unwrap();
             disk.forget();
             disk.take_asked();
-            // Held, the disk would stop whoever waits for it; only what brings things in is let through.
+            // The stalled disk would block any read that waits for it. Only prefetches are let through.
             let (found, missed) = {
                 let mut reads = Reads::Cached;
                 let mut missed = 0;
@@ -96,7 +96,7 @@ fn a_look_up_that_must_not_wait_finds_the_same_and_never_asks_the_disk() {
                 )
             };
             assert_eq!(place(&found), place(&wanted), "{start}, {max_bytes}");
-            // What is handed out is the file itself, which waits where it must.
+            // The result refers to the plain file, whose reads may block.
             let mut bytes = vec![0; found.len as usize];
             disk.forget();
             read_exact_at(&*found.file, &mut bytes, found.position).unwrap();

@@ -8,7 +8,7 @@ use crate::test_log::*;
 use dohle_base::types::Offset;
 use dohle_protocol::record_batch::{BatchHeader, Batches};
 
-/// Batch by batch, from the start on.
+/// Compares every batch from the log start on.
 pub(super) fn check_contents(log: &PartitionLog, model: &Model) {
     let found = all_batches(log, model.start);
     let wanted: Vec<_> = model
@@ -20,7 +20,7 @@ pub(super) fn check_contents(log: &PartitionLog, model: &Model) {
     assert_eq!(found, wanted);
 }
 
-/// Reads begin with the wanted batch, end before the bound, and are as long as was asked.
+/// Checks that reads start with the requested batch, end before the bound, and have the requested length.
 pub(super) fn check_reads(log: &PartitionLog, model: &Model) {
     for batch in model
         .batches
@@ -57,7 +57,7 @@ pub(super) fn check_reads(log: &PartitionLog, model: &Model) {
             assert!(read_bytes(log, offset, 1000, batch.base, true).is_empty());
         }
         if batch.records > 1 {
-            // A bound within a batch hides it all.
+            // A bound within a batch excludes the whole batch.
             assert!(read_bytes(log, batch.base, 1000, batch.end() - 1, true).is_empty());
         }
     }
@@ -95,10 +95,10 @@ pub(super) fn check_times(log: &mut PartitionLog, model: &Model) {
 /// The epoch of every coordinator.
 pub(super) const COORDINATOR_EPOCH: i32 = 3;
 
-/// A transaction as the batches tell of it: producer, first offset, marker.
+/// A transaction derived from the batches: producer, first offset, marker offset.
 pub(super) type Txn = (i64, i64, i64);
 
-/// What some batches leave behind.
+/// The state that results from replaying some batches.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Told {
     /// First offsets by producer.
@@ -153,7 +153,7 @@ impl Told {
     }
 }
 
-/// The producers of a log, as `tell` has them.
+/// The producers of a log, in the format of `tell`.
 pub(super) fn producers_of(log: &PartitionLog) -> BTreeMap<i64, (i32, i64, Option<i64>, i32)> {
     let entries = log.producers().entries().into_iter();
     entries
@@ -185,7 +185,7 @@ pub(super) fn check_transactions(log: &PartitionLog, model: &Model) {
         .map_or(high_watermark, |first| first.min(high_watermark))
         .0;
     let all = tell(&model.batches);
-    // Of what was deleted a restart may know nothing.
+    // After a restart, the state from deleted batches may be unknown.
     let known = tell(
         model
             .batches
@@ -218,7 +218,7 @@ pub(super) fn check_transactions(log: &PartitionLog, model: &Model) {
     }
 }
 
-/// A consumer that goes by what it is told of aborted transactions keeps what was committed.
+/// A consumer that filters by the reported aborted transactions keeps the committed records.
 pub(super) fn check_committed(
     model: &Model,
     told: &[Txn],

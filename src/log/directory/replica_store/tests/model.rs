@@ -22,12 +22,12 @@ use dohle_protocol::record_batch::{BatchBuilder, Batches, verify_crc};
 
 const DIRS: [&str; 2] = ["/a", "/b"];
 const NAMES: usize = 2;
-/// So small that its files take turns often.
+/// Small, so that the journal switches files often.
 const JOURNAL_BYTES: u64 = 3000;
 
 #[derive(Debug, Clone)]
 enum Action {
-    /// By its present topic, or by a new one.
+    /// Creates a replica of the name's current topic, or of a new topic.
     Make {
         name: usize,
         is_back: bool,
@@ -48,7 +48,7 @@ enum Action {
     Clean {
         name: usize,
     },
-    /// All that are there, to some part of what they have.
+    /// Truncates every log to a fraction of its length.
     Cut {
         to: u16,
     },
@@ -63,7 +63,7 @@ enum Action {
         name: usize,
     },
     Checkpoint(usize),
-    /// The process ends, and its disks do not.
+    /// The process exits, but the disks keep their contents.
     Restart {
         clean: bool,
     },
@@ -92,7 +92,7 @@ fn action() -> impl Strategy<Value = Action> {
 struct Batch {
     base: i64,
     end: i64,
-    /// As sent, but for the first sixteen bytes, which are the log's.
+    /// The batch as sent, except for the first sixteen bytes, which the log assigns.
     bytes: Vec<u8>,
 }
 
@@ -102,7 +102,7 @@ impl std::fmt::Debug for Batch {
     }
 }
 
-/// A replica as it should be.
+/// The expected state of a replica.
 #[derive(Debug, Clone)]
 struct Replica {
     id: TopicId,
@@ -111,9 +111,9 @@ struct Replica {
     start: i64,
     end: i64,
     durable: i64,
-    /// Its folder cannot be lost any more.
+    /// The partition directory is durable.
     is_rooted: bool,
-    /// At the last moment of this life at which it was told to a checkpoint, or later.
+    /// The high watermark as of this incarnation's last checkpoint, or later.
     high_watermark: i64,
     cleaned: i64,
 }
@@ -137,7 +137,7 @@ struct Node {
     logs: LogManager,
     replicas: [Option<PartitionLog>; NAMES],
     model: Model,
-    /// Topics that these names had last.
+    /// The latest topic id of each name.
     ids: [u128; NAMES],
     made: u128,
     sent: u64,
@@ -469,7 +469,7 @@ fn is_replica(found: &FoundLog, name: usize, replica: &Replica) -> bool {
         && dir_of(found) == replica.dir
 }
 
-/// What is in a log, from its start on.
+/// The batches of a log, from the log start on.
 fn batches_in(log: &PartitionLog) -> Vec<Batch> {
     let (mut at, end) = (log.log_start_offset().0, log.log_end_offset().0);
     let mut found = Vec::new();
@@ -503,7 +503,7 @@ fn is_beginning(found: &FoundLog, of: &Replica) -> bool {
     start <= of.start && end <= of.end && batches.iter().eq(wanted)
 }
 
-/// It is the replica up to `at_least`, if not to its end.
+/// Checks that the log matches the replica at least up to `at_least`.
 fn check(found: &FoundLog, replica: &Replica, at_least: i64) {
     let log = &found.log;
     let said = format!(
@@ -523,7 +523,7 @@ fn check_marks(found: &FoundLog, replicas: [&Replica; 2]) {
     assert!(cleaned <= most(|replica| replica.cleaned));
 }
 
-/// What a start finds after a crash between two moments.
+/// Checks what startup finds after a crash between two states.
 fn check_crash(left: MemStorage, action: &Action, [before, after]: [&Model; 2]) {
     let left: Arc<dyn Storage> = Arc::new(left);
     let (_, found) = start(&left);
@@ -535,7 +535,7 @@ fn check_crash(left: MemStorage, action: &Action, [before, after]: [&Model; 2]) 
             continue;
         }
         let find = |replica| found.iter().find(|found| is_replica(found, name, replica));
-        // Of two logs that a move has left the new one is assigned.
+        // If a move left two logs, the new one is the assigned one.
         let Some(log) = find(after).or_else(|| find(before)) else {
             assert!(!before.is_rooted, "{action:?}: it is gone: {before:?}");
             continue;
@@ -546,7 +546,7 @@ fn check_crash(left: MemStorage, action: &Action, [before, after]: [&Model; 2]) 
             && *begun == name
             && end.0 < durable
         {
-            // On the way to nothing.
+            // The log was being emptied.
             assert!(is_beginning(log, before) || log.log.size_bytes() == 0);
             continue;
         }
@@ -563,7 +563,7 @@ fn check_crash(left: MemStorage, action: &Action, [before, after]: [&Model; 2]) 
     }
 }
 
-/// The same files on a disk that remembers from here on.
+/// Copies the files to a disk that records all further operations.
 fn copied(from: &MemStorage) -> CrashStorage {
     fn copy(from: &MemStorage, to: &CrashStorage, dir: &Path) {
         to.create_dir_all(dir).unwrap();
