@@ -26,7 +26,7 @@ pub fn alter(
 ) -> Result<(Vec<Record>, Results), ApiError> {
     check_epoch(image, command.broker, command.broker_epoch)?;
     let mut records = Vec::new();
-    // What is named twice is decided on top of what was decided first.
+    // If a partition is listed twice, the second entry is evaluated against the result of the first.
     let mut altered: BTreeMap<(TopicId, PartitionId), PartitionState> = BTreeMap::new();
     let results = command.partitions.iter().map(|wanted| {
         let topic = image
@@ -70,7 +70,7 @@ pub fn alter(
             altered.insert(key, state.clone());
             records.push(Record::PartitionChange(record));
             if another_leads {
-                // It has yielded, or a reassignment has ended its reign: the change counts all the same.
+                // The leader resigned, or a reassignment replaced it. The change is applied anyway.
                 return Err(ErrorCode::NewLeaderElected.into());
             }
         }
@@ -93,7 +93,7 @@ fn check(
     wanted: &PartitionIsr,
 ) -> Result<(), ErrorCode> {
     if wanted.leader_epoch > state.leader_epoch || wanted.partition_epoch > state.partition_epoch {
-        // The leader knows more than this controller does.
+        // The leader has newer metadata than this controller.
         return Err(ErrorCode::NotController);
     }
     if wanted.leader_epoch < state.leader_epoch {
@@ -115,7 +115,7 @@ fn check(
     let is_valid = !twice
         && ids.iter().all(|id| state.replicas.contains(id))
         && ids.contains(&state.leader)
-        // One that may lack records is alone until it has seen to that, and does not begin to by itself.
+        // A recovering leader must be the only ISR member, and a leader cannot enter recovery on its own.
         && !(wanted.recovering && (ids.len() > 1 || !state.recovering));
     if !is_valid {
         return Err(ErrorCode::InvalidRequest);

@@ -18,15 +18,15 @@ use std::sync::Arc;
 use crate::image::MetadataImage;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
-/// What is to be made even.
+/// What a plan rebalances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// Only what has to leave its broker.
+    /// Only replicas that must leave their broker.
     Leaving,
     Everything,
 }
 
-/// A partition and the replicas it is to have, the preferred leader first.
+/// A partition and its target replicas, with the preferred leader first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
     pub topic: Arc<str>,
@@ -39,13 +39,13 @@ pub struct Move {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
-    /// What must go comes first.
+    /// Mandatory moves come first.
     pub moves: Vec<Move>,
-    /// Replicas that must go and have nowhere to go to: all other brokers have one, or take none.
+    /// Replicas that must move but have no destination: every other broker already has a replica or accepts none.
     pub stuck: Vec<(NodeId, TopicId, PartitionId)>,
 }
 
-/// `leaving`: brokers that are to be empty. `bytes`: of a partition, as far as they are known.
+/// `leaving` lists the brokers to drain. `bytes` gives a partition's size, where known.
 pub fn plan(
     image: &MetadataImage,
     leaving: &BTreeSet<NodeId>,
@@ -67,15 +67,15 @@ pub fn plan(
     }
 }
 
-/// A broker, by its place in the list of all.
+/// An index into the list of brokers.
 type At = usize;
 
 struct Member<'a> {
     id: NodeId,
     rack: Option<&'a str>,
-    /// Keeps what it has.
+    /// The broker is not being drained.
     stays: bool,
-    /// May be given more.
+    /// The broker accepts new replicas.
     takes: bool,
     replicas: u32,
     leaders: u32,
@@ -84,13 +84,13 @@ struct Member<'a> {
 struct Placed {
     topic_id: TopicId,
     partition: PartitionId,
-    /// Of all topics that are there.
+    /// The topic's index among all topics.
     topic: usize,
     replicas: Vec<At>,
     bytes: u64,
-    /// It is on its way already.
+    /// A reassignment is already in progress.
     moving: bool,
-    /// Nobody leads it: there is nothing to copy from.
+    /// The partition has no leader to copy from.
     leaderless: bool,
     must_go: bool,
     /// The plan removes its preferred leader.
@@ -99,7 +99,7 @@ struct Placed {
 }
 
 impl Placed {
-    /// It stays where it is, as long as its broker does.
+    /// Whether the partition stays in place unless its broker is drained.
     fn rests(&self) -> bool {
         self.moving || self.leaderless
     }
@@ -108,7 +108,7 @@ impl Placed {
 struct Spread<'a> {
     members: Vec<Member<'a>>,
     partitions: Vec<Placed>,
-    /// Replicas of each topic on each broker.
+    /// The replica count for each topic and broker.
     of_topics: Vec<u32>,
 }
 
@@ -119,7 +119,7 @@ impl<'a> Spread<'a> {
         bytes: &dyn Fn(TopicId, PartitionId) -> u64,
     ) -> Self {
         let states = || image.topics().flat_map(|topic| topic.partitions());
-        // With those that are registered no more and still have replicas.
+        // Include unregistered brokers that still have replicas.
         let mut ids: BTreeSet<NodeId> = image.brokers().map(|broker| broker.id).collect();
         ids.extend(states().flat_map(|(_, state)| state.replicas.iter()));
         let has_racks = image.has_racks();
@@ -163,7 +163,7 @@ impl<'a> Spread<'a> {
                 spread.partitions.push(placed);
             }
         }
-        // The smallest first: of two moves that are as good, the shorter one.
+        // Smallest first, so that the cheaper of two equally good moves is chosen.
         spread.partitions.sort_by_key(|placed| placed.bytes);
         spread
     }
@@ -186,7 +186,7 @@ impl<'a> Spread<'a> {
         self.of_topics.get(index).copied().unwrap_or(0)
     }
 
-    /// How many other replicas of the partition a rack has when the one at `position` is left out.
+    /// Counts the partition's replicas in `rack`, excluding the one at `position`.
     fn neighbours(&self, placed: &Placed, position: usize, rack: Option<&str>) -> usize {
         let others = placed.replicas.iter().enumerate();
         let others = others.filter(|(other, _)| *other != position);
@@ -194,8 +194,8 @@ impl<'a> Spread<'a> {
         racks.filter(|member| member.rack == rack).count()
     }
 
-    /// The broker that one replica had best move to, of those that `allowed` lets: with how many of its kind it shares
-    /// its rack there.
+    /// Picks the best destination for a replica among the brokers that `allowed` accepts. Returns the number of the partition's other replicas
+    /// in that broker's rack, and the broker.
     fn best(
         &self,
         placed: &Placed,
@@ -240,7 +240,7 @@ impl<'a> Spread<'a> {
         }
     }
 
-    /// Every replica by the places of its partition and in it, the last first: followers before leaders.
+    /// Every replica as (partition index, position). Positions are in reverse order, so followers come before leaders.
     fn slots(&self) -> Vec<(usize, usize)> {
         let partitions = self.partitions.iter().enumerate();
         let slots = partitions.flat_map(|(index, placed)| {
@@ -256,7 +256,7 @@ impl<'a> Spread<'a> {
         Some((placed, at, self.members.get(at)?))
     }
 
-    /// Those that found no other place.
+    /// Returns the replicas that have no destination.
     fn empty_leaving(&mut self) -> Vec<(NodeId, TopicId, PartitionId)> {
         let mut stuck = Vec::new();
         for (index, position) in self.slots() {
@@ -297,10 +297,10 @@ impl<'a> Spread<'a> {
         }
     }
 
-    /// From brokers that have more than their share to those that have less. Whether anything moved.
+    /// Moves replicas from brokers above their share to brokers below it. Returns whether anything moved.
     fn even_replicas(&mut self) -> bool {
         let mut moved = false;
-        // First what makes a topic more even, then what leaves it as even as it was.
+        // First the moves that improve a topic's balance, then those that leave it unchanged.
         for gain in [2, 1] {
             let shares = self.shares(|member| member.replicas);
             let share = |at: At| shares.get(at).copied().unwrap_or(0);
@@ -328,7 +328,7 @@ impl<'a> Spread<'a> {
         moved
     }
 
-    /// What each broker is to have, so that they differ by one at most and as little as possible moves.
+    /// The target count of each broker. Targets differ by at most one and minimize movement.
     fn shares(&self, count: impl Fn(&Member<'_>) -> u32) -> Vec<u32> {
         let staying = self.members.iter().enumerate();
         let mut staying: Vec<(u32, At)> = staying

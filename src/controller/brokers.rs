@@ -18,7 +18,7 @@ use crate::records::{
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Zxid};
 
-/// A start of a broker's process, or the same process with something new to tell.
+/// Registers a new broker process, or updates the registration of the same process.
 pub fn register(
     image: &MetadataImage,
     command: &RegisterBroker,
@@ -49,7 +49,7 @@ pub fn register(
     };
     if let Some(same) = same {
         record.epoch = Some(same.epoch);
-        // A directory that has failed stays so for as long as the process runs.
+        // A failed directory stays offline until the process restarts.
         let online = |directory: &DirectoryId| same.directories.contains(directory);
         record.directories.retain(online);
         let cordoned = record.cordoned_directories.take();
@@ -73,7 +73,7 @@ pub fn register(
     Ok(records)
 }
 
-/// One that is new, or stands in another rack now, is to get its share of what is there.
+/// A broker that is new or has changed racks should get its share of the existing replicas.
 fn is_unsettled(image: &MetadataImage, command: &RegisterBroker) -> bool {
     if command.observes == Some(true) {
         return false;
@@ -143,7 +143,7 @@ fn check_features(image: &MetadataImage, command: &RegisterBroker) -> Result<(),
     Ok(())
 }
 
-/// Fencing, unfencing, controlled shutdown, directories that have failed or are cordoned.
+/// Handles fencing, unfencing, controlled shutdown, and failed or cordoned directories.
 pub fn change(
     image: &MetadataImage,
     command: &ChangeBroker,
@@ -164,7 +164,7 @@ pub fn change(
         .filter(|dir| !failed.contains(dir))
         .copied()
         .collect();
-    // With the last one the process ends. By what was there last it is known whether the next one has the same disk.
+    // The process exits when its last directory fails. Keep the last known directories, which show whether the next process has the same disk.
     let remains = !failed.is_empty() && !online.is_empty();
     let record = BrokerChangeRecord {
         id: command.id,
@@ -199,7 +199,7 @@ pub fn change(
     replay_on_scratch(&mut after, &records);
     let gone_with = command.gone_with.as_deref().unwrap_or_default();
     let event = match (was_active, is_active) {
-        // What was led there is led nowhere after it, whatever its directory.
+        // The broker loses all leaderships, regardless of directory.
         (true, false) => Event::Left(command.id, gone_with),
         (false, true) => Event::Returned(command.id),
         _ => Event::DirectoriesFailed(command.id, &failed),
@@ -224,7 +224,7 @@ pub fn mark(image: &MetadataImage, command: &MarkBrokers) -> Result<Vec<Record>,
     for id in &command.ids {
         let broker = registered(image, *id)?;
         let draining = command.draining.filter(|new| *new != broker.draining);
-        // Who is to be used again is to be filled again.
+        // A broker that returns to service needs its share of replicas again.
         let refill = (draining == Some(false)).then_some(true);
         let unsettled = command.unsettled.or(refill);
         let unsettled = unsettled.filter(|new| *new != broker.unsettled);
@@ -268,7 +268,7 @@ pub fn unregister(
     Ok(records)
 }
 
-/// The registration, when it is of this incarnation.
+/// Returns the broker's registration if the broker epoch matches.
 pub(crate) fn check_epoch(
     image: &MetadataImage,
     id: NodeId,

@@ -11,7 +11,7 @@ pub const INTERVAL_MS: &str = "interval.ms";
 pub const MATCH: &str = "match";
 pub const METRICS: &str = "metrics";
 
-/// What a subscription can say: key, default, whether it is a list, and what it means.
+/// The configs of a subscription: key, default, whether it is a list, and description.
 pub const CONFIGS: [(&str, &str, bool, &str); 3] = [
     (
         INTERVAL_MS,
@@ -37,7 +37,7 @@ const MATCH_PARAMETERS: [&str; 6] = [
     "client_source_port",
 ];
 
-/// In Kafka's words when it may not be.
+/// Errors have Kafka's messages.
 pub fn validate(overrides: &ConfigOverrides) -> Result<(), ApiError> {
     let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
     for key in overrides.keys() {

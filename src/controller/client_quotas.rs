@@ -19,10 +19,10 @@ pub struct AlterClientQuotas {
     pub validate_only: bool,
 }
 
-/// As the client has it.
+/// One entry of the client's request, not yet validated.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AlterQuotaEntity {
-    /// Types and names; no name is the default.
+    /// Entity types and names. A name of `None` is the default entity.
     #[n(0)]
     pub entity: Vec<(String, Option<String>)>,
     /// `None` removes a quota.
@@ -36,7 +36,7 @@ pub struct QuotaRecord {
     pub entity: QuotaEntity,
     #[n(1)]
     pub key: QuotaKey,
-    /// `None` removes it.
+    /// `None` removes the quota.
     #[n(2)]
     pub limit: Option<Limit>,
 }
@@ -119,7 +119,7 @@ fn changes(
         let known = QuotaKey::named(name).filter(|key| key.is_of_ips() == entity.ip.is_some());
         let key = match (known, limit) {
             (Some(key), _) => key,
-            // What is not there can be removed.
+            // Removing an unknown key is not an error.
             (None, None) => continue,
             (None, Some(_)) => return invalid(format!("Invalid configuration key {name}")),
         };

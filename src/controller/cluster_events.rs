@@ -11,19 +11,19 @@ use crate::image::{BrokerRegistration, MetadataImage};
 use crate::topic_image::PartitionState;
 use dohle_base::types::{NodeId, PartitionId};
 
-/// Topics that are named in one line, and partitions of each.
+/// The maximum number of topics named in one line, and of partitions per topic.
 const TOPICS: usize = 8;
 const PARTITIONS: usize = 8;
 
-/// A line of the log.
+/// One log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// Somebody may have to do something about it.
+    /// An operator may need to act.
     pub is_trouble: bool,
     pub text: String,
 }
 
-/// Partitions by topic, as a line names them: `orders (0, 3), payments (1)`.
+/// Partitions by topic, displayed as `orders (0, 3), payments (1)`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Partitions(BTreeMap<Arc<str>, Vec<i32>>);
 
@@ -63,12 +63,12 @@ impl fmt::Display for Partitions {
     }
 }
 
-/// What has changed of partitions, by the broker that it is to be told of.
+/// Partition changes, grouped by the broker under which they are reported.
 #[derive(Debug, Default)]
 struct Changes {
-    /// Led by it before, and by another one now.
+    /// Partitions that this broker led, and that another broker leads now.
     taken_over: BTreeMap<NodeId, usize>,
-    /// Led by it before, and by nobody now.
+    /// Partitions that this broker led, and that have no leader now.
     orphaned: BTreeMap<NodeId, Partitions>,
     led_again: Partitions,
     fell_behind: BTreeMap<NodeId, Partitions>,
@@ -115,7 +115,7 @@ impl Changes {
         self.caught_up.extend(joined);
     }
 
-    /// What others have made of a broker's partitions: to be put behind the line about it.
+    /// Describes what happened to the partitions that a broker led. The text is appended to the broker's line.
     fn of_led_by(&mut self, node: NodeId) -> (bool, String) {
         let moved = self.taken_over.remove(&node).unwrap_or_default();
         let orphaned = self.orphaned.remove(&node).unwrap_or_default();
@@ -140,7 +140,7 @@ fn partition_count(partitions: usize) -> String {
     }
 }
 
-/// What became of a broker, and whether that is trouble by itself.
+/// Describes the change in a broker's state, and whether that change is a problem in itself.
 fn fate(
     before: &BrokerRegistration,
     after: Option<&BrokerRegistration>,
@@ -160,7 +160,7 @@ fn fate(
     }
 }
 
-/// In the order in which it is best understood: brokers, then what has become of partitions.
+/// Returns broker events first and partition events second, which is the easiest order to follow.
 pub fn between(before: &MetadataImage, after: &MetadataImage) -> Vec<Event> {
     let mut changes = Changes::between(before, after);
     let mut events = Vec::new();
@@ -256,7 +256,7 @@ mod tests {
     const GONE: &str = "broker 1 is down: its process exited or it did not respond within broker.session.timeout.ms; \
                         leadership of 1 partition moved to other brokers";
 
-    /// Each step changes the cluster a little more; what the log says of it.
+    /// Each step changes the cluster further, and lists the expected log lines.
     #[test]
     fn the_story_is_told_once() {
         type Step = (

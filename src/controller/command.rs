@@ -20,7 +20,7 @@ use dohle_security::token_bucket::Payer;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Command {
-    /// The first of a new cluster.
+    /// The first command of a new cluster.
     #[n(0)]
     FormatCluster(#[n(0)] FormatCluster),
     #[n(1)]
@@ -35,7 +35,7 @@ pub enum Command {
     DeleteTopics(#[n(0)] Vec<TopicId>),
     #[n(6)]
     CreatePartitions(#[n(0)] CreatePartitions),
-    /// What a resource had and is not named goes (AlterConfigs).
+    /// AlterConfigs: removes every override that the command does not list.
     #[n(7)]
     ReplaceConfigs(#[n(0)] ReplaceConfigs),
     #[n(8)]
@@ -50,8 +50,8 @@ pub enum Command {
     AlterPartition(#[n(0)] AlterPartition),
     #[n(13)]
     ElectLeaders(#[n(0)] ElectLeaders),
-    /// Of the leader itself: partitions without a leader get one if they may, and at most so many others go back to their
-    /// preferred leaders.
+    /// Submitted by the active controller itself. Elects leaders for leaderless partitions where possible, and moves at most this many other
+    /// partitions back to their preferred leaders.
     #[n(14)]
     RebalanceLeaders(#[n(0)] u32),
     #[n(15)]
@@ -66,7 +66,7 @@ pub enum Command {
     Link(#[n(0)] LinkCommand),
 }
 
-/// A change of partitions by somebody who has a quota of them.
+/// A command that changes partitions, from a client with a controller mutation quota.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Paid {
     #[n(0)]
@@ -112,12 +112,12 @@ pub enum Reply {
     AssignReplicasToDirs(#[n(0)] Result<(), ApiError>),
     #[n(10)]
     UpdateFeatures(#[n(0)] Result<(), ApiError>),
-    /// Refused as a whole (a broker epoch that is over), or each partition by itself in the order of the command.
+    /// An error for the whole command (a stale broker epoch), or a result for each partition in the order of the command.
     #[n(11)]
     AlterPartition(#[n(0)] Result<Vec<Result<AlteredPartition, ApiError>>, ApiError>),
     #[n(12)]
     ElectLeaders(#[n(0)] Vec<ElectedPartition>),
-    /// To a command whose sender wants to know no more.
+    /// The reply to a command that has no other result.
     #[n(13)]
     Done(#[n(0)] Result<(), ApiError>),
     /// In the order of the command.
@@ -129,13 +129,13 @@ pub enum Reply {
     Paid(#[n(0)] PaidReply),
 }
 
-/// A refusal, in the words a client gets to see.
+/// An error as it is returned to the client.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ApiError {
     #[n(0)]
     #[cbor(with = "error_code")]
     pub error: ErrorCode,
-    /// `None` lets the client use its own words for the code.
+    /// With `None`, the client uses its default message for the error code.
     #[n(1)]
     pub message: Option<String>,
 }
@@ -177,7 +177,7 @@ pub struct FormatCluster {
     pub founding: Option<u64>,
 }
 
-/// All of them or none.
+/// The updates are applied atomically.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct UpdateFeatures {
     #[n(0)]
@@ -192,7 +192,7 @@ pub struct FeatureUpdate {
     pub name: String,
     #[n(1)]
     pub level: i16,
-    /// As the client has it: 1 up, 2 down, 3 down whatever is lost.
+    /// As in the request: 1 is an upgrade, 2 a safe downgrade, 3 an unsafe downgrade.
     #[n(2)]
     pub upgrade_type: i8,
 }
@@ -218,30 +218,30 @@ pub struct RegisterBroker {
     pub fenced: bool,
     #[n(8)]
     pub cordoned_directories: Option<Vec<DirectoryId>>,
-    /// It copies topics for reading, and gets no replicas.
+    /// The broker copies topics to serve reads, and is assigned no replicas.
     #[n(9)]
     pub observes: Option<bool>,
-    /// Up to which kinds of commands and records it reads (`releases.rs`).
+    /// The newest format of commands and records that the broker can read (`releases.rs`).
     #[n(10)]
     pub reads: Option<u32>,
-    /// `log.durable.acks` of its own file.
+    /// `log.durable.acks` in the broker's config file.
     #[n(11)]
     pub durable_acks: Option<bool>,
-    /// The broker epoch of the process before, where that has flushed and closed its logs.
+    /// The broker epoch of the previous process, if that process flushed and closed its logs.
     #[n(12)]
     pub ended_cleanly: Option<Zxid>,
-    /// What other servers know this process by (`security/peer_login.rs`); earlier releases have none.
+    /// The key by which other nodes authenticate this process (`security/peer_login.rs`). Older releases have none.
     #[n(13)]
     pub process_key: Option<ByteVec>,
-    /// The subject of the certificate that it shows to the ensemble (`security/server_certificate.rs`); earlier releases have none.
+    /// The subject of the certificate that the node presents to the ensemble (`security/server_certificate.rs`). Older releases have none.
     #[n(14)]
     pub ensemble_certificate: Option<String>,
-    /// For how long it goes on leading after the ensemble has heard it last (`lease.rs`); earlier releases do not tell.
+    /// How long the broker keeps leading after its last contact with the ensemble (`lease.rs`). Older releases do not report it.
     #[n(15)]
     pub lease_ms: Option<i64>,
 }
 
-/// What is `None` stays as it is.
+/// Fields that are `None` are unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ChangeBroker {
     #[n(0)]
@@ -252,13 +252,13 @@ pub struct ChangeBroker {
     pub fenced: Option<bool>,
     #[n(3)]
     pub in_controlled_shutdown: Option<bool>,
-    /// Directories that have failed. They are online again only when another incarnation registers with them.
+    /// Failed directories. They come back online only when a new incarnation registers with them.
     #[n(4)]
     pub offline_directories: Option<Vec<DirectoryId>>,
-    /// All that get no new replicas from here on.
+    /// The complete list of directories that get no new replicas.
     #[n(5)]
     pub cordoned_directories: Option<Vec<DirectoryId>>,
-    /// With `fenced`: others that are taken to be gone in the same moment.
+    /// With `fenced`: other brokers that are considered to have failed at the same time.
     #[n(6)]
     pub gone_with: Option<Vec<NodeId>>,
 }
@@ -275,10 +275,10 @@ pub struct CreateTopics {
 pub struct CreatableTopic {
     #[n(0)]
     pub name: String,
-    /// -1: the default, or given by the assignments.
+    /// -1 means the default, or the number implied by the assignments.
     #[n(1)]
     pub num_partitions: i32,
-    /// -1: the default, or given by the assignments.
+    /// -1 means the default, or the number implied by the assignments.
     #[n(2)]
     pub replication_factor: i16,
     /// Empty: the controller places the replicas.
@@ -289,7 +289,7 @@ pub struct CreatableTopic {
 }
 
 impl CreatableTopic {
-    /// With every choice left to the controller, as auto-creation wants it.
+    /// Leaves every setting to the controller, as auto-creation does.
     pub fn with_defaults(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -339,7 +339,7 @@ pub struct CreatePartitions {
 pub struct CreatePartitionsTopic {
     #[n(0)]
     pub name: String,
-    /// Of the topic afterwards.
+    /// The topic's new partition count.
     #[n(1)]
     pub count: i32,
     /// The brokers of each new partition; `None`: the controller places them.
@@ -385,12 +385,12 @@ pub struct AlterConfigOp {
     pub name: ConfigText,
     #[n(1)]
     pub op: OpType,
-    /// Of no meaning for `Delete`.
+    /// Ignored for `Delete`.
     #[n(2)]
     pub value: Option<ConfigText>,
 }
 
-/// With Kafka's numbers (KIP-339).
+/// The values are Kafka's (KIP-339).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum OpType {
@@ -415,7 +415,7 @@ impl OpType {
         }
     }
 
-    /// As Kafka's enum prints.
+    /// The name of the constant in Kafka's enum.
     pub fn name(self) -> &'static str {
         match self {
             Self::Set => "SET",
@@ -434,7 +434,7 @@ pub struct AllocateProducerIds {
     pub broker_epoch: Zxid,
 }
 
-/// Where a broker keeps its replicas (KIP-858).
+/// Reports which log directory holds each of a broker's replicas (KIP-858).
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AssignReplicasToDirs {
     #[n(0)]
@@ -455,7 +455,7 @@ pub struct DirectoryAssignment {
     pub directory: DirectoryId,
 }
 
-/// A leader says who is in sync with it (KIP-497, KIP-841, KIP-903).
+/// A leader's request to change the ISR (KIP-497, KIP-841, KIP-903).
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AlterPartition {
     #[n(0)]
@@ -466,7 +466,7 @@ pub struct AlterPartition {
     pub partitions: Vec<PartitionIsr>,
 }
 
-/// What a leader wants, and the state it knows.
+/// The requested ISR, and the partition state that the leader knows.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct PartitionIsr {
     #[n(0)]
@@ -477,28 +477,28 @@ pub struct PartitionIsr {
     pub leader_epoch: LeaderEpoch,
     #[n(3)]
     pub partition_epoch: i32,
-    /// With the leader itself.
+    /// Includes the leader.
     #[n(4)]
     pub new_isr: Vec<InSyncReplica>,
-    /// Elected uncleanly and not done with what that asks for. Then nobody else may be in sync.
+    /// The leader was elected uncleanly and is still recovering. It must then be the only ISR member.
     #[n(5)]
     pub recovering: bool,
-    /// All of them have on disk what is committed, and answer from there.
+    /// Every ISR member has all committed records on disk, and acknowledges only flushed records.
     #[n(6)]
     pub on_disk: Option<bool>,
-    /// Instead of all that: the leader's own log lacks records, and another one is to lead.
+    /// If set, the request is a resignation instead: the leader's own log lacks records, so another replica should lead.
     #[n(7)]
     pub lacks: Option<Lack>,
 }
 
-/// Why a leader yields (`replication/trust.rs`).
+/// Why a leader resigns (`replication/trust.rs`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Lack {
-    /// Another replica has more, which may have been committed. It yields only to one that may lead.
+    /// Another replica has more records, which may have been committed. The leader resigns only if an eligible successor exists.
     #[n(0)]
     Suspected,
-    /// It leads again only by an unclean election, or when it has caught up.
+    /// The replica can lead again only after it has caught up, or by an unclean election.
     #[n(1)]
     Certain,
 }
@@ -507,7 +507,7 @@ pub enum Lack {
 pub struct InSyncReplica {
     #[n(0)]
     pub id: NodeId,
-    /// The broker epoch under which it fetched; `None` is not checked, as for the leader itself.
+    /// The broker epoch with which the replica fetched. `None` skips the check, as for the leader itself.
     #[n(1)]
     pub epoch: Option<Zxid>,
 }
@@ -531,12 +531,12 @@ pub struct AlteredPartition {
 pub struct ElectLeaders {
     #[n(0)]
     pub kind: ElectionType,
-    /// By the names of their topics; `None`: all there are.
+    /// Topic names and partitions. `None` means all partitions.
     #[n(1)]
     pub partitions: Option<Vec<(String, PartitionId)>>,
 }
 
-/// With Kafka's numbers.
+/// The values are Kafka's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum ElectionType {
@@ -556,14 +556,14 @@ pub struct ElectedPartition {
     pub result: Result<(), ApiError>,
 }
 
-/// Partitions get other replicas (KIP-455).
+/// Reassigns partitions (KIP-455).
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AlterReassignments {
     #[n(0)]
     pub partitions: Vec<Reassignment>,
     #[n(1)]
     pub allow_replication_factor_change: bool,
-    /// Copied no faster than `auto.rebalance.throttled.rate`; `None`: as fast as it goes.
+    /// Limits copying to `auto.rebalance.throttled.rate`. `None` means unthrottled.
     #[n(2)]
     pub throttled: Option<bool>,
 }
@@ -574,12 +574,12 @@ pub struct Reassignment {
     pub topic: String,
     #[n(1)]
     pub partition: PartitionId,
-    /// The preferred leader first; `None` cancels what is under way.
+    /// The target replicas, with the preferred leader first. `None` cancels a running reassignment.
     #[n(2)]
     pub replicas: Option<Vec<NodeId>>,
 }
 
-/// Whether brokers are to be emptied, and whether they have their share of the replicas. What is `None` stays.
+/// Sets whether brokers are draining, and whether they have their share of replicas. Fields that are `None` are unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct MarkBrokers {
     #[n(0)]

@@ -26,7 +26,7 @@ const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 /// A key and its new value; `None` removes it.
 type Change = (ConfigText, Option<ConfigText>);
 
-/// AlterConfigs: what is not named is removed. Results are in the order of the command.
+/// AlterConfigs: removes every override that is not listed. Results are in the order of the command.
 pub fn replace(
     image: &MetadataImage,
     command: &ReplaceConfigs,
@@ -78,7 +78,7 @@ pub fn alter_incrementally(
     )
 }
 
-/// The overrides after some operations, checked for what the operations themselves need.
+/// Returns the overrides that result from the operations. Validates only the operations, not the resulting values.
 pub fn after(
     before: &ConfigOverrides,
     kind: ConfigResourceType,
@@ -166,7 +166,7 @@ fn apply(
     Ok(Some(parts.join(",").into()))
 }
 
-/// `String.split(",")` leaves out empty parts at the end.
+/// Java's `String.split(",")` drops trailing empty strings.
 fn split_as_java(value: &str) -> impl Iterator<Item = &str> {
     let trimmed = value.trim_end_matches(',');
     let none = trimmed.is_empty() && !value.is_empty();
@@ -182,8 +182,7 @@ fn change(
     let mut overrides = image.configs(resource.kind, &resource.name).clone();
     let mut records = Vec::new();
     for (key, value) in changes {
-        // A broker's are written even when they do not change: it may be wanted as a signal to
-        // read a key store again.
+        // Broker configs are written even if unchanged, because rewriting one is the signal to reload a key store.
         if overrides.get(&key) == value.as_ref() && resource.kind != ConfigResourceType::Broker {
             continue;
         }
@@ -214,7 +213,7 @@ fn change(
     Ok(records)
 }
 
-/// What is eligible to lead depends on it (KIP-966), so it is the same for all brokers.
+/// The ELR depends on `min.insync.replicas` (KIP-966), so the value must be the same for all brokers.
 fn check_min_insync_replicas(
     image: &MetadataImage,
     resource: &ConfigResource,
@@ -255,7 +254,7 @@ pub(crate) fn check_tiering(
 }
 
 pub(crate) fn check_value_sizes(overrides: &ConfigOverrides) -> Result<(), ApiError> {
-    // What has no more bytes has no more characters either.
+    // The byte length is an upper bound on the UTF-16 length, so check it first.
     let too_long = |value: &ConfigText| {
         value.len() > MAX_VALUE_LENGTH && value.encode_utf16().count() > MAX_VALUE_LENGTH
     };

@@ -21,7 +21,7 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 use dohle_security::token_bucket::{Buckets, Payer};
 
-/// What a decision may know besides the image.
+/// The inputs of a decision other than the image.
 pub struct Environment<'a> {
     /// Fresh random ids.
     pub new_id: &'a mut dyn FnMut() -> Uuid,
@@ -30,11 +30,11 @@ pub struct Environment<'a> {
     pub mutations: Mutations<'a>,
 }
 
-/// Changes of partitions, as far as quotas count them.
+/// Quota accounting for partition mutations.
 pub struct Mutations<'a> {
     pub buckets: &'a mut Buckets,
     pub now: Tick,
-    /// Who asked, where it has a quota.
+    /// The requesting client, if it has a quota.
     by: Option<Payer>,
     throttle_ms: u64,
 }
@@ -49,7 +49,7 @@ impl<'a> Mutations<'a> {
         }
     }
 
-    /// So many partitions are to be made or removed.
+    /// Charges the quota for creating or deleting the given number of partitions.
     pub(crate) fn charge(
         &mut self,
         image: &MetadataImage,
@@ -68,23 +68,23 @@ impl<'a> Mutations<'a> {
     }
 }
 
-/// The leader's own options.
+/// The active controller's own options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     pub node: NodeId,
     pub num_partitions: i32,
     pub default_replication_factor: i16,
-    /// Becomes the cluster's own when leaders are elected by what is in sync (KIP-966).
+    /// Becomes the cluster-wide value when eligible leader replicas are enabled (KIP-966).
     pub min_insync_replicas: i32,
     /// Whether a replica that lacks records may lead when no other is left.
     pub unclean_leader_election: bool,
-    /// Whether acknowledged records survive the end of a process.
+    /// Whether acknowledged records survive a crash.
     pub durable_acks: bool,
 }
 
 /// What the options table knows about the configs of a resource.
 pub trait ConfigSchema {
-    /// All overrides a resource would have. Kafka's code and words when they are refused.
+    /// Validates the complete set of overrides that a resource would have. Errors have Kafka's codes and messages.
     fn validate(
         &self,
         resource: &ConfigResource,
@@ -94,10 +94,10 @@ pub trait ConfigSchema {
     /// Whether values can be appended and subtracted.
     fn is_list(&self, kind: ConfigResourceType, key: &str) -> bool;
 
-    /// What a list holds before anything was set.
+    /// The value of a list that has not been set.
     fn default_value(&self, kind: ConfigResourceType, key: &str) -> Option<String>;
 
-    /// Whether the options name this node as a voter. A controller on a server of its own has configs too, and no registration.
+    /// Whether the node is a configured voter. A dedicated controller has configs too, but no broker registration.
     fn names_voter(&self, _node: NodeId) -> bool {
         false
     }
@@ -109,7 +109,7 @@ pub trait ConfigSchema {
     }
 }
 
-/// The records are to be committed together, then the reply may go.
+/// The records must be committed atomically before the reply is sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
     pub records: Vec<Record>,

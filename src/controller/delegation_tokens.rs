@@ -8,7 +8,7 @@ use crate::security_image::{SecurityImage, SecurityRecord};
 use dohle_base::error::ErrorCode;
 use dohle_security::delegation_token::DelegationToken;
 
-/// Under the rules of `command`.
+/// The encoding rules of `command` apply.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum TokenCommand {
     #[n(0)]
@@ -101,7 +101,7 @@ mod tests {
         change(&mut image, longer("b")).unwrap();
         let again = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
         assert_eq!(again, image);
-        // The one that has expired goes with the next.
+        // The next command removes the expired token.
         change(&mut image, TokenCommand::Create(token("c", 80))).unwrap();
         assert_eq!(ids(&image), ["b", "c"]);
         change(&mut image, TokenCommand::Remove("b".into())).unwrap();

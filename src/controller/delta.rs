@@ -9,8 +9,7 @@ use crate::records::ConfigResourceType;
 use crate::topic_image::TopicImage;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
-/// A thing with configs: a topic, a broker by its id, all brokers (the empty name), a group, a
-/// client metrics subscription.
+/// A resource that has configs: a topic, a broker by its id, all brokers (the empty name), a group, or a client metrics subscription.
 #[derive(
     Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, minicbor::Encode, minicbor::Decode,
 )]
@@ -30,7 +29,7 @@ impl ConfigResource {
     }
 }
 
-/// The new state is in the image; this says where to look.
+/// Lists what changed. The new state is in the image.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MetadataDelta {
     pub topics: BTreeMap<TopicId, TopicDelta>,
@@ -44,16 +43,16 @@ pub struct MetadataDelta {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TopicDelta {
-    /// With all its partitions.
+    /// The topic and all its partitions are new.
     Created,
     /// These partitions are new or changed.
     Changed(BTreeSet<PartitionId>),
-    /// As it was before.
+    /// Holds the topic's last state.
     Deleted(Arc<TopicImage>),
 }
 
 impl MetadataDelta {
-    /// From nothing to this image: what a node that starts has to learn.
+    /// The delta from an empty image to this one, which a node applies at startup.
     pub fn whole(image: &MetadataImage) -> Self {
         Self {
             topics: image
@@ -67,7 +66,7 @@ impl MetadataDelta {
         }
     }
 
-    /// From one image to a later one whose changes between nobody heard of: a snapshot took their place.
+    /// Computes the delta by comparing two images, for when a snapshot has replaced the changes between them.
     pub fn between(before: &MetadataImage, after: &MetadataImage) -> Self {
         let mut delta = Self {
             features: !before.features().eq(after.features()),
@@ -117,7 +116,7 @@ impl MetadataDelta {
             configs,
             brokers,
             features,
-            // They are among the topics.
+            // These partitions are also in `topics`.
             unclean: _,
         } = self;
         topics.is_empty() && configs.is_empty() && brokers.is_empty() && !features
@@ -134,7 +133,7 @@ impl MetadataDelta {
         }
     }
 
-    /// A topic that came and went within one delta was never there.
+    /// A topic that is created and deleted within one delta does not appear in it.
     pub(crate) fn on_topic_deleted(&mut self, before: Arc<TopicImage>) {
         let id = before.id;
         if self.topics.get(&id) == Some(&TopicDelta::Created) {

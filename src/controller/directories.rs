@@ -48,7 +48,7 @@ fn change(
     } else {
         Event::DirectoriesFailed(broker, std::slice::from_ref(&assignment.directory))
     };
-    // A broker that is fenced may say where its replicas are, and leads none of them.
+    // A fenced broker may report its replicas' directories, but does not become their leader.
     let counts = image.is_active(broker) || !matches!(event, Event::Returned(_));
     let partition = (topic.as_ref(), assignment.partition, &moved);
     let changed = counts.then(|| on_partition(image, partition, event, settings));

@@ -22,9 +22,9 @@ const OF_BROKER: &str = "log.durable.acks";
 pub(crate) struct PreviousIncarnation {
     /// Its logs were flushed and closed.
     pub ended_cleanly: bool,
-    /// `log.durable.acks` of its file. Where it has not told, that of the next one: an older release does not.
+    /// `log.durable.acks` in its config file. Older releases do not report it, and the next incarnation's value is then used.
     pub durable_acks: Option<bool>,
-    /// The next one lacks a log directory that it had.
+    /// The next incarnation lacks one of this incarnation's log directories.
     pub lost_directory: bool,
 }
 
@@ -40,7 +40,7 @@ impl PreviousIncarnation {
         })
     }
 
-    /// Whether it has left on disk what it acknowledged of a topic, but for what is volatile.
+    /// Whether every record of the topic that this incarnation acknowledged is on disk. This does not cover partitions marked as volatile.
     pub fn kept_its_word(
         self,
         image: &MetadataImage,
@@ -52,7 +52,7 @@ impl PreviousIncarnation {
     }
 }
 
-/// Whether a broker answers for a topic's records when they are on its disk.
+/// Whether a broker acknowledges a topic's records only after they are flushed.
 fn is_durable(
     image: &MetadataImage,
     topic: &TopicImage,
@@ -70,7 +70,7 @@ pub(crate) fn is_concerned(config: &ConfigRecord) -> bool {
     matches!(config.key.as_str(), OF_TOPIC | OF_BROKER)
 }
 
-/// Partitions of which a replica that may lead is to answer from disk from here on, and did not before.
+/// Marks a partition as volatile if durable acknowledgements were just enabled for one of its ISR or ELR members.
 pub(crate) fn on_configs(
     before: &MetadataImage,
     after: &MetadataImage,
@@ -106,7 +106,7 @@ pub(crate) fn on_configs(
     records
 }
 
-/// Nobody, where there is no other replica to lead instead.
+/// The ISR and ELR members. Empty if the partition has only one replica.
 fn may_lead_in_turn(state: &PartitionState) -> impl Iterator<Item = NodeId> {
     let have_everything = state.isr.iter().chain(state.elr().iter()).copied();
     have_everything.filter(|_| state.replicas.len() > 1)

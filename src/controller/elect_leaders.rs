@@ -13,7 +13,7 @@ use crate::topic_image::{PartitionState, TopicImage};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
-/// Results are in the order of the command; of all partitions, when none are named, those that needed an election.
+/// Results are in the order of the command. If the command names no partitions, they cover only the partitions that needed an election.
 pub fn elect(
     image: &MetadataImage,
     command: &ElectLeaders,
@@ -60,7 +60,7 @@ struct Elections<'a> {
     image: &'a MetadataImage,
     settings: &'a Settings,
     kind: ElectionType,
-    /// Somebody means these partitions, and not just whatever has no leader.
+    /// The request names its partitions explicitly, instead of asking for all.
     are_named: bool,
     /// A partition that is named twice is elected once.
     decided: BTreeMap<(TopicId, PartitionId), PartitionChangeRecord>,
@@ -127,15 +127,15 @@ fn decide(
     change.decide(topic.id, partition, &|node| image.may_lead(state, node))
 }
 
-/// All replicas are there, and none has the directory any more that had the log: the first that had everything begins again with an empty one.
-/// It does so only if none of its directories is offline, and else says that the log is lost.
+/// Handles the case where all brokers are active but none still has the log's directory: the first ISR or ELR member starts an empty log. That
+/// broker does so only if none of its directories is offline. Otherwise it reports the log as lost.
 fn begin_anew(
     image: &MetadataImage,
     (topic, partition, state): (&TopicImage, PartitionId, &PartitionState),
     rules: Rules,
 ) -> Option<PartitionChangeRecord> {
     if !state.replicas.iter().all(|node| image.is_active(*node)) {
-        // One that is away may have records.
+        // An inactive broker may still have records.
         return None;
     }
     let first = *state.isr.iter().chain(state.elr().iter()).next()?;
@@ -153,8 +153,8 @@ fn begin_anew(
     Some(record)
 }
 
-/// Partitions that only an unclean election gives a leader, since whoever had everything has lost its disk. One that has records leads rather than
-/// one that has none, so as long as only the latter are there nobody should ask for it.
+/// Partitions that need an unclean election because every replica with all records has lost its disk. A replica with records is a better leader
+/// than an empty one, so a partition is omitted while its replicas with records are all unavailable.
 pub fn without_candidates(image: &MetadataImage) -> BTreeMap<TopicId, Vec<PartitionId>> {
     let is_stuck = |state: &PartitionState| {
         let is_known = !state.isr.is_empty() || !state.elr().is_empty();
@@ -174,8 +174,8 @@ pub fn without_candidates(image: &MetadataImage) -> BTreeMap<TopicId, Vec<Partit
     stuck
 }
 
-/// Partitions without a leader get one where somebody may lead, uncleanly where that is allowed; of the others as many as
-/// `most` go back to their preferred leaders. With `most` 0, duties move away from impaired disks instead.
+/// Elects leaders for leaderless partitions where possible, uncleanly if allowed. Then moves up to `most` other partitions back to their
+/// preferred leaders. If `most` is 0, moves work away from impaired disks instead.
 pub fn rebalance(image: &MetadataImage, settings: &Settings, most: usize) -> Vec<Record> {
     let mut records = elect_uncleanly(image, settings);
     if most == 0 {
@@ -189,7 +189,7 @@ pub fn rebalance(image: &MetadataImage, settings: &Settings, most: usize) -> Vec
     records
 }
 
-/// Those without a leader.
+/// Applies only to leaderless partitions.
 pub(crate) fn elect_uncleanly(image: &MetadataImage, settings: &Settings) -> Vec<Record> {
     let is_leaderless = |state: &PartitionState| state.leader == NodeId::NONE;
     let by_rules = |rules: Rules| match rules.unclean {
@@ -216,7 +216,7 @@ fn elections<'a>(
     })
 }
 
-/// How many partitions another than their preferred replica leads.
+/// Counts the partitions whose leader is not the preferred replica.
 pub fn away_from_preferred(image: &MetadataImage) -> usize {
     let states = image.topics().flat_map(|topic| topic.partitions());
     let led = states.filter(|(_, state)| state.leader != NodeId::NONE);

@@ -18,19 +18,19 @@ const UNCLEAN: &str = "unclean.leader.election.enable";
 /// What happened to a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Event<'a> {
-    /// It serves no more: fenced, shutting down or removed. These others are taken to be gone in the same moment.
+    /// The broker is fenced, shutting down or unregistered. The listed brokers are considered to have failed at the same time.
     Left(NodeId, &'a [NodeId]),
-    /// The same of what lies in some of its directories.
+    /// Like `Left`, but only for the replicas in these directories.
     DirectoriesFailed(NodeId, &'a [DirectoryId]),
-    /// Another process of it serves. What the one before wrote may have lost its end.
+    /// A new process of the broker is serving. The previous one may have lost its latest writes.
     Restarted(NodeId, PreviousIncarnation),
-    /// The same with no directory that was there before: what it had is gone, or nobody knows of it.
+    /// Like `Restarted`, but with none of the previous directories. The broker's data is gone, or cannot be located.
     Emptied(NodeId),
-    /// It serves again, with everything it had.
+    /// The broker is serving again, with all its data.
     Returned(NodeId),
 }
 
-/// The changes of all partitions that an event touches. In the image the broker is as the event leaves it.
+/// Returns the changes to all partitions that the event affects. `image` must already have the broker's new state.
 pub(crate) fn on_event(
     image: &MetadataImage,
     event: Event<'_>,
@@ -52,11 +52,11 @@ pub(crate) fn on_event(
     records
 }
 
-/// What is the same for all partitions of a topic.
+/// Inputs that all partitions of a topic share.
 #[derive(Debug, Clone, Copy)]
 struct OfTopic {
     rules: Rules,
-    /// Of a process that is no more: whether what it acknowledged is on disk.
+    /// Whether everything that the broker's previous process acknowledged is on disk.
     kept_its_word: bool,
 }
 
@@ -95,7 +95,7 @@ fn concerns(event: Event<'_>, state: &PartitionState) -> bool {
     }
 }
 
-/// The same of one partition.
+/// Like `on_event`, for one partition.
 pub(crate) fn on_partition(
     image: &MetadataImage,
     partition: (&TopicImage, PartitionId, &PartitionState),
@@ -107,7 +107,7 @@ pub(crate) fn on_partition(
     decide(image, partition, event, of_topic?)
 }
 
-/// What these changes of options mean for partitions.
+/// Returns the partition changes that follow from these config changes.
 pub(crate) fn on_configs(
     image: &MetadataImage,
     changes: &[Record],
@@ -146,7 +146,7 @@ pub(crate) fn on_configs(
     records
 }
 
-/// Where the ISR is large enough, its leader commits without those who were eligible.
+/// Clears the ELR of partitions whose ISR is now large enough, because their leaders commit without the ELR members.
 fn without_eligible(after: &MetadataImage, settings: &Settings) -> Vec<Record> {
     let mut records = Vec::new();
     for topic in after.topics() {
@@ -166,8 +166,9 @@ fn without_eligible(after: &MetadataImage, settings: &Settings) -> Vec<Record> {
     records
 }
 
-/// Whether a process has come back without the directory of a replica, or without one that may have been that, and somebody else has
-/// everything. Who is eligible does, and leads only when nobody is in sync. If this one alone has everything, it is waited for.
+/// Whether a broker has restarted without the replica's directory, or without a directory that may have held the replica, while another replica
+/// has all records. ELR members count as having all records, and lead only when the ISR is empty. If only this replica has all records, the
+/// partition waits for it.
 fn is_lost(
     image: &MetadataImage,
     state: &PartitionState,
@@ -192,7 +193,7 @@ fn decide(
         _ => false,
     };
     let leaves = match event {
-        // No leader has been without any of them: all have everything.
+        // The whole ISR fails at once. No leader has committed without any member, so all members have all records.
         Event::Left(..) if state.isr.iter().all(|node| is_gone(*node)) => {
             change.isr.clear();
             None
@@ -204,14 +205,14 @@ fn decide(
             change.emptied = is_lost.then_some(broker);
             let is_whole = past.ended_cleanly || of_topic.kept_its_word && !state.volatile;
             change.lossy = (!is_whole).then_some(broker);
-            // Else it is in sync as before. Who else is may be gone by now, as after a loss of power everywhere.
+            // Otherwise the replica stays in the ISR. The other members may be down too, as after a cluster-wide power failure.
             (is_lost || !is_whole).then_some(broker)
         }
         Event::Emptied(broker) => {
             change.restarted = Some(broker);
             let directory = state.directory(broker);
             let is_there = !directory.is_reserved() && image.is_in_online_dir(state, broker);
-            // Where nobody else has it nothing is lost by beginning again.
+            // If there is no other replica, starting with an empty log loses nothing more.
             change.emptied = (state.replicas.len() > 1 && !is_there).then_some(broker);
             Some(broker)
         }

@@ -22,7 +22,7 @@ pub const ELIGIBLE_LEADER_REPLICAS: &str = "eligible.leader.replicas.version";
 pub const SHARE_VERSION: &str = "share.version";
 pub const STREAMS_VERSION: &str = "streams.version";
 
-/// Name, lowest and highest level; a new cluster gets the highest. As Kafka 4.4.0 has them.
+/// Name, minimum level and maximum level, as in Kafka 4.4.0. A new cluster gets the maximum.
 const SUPPORTED: [(&str, i16, i16); 7] = [
     (ELIGIBLE_LEADER_REPLICAS, 0, 1),
     (GROUP_VERSION, 0, 1),
@@ -33,10 +33,10 @@ const SUPPORTED: [(&str, i16, i16); 7] = [
     (TRANSACTION_VERSION, 0, 2),
 ];
 
-/// Levels of `metadata.version` whose records an earlier level cannot have: the way back ends there.
+/// Levels of `metadata.version` that changed the metadata format. A downgrade cannot cross them.
 const METADATA_CHANGES: [i16; 12] = [7, 8, 11, 13, 14, 15, 17, 23, 30, 32, 33, 34];
 
-/// What a level of a feature needs: the feature, from which level on, the other one and its level.
+/// Feature dependencies: a feature, the level from which the dependency applies, the required feature, and its minimum level.
 const DEPENDENCIES: [(&str, i16, &str, i16); 1] =
     [(ELIGIBLE_LEADER_REPLICAS, 1, METADATA_VERSION, 23)];
 
@@ -54,7 +54,7 @@ pub fn supported() -> Vec<SupportedFeature> {
     supported.collect()
 }
 
-/// What a new cluster finalizes.
+/// The feature levels that a new cluster finalizes.
 pub fn of_a_new_cluster() -> Vec<FeatureLevelRecord> {
     let levels = SUPPORTED.iter().map(|(name, _, max)| FeatureLevelRecord {
         name: (*name).to_owned(),
@@ -63,7 +63,7 @@ pub fn of_a_new_cluster() -> Vec<FeatureLevelRecord> {
     levels.collect()
 }
 
-/// The first records of a cluster. A cluster that has a name keeps it.
+/// Returns the first records of a cluster. An existing cluster id is kept.
 pub fn format(
     image: &MetadataImage,
     command: &FormatCluster,
@@ -88,7 +88,7 @@ pub fn format(
     Ok(records)
 }
 
-/// Raises and lowers levels. What is refused of one is refused of all.
+/// Upgrades and downgrades features. If one update is rejected, all are.
 pub fn update(
     image: &MetadataImage,
     command: &UpdateFeatures,
@@ -105,7 +105,7 @@ pub fn update(
                 "The update failed for all features since the following feature had an error: ";
             ApiError::new(ErrorCode::InvalidUpdateVersion, format!("{of_all}{why}"))
         })?;
-        // The level it has already is no change, and no record says so.
+        // An unchanged level needs no record.
         if image.feature(&update.name) != update.level {
             levels.push(Record::FeatureLevel(FeatureLevelRecord {
                 name: update.name.clone(),
@@ -129,7 +129,7 @@ fn turns_elr_on(name: &str, level: i16) -> bool {
     name == ELIGIBLE_LEADER_REPLICAS && level > 0
 }
 
-/// What is eligible to lead depends on `min.insync.replicas`, so the cluster has one and no broker its own (KIP-966).
+/// The ELR depends on `min.insync.replicas`, so there must be a cluster-wide value and no per-broker values (KIP-966).
 fn elr_safety_records(image: &MetadataImage, settings: &Settings) -> Vec<Record> {
     let record = |resource: ConfigResource, value| {
         Record::Config(ConfigRecord {
@@ -160,7 +160,7 @@ fn elr_safety_records(image: &MetadataImage, settings: &Settings) -> Vec<Record>
     records
 }
 
-/// Why the update is refused.
+/// Returns the reason if the update is invalid.
 fn check_update(
     image: &MetadataImage,
     update: &FeatureUpdate,
@@ -205,7 +205,7 @@ fn check_update(
     }
 }
 
-/// Who of the controller's node and the brokers cannot run at that level.
+/// Names the controller or broker that does not support the level, if any.
 fn reason_not_supported(
     image: &MetadataImage,
     name: &str,
@@ -337,7 +337,7 @@ mod tests {
         assert_eq!(image.feature(SHARE_VERSION), 2);
     }
 
-    /// Codes and words as Apache Kafka 4.4.0 gives them.
+    /// The error codes and messages are those of Apache Kafka 4.4.0.
     #[test]
     fn refusals_are_kafkas_and_of_everything_asked() {
         let mut image = cluster_of(&[(1, None)]);
@@ -368,7 +368,7 @@ mod tests {
                 "The update failed for all features since the following feature had an error: ";
             assert_eq!(error.message.unwrap(), format!("{of_all}{why}"));
         }
-        // 31 changed nothing that 30 cannot have.
+        // Level 31 did not change the metadata format of level 30.
         set(&mut image, &[(METADATA_VERSION, 31)]);
         assert!(update(&image, &updates(&[(METADATA_VERSION, 30, 2)]), &SETTINGS).is_ok());
     }

@@ -21,7 +21,7 @@ use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
 
 static NO_OVERRIDES: ConfigOverrides = ConfigOverrides::new();
 
-/// See the file's head.
+/// See the module documentation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MetadataImage {
     pub cluster_id: Option<Arc<str>>,
@@ -29,7 +29,7 @@ pub struct MetadataImage {
     pub applied: Zxid,
     pub topics: OrdMap<TopicId, Arc<TopicImage>>,
     pub(crate) topic_ids: OrdMap<Arc<str>, TopicId>,
-    /// Names with '.' or '_', under the form in which metrics cannot tell them apart.
+    /// Topic names that contain '.' or '_', keyed by their form in metric names, where the two characters collide.
     pub(crate) unified_names: OrdMap<Arc<str>, OrdSet<Arc<str>>>,
     pub configs: OrdMap<ConfigResourceType, OrdMap<Arc<str>, Arc<ConfigOverrides>>>,
     pub brokers: OrdMap<NodeId, Arc<BrokerRegistration>>,
@@ -37,7 +37,7 @@ pub struct MetadataImage {
     pub next_producer_id: ProducerId,
     /// The ids below this one were issued before a restore.
     pub(crate) producer_id_floor: i64,
-    /// The last command of each node that became part of this image.
+    /// Each node's last command that was applied to this image.
     pub requests: OrdMap<NodeId, AppliedRequest>,
     pub loads: OrdMap<NodeId, BrokerLoad>,
     pub partition_count: usize,
@@ -47,7 +47,7 @@ pub struct MetadataImage {
     pub(crate) ownership: Arc<Ownership>,
 }
 
-/// A broker that the cluster knows, living or not.
+/// A registered broker, which may or may not be running.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerRegistration {
     pub id: NodeId,
@@ -59,35 +59,35 @@ pub struct BrokerRegistration {
     pub fenced: bool,
     pub in_controlled_shutdown: bool,
     pub features: Vec<SupportedFeature>,
-    /// Those that are online.
+    /// The online log directories.
     pub directories: Vec<DirectoryId>,
-    /// Those of all that get no new replicas (KIP-1066).
+    /// The directories that get no new replicas (KIP-1066).
     pub cordoned_directories: Vec<DirectoryId>,
-    /// All its replicas are to go elsewhere.
+    /// All of the broker's replicas should move to other brokers.
     pub draining: bool,
-    /// It has not been given its share of the replicas yet.
+    /// The broker has not yet been given its share of the replicas.
     pub unsettled: bool,
-    /// It copies topics for reading, and counts in no ISR.
+    /// The broker copies topics to serve reads, and is never in an ISR.
     pub observes: bool,
-    /// Up to which kinds of commands and records it reads (`releases.rs`).
+    /// The newest format of commands and records that the broker can read (`releases.rs`).
     pub reads: u32,
-    /// `log.durable.acks` of its own file; older releases do not tell.
+    /// `log.durable.acks` in the broker's config file. Older releases do not report it.
     pub durable_acks: Option<bool>,
-    /// What other servers know this process by; older releases have none.
+    /// The key by which other nodes authenticate this process. Older releases have none.
     pub process_key: Option<ByteVec>,
-    /// The subject of the certificate that it shows to the ensemble, where it has one; older releases do not tell.
+    /// The subject of the certificate that the node presents to the ensemble, if any. Older releases do not report it.
     pub ensemble_certificate: Option<String>,
-    /// For how long it goes on leading after the ensemble has heard it last (`lease.rs`); earlier releases do not tell.
+    /// How long the broker keeps leading after its last contact with the ensemble (`lease.rs`). Older releases do not report it.
     pub lease_ms: Option<i64>,
 }
 
 impl BrokerRegistration {
-    /// It may be in an ISR and lead.
+    /// Whether the broker may be in an ISR and lead.
     pub fn is_active(&self) -> bool {
         !self.fenced && !self.in_controlled_shutdown
     }
 
-    /// Whether what lies there can be used; true of a replica that lies nobody knows where.
+    /// Whether replicas in the directory are usable. True for a replica whose directory is not known.
     pub fn has_online_dir(&self, directory: DirectoryId) -> bool {
         match directory {
             DirectoryId::LOST => false,
@@ -95,13 +95,13 @@ impl BrokerRegistration {
         }
     }
 
-    /// Whether it may be given new replicas.
+    /// Whether the broker has a directory for new replicas.
     pub fn has_uncordoned_dirs(&self) -> bool {
         let cordoned = &self.cordoned_directories;
         cordoned.is_empty() || self.directories.iter().any(|dir| !cordoned.contains(dir))
     }
 
-    /// Whether new replicas are placed there.
+    /// Whether new replicas may be placed on this broker.
     pub fn takes_replicas(&self) -> bool {
         !self.draining && !self.observes && self.has_uncordoned_dirs()
     }
@@ -113,18 +113,17 @@ impl BrokerRegistration {
     }
 }
 
-/// Up to where a node's commands have been applied. Of commands that change nothing there is no trace, and none is
-/// needed: they can be decided again.
+/// The last applied command of a node. Commands that change nothing are not recorded, because they can safely be decided again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppliedRequest {
     pub incarnation: Uuid,
     pub seq: u64,
 }
 
-/// How much of the cluster a broker has been given.
+/// The number of replicas and preferred leaderships assigned to a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BrokerLoad {
-    /// Partitions whose first replica it is.
+    /// Partitions for which the broker is the first replica.
     pub preferred_leaders: u32,
     pub replicas: u32,
 }
@@ -135,7 +134,7 @@ impl MetadataImage {
         self.applied
     }
 
-    /// What tells it from another cluster with the same id.
+    /// The cluster mark, which distinguishes this cluster from others with the same id.
     pub fn founding(&self) -> Option<u64> {
         self.founding
     }
@@ -167,7 +166,7 @@ impl MetadataImage {
         ids.filter_map(|id| self.topics.get(id))
     }
 
-    /// By name, beginning with the first that is not smaller than `name`.
+    /// Topics in name order, starting at the first name that is not less than `name`.
     pub fn topics_from(&self, name: &str) -> impl Iterator<Item = &Arc<TopicImage>> {
         let names = self
             .topic_ids
@@ -175,7 +174,7 @@ impl MetadataImage {
         names.filter_map(|(_, id)| self.topics.get(id))
     }
 
-    /// Whether two images have the same topics and brokers, as far as one look tells: a no may be wrong.
+    /// A cheap test of whether two images have the same topics and brokers. It can return false for equal images.
     pub fn shows_the_same_as(&self, other: &Self) -> bool {
         self.topics.ptr_eq(&other.topics)
             && self.topic_ids.ptr_eq(&other.topic_ids)
@@ -190,7 +189,7 @@ impl MetadataImage {
         self.partition_count
     }
 
-    /// A topic whose metrics could not be told from those of a topic of this name.
+    /// Returns a topic whose metric names would collide with those of a topic called `name`.
     pub fn colliding_topic(&self, name: &str) -> Option<&Arc<str>> {
         if !name.contains(['.', '_']) {
             return None;
@@ -199,13 +198,13 @@ impl MetadataImage {
         colliding.iter().find(|other| other.as_ref() != name)
     }
 
-    /// The overrides of a resource; empty when it has none. All brokers' are under the empty name.
+    /// The overrides of a resource, which may be empty. Cluster-wide broker configs are under the empty name.
     pub fn configs(&self, kind: ConfigResourceType, name: &str) -> &ConfigOverrides {
         self.shared_configs(kind, name)
             .map_or(&NO_OVERRIDES, |configs| configs.as_ref())
     }
 
-    /// The same, to be kept.
+    /// Like `configs`, but returns a shared handle that the caller can keep.
     pub fn shared_configs(
         &self,
         kind: ConfigResourceType,
@@ -241,8 +240,8 @@ impl MetadataImage {
         self.brokers.values()
     }
 
-    /// Of how many partitions a broker has a replica that is to stay and is not in sync: as long as there are some, stopping
-    /// another broker may leave too few.
+    /// Counts the broker's out-of-sync replicas, excluding those being removed. While there are any, stopping another broker may leave too few
+    /// replicas in sync.
     pub fn partitions_behind(&self, id: NodeId) -> usize {
         let partitions = self.topics().flat_map(|topic| topic.partitions());
         let behind = partitions.filter(|(_, state)| {
@@ -252,7 +251,7 @@ impl MetadataImage {
         behind.count()
     }
 
-    /// Whether the directory of a broker's replica is online, for all that is known of it.
+    /// Whether the directory of a broker's replica is online, as far as is known.
     pub fn is_in_online_dir(&self, state: &PartitionState, id: NodeId) -> bool {
         self.broker(id)
             .is_some_and(|broker| broker.has_online_dir(state.directory(id)))
@@ -262,12 +261,13 @@ impl MetadataImage {
         self.broker(id).is_some_and(|broker| broker.is_active())
     }
 
-    /// Whether a replica of the partition there would serve, whatever it has.
+    /// Whether the broker's replica is available, regardless of which records it has.
     pub fn may_lead(&self, state: &PartitionState, id: NodeId) -> bool {
         self.is_active(id) && self.is_in_online_dir(state, id)
     }
 
-    /// Whether replicas are spread over racks. Brokers get theirs one after the other: the first would be given a replica of everything.
+    /// Whether replicas are spread over racks. Racks are configured one broker at a time, and the first broker with a rack must not be given a
+    /// replica of every partition.
     pub fn has_racks(&self) -> bool {
         let mut members = self.brokers().filter(|one| !one.draining && !one.observes);
         members.all(|broker| broker.rack.is_some())
@@ -281,7 +281,7 @@ impl MetadataImage {
         self.requests.get(&node).copied()
     }
 
-    /// Whether this command of a node's process, or a later one, is part of the image already.
+    /// Whether this command, or a later one from the same process, has already been applied.
     pub fn is_applied(&self, node: NodeId, incarnation: Uuid, seq: u64) -> bool {
         self.requests
             .get(&node)

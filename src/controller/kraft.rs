@@ -455,7 +455,7 @@ mod tests {
             let bytes = bytes.concat();
             assert_eq!(KraftRecord::decode(&bytes).as_ref(), Ok(&expected));
             if expected != KraftRecord::Other(27) {
-                // A topic's tags may be missing: nothing of them is wanted.
+                // A topic record may lack its tagged fields, which are not needed.
                 let cut = &bytes[..bytes.len() - 2];
                 assert_eq!(KraftRecord::decode(cut), Err(Unreadable), "{expected:?}");
             }

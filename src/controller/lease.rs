@@ -14,28 +14,29 @@ use crate::image::MetadataImage;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::Zxid;
 
-/// So often in the time that an answer is good for.
+/// Renewal requests per lease duration.
 const QUESTIONS: i64 = 4;
-/// Clocks of two machines do not run alike: this share of the timeout is given away for it.
+/// The lease is shortened by this fraction (1/n) of the timeout to allow for clock drift between machines.
 const SHARE_FOR_CLOCKS: i64 = 32;
 
-/// The default of `broker.session.timeout.ms`. A server with a longer one has no longer lease: while the option is changed on one server after the other, the
-/// leader may still have the shorter one.
+/// The default of `broker.session.timeout.ms`. A longer timeout does not extend the lease, because during a rolling change of the option the
+/// active controller may still use the shorter value.
 const LONGEST_MS: i64 = 2_000;
 
-/// Of a server with this `broker.session.timeout.ms`. It registers with it.
+/// The lease duration of a broker with this `broker.session.timeout.ms`. The broker reports it in its registration.
 pub fn longest_ms(session_timeout_ms: i64) -> i64 {
     session_timeout_ms.min(LONGEST_MS)
 }
 
-/// For how long a leader with this timeout has to do without a broker before others get its duties: not shorter than any of them holds its lease.
+/// How long a controller with this timeout waits for a silent broker before it moves the broker's leaderships. This is at least the longest
+/// lease of any unfenced broker.
 pub fn patience_ms(image: &MetadataImage, session_timeout_ms: i64) -> i64 {
     let serving = image.brokers().filter(|broker| !broker.fenced);
     let leases = serving.filter_map(|broker| broker.lease_ms);
     leases.fold(session_timeout_ms, i64::max)
 }
 
-/// A question that is open: its number, and when it was asked.
+/// An outstanding renewal request: its number, and when it was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Question {
     number: u64,
@@ -46,7 +47,7 @@ struct Question {
 pub struct Lease {
     lasts_ms: i64,
     open: VecDeque<Question>,
-    /// Answered, and good as soon as so much is applied: since when.
+    /// Granted renewals: when each was requested, and the zxid that must be applied before it takes effect.
     answered: VecDeque<(Tick, Zxid)>,
     due: Tick,
     heard_until: Tick,
@@ -67,17 +68,17 @@ impl Lease {
         }
     }
 
-    /// When the next question is.
+    /// When the next renewal request is due.
     pub fn due(&self) -> Tick {
         self.due
     }
 
-    /// There is somebody to be asked again.
+    /// Called when the ensemble has a leader again. A renewal is then due immediately.
     pub fn on_leader(&mut self) {
         self.due = Tick(0);
     }
 
-    /// The time for a question has come. `number` is that of one that was sent.
+    /// Called when a renewal is due. `number` identifies the request, if one was sent.
     pub fn on_asked(&mut self, number: Option<u64>, now: Tick) {
         self.due = now.plus_ms((self.lasts_ms / QUESTIONS).max(1));
         let lasts_ms = self.lasts_ms;
@@ -100,7 +101,7 @@ impl Lease {
         self.heard_until
     }
 
-    /// Until when the lease goes now, where that is news.
+    /// Returns the new expiry time if the lease was extended.
     pub fn on_applied(&mut self, applied: Zxid) -> Option<Tick> {
         let mut since = None;
         while let Some((asked, _)) = self.answered.pop_front_if(|(_, after)| *after <= applied) {
@@ -109,7 +110,7 @@ impl Lease {
         Some(since?.plus_ms(self.lasts_ms))
     }
 
-    /// This node has ended a connection, which others take for the end of its process.
+    /// Called when this node has closed a peer connection, which other nodes interpret as the exit of its process.
     pub fn give_up(&mut self) {
         self.open.clear();
         self.answered.clear();
@@ -128,13 +129,13 @@ mod tests {
     enum Step {
         Asks(u64),
         Answered(u64, u64),
-        /// Applied so far, and until when the lease goes then.
+        /// The applied zxid, and the expected expiry time.
         Applied(u64, Option<u64>),
         GivesUp,
     }
     use Step::*;
 
-    /// The timeout is 3200 ms, so that an answer is good for 3100.
+    /// The timeout is 3200 ms, so a renewal lasts 3100 ms.
     #[test]
     fn an_answer_is_good_from_its_question_on() {
         let table: [(&str, &[(u64, Step)]); 6] = [

@@ -34,41 +34,41 @@ use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId};
 
 const MAX_NAME_LENGTH: usize = 100;
 
-/// Under the rules of `command`. Every reply is `Done`.
+/// The encoding rules of `command` apply. Every reply is `Done`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum LinkCommand {
     #[n(0)]
     Create(#[n(0)] Link),
-    /// What it has brought stays, and nothing more comes.
+    /// Stops mirroring. Data that was already copied is kept.
     #[n(1)]
     Delete(#[n(0)] String),
     #[n(2)]
     MirrorTopic(#[n(0)] MirrorTopic),
-    /// The source has more partitions than there were.
+    /// The source topic has new partitions.
     #[n(3)]
     AddPartitions(#[n(0)] AddMirrored),
-    /// The source has a leader of a later epoch.
+    /// The source partition has a higher leader epoch.
     #[n(4)]
     RaiseEpoch(#[n(0)] RaiseEpoch),
     #[n(5)]
     Report(#[n(0)] Report),
     #[n(6)]
     Promote(#[n(0)] Promote),
-    /// Everything has come.
+    /// All records have been copied.
     #[n(7)]
     Promoted(#[n(0)] Promoted),
-    /// Of a cluster that this one goes on with: it is its own at once. There is no link.
+    /// Imports a topic of a cluster that this cluster replaces. The topic is writable immediately, and has no link.
     #[n(8)]
     ImportTopic(#[n(0)] MirrorTopic),
-    /// That one has given all ids below.
+    /// The imported cluster has allocated all producer ids below this one.
     #[n(9)]
     ImportProducerIds(#[n(0)] ProducerId),
     #[n(10)]
     Reverse(#[n(0)] Reverse),
-    /// Somebody here has moved the group.
+    /// A client of this cluster has changed the group's position.
     #[n(11)]
     GroupIsRead(#[n(0)] GroupNews),
-    /// The group has left the source, and its offsets are here.
+    /// The group has left the source cluster, and its offsets have been copied.
     #[n(12)]
     GroupPromoted(#[n(0)] GroupNews),
     #[n(13)]
@@ -77,12 +77,12 @@ pub enum LinkCommand {
     Tell(#[n(0)] Notes),
     #[n(15)]
     Bring(#[n(0)] access::Bring),
-    /// An imported topic has as many replicas as it had before.
+    /// An imported topic has regained its original replication factor.
     #[n(16)]
     HasCopies(#[n(0)] String),
 }
 
-/// Whether the source gets what is written here, so that clients can return to it.
+/// Controls the reverse link, which copies local writes to the source cluster so that clients can fail back.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Reverse {
     #[n(0)]
@@ -91,7 +91,7 @@ pub struct Reverse {
     pub returns: Returns,
 }
 
-/// A topic of the source that is to come.
+/// A source topic to mirror.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct MirrorTopic {
     #[n(0)]
@@ -100,12 +100,12 @@ pub struct MirrorTopic {
     pub name: String,
     #[n(2)]
     pub source_id: TopicId,
-    /// Of its partitions' leaders there.
+    /// The leader epoch of each source partition.
     #[n(3)]
     pub epochs: Vec<LeaderEpoch>,
     #[n(4)]
     pub configs: Vec<ConfigEntry>,
-    /// How many replicas its partitions have there.
+    /// The replication factor in the source cluster.
     #[n(5)]
     pub replicas: i16,
 }
@@ -114,7 +114,7 @@ pub struct MirrorTopic {
 pub struct AddMirrored {
     #[n(0)]
     pub name: String,
-    /// Of all partitions' leaders at the source.
+    /// The leader epochs of all source partitions.
     #[n(1)]
     pub epochs: Vec<LeaderEpoch>,
 }
@@ -202,7 +202,7 @@ fn create(
         return refuse(format!("--topics {}: {why}{advice}", link.topics));
     }
     let mut records = vec![Record::Link(LinkRecord::Link(link.clone()))];
-    // Batches keep their producers, who are none of this cluster's.
+    // Mirrored batches keep their producer ids, which must not collide with this cluster's.
     records.extend(producer_ids::leave_to_others(image, (env.new_id)()));
     Ok(records)
 }
@@ -234,7 +234,7 @@ fn delete(image: &MetadataImage, name: &str) -> Result<Vec<Record>, ApiError> {
     Ok(kept.chain([remove]).map(Record::Link).collect())
 }
 
-/// Goes with the deletion of a topic. One that was promoted is this cluster's to delete: its old records must not come back.
+/// The link record that accompanies a topic deletion. A promoted topic belongs to this cluster, so the link must not copy its old records again.
 pub(crate) fn deleted(image: &MetadataImage, topic: &str) -> Option<Record> {
     let linked = image.links().topic(topic)?;
     (linked.state == MirrorState::Own && image.notes_deleted_of_links()).then(|| {
@@ -264,7 +264,7 @@ fn reverse(image: &MetadataImage, reverse: &Reverse) -> Result<Vec<Record>, ApiE
     Ok(vec![Record::Link(LinkRecord::Link(changed))])
 }
 
-/// The topic as this cluster makes it, but with the id and the options that it has elsewhere.
+/// Creates the topic as usual, but with the id and configs that it has in the other cluster.
 fn make(
     image: &MetadataImage,
     (wanted, replication_factor): (&MirrorTopic, i16),
@@ -309,7 +309,7 @@ fn copies(topic: &str, wanted: Option<i16>) -> Record {
     Record::Link(LinkRecord::Copies(Copies { topic, wanted }))
 }
 
-/// Its logs are here already, on one server: what this cluster writes into them is of a later epoch. Its other replicas come with other servers.
+/// The topic's logs are already on one broker. This cluster appends to them with a higher leader epoch. Further replicas are added as brokers join.
 fn import(
     image: &MetadataImage,
     wanted: &MirrorTopic,
@@ -338,7 +338,7 @@ fn mirror(
         ));
     }
     topics::check_collision(image, &wanted.name)?;
-    // A move must not leave a topic with fewer copies than it had, where there are servers for them.
+    // A migration must not lower a topic's replication factor if there are enough brokers.
     let brokers = image.brokers().filter(|broker| broker.takes_replicas());
     let brokers = i16::try_from(brokers.count()).unwrap_or(i16::MAX);
     let factor = wanted.replicas.min(brokers);
@@ -358,7 +358,7 @@ fn mirror(
     Ok(records)
 }
 
-/// New partitions are another cluster's to write.
+/// Marks new partitions as written by another cluster.
 fn mark_mirrored(records: &mut [Record], epochs: &[LeaderEpoch]) {
     set_epochs(records, epochs, |partition| partition.mirrored = Some(true));
 }
@@ -374,7 +374,7 @@ fn set_epochs(records: &mut [Record], epochs: &[LeaderEpoch], also: impl Fn(&mut
     }
 }
 
-/// The topic, as long as it is not this cluster's own.
+/// Returns the topic unless it has been promoted.
 fn mirrored<'a>(
     image: &'a MetadataImage,
     name: &str,
@@ -406,7 +406,7 @@ fn add_partitions(
     Ok(records)
 }
 
-/// Who copies goes on: its reign is the same.
+/// The leadership term does not change, so the leader continues to mirror.
 fn raise_epoch(image: &MetadataImage, raise: RaiseEpoch) -> Option<Record> {
     let state = image
         .topic_by_id(raise.topic_id)?
@@ -431,7 +431,7 @@ fn take_report(image: &MetadataImage, report: &Report) -> Option<Record> {
     let mut old = topic.troubles.iter_mut();
     match old.find(|old| (old.partition, old.trouble) == kind) {
         Some(old) if new.trouble.stops() || old.to >= new.to => return None,
-        // One for each partition: the first offset that is missing, and the last one.
+        // Keep one entry per partition, spanning the first to the last missing offset.
         Some(old) => old.to = new.to,
         None => topic.troubles.push(new),
     }

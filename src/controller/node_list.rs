@@ -21,7 +21,7 @@ enum Storage {
         len: u8,
         nodes: [NodeId; INLINE],
     },
-    // Boxed twice to stay at 16 bytes in all.
+    // Boxed twice to keep the total size at 16 bytes.
     #[expect(
         clippy::box_collection,
         reason = "a thin pointer keeps the list at 16 bytes"

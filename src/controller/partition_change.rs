@@ -15,12 +15,12 @@ use crate::records::{ConfigResourceType, DirectoryId, PartitionChangeRecord};
 use crate::topic_image::{PartitionState, TopicImage};
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
-/// What the options say of the partitions of one topic.
+/// The settings that apply to the partitions of one topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rules {
-    /// Never more than the topic has replicas.
+    /// Capped at the topic's replication factor.
     pub min_isr: usize,
-    /// Whether eligible leaders are known (`eligible.leader.replicas.version`).
+    /// Whether the ELR is enabled (`eligible.leader.replicas.version`).
     pub elr: bool,
     pub unclean: bool,
 }
@@ -52,15 +52,15 @@ impl Rules {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Election {
-    /// Only when the leader cannot go on, and among those who have everything.
+    /// Elects only if the current leader cannot continue, and only among replicas that have all committed records.
     Online,
-    /// The first replica, when it may lead; else as `Online`.
+    /// Elects the first replica if it may lead. Otherwise like `Online`.
     Preferred,
-    /// As `Online`, but rather a leader that lacks records than none. Unlike in Kafka one that may have nothing comes last.
+    /// Like `Online`, but prefers a leader that lacks records to no leader. Unlike in Kafka, a possibly empty replica is chosen last.
     Unclean,
 }
 
-/// What is wanted of a partition. Everything is as it was until it is set.
+/// A builder for a partition change. Each field starts with the partition's current value.
 #[derive(Debug, Clone)]
 pub(crate) struct PartitionChange<'a> {
     state: &'a PartitionState,
@@ -72,11 +72,11 @@ pub(crate) struct PartitionChange<'a> {
     pub removing: Vec<NodeId>,
     pub throttled: bool,
     pub recovering: bool,
-    /// A broker whose process is another one than before. If it led, its reign is over, though it may begin another.
+    /// A broker that has restarted. If it was the leader, its leadership term ends, although it may be elected again.
     pub restarted: Option<NodeId>,
-    /// The same one, where it may lack the end of what it acknowledged.
+    /// The restarted broker, if it may have lost its latest acknowledged records.
     pub lossy: Option<NodeId>,
-    /// The same one, where its disk does not have the replica any more.
+    /// The restarted broker, if its disk no longer has the replica.
     pub emptied: Option<NodeId>,
     pub elr: Vec<NodeId>,
     pub volatile: bool,
@@ -84,7 +84,7 @@ pub(crate) struct PartitionChange<'a> {
     disks: Vec<(NodeId, DiskHealth)>,
 }
 
-/// Nobody, or a node, and whether it may lack committed records.
+/// The elected leader, if any, and whether it may lack committed records.
 struct Elected {
     leader: NodeId,
     unclean: bool,
@@ -126,7 +126,7 @@ impl<'a> PartitionChange<'a> {
         found.map(|(_, health)| *health).unwrap_or_default()
     }
 
-    /// The record, or nothing when all stays as it is. `serves`: who could lead, whatever it has.
+    /// Returns the record, or `None` if nothing changes. `serves` tells whether a broker is available to lead, regardless of its records.
     pub fn decide(
         mut self,
         topic: TopicId,
@@ -135,7 +135,7 @@ impl<'a> PartitionChange<'a> {
     ) -> Option<PartitionChangeRecord> {
         let mut record = PartitionChangeRecord::new(topic, partition);
         self.complete_reassignment();
-        // Without eligible leaders the last in-sync replica stays in the ISR: it alone is known to have everything.
+        // Without the ELR, the last in-sync replica stays in the ISR, because only it is known to have all records.
         if self.isr.is_empty() && !self.rules.elr {
             self.isr = self.state.isr.to_vec();
             self.isr.retain(|node| self.emptied != Some(*node));
@@ -145,7 +145,7 @@ impl<'a> PartitionChange<'a> {
         let state = self.state;
         let left = |node: &NodeId| !self.replicas.contains(node);
         if record.leader.is_none() && state.replicas.iter().any(left) {
-            // Whoever was removed must learn that its epoch is over.
+            // A new leader epoch tells the removed replicas to stop.
             record.begin_epoch(state.leader);
         }
         if unclean || !self.rules.elr {
@@ -160,7 +160,7 @@ impl<'a> PartitionChange<'a> {
         record.emptied = changed(&self.without_records(), state.emptied());
         record.throttled = (self.throttled != state.is_throttled()).then_some(self.throttled);
         record.directories = self.directories();
-        // Of who is eligible and away nobody knows what its disk has.
+        // It is not known what an absent ELR member has on disk.
         let volatile = self.volatile || state.volatile && !self.elr.is_empty();
         record.volatile = (volatile != state.volatile).then_some(volatile);
         let recovering = unclean || self.recovering;
@@ -193,7 +193,7 @@ impl<'a> PartitionChange<'a> {
         });
     }
 
-    /// Whether the election was unclean.
+    /// Returns whether the election was unclean.
     fn elect(
         &mut self,
         record: &mut PartitionChangeRecord,
@@ -205,7 +205,7 @@ impl<'a> PartitionChange<'a> {
             self.isr = vec![leader];
             self.elr.retain(|node| *node != leader);
             if self.isr.len() >= self.rules.min_isr {
-                // It commits alone from here on.
+                // The new leader commits without the ELR members from now on.
                 self.elr.clear();
             }
         }
@@ -245,7 +245,7 @@ impl<'a> PartitionChange<'a> {
                 .replicas
                 .iter()
                 .filter(|node| allowed && serves(**node));
-            // One that is being added, or has lost its disk, may have nothing yet.
+            // A replica that is being added, or that lost its disk, may still be empty.
             let emptied = self.without_records();
             served
                 .min_by_key(|node| self.adding.contains(node) || emptied.contains(node))
@@ -258,7 +258,7 @@ impl<'a> PartitionChange<'a> {
         }
     }
 
-    /// Whose disk was emptied, and who has not been in sync since.
+    /// Replicas that lost their data and have not been in sync since.
     fn without_records(&self) -> Vec<NodeId> {
         let before = self.state.emptied().iter().copied();
         let new = self
@@ -268,7 +268,7 @@ impl<'a> PartitionChange<'a> {
         before.chain(new).filter(is_still).collect()
     }
 
-    /// Who led last, when nobody is left who is known to have everything.
+    /// The last known leader, if no remaining replica is known to have all records.
     fn led_last(&self) -> Option<NodeId> {
         if !self.rules.elr || !self.elr.is_empty() || !self.isr.is_empty() {
             return None;
@@ -296,7 +296,7 @@ impl<'a> PartitionChange<'a> {
         }
     }
 
-    /// One for every replica, as long as one is known.
+    /// The directory of each new replica, if the replicas change and any directory is known.
     fn directories(&self) -> Option<Vec<DirectoryId>> {
         let before = self.state.directories();
         if before.is_empty() || *self.replicas == *self.state.replicas {

@@ -15,7 +15,7 @@ use crate::topics::is_internal;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 
-/// How many partitions one request may make (Kafka's own bound).
+/// The maximum number of partitions that one request may create, as in Kafka.
 pub const MAX_PARTITIONS_PER_REQUEST: i64 = 10_000;
 
 /// Results are in the order of the command.
@@ -32,7 +32,7 @@ pub fn create(
         return (Vec::new(), vec![Err(refused); command.topics.len()]);
     }
     let policy = Policy::of(env.schema);
-    // Later topics are placed on top of the earlier ones.
+    // The placement of each topic takes the earlier topics into account.
     let mut image = image.clone();
     let mut records = Vec::new();
     let results = command
@@ -61,7 +61,7 @@ pub fn create(
     (records, results)
 }
 
-/// The image as it will be: decisions within one command build on each other.
+/// Applies records to a scratch image, so that decisions within one command build on each other.
 pub(crate) fn replay_on_scratch(image: &mut MetadataImage, records: &[Record]) {
     let mut delta = MetadataDelta::default();
     for record in records {
@@ -91,8 +91,7 @@ pub(crate) fn add_to_topic(
         .topic(&request.name)
         .ok_or(ErrorCode::UnknownTopicOrPartition)?;
     if is_internal(&request.name) {
-        // A coordinator is found by its key's hash over the partitions: with more of them it would be another one, without
-        // what the first has written.
+        // A key's coordinator is its hash modulo the partition count. Adding partitions would move keys to coordinators that lack their state.
         return Err(ApiError::new(
             ErrorCode::InvalidPartitions,
             format!(
@@ -158,7 +157,7 @@ pub(crate) fn add_to_topic(
             topic.id,
         )
         .map_err(|error| match error {
-            // Here Kafka gives the placer's words alone.
+            // Kafka returns only the placement error's message here.
             EvenlyError::Placement(error) => {
                 ApiError::new(ErrorCode::InvalidReplicationFactor, error.to_string())
             }
@@ -168,7 +167,7 @@ pub(crate) fn add_to_topic(
     Ok(records(topic.id, existing, placed))
 }
 
-/// Replicas and those of them that are in sync from the start.
+/// The replicas and the initial ISR.
 pub(crate) type Placed = (NodeList, NodeList);
 
 pub(crate) enum EvenlyError {
@@ -234,7 +233,7 @@ pub(crate) fn check_manual_assignment(
     if replicas.is_empty() {
         return refuse("The manual partition assignment includes an empty replica list.".into());
     }
-    // Sorted, so that of several faults the same one is named as Kafka names.
+    // Sorted, so that the same error is reported as in Kafka when there are several.
     let mut sorted = replicas.to_vec();
     sorted.sort_unstable();
     let mut seen = BTreeSet::new();

@@ -12,7 +12,7 @@ use crate::node_list::NodeList;
 use crate::topic_image::TopicImage;
 use dohle_base::types::NodeId;
 
-/// Why replicas cannot be placed; the text is Kafka's, with what only dohle has behind it.
+/// Why replicas cannot be placed. The message is Kafka's, followed by details specific to dohle.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
     #[error("Invalid replication factor {0}: the replication factor must be positive.")]
@@ -29,7 +29,7 @@ pub enum PlacementError {
     },
 }
 
-/// Brokers that are there and get no replicas, as sentences.
+/// Sentences that name the registered brokers that accept no replicas.
 fn left_out(image: &MetadataImage) -> String {
     let named = |which: fn(&BrokerRegistration) -> bool, told: &str| {
         let ids = image.brokers().filter(|broker| which(broker));
@@ -58,8 +58,7 @@ struct Candidate<'a> {
     taken: bool,
 }
 
-/// Replicas of `count` further partitions, the preferred leader first. `existing` is the topic when
-/// it has partitions already.
+/// Chooses replicas for `count` new partitions, with the preferred leader first. `existing` is the topic if it already has partitions.
 pub fn place(
     image: &MetadataImage,
     existing: Option<&TopicImage>,
@@ -112,7 +111,7 @@ fn candidates<'a>(image: &'a MetadataImage, existing: Option<&TopicImage>) -> Ve
         .collect();
     for (_, partition) in existing.into_iter().flat_map(TopicImage::partitions) {
         for (position, node) in partition.replicas.iter().enumerate() {
-            // Brokers come in the order of their ids.
+            // Candidates are sorted by broker id.
             let found = candidates.binary_search_by_key(node, |candidate| candidate.id);
             if let Some(candidate) = found.ok().and_then(|at| candidates.get_mut(at)) {
                 candidate.topic_replicas += 1;
@@ -132,7 +131,7 @@ fn place_one(candidates: &mut [Candidate<'_>], wanted: usize, seed: u64) -> Node
             .filter(|candidate| !candidate.taken)
             .min_by_key(|candidate| {
                 let tie = mix(seed ^ candidate.id.0 as u64);
-                // Leaders are evened out first: they do the work. Within a topic, then overall.
+                // Balance leaders first, because they do most of the work: within the topic, then across the cluster.
                 let leaders = (candidate.topic_leaders, candidate.leaders);
                 let replicas = (candidate.topic_replicas, candidate.replicas);
                 if position == 0 {

@@ -108,7 +108,7 @@ fn begin(change: &mut PartitionChange<'_>, wanted: &[NodeId]) {
     change.replicas = wanted.iter().chain(&change.removing).copied().collect();
 }
 
-/// Back to the replicas of before. Whether none of them is known to have everything: then the first is said to be in sync.
+/// Restores the original replicas. Returns true if none of them is known to have all records, in which case the first one is declared in sync.
 fn revert(change: &mut PartitionChange<'_>) -> bool {
     let added = std::mem::take(&mut change.adding);
     change.removing.clear();
@@ -123,8 +123,8 @@ fn revert(change: &mut PartitionChange<'_>) -> bool {
     lossy
 }
 
-/// Replicas and ISR as they are afterwards, when a reassignment is under way and these are in sync. When fewer are added
-/// than removed, all that stay have to be in sync: the ISR does not shrink by the end of a reassignment more than it must.
+/// Returns the final replicas and ISR if this ISR completes the running reassignment. If fewer replicas are added than removed, all remaining
+/// replicas must be in sync, so that completion shrinks the ISR no more than necessary.
 pub(crate) fn completed(
     replicas: &[NodeId],
     adding: &[NodeId],

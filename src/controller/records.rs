@@ -15,7 +15,7 @@ use crate::security_image::SecurityRecord;
 use dohle_base::config::ConfigText;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId, Zxid};
 
-/// One change of metadata. A proposal carries a list of them, replayed all or none.
+/// One metadata change. A proposal carries a list of records, which are replayed atomically.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Record {
     #[n(0)]
@@ -48,12 +48,12 @@ pub enum Record {
     Link(#[n(0)] LinkRecord),
 }
 
-/// The first record of a cluster: its name, made once.
+/// The first record of a cluster. It holds the cluster id, which is set once.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ClusterRecord {
     #[n(0)]
     pub cluster_id: String,
-    /// By chance. `cluster.id` may give the same name to another cluster; earlier releases have none.
+    /// The random cluster mark. It is needed because `cluster.id` can give two clusters the same id. Older releases have none.
     #[n(1)]
     pub founding: Option<u64>,
 }
@@ -70,7 +70,7 @@ pub struct FeatureLevelRecord {
 /// Where a broker listens.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct BrokerEndpoint {
-    /// The listener's name, as `advertised.listeners` has it.
+    /// The listener's name in `advertised.listeners`.
     #[n(0)]
     pub name: String,
     #[n(1)]
@@ -81,7 +81,7 @@ pub struct BrokerEndpoint {
     pub security_protocol: SecurityProtocol,
 }
 
-/// With the numbers Kafka gives them.
+/// The values are Kafka's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum SecurityProtocol {
@@ -95,7 +95,7 @@ pub enum SecurityProtocol {
     SaslSsl,
 }
 
-/// The levels of a feature that a broker can run.
+/// The levels of a feature that a broker supports.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct SupportedFeature {
     #[n(0)]
@@ -110,11 +110,11 @@ pub struct SupportedFeature {
 pub struct RegisterBrokerRecord {
     #[n(0)]
     pub id: NodeId,
-    /// Made anew by every start of the broker's process.
+    /// Generated each time the broker's process starts.
     #[n(1)]
     #[cbor(with = "uuid_bytes")]
     pub incarnation: Uuid,
-    /// The broker epoch. `None` in the log: it is the zxid of the record. A snapshot writes it out.
+    /// The broker epoch. In the log this is `None`, and the epoch is the record's zxid. A snapshot stores it explicitly.
     #[n(2)]
     pub epoch: Option<Zxid>,
     #[n(3)]
@@ -129,34 +129,34 @@ pub struct RegisterBrokerRecord {
     pub features: Vec<SupportedFeature>,
     #[n(8)]
     pub directories: Vec<DirectoryId>,
-    /// Those that get no new replicas (KIP-1066).
+    /// The directories that get no new replicas (KIP-1066).
     #[n(9)]
     pub cordoned_directories: Option<Vec<DirectoryId>>,
     #[n(10)]
     pub draining: Option<bool>,
     #[n(11)]
     pub unsettled: Option<bool>,
-    /// It copies topics for reading, and gets no replicas.
+    /// The broker copies topics to serve reads, and is assigned no replicas.
     #[n(12)]
     pub observes: Option<bool>,
-    /// Up to which kinds of commands and records it reads (`releases.rs`).
+    /// The newest format of commands and records that the broker can read (`releases.rs`).
     #[n(13)]
     pub reads: Option<u32>,
-    /// `log.durable.acks` of its own file.
+    /// `log.durable.acks` in the broker's config file.
     #[n(14)]
     pub durable_acks: Option<bool>,
-    /// What other servers know this process by (`security/peer_login.rs`).
+    /// The key by which other nodes authenticate this process (`security/peer_login.rs`).
     #[n(15)]
     pub process_key: Option<ByteVec>,
-    /// The subject of the certificate that it shows to the ensemble.
+    /// The subject of the certificate that the node presents to the ensemble.
     #[n(16)]
     pub ensemble_certificate: Option<String>,
-    /// For how long it goes on leading after the ensemble has heard it last (`lease.rs`); earlier releases do not tell.
+    /// How long the broker keeps leading after its last contact with the ensemble (`lease.rs`). Older releases do not report it.
     #[n(17)]
     pub lease_ms: Option<i64>,
 }
 
-/// What is `None` stays as it was.
+/// Fields that are `None` are unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct BrokerChangeRecord {
     #[n(0)]
@@ -167,15 +167,15 @@ pub struct BrokerChangeRecord {
     pub fenced: Option<bool>,
     #[n(3)]
     pub in_controlled_shutdown: Option<bool>,
-    /// Those that are online from here on.
+    /// The new list of online directories.
     #[n(4)]
     pub directories: Option<Vec<DirectoryId>>,
     #[n(5)]
     pub cordoned_directories: Option<Vec<DirectoryId>>,
-    /// All its replicas are to go elsewhere.
+    /// All of the broker's replicas should move to other brokers.
     #[n(6)]
     pub draining: Option<bool>,
-    /// It has not been given its share of the replicas yet.
+    /// The broker has not yet been given its share of the replicas.
     #[n(7)]
     pub unsettled: Option<bool>,
 }
@@ -196,7 +196,7 @@ pub struct TopicRecord {
     pub id: TopicId,
 }
 
-/// A whole partition. Partitions of a topic come in the order of their indexes, from 0.
+/// The complete state of a partition. A topic's partition records are in index order, starting at 0.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct PartitionRecord {
     #[n(0)]
@@ -222,30 +222,30 @@ pub struct PartitionRecord {
     pub adding_replicas: Option<NodeList>,
     #[n(10)]
     pub removing_replicas: Option<NodeList>,
-    /// One for every replica; `None` when no broker has said yet where it keeps its copy.
+    /// One entry per replica. `None` if no broker has reported its directory yet.
     #[n(11)]
     pub directories: Option<Vec<DirectoryId>>,
     /// A leader elected uncleanly that has not yet recovered.
     #[n(12)]
     pub recovering: Option<bool>,
-    /// What it gets for a reassignment is copied no faster than `auto.rebalance.throttled.rate`.
+    /// Copying for a reassignment is limited to `auto.rebalance.throttled.rate`.
     #[n(13)]
     pub throttled: Option<bool>,
-    /// Replicas whose broker came back without them, and that have not been in sync since.
+    /// Replicas whose broker restarted without their data, and that have not been in sync since.
     #[n(14)]
     pub emptied: Option<NodeList>,
-    /// The epoch in which the leader's reign began, where that is an earlier one.
+    /// The epoch in which the leadership term began, if it is earlier than the current epoch.
     #[n(15)]
     pub reign: Option<LeaderEpoch>,
     #[n(16)]
     pub volatile: Option<bool>,
-    /// Another cluster writes it (`links.rs`).
+    /// The partition mirrors another cluster (`links.rs`).
     #[n(17)]
     pub mirrored: Option<bool>,
 }
 
-/// What is `None` stays as it was; the partition epoch goes up by one. A `leader`, even the same
-/// one, begins a new leader epoch, and a new reign unless `reign_goes_on`.
+/// Fields that are `None` are unchanged, and the partition epoch increases by one. Setting `leader`, even to the same broker, starts a new
+/// leader epoch. It also starts a new leadership term unless `reign_goes_on` is set.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct PartitionChangeRecord {
     #[n(0)]
@@ -270,12 +270,12 @@ pub struct PartitionChangeRecord {
     pub directories: Option<Vec<DirectoryId>>,
     #[n(10)]
     pub recovering: Option<bool>,
-    /// Until the reassignment is over.
+    /// Applies until the reassignment ends.
     #[n(11)]
     pub throttled: Option<bool>,
     #[n(12)]
     pub emptied: Option<NodeList>,
-    /// The same process leads on: its epoch alone is new.
+    /// The same process remains the leader, and only the leader epoch changes.
     #[n(13)]
     pub reign_goes_on: Option<bool>,
     /// Acknowledged records may exist only in memory (`durability.rs`).
@@ -283,13 +283,13 @@ pub struct PartitionChangeRecord {
     pub volatile: Option<bool>,
     #[n(15)]
     pub mirrored: Option<bool>,
-    /// With a `leader`: the new epoch is this one, where it would be an earlier one.
+    /// With `leader`: a lower bound for the new leader epoch.
     #[n(16)]
     pub epoch_at_least: Option<LeaderEpoch>,
 }
 
 impl PartitionChangeRecord {
-    /// Changes nothing yet.
+    /// A record that changes nothing.
     pub fn new(topic_id: TopicId, partition: PartitionId) -> Self {
         Self {
             topic_id,
@@ -312,21 +312,21 @@ impl PartitionChangeRecord {
         }
     }
 
-    /// The same leader goes on under a new epoch.
+    /// Starts a new leader epoch within the same leadership term.
     pub fn begin_epoch(&mut self, leader: NodeId) {
         self.leader = Some(leader);
         self.reign_goes_on = Some(true);
     }
 }
 
-/// The topic, its partitions and its configs.
+/// Removes a topic with its partitions and configs.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RemoveTopicRecord {
     #[n(0)]
     pub topic_id: TopicId,
 }
 
-/// Kinds of resources that carry configs, with Kafka's numbers (`ConfigResource.Type`).
+/// The types of resources that have configs. The values are those of Kafka's `ConfigResource.Type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(index_only)]
 pub enum ConfigResourceType {
@@ -367,7 +367,7 @@ impl ConfigResourceType {
         Self::ALL.into_iter().find(|kind| kind.code() == code)
     }
 
-    /// As Kafka's enum prints.
+    /// The name of the constant in Kafka's enum.
     pub fn name(self) -> &'static str {
         match self {
             Self::Topic => "TOPIC",
@@ -383,7 +383,7 @@ impl ConfigResourceType {
 pub struct ConfigRecord {
     #[n(0)]
     pub resource_type: ConfigResourceType,
-    /// For a broker: its id, or nothing for the default of all of them.
+    /// For a broker, this is its id, or empty for the cluster-wide default.
     #[n(1)]
     pub resource_name: String,
     #[n(2)]
@@ -393,7 +393,7 @@ pub struct ConfigRecord {
     pub value: Option<ConfigText>,
 }
 
-/// A block of producer ids was handed to a broker; the next one starts here.
+/// Records that a block of producer ids was allocated to a broker, and where the next block starts.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ProducerIdsRecord {
     #[n(0)]
@@ -404,20 +404,20 @@ pub struct ProducerIdsRecord {
     pub next_producer_id: ProducerId,
 }
 
-/// The command that the other records of this proposal come from: one that is asked for again, because its leader
-/// went away before it answered, is known by this and not decided twice.
+/// Identifies the command that produced this proposal. If the controller fails before it replies and the command is resent, this record
+/// prevents it from being applied twice.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RequestRecord {
     #[n(0)]
     pub node: NodeId,
-    /// Of the process on that node: another one counts from 1 again.
+    /// The submitting process. A new process numbers its commands from 1 again.
     #[n(1)]
     #[cbor(with = "uuid_bytes")]
     pub incarnation: Uuid,
-    /// Rising, in the order in which the node asks.
+    /// Increases in the order in which the node submits commands.
     #[n(2)]
     pub seq: u64,
-    /// What the node that asked is answered, once it has applied the proposal. Not kept in a snapshot.
+    /// The reply, which the submitting node returns once it has applied the proposal. Snapshots omit it.
     #[n(3)]
     pub reply: Option<Reply>,
 }
@@ -432,9 +432,9 @@ pub struct DirectoryId(
 );
 
 impl DirectoryId {
-    /// With the numbers Kafka gives them; 0 is written where nothing is known of a replica, too.
+    /// The values are Kafka's. 0 is also written for a replica whose directory is unknown.
     pub const UNASSIGNED: Self = Self(Uuid::from_u128(1));
-    /// In some directory that is offline, nobody knows in which.
+    /// The replica is in an offline directory, but it is not known in which.
     pub const LOST: Self = Self(Uuid::from_u128(2));
 
     /// Kafka's reserved ids end at 100.

@@ -10,15 +10,15 @@ use crate::tiers::TierCommand;
 use dohle_base::config::schema_options::is_schema_option;
 use dohle_base::types::NodeId;
 
-/// Replicas, elections, reassignments, logins, ACLs and quotas. Before it servers said nothing.
+/// Replicas, elections, reassignments, logins, ACLs and quotas. Earlier releases reported no format.
 const REPLICAS: u32 = 2;
-/// Links to other clusters.
+/// Cluster links.
 const LINKS: u32 = 3;
-/// Share groups: any server may coordinate one, or lead what it reads.
+/// Share groups. Any broker may coordinate one, or lead a partition that one reads.
 const SHARE_GROUPS: u32 = 4;
-/// Streams groups: an older coordinator would pass over their records, and take them for classic ones.
+/// Streams groups. An older coordinator would skip their records and treat them as classic groups.
 const STREAMS_GROUPS: u32 = 5;
-/// A link notes which of its promoted topics were deleted, and where its way back has passed records.
+/// A cluster link records which promoted topics were deleted, and where its reverse link skipped records.
 pub(crate) const DELETED_OF_LINKS: u32 = 6;
 /// The heads of remote tiers.
 const TIERED_STORAGE: u32 = 7;
@@ -29,7 +29,7 @@ const SCHEMA_REGISTRY: u32 = 7;
 pub const NEWEST: u32 = TIERED_STORAGE;
 
 impl Command {
-    /// Which servers can read it, and do what comes of it.
+    /// The format that a node must support to read this command and act on its records.
     fn kind(&self) -> u32 {
         if TierCommand::from_command(self).is_some() {
             return TIERED_STORAGE;
@@ -46,7 +46,7 @@ impl Command {
             | Self::AllocateProducerIds(_)
             | Self::AssignReplicasToDirs(_)
             | Self::UpdateFeatures(_) => 1,
-            // The older ones would not copy.
+            // Older nodes would not replicate.
             Self::CreateTopics(create) => {
                 let several = create.topics.iter().any(|topic| {
                     let mut assigned = topic.assignments.iter();
@@ -107,19 +107,19 @@ impl Command {
 }
 
 impl MetadataImage {
-    /// A server that could not read a command, or what comes of it.
+    /// Returns a node that cannot read the command or its records.
     pub fn too_old_for(&self, command: &Command) -> Option<NodeId> {
         let kind = command.kind().max(command.kind_of_options());
         let mut old = self.brokers().filter(|broker| broker.reads < kind);
         old.next().map(|broker| broker.id)
     }
 
-    /// Whether every server does.
+    /// Whether every node supports share groups.
     pub fn serves_share_groups(&self) -> bool {
         self.brokers().all(|broker| broker.reads >= SHARE_GROUPS)
     }
 
-    /// Whether every server does.
+    /// Whether every node supports streams groups.
     pub fn serves_streams_groups(&self) -> bool {
         self.brokers().all(|broker| broker.reads >= STREAMS_GROUPS)
     }
@@ -129,7 +129,7 @@ impl MetadataImage {
         self.brokers().all(|broker| broker.reads >= TIERED_STORAGE)
     }
 
-    /// Whether every server reads `LinkRecord::Deleted`.
+    /// Whether every node can read `LinkRecord::Deleted`.
     pub(crate) fn notes_deleted_of_links(&self) -> bool {
         self.brokers()
             .all(|broker| broker.reads >= DELETED_OF_LINKS)

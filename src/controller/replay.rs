@@ -14,7 +14,7 @@ use crate::topic_image::{PartitionState, TopicImage};
 use dohle_base::config::ConfigOverrides;
 use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
 
-/// Why a record does not fit the image.
+/// Why a record cannot be applied to the image.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     #[error("the record at zxid {record:#x} is not newer than the image at {image:#x}")]
@@ -40,7 +40,7 @@ pub enum ReplayError {
 }
 
 impl MetadataImage {
-    /// All records of one proposal. On an error the image is no longer good for anything.
+    /// Replays all records of one proposal. After an error, the image must not be used.
     pub fn replay_all(
         &mut self,
         zxid: Zxid,
@@ -60,7 +60,7 @@ impl MetadataImage {
         Ok(())
     }
 
-    /// One record of the proposal at `zxid`.
+    /// Replays one record of the proposal at `zxid`.
     pub fn replay(
         &mut self,
         zxid: Zxid,

@@ -6,14 +6,14 @@
 use crate::image::MetadataImage;
 use dohle_base::types::{NodeId, Zxid};
 
-/// So often it is looked whether the broker that is asked is still there.
+/// How often to check whether the target broker is still alive.
 pub const LOOK_EVERY_MS: u64 = 100;
 
-/// The process that a request goes to.
+/// The broker process to which a request is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Addressee {
     id: NodeId,
-    /// `None`: it was gone when it was asked.
+    /// `None` if the broker was already unavailable when the request was sent.
     epoch: Option<Zxid>,
 }
 
@@ -24,7 +24,7 @@ impl Addressee {
         Self { id, epoch }
     }
 
-    /// Not when it is fenced or replaced by another process: it is for somebody else to answer then.
+    /// False if the broker is fenced or has restarted. The request must then go to another broker.
     pub fn is_there(self, image: &MetadataImage) -> bool {
         self.epoch.is_some() && Self::of(image, self.id) == self
     }

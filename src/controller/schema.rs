@@ -8,7 +8,7 @@ use crate::records::ConfigResourceType;
 use dohle_base::config::{self, ConfigOverrides, InvalidConfig, OptionSpec};
 use dohle_base::error::ErrorCode;
 
-/// The tables of `config`.
+/// The schema defined by the option tables in `config`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OptionsTables;
 
@@ -27,7 +27,7 @@ impl ConfigSchema for OptionsTables {
                 config::group::validate(&broker, overrides).map_err(invalid)
             }
             ConfigResourceType::ClientMetrics => client_metrics::validate(overrides),
-            // A broker's were checked by the broker itself.
+            // The broker has already validated its own configs.
             ConfigResourceType::Broker | ConfigResourceType::BrokerLogger => Ok(()),
         }
     }
@@ -78,7 +78,7 @@ mod tests {
         assert_eq!(told(Broker, "anything", "5"), "ok");
 
         let is_list = |kind, key| OptionsTables.is_list(kind, key);
-        // Kafka's controller knows nothing of the latter's types.
+        // Kafka's controller does not know the types of client metrics configs.
         assert!(is_list(Topic, "cleanup.policy") && !is_list(ClientMetrics, "match"));
         assert!(is_list(Broker, "log.cleanup.policy") && !is_list(Topic, "retention.ms"));
         let default = OptionsTables.default_value(Topic, "cleanup.policy");

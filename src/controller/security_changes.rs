@@ -13,7 +13,7 @@ use dohle_base::error::ErrorCode;
 use dohle_security::acl::{Acl, AclFilter};
 use dohle_security::scram::{MAX_ITERATIONS, MIN_ITERATIONS, ScramCredential, ScramMechanism};
 
-/// Under the rules of `command`.
+/// The encoding rules of `command` apply.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum SecurityCommand {
     #[n(0)]
@@ -35,7 +35,7 @@ pub enum SecurityReply {
     /// In the order of the command.
     #[n(0)]
     CreateAcls(#[n(0)] Vec<Result<(), ApiError>>),
-    /// What each filter removed.
+    /// The ACLs that each filter removed.
     #[n(1)]
     DeleteAcls(#[n(0)] Vec<Vec<Acl>>),
     /// By user.
@@ -54,15 +54,15 @@ pub enum SecurityReply {
 pub struct ScramChange {
     #[n(0)]
     pub user: String,
-    /// As the client has it.
+    /// The code from the request, not yet validated.
     #[n(1)]
     pub mechanism: i8,
-    /// `None` removes it.
+    /// `None` removes the credential.
     #[n(2)]
     pub credential: Option<ScramCredential>,
 }
 
-/// What a cluster that has no key yet begins with.
+/// The initial security state of a cluster that has no key yet.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct BeginSecurity {
     #[n(0)]
@@ -151,7 +151,7 @@ fn alter_scram(
     }
     let mut results: BTreeMap<&str, Result<(), ApiError>> = BTreeMap::new();
     let mut records = Vec::new();
-    // Deletions are looked at first; the first thing that is wrong is what a user is told.
+    // Deletions are checked first, and the first error for each user is the one returned.
     let (gone, set): (Vec<_>, Vec<_>) = changes.iter().partition(|c| c.credential.is_none());
     for change in gone.into_iter().chain(set) {
         let user = change.user.as_str();

@@ -12,7 +12,7 @@ use dohle_security::delegation_token::DelegationToken;
 use dohle_security::quota::Quotas;
 use dohle_security::scram::{ScramCredential, ScramMechanism};
 
-/// Under the rules of `records`.
+/// The encoding rules of `records` apply.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum SecurityRecord {
     #[n(0)]
@@ -25,7 +25,7 @@ pub enum SecurityRecord {
     ServerKey(#[n(0)] ServerKeyRecord),
     #[n(4)]
     Quota(#[n(0)] QuotaRecord),
-    /// In the place of the one that has its id.
+    /// Replaces any token with the same id.
     #[n(5)]
     Token(#[n(0)] DelegationToken),
     #[n(6)]
@@ -38,12 +38,12 @@ pub struct ScramRecord {
     pub user: String,
     #[n(1)]
     pub mechanism: ScramMechanism,
-    /// `None` removes it.
+    /// `None` removes the credential.
     #[n(2)]
     pub credential: Option<ScramCredential>,
 }
 
-/// Made once, by the first start of a cluster.
+/// Generated once, when the cluster first starts.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ServerKeyRecord {
     #[n(0)]
@@ -57,7 +57,7 @@ impl std::fmt::Debug for ServerKeyRecord {
     }
 }
 
-/// Cheap to clone, as all of the image.
+/// Cheap to clone, like the rest of the image.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct SecurityImage {
     acls: AclSet,
@@ -67,7 +67,7 @@ pub struct SecurityImage {
     tokens: OrdMap<Arc<str>, Arc<DelegationToken>>,
 }
 
-/// Without the key.
+/// Omits the key.
 impl std::fmt::Debug for SecurityImage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut shown = f.debug_struct("SecurityImage");
@@ -103,7 +103,7 @@ impl SecurityImage {
         self.tokens.get(id)
     }
 
-    /// By id, those too that have expired.
+    /// All tokens in id order, including expired ones.
     pub fn tokens(&self) -> impl Iterator<Item = &Arc<DelegationToken>> {
         self.tokens.values()
     }
@@ -139,7 +139,7 @@ impl SecurityImage {
         }
     }
 
-    /// What makes this image anew.
+    /// The records that rebuild this image.
     pub fn records(&self) -> impl Iterator<Item = SecurityRecord> {
         let key = self.server_key.iter().map(|key| {
             let key = key.to_vec();

@@ -20,38 +20,38 @@ use crate::image::{BrokerRegistration, MetadataImage};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 
-/// In which others may be gone, too.
+/// How long to wait after a broker fails, in case others fail with it.
 const GATHER_MS: i64 = 10;
-/// The share of the timeout in which the leader before can show that it is there after all.
+/// The previous controller always gets at least this fraction (1/n) of the timeout to show that it is alive.
 const SHARE_OF_LEADER_BEFORE: i64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Life {
-    /// This process is there.
+    /// This process is connected.
     Lives(Uuid),
-    /// Since then, or from then on.
+    /// The node counts as dead from this time, which may be in the future.
     Gone(Tick),
 }
 
-/// What one node knows of the others.
+/// One node's view of which other nodes are alive.
 #[derive(Debug, Default)]
 pub struct Sessions {
     heard: BTreeMap<NodeId, Life>,
-    /// Since this node leads: until when it waits for those it never heard of.
+    /// Set while this node is the active controller: the deadline for brokers that it has not heard from.
     patience: Option<Tick>,
-    /// Whom this node followed last; since this node leads: until when it waits for that one.
+    /// The previous controller and, once this node is the active controller, the deadline for hearing from it.
     before: Option<(NodeId, Option<Tick>)>,
-    /// Who has said something to this node as the leader.
+    /// The nodes that have sent a message since this node became the active controller.
     spoke: BTreeSet<NodeId>,
 }
 
 impl Sessions {
-    /// Links come and go whoever leads, so a new leader knows who died with the old one.
+    /// Peer connections are tracked on every node, so a new controller knows which brokers failed along with the old one.
     pub fn on_connected(&mut self, node: NodeId, incarnation: Uuid) {
         self.heard.insert(node, Life::Lives(incarnation));
     }
 
-    /// It follows this node as the leader, or is heard again.
+    /// Called when a node starts to follow this one, or is heard from again.
     pub fn on_learner(&mut self, node: NodeId, incarnation: Uuid) {
         self.on_connected(node, incarnation);
         self.spoke.insert(node);
@@ -69,12 +69,12 @@ impl Sessions {
         }
     }
 
-    /// The link to it ended, and not by its own doing: its process may live, and answer by what it leads, until then.
+    /// Called when the peer connection ended without the peer closing it. The peer may be alive and serve its partitions until `until`.
     pub fn on_lost(&mut self, node: NodeId, until: Tick) {
         self.heard.insert(node, Life::Gone(until));
     }
 
-    /// `timeout_ms` for those who are to find the new leader. The one before was missed for `missed_ms` already.
+    /// Brokers get `timeout_ms` to find the new controller. The previous controller has already been silent for `missed_ms`.
     pub fn on_leading(&mut self, me: NodeId, now: Tick, timeout_ms: i64, missed_ms: i64) {
         self.patience = Some(now.plus_ms(timeout_ms));
         let left_ms = timeout_ms.saturating_sub(missed_ms);
@@ -85,7 +85,7 @@ impl Sessions {
 
     pub fn on_led_by_another(&mut self) {
         self.patience = None;
-        // Once this node has led, the leader before is nobody that anybody missed.
+        // Once this node has been the controller, the earlier controller no longer gets a shorter deadline.
         self.before = self.before.filter(|(_, until)| until.is_none());
         self.spoke.clear();
     }
@@ -95,7 +95,7 @@ impl Sessions {
         self.before = Some((leader, None));
     }
 
-    /// When `due` may say something that it does not say now.
+    /// The next time at which the result of `due` may change.
     pub fn next_deadline(&self, now: Tick) -> Option<Tick> {
         let patience = self.patience?;
         let before = self.before.and_then(|(_, until)| until);
@@ -119,27 +119,27 @@ impl Sessions {
         }
     }
 
-    /// Whether a broker lives, where that is known. `None`, too, where others may be gone with it in a moment.
+    /// Whether a broker is alive, or `None` if that is not known yet.
     fn lives(&self, broker: &BrokerRegistration, now: Tick) -> Option<bool> {
         let patience = self.patience_with(broker.id)?;
         match self.heard.get(&broker.id) {
             Some(Life::Lives(incarnation)) if *incarnation == broker.incarnation => {
                 Some(now < patience || self.spoke.contains(&broker.id))
             }
-            // Another process registers itself, and by that ends the session of the one before.
+            // A new process ends the previous session itself when it registers.
             Some(Life::Lives(_)) => None,
             Some(Life::Gone(since)) => (now >= *since).then_some(false),
             None => (now >= patience).then_some(false),
         }
     }
 
-    /// Whether it has just gone.
+    /// Whether the broker failed so recently that others may still fail with it.
     fn may_have_company(&self, broker: NodeId, now: Tick) -> bool {
         let life = self.heard.get(&broker);
         matches!(life, Some(Life::Gone(since)) if now < since.plus_ms(GATHER_MS))
     }
 
-    /// What is to be changed for the image to say who lives. Nothing unless this node leads.
+    /// The commands that fence dead brokers and unfence live ones. Empty unless this node is the active controller.
     pub fn due(&self, image: &MetadataImage, now: Tick) -> Vec<Command> {
         let known = image.brokers().filter_map(|broker| {
             let lives = self.lives(broker, now)?;
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!(sessions.next_deadline(Tick(0)), None);
     }
 
-    /// The old leader was stopped in its tracks: its connections are as they were.
+    /// The old controller is frozen, so its connections stay open.
     #[test]
     fn who_says_nothing_to_a_new_leader_is_gone_whatever_its_link_looks_like() {
         let image = cluster_of(&[(1, None), (2, None), (3, None), (4, None)]);
@@ -252,14 +252,14 @@ mod tests {
         );
         assert_eq!(changes(&sessions, &image, 2100), [(2, true)]);
 
-        // This node loses its quorum and leads again: it missed nobody.
+        // This node loses its quorum and is elected again, so no previous controller is missing.
         sessions.on_led_by_another();
         sessions.on_leading(NodeId(1), Tick(5000), 2000, 2000);
         assert_eq!(sessions.next_deadline(Tick(5000)), Some(Tick(7000)));
         assert!(changes(&sessions, &image, 6999).is_empty());
     }
 
-    /// Its process may have been paused, and wake up.
+    /// The broker's process may be paused, and may resume.
     #[test]
     fn who_cannot_be_heard_any_more_has_the_timeout() {
         let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
@@ -270,7 +270,7 @@ mod tests {
         }
         sessions.on_lost(NodeId(2), Tick(5000));
         assert_eq!(sessions.next_deadline(Tick(3000)), Some(Tick(5010)));
-        // Nor does it go with somebody who has died.
+        // Nor is it fenced together with a broker that has died.
         sessions.on_closed(NodeId(3), Tick(3000));
         assert_eq!(changes(&sessions, &image, 3010), [(3, true)]);
         fence(&mut image, 3);
@@ -280,7 +280,7 @@ mod tests {
         assert!(changes(&sessions, &image, 5010).is_empty());
     }
 
-    /// Brokers may have longer sessions than the ensemble has patience.
+    /// The broker session timeout may be longer than the ensemble's timeout.
     #[test]
     fn the_leader_before_has_what_is_left_of_its_session() {
         let image = cluster_of(&[(1, None), (3, None)]);
@@ -322,7 +322,7 @@ mod tests {
             sessions.on_closed(NodeId(id), Tick(at));
             assert!(sessions.due(&image, Tick(at)).is_empty());
         }
-        // Its link ends twice: once for the ensemble, and once for good.
+        // The connection is reported as closed twice: by the ensemble, and when it really closes.
         sessions.on_closed(NodeId(1), Tick(109));
         assert_eq!(sessions.next_deadline(Tick(109)), Some(Tick(110)));
         let due = sessions.due(&image, Tick(110));

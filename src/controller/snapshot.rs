@@ -10,7 +10,7 @@ use crate::records::*;
 use crate::replay::ReplayError;
 use dohle_base::types::{ProducerId, Zxid};
 
-/// Why bytes are not the records they should be.
+/// Why bytes cannot be loaded as metadata records.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordsError {
     #[error(
@@ -21,7 +21,7 @@ pub enum RecordsError {
     Replay(#[from] ReplayError),
 }
 
-/// The payload of a proposal, behind what is in `into`.
+/// Appends the payload of a proposal to `into`.
 pub fn encode_records(records: &[Record], into: &mut Vec<u8>) {
     let mut encoder = Encoder::new(into);
     for record in records {
@@ -39,7 +39,7 @@ pub fn decode_records(bytes: &[u8]) -> Result<Vec<Record>, RecordsError> {
 }
 
 fn write(encoder: &mut Encoder<&mut Vec<u8>>, record: &Record) {
-    // The only error a `Vec` can give is none at all.
+    // Writing to a `Vec` cannot fail.
     let written: Result<_, minicbor::encode::Error<core::convert::Infallible>> =
         encoder.encode(record);
     debug_assert!(written.is_ok());

@@ -66,7 +66,7 @@ pub const SETTINGS: Settings = Settings {
     node: NodeId(1),
 };
 
-/// Decides with ids counted up from the number of topics.
+/// Decides a command with deterministic ids, counted up from the number of topics.
 pub fn decided(image: &MetadataImage, command: &Command) -> Decision {
     let mut next = image.topic_count() as u128 + 1000 * (u128::from(image.applied().0) + 1);
     let mut new_id = || {
@@ -83,7 +83,7 @@ pub fn decided(image: &MetadataImage, command: &Command) -> Decision {
     decide(image, command, &mut env)
 }
 
-/// The same, and replays what was decided.
+/// Decides a command and replays its records.
 pub fn run(image: &mut MetadataImage, command: Command) -> Reply {
     let decision = decided(image, &command);
     commit(image, &decision.records);
@@ -144,7 +144,7 @@ pub fn cluster_of(brokers: &[(i32, Option<&str>)]) -> MetadataImage {
     image
 }
 
-/// A new start of a broker's process, with these directories.
+/// Restarts a broker with these directories.
 pub fn restarted(image: &mut MetadataImage, id: i32, directories: Vec<DirectoryId>) {
     let command = RegisterBroker {
         incarnation: Uuid::from_u128(1000 * (1 + u128::from(image.applied().0))),
@@ -168,7 +168,7 @@ pub fn fence(image: &mut MetadataImage, id: i32) {
     assert_eq!(run(image, command), Reply::ChangeBroker(Ok(())));
 }
 
-/// The topic `t` with one partition in this very state.
+/// Creates the topic `t` with one partition in exactly this state.
 pub fn partition_of(image: &mut MetadataImage, replicas: &[i32], isr: &[i32], leader: i32) {
     let list = |ids: &[i32]| ids.iter().copied().map(NodeId).collect::<NodeList>();
     let id = TopicId(Uuid::from_u128(5));
@@ -199,7 +199,7 @@ pub fn partition_of(image: &mut MetadataImage, replicas: &[i32], isr: &[i32], le
     commit(image, &[topic, partition]);
 }
 
-/// The replica at some place of that partition's lies in this directory, the others nobody knows where.
+/// Assigns the partition's replica at position `at` to this directory. The directories of the other replicas are unknown.
 pub fn lies_in(image: &mut MetadataImage, at: usize, directory: DirectoryId) {
     let mut change = PartitionChangeRecord::new(TopicId(Uuid::from_u128(5)), PartitionId(0));
     let state = image.partition("t", PartitionId(0)).unwrap();
@@ -217,7 +217,7 @@ pub fn topic(name: &str, num_partitions: i32, replication_factor: i16) -> Creata
     }
 }
 
-/// One by one; panics when one is refused.
+/// Creates the topics. Panics if one is rejected.
 pub fn make(image: &mut MetadataImage, topics: Vec<CreatableTopic>) -> Vec<CreatedTopic> {
     let command = Command::CreateTopics(CreateTopics {
         topics,

@@ -24,12 +24,12 @@ struct Partitions {
     len: usize,
 }
 
-/// A partition: who holds it, who leads it, and under which epochs.
+/// A partition's replicas, leader and epochs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionState {
     pub replicas: NodeList,
     pub isr: NodeList,
-    /// `NodeId::NONE` when nobody may lead.
+    /// `NodeId::NONE` if the partition has no leader.
     pub leader: NodeId,
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: i32,
@@ -37,9 +37,9 @@ pub struct PartitionState {
     pub recovering: bool,
     /// What its replicas have acknowledged may be in memory only, though `durable.acks` is on by now (`durability.rs`).
     pub volatile: bool,
-    /// For how many epochs its leader has reigned before this one.
+    /// The number of earlier epochs in the current leadership term.
     past_epochs: u16,
-    /// What few partitions have.
+    /// Fields that few partitions use.
     rare: Option<Box<Rare>>,
 }
 
@@ -51,7 +51,7 @@ struct Rare {
     removing_replicas: NodeList,
     directories: Vec<DirectoryId>,
     emptied: NodeList,
-    /// What is being copied waits for `auto.rebalance.throttled.rate`.
+    /// Copying is limited to `auto.rebalance.throttled.rate`.
     throttled: bool,
     mirrored: bool,
 }
@@ -88,7 +88,7 @@ impl TopicImage {
             .get(index % CHUNK)
     }
 
-    /// In the order of their numbers.
+    /// In index order.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, &PartitionState)> {
         let states = self.partitions.chunks.iter().flat_map(|chunk| chunk.iter());
         (0..).map(PartitionId).zip(states)
@@ -100,7 +100,7 @@ impl TopicImage {
             .map_or(0, |partition| partition.replicas.len())
     }
 
-    /// Whether another cluster writes some of it.
+    /// Whether any partition mirrors another cluster.
     pub fn is_mirrored(&self) -> bool {
         self.partitions().any(|(_, state)| state.is_mirrored())
     }
@@ -122,7 +122,7 @@ impl TopicImage {
 }
 
 impl PartitionState {
-    /// One that nothing has happened to yet.
+    /// The state of a new partition.
     pub fn new(
         replicas: NodeList,
         isr: NodeList,
@@ -142,20 +142,19 @@ impl PartitionState {
         }
     }
 
-    /// One that only its leader has.
+    /// A partition whose only replica is its leader.
     pub fn alone(leader: NodeId, leader_epoch: LeaderEpoch) -> Self {
         let alone = NodeList::from([leader.0]);
         Self::new(alone.clone(), alone, leader, leader_epoch)
     }
 
-    /// The reign of who leads: the time in which one process leads without a break, named by the epoch in which it began.
-    /// A leader gets a new epoch whenever a replica has to learn that it is none any more; who waits for this leader, or
-    /// keeps something for as long as it leads, goes by its reign.
+    /// The leadership term: the period in which one process leads without interruption, identified by its first epoch. The leader epoch also
+    /// changes when a replica is removed, so code that waits for this leader, or keeps state for as long as it leads, uses the term.
     pub fn reign(&self) -> LeaderEpoch {
         LeaderEpoch(self.leader_epoch.0 - i32::from(self.past_epochs))
     }
 
-    /// As if every epoch began a reign.
+    /// The state as if every epoch began a new leadership term.
     #[cfg(any(test, feature = "test-hooks"))]
     pub fn without_past_epochs(&self) -> Self {
         let mut state = self.clone();
@@ -184,17 +183,17 @@ impl PartitionState {
         &self.rare().removing_replicas
     }
 
-    /// One for every replica, or empty when none is known.
+    /// One entry per replica, or empty if no directory is known.
     pub fn directories(&self) -> &[DirectoryId] {
         &self.rare().directories
     }
 
-    /// Replicas whose broker came back without them, and that have not been in sync since.
+    /// Replicas whose broker restarted without their data, and that have not been in sync since.
     pub fn emptied(&self) -> &NodeList {
         &self.rare().emptied
     }
 
-    /// Where a broker keeps its replica, as it has said.
+    /// The directory that a broker reported for its replica.
     pub fn directory(&self, id: NodeId) -> DirectoryId {
         let at = self.replicas.iter().position(|node| *node == id);
         let known = at.and_then(|at| self.directories().get(at));
@@ -205,17 +204,17 @@ impl PartitionState {
         self.replicas.first() == Some(&self.leader)
     }
 
-    /// Whether its replicas are being exchanged.
+    /// Whether a reassignment is in progress.
     pub fn is_reassigned(&self) -> bool {
         !self.adding_replicas().is_empty() || !self.removing_replicas().is_empty()
     }
 
-    /// Whether it moves no faster than `auto.rebalance.throttled.rate` lets it.
+    /// Whether the reassignment is limited to `auto.rebalance.throttled.rate`.
     pub fn is_throttled(&self) -> bool {
         self.rare().throttled
     }
 
-    /// Whether another cluster writes it: nobody else may, until it is promoted (`links.rs`).
+    /// Whether the partition mirrors another cluster. It is then read-only until it is promoted (`links.rs`).
     pub fn is_mirrored(&self) -> bool {
         self.rare().mirrored
     }
@@ -277,7 +276,7 @@ impl PartitionState {
     }
 
     pub fn apply(&mut self, change: &PartitionChangeRecord) {
-        // Taken apart so that a field added to the record cannot be forgotten here.
+        // Destructured so that a field added to the record cannot be forgotten here.
         let PartitionChangeRecord {
             topic_id: _,
             partition: _,
@@ -313,14 +312,14 @@ impl PartitionState {
         if let Some(directories) = directories {
             rare.directories.clone_from(directories);
         }
-        // A server that does not know of it ends a reassignment without a word.
+        // A controller that does not know `throttled` ends a reassignment without clearing it.
         let is_reassigned = !rare.adding_replicas.is_empty() || !rare.removing_replicas.is_empty();
         rare.mirrored = mirrored.unwrap_or(rare.mirrored);
         rare.throttled = is_reassigned && throttled.unwrap_or(rare.throttled);
         if let Some(leader) = leader {
             let goes_on = *reign_goes_on == Some(true) && self.leader == *leader;
             let next = LeaderEpoch(self.leader_epoch.0 + 1).max(epoch_at_least.unwrap_or_default());
-            // One that is too long to be counted begins anew.
+            // If the count overflows, a new leadership term begins.
             let past_epochs = u16::try_from(next.0 - self.reign().0).ok();
             self.past_epochs = past_epochs.filter(|_| goes_on).unwrap_or(0);
             self.leader = *leader;
@@ -411,11 +410,11 @@ mod tests {
     #[test]
     fn a_reign_outlasts_epochs_and_ends_with_its_leader() {
         let mut led = state(1);
-        // The leader, whether it goes on; the epoch and the reign afterwards.
+        // Columns: leader, whether its term continues, expected epoch, expected term.
         for (leader, goes_on, epoch, reign) in [
             (1, Some(true), 1, 0),
             (1, Some(true), 2, 0),
-            // Another process of the same server, or a controller that says nothing of it.
+            // The broker has restarted, or the controller does not set the flag.
             (1, None, 3, 3),
             (1, Some(true), 4, 3),
             (2, Some(true), 5, 5),

@@ -25,12 +25,12 @@ pub use dohle_base::internal_topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANS
 
 pub const MAX_NAME_LENGTH: usize = 249;
 
-/// Kept by the coordinators, not by users.
+/// Whether the topic belongs to a coordinator rather than to users.
 pub fn is_internal(name: &str) -> bool {
     dohle_base::internal_topics::of_coordinator(name).is_some()
 }
 
-/// In Kafka's words when it cannot be a topic's name.
+/// Errors have Kafka's messages.
 pub fn validate_name(name: &str) -> Result<(), ApiError> {
     let reason = if name.is_empty() {
         "the empty string is not allowed".to_owned()
@@ -68,7 +68,7 @@ pub fn create(
         return (Vec::new(), vec![Err(refused); command.topics.len()]);
     }
     let policy = Policy::of(env.schema);
-    // Later topics are placed on top of the earlier ones.
+    // The placement of each topic takes the earlier topics into account.
     let mut image = image.clone();
     let mut records = Vec::new();
     let results = command
@@ -260,7 +260,7 @@ fn place_by_hand(image: &MetadataImage, topic: &CreatableTopic) -> Result<Vec<Pl
     Ok(placed.into_values().collect())
 }
 
-/// Results are in the order of the ids. Names are resolved, and authorized, before.
+/// Results are in the order of the ids. The caller has already resolved and authorized the names.
 pub fn delete(
     image: &MetadataImage,
     ids: &[TopicId],

@@ -6,7 +6,7 @@ use crate::records::{DirectoryId, PartitionChangeRecord};
 use crate::testing::{SETTINGS, cluster_of, commit, fence, lies_in, partition_of, run};
 use dohle_base::types::{LeaderEpoch, Zxid};
 
-/// Partition `t`-0 of replicas 1, 2, 3, led by 1, and 4, which is fenced.
+/// Partition `t`-0 with replicas 1, 2, 3 and 4. Broker 1 is the leader, and broker 4 is fenced.
 fn cluster(isr: &[i32]) -> MetadataImage {
     let mut image = cluster_of(&[(1, None), (2, None), (3, None), (4, None)]);
     fence(&mut image, 4);
@@ -73,7 +73,7 @@ fn an_isr_grows_and_shrinks() {
             isr.len()
         );
     }
-    // The same again changes nothing, and of two at once the second is late.
+    // Repeating the request changes nothing. Of two concurrent requests, the second is stale.
     let same = wish(&image, &[1, 3]);
     let (records, results) = alter(&image, &command(&image, 1, vec![same]), &SETTINGS).unwrap();
     assert!(records.is_empty() && results.iter().all(Result::is_ok));
@@ -170,7 +170,7 @@ fn the_leader_that_ends_its_own_reassignment_hears_of_the_next_one() {
 
 #[test]
 fn a_leader_that_lacks_records_yields() {
-    // Who is in sync; who leads afterwards, and who is in sync then.
+    // Columns: ISR, reason, expected leader, expected ISR.
     let table: [(&[i32], Lack, i32, &[i32]); 4] = [
         (&[1, 2, 3], Lack::Suspected, 2, &[2, 3]),
         (&[1, 3], Lack::Certain, 3, &[3]),

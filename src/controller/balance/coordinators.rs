@@ -64,8 +64,8 @@ pub fn lacking_replicas(
     lacking.collect()
 }
 
-/// More replicas for at most so many partitions at a time, whoever has others copied. `wanted`: topics, and how many replicas
-/// each is to have where there are as many brokers.
+/// Adds missing replicas, keeping the number of reassignments in the cluster, including those of users, at or below `at_once`. `wanted` lists
+/// topics and their target replication factors, which apply if there are enough brokers.
 pub fn missing_copies(
     image: &MetadataImage,
     wanted: &[(&str, i16)],
@@ -107,8 +107,8 @@ pub fn missing_copies(
     (!command.partitions.is_empty()).then_some(Command::AlterReassignments(command))
 }
 
-/// Takes copies away from brokers that are to be emptied. `stuck`: what has no other place. Nothing where that is a copy of another topic, too, which keeps the
-/// broker in use, or where the copies that are left are too few.
+/// Removes replicas of managed topics from draining brokers. `stuck` lists the replicas that have no destination. Returns `None` if a replica
+/// of another topic is also stuck, which keeps the broker in use anyway, or if too few in-sync replicas would remain.
 pub fn spare_copies(
     image: &MetadataImage,
     stuck: &[(NodeId, TopicId, PartitionId)],
@@ -142,7 +142,7 @@ pub fn spare_copies(
     (!command.partitions.is_empty()).then_some(Command::AlterReassignments(command))
 }
 
-/// Of what has no other place that which keeps its broker from being empty, for whoever is told: copies of these topics go with the last of the others.
+/// Reduces `stuck` to the replicas worth reporting as blocking a drain. Replicas of managed topics are removed once the last other replica has moved.
 pub fn without_spare(
     image: &MetadataImage,
     mut stuck: Vec<(NodeId, TopicId, PartitionId)>,
@@ -159,8 +159,8 @@ pub fn without_spare(
     stuck
 }
 
-/// A higher `min.insync.replicas` for a topic that has one, once it has as many replicas as `wanted` and all are in sync: who lowers it for
-/// an emergency gets it back when that is over.
+/// Raises a topic's existing `min.insync.replicas` once the topic has `wanted` replicas and all are in sync. A value that an operator lowers in
+/// an emergency is therefore restored afterwards.
 pub fn missing_min_isr(image: &MetadataImage, name: &str, wanted: i32) -> Option<Command> {
     let states = || image.topic(name).into_iter().flat_map(|t| t.partitions());
     let is_whole =
@@ -188,7 +188,7 @@ pub fn missing_min_isr(image: &MetadataImage, name: &str, wanted: i32) -> Option
     (set < wanted).then_some(Command::IncrementalAlterConfigs(command))
 }
 
-/// Of the brokers without one: in the rack with the fewest of them, and there the one with the least.
+/// Among the brokers without a replica, picks the least loaded one in the rack with the fewest of the partition's replicas.
 fn next_replica(
     image: &MetadataImage,
     replicas: &[NodeId],
@@ -327,7 +327,7 @@ mod tests {
             commit(&mut image, &[Record::BrokerChange(draining)]);
             let command = stuck(&image).0;
             assert_eq!(command.is_some(), copies_left.is_some(), "{row}");
-            // The four of one topic.
+            // The four replicas of one topic.
             assert_eq!(told(&image), if command.is_some() { 0 } else { 4 }, "{row}");
             let Some(command) = command else {
                 continue;

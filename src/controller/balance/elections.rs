@@ -9,7 +9,7 @@ use crate::image::MetadataImage;
 use dohle_base::config::BrokerConfig;
 use dohle_base::state_machine::Tick;
 
-/// What is done again and again, with a time between.
+/// A periodic task.
 #[derive(Debug)]
 struct Repeated {
     due: Tick,
@@ -25,21 +25,21 @@ impl Repeated {
     }
 }
 
-/// Of one leader of the ensemble.
+/// The periodic leader elections of one active controller.
 #[derive(Debug)]
 pub struct Elections {
     preferred: Repeated,
     unclean: Repeated,
-    /// Preferred leaders that come back in one command: others are decided between two of them.
+    /// The maximum number of preferred elections per command. Other commands can run between two such commands.
     at_once: u32,
-    /// While they come back: how many were away before the last command.
+    /// During a round of preferred elections: how many partitions were not led by their preferred replica before the last command.
     away: Option<usize>,
 }
 
 impl Elections {
     pub fn begin(now: Tick, config: &BrokerConfig, at_once: u32) -> Self {
         Self {
-            // Whoever was elected with this leader has just begun: the first look comes after a whole interval.
+            // Partition leaders may have been elected along with this controller, so wait a full interval before the first check.
             preferred: Repeated {
                 due: now.plus_ms(interval_ms(config)),
             },
@@ -49,19 +49,19 @@ impl Elections {
         }
     }
 
-    /// Replicas have been spread: their preferred leaders need not wait for the interval.
+    /// Called when a rebalance completes. Preferred elections then run without waiting for the interval.
     pub fn on_settled(&mut self, now: Tick) {
         self.preferred.due = now;
     }
 
-    /// The next command of the look that began at `now`, to be asked for when the one before is decided. `None` ends the look.
+    /// The next command of the check that began at `now`. Call this after the previous command is decided. `None` ends the check.
     pub fn next(
         &mut self,
         image: &MetadataImage,
         config: &BrokerConfig,
         now: Tick,
     ) -> Option<Command> {
-        // Whoever may lead uncleanly mostly does so at once. This finds what a new controller's own file allows.
+        // Unclean elections usually happen immediately. This check covers those that a new controller's config file allows.
         let unclean_ms = config.unclean_leader_election_interval_ms;
         if self.unclean.is_due(now, unclean_ms) {
             return Some(Command::RebalanceLeaders(0));
@@ -106,7 +106,7 @@ mod tests {
         image
     }
 
-    /// How many preferred leaders each command of a look asks for.
+    /// Returns the number of preferred elections in each command of one check.
     fn look(
         elections: &mut Elections,
         image: &mut MetadataImage,

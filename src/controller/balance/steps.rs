@@ -9,19 +9,19 @@ use crate::image::MetadataImage;
 use crate::topic_image::PartitionState;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
-/// Preferred leaders that change in one command: they cost no copies.
+/// The maximum number of preferred leader changes per command. They copy no data.
 const TURNS: usize = 1_000;
 
-/// Why there is something to do.
+/// The reason for a rebalance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Task {
     pub scope: Scope,
-    /// Brokers that are to be empty.
+    /// Brokers to drain.
     pub leaving: BTreeSet<NodeId>,
 }
 
-/// Whether there may be something to do: a broker is new or has changed its rack, or one that is to be empty is not.
-/// `gone`: those that nobody expects back. Without `enabled` only what somebody has asked for.
+/// Returns a task if a broker is new or has changed racks, or if a broker to be drained still has replicas. `gone` lists brokers that are not
+/// expected to return. If `enabled` is false, only work that a user requested counts.
 pub fn task(image: &MetadataImage, gone: &BTreeSet<NodeId>, enabled: bool) -> Option<Task> {
     let draining = image
         .brokers()
@@ -43,30 +43,30 @@ pub fn task(image: &MetadataImage, gone: &BTreeSet<NodeId>, enabled: bool) -> Op
     Some(Task { scope, leaving })
 }
 
-/// What is under way and what is to come, and the commands for now.
+/// The running and planned moves, and the commands to submit now.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Steps {
     pub moving: usize,
     pub plan: Plan,
     pub commands: Vec<Command>,
-    /// All have their share now. Their preferred leaders may lead.
+    /// Every broker has its share of replicas, so preferred elections can run.
     pub is_settled: bool,
 }
 
-/// Partitions that are getting other replicas, whoever wanted them to.
+/// Counts the partitions that are being reassigned, by the balancer or by users.
 pub fn moving(image: &MetadataImage) -> usize {
     let states = image.topics().flat_map(|topic| topic.partitions());
     states.filter(|(_, state)| state.is_reassigned()).count()
 }
 
-/// Whether a reassignment gets on: there is a leader to copy from, and a broker that copies.
+/// Whether a reassignment can progress: it has a leader to copy from, and a broker that is copying.
 fn gets_on(image: &MetadataImage, state: &PartitionState) -> bool {
     let mut copies = state.adding_replicas().iter();
     state.leader != NodeId::NONE && copies.any(|id| !state.isr.contains(id) && image.is_active(*id))
 }
 
-/// At most `at_once` partitions are copied at a time, whoever wanted them to. One that waits for a broker that is away keeps
-/// no other one waiting.
+/// At most `at_once` partitions are copied at a time, including those reassigned by users. A reassignment that waits for an unavailable broker
+/// does not block others.
 pub fn next(
     image: &MetadataImage,
     task: &Task,
@@ -118,7 +118,7 @@ mod tests {
     use crate::testing::{cluster_of, commit, fence, make, registration, run, topic};
     use uuid::Uuid;
 
-    /// All that is being copied has been copied.
+    /// Completes all running reassignments.
     fn copy(image: &mut MetadataImage) {
         let mut records = Vec::new();
         for topic in image.topics() {
@@ -139,7 +139,7 @@ mod tests {
         commit(image, &records);
     }
 
-    /// Until there is nothing to do. How many rounds it took.
+    /// Runs until no work remains. Returns the number of rounds.
     fn settle(image: &mut MetadataImage, at_once: usize) -> usize {
         for round in 0..100 {
             let Some(task) = task(image, &BTreeSet::new(), true) else {
@@ -151,7 +151,7 @@ mod tests {
             }
             assert_eq!(steps.is_settled, steps.plan.moves.is_empty());
             for command in steps.commands {
-                // Who moves leaders by hand goes on doing so.
+                // Manual leader management is not overridden.
                 assert!(!matches!(command, Command::RebalanceLeaders(_)));
                 run(image, command);
             }
@@ -173,10 +173,10 @@ mod tests {
         make(&mut image, vec![topic("a", 30, 1)]);
         run(&mut image, Command::RegisterBroker(registration(3, None)));
         assert_eq!(task(&image, &BTreeSet::new(), false), None);
-        // Ten partitions, three at a time, and a last look.
+        // Ten partitions, three at a time, and a final check.
         assert!((4..=6).contains(&settle(&mut image, 3)));
         assert_eq!(image.load(NodeId(3)).replicas, 10);
-        // What somebody does by hand afterwards stays.
+        // A later manual reassignment is not reverted.
         assert_eq!(task(&image, &BTreeSet::new(), true), None);
     }
 
@@ -195,11 +195,11 @@ mod tests {
         let none = BTreeSet::new();
         begin(&mut image, &none);
         assert_eq!(image.load(NodeId(4)).replicas, 1);
-        // Where it was to go nobody copies any more: it goes elsewhere.
+        // The destination broker is fenced, so the replica moves to another one.
         fence(&mut image, 4);
         begin(&mut image, &[NodeId(4)].into());
         assert_eq!(image.load(NodeId(4)).replicas, 0);
-        // What a broker that has died led alone stays there, and a new one is filled all the same.
+        // Partitions that only the dead broker could lead stay there, but a new broker still gets replicas.
         fence(&mut image, 3);
         run(&mut image, Command::RegisterBroker(registration(5, None)));
         let before = image.load(NodeId(3)).replicas;
@@ -223,7 +223,7 @@ mod tests {
                 run(&mut image, command);
             }
             assert_eq!(image.load(NodeId(new)).replicas, 1);
-            // It comes back, but nobody copies until then.
+            // The broker will return, but nothing is copied until then.
             fence(&mut image, new);
         }
         assert_eq!(moving(&image), 2);

@@ -15,7 +15,7 @@ fn planned(image: &MetadataImage, leaving: &[i32], scope: Scope) -> Plan {
     plan(image, &leaving, scope, &|_, _| 0)
 }
 
-/// As if all of it had been reassigned and copied. What it took.
+/// Applies the plan as if all reassignments had completed. Returns the cost in copies.
 fn carry_out(image: &mut MetadataImage, plan: &Plan) -> usize {
     let changes = plan.moves.iter().map(|one| {
         let mut change = PartitionChangeRecord::new(one.topic_id, one.partition);
@@ -78,7 +78,7 @@ fn a_broker_is_emptied_as_far_as_there_is_room() {
         a.partitions()
             .all(|(_, state)| !state.replicas.contains(&NodeId(2)))
     );
-    // One that was forgotten is emptied as well.
+    // An unregistered broker is drained too.
     run(&mut image, Command::UnregisterBroker(NodeId(4)));
     let plan = planned(&image, &[], Scope::Leaving);
     carry_out(&mut image, &plan);
@@ -146,7 +146,7 @@ fn who_is_away_gets_nothing_and_what_moves_is_left_alone() {
     };
     run(&mut image, Command::AlterReassignments(moves));
     assert!(planned(&image, &[], Scope::Everything).moves.is_empty());
-    // Unless it moves to where nothing may be.
+    // Unless its destination is being drained.
     let plan = planned(&image, &[3], Scope::Leaving);
     assert_eq!(plan.moves.len(), 1);
 }
@@ -164,7 +164,7 @@ fn the_smaller_partition_moves() {
 
 #[test]
 fn every_cluster_comes_to_rest() {
-    // Brokers, racks and topics out of a small generator.
+    // Pseudo-random brokers, racks and topics.
     let mut bits = 7_u64;
     let mut next = |below: u64| {
         bits = bits

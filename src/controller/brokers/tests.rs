@@ -75,7 +75,7 @@ fn a_new_incarnation_gets_an_epoch_and_new_leader_epochs() {
     make(&mut image, vec![topic("t", 2, 1)]);
     let first = image.broker(NodeId(1)).unwrap().epoch;
 
-    // The same process again: nothing moves.
+    // Registering the same process again changes nothing.
     run(
         &mut image,
         Command::RegisterBroker(registration(1, Some("r"))),
@@ -125,7 +125,7 @@ fn fencing_moves_leaders_and_returning_brings_back_only_the_leaderless() {
     let unfence = change(&image, 2, false);
     run(&mut image, unfence.clone());
     assert_eq!(state(&image), (2, vec![2], 3));
-    // Said twice, it is said once.
+    // Repeating the command has no effect.
     let before = image.applied();
     run(&mut image, unfence);
     assert_eq!(image.applied(), before);
@@ -197,7 +197,7 @@ fn a_directory_that_fails_takes_the_leaders_in_it_until_a_restart_has_it_again()
         assert_eq!(run(image, command), Reply::ChangeBroker(Ok(())));
         image.broker(NodeId(1)).unwrap().directories.clone()
     };
-    // Another's directory is not this broker's to take away.
+    // A broker cannot fail another broker's directory.
     assert_eq!(fail(&mut image, &[1002, 7777]), [dir(1001), dir(1011)]);
     assert_eq!(state(&image), (1, 0));
     assert_eq!(fail(&mut image, &[1011]), [dir(1001)]);
@@ -205,7 +205,7 @@ fn a_directory_that_fails_takes_the_leaders_in_it_until_a_restart_has_it_again()
     let before = image.applied();
     fail(&mut image, &[1011]);
     assert_eq!(image.applied(), before, "said twice, it is said once");
-    // Neither fenced and back nor started without it does it lead.
+    // The broker does not lead after it is unfenced, nor after a restart without the directory.
     fence(&mut image, 1);
     let unfence = Command::ChangeBroker(ChangeBroker {
         id: NodeId(1),
@@ -219,7 +219,7 @@ fn a_directory_that_fails_takes_the_leaders_in_it_until_a_restart_has_it_again()
     run(&mut image, unfence);
     restarted(&mut image, 1, vec![dir(1001)]);
     assert_eq!(state(&image), (-1, 1));
-    // Nor does another's coming and going make it.
+    // Nor after another broker restarts.
     restarted(&mut image, 2, vec![dir(1002)]);
     assert_eq!(state(&image), (-1, 1));
     restarted(&mut image, 1, vec![dir(1001), dir(1011)]);
@@ -231,7 +231,7 @@ fn a_broker_that_comes_back_with_an_empty_disk_waits_for_who_has_the_records() {
     let mut image = cluster_of(&[(1, None), (2, None)]);
     let dir = |n: u128| DirectoryId(Uuid::from_u128(n));
     partition_of(&mut image, &[1, 2], &[1, 2], 1);
-    // Nothing is committed without the last one: the other one has as much.
+    // With a minimum ISR of two, the last in-sync replica commits nothing alone, so the other replica has all committed records.
     let two = ConfigRecord {
         resource_type: ConfigResourceType::Topic,
         resource_name: "t".into(),
@@ -259,7 +259,7 @@ fn an_unclean_election_prefers_who_lacks_a_little_to_an_empty_disk() {
             let level = FeatureLevelRecord { name, level: 0 };
             commit(&mut image, &[Record::FeatureLevel(level)]);
         }
-        // Of 2 it is only known that it lacks something.
+        // Broker 2 is only known to lack records.
         partition_of(&mut image, &[1, 2], &[1], 1);
         fence(&mut image, 1);
         restarted(&mut image, 1, vec![DirectoryId(Uuid::from_u128(2001))]);
@@ -340,7 +340,7 @@ fn a_broker_whose_directories_are_all_cordoned_gets_no_new_replicas() {
     assert_eq!(image.applied(), before, "said twice, it is said once");
     assert_eq!(on_one(&mut image, "t"), 10);
     assert_eq!(by_hand(&image), Ok(()));
-    // What is online of it is cordoned.
+    // All of the broker's online directories are cordoned.
     let command = change(&image, &[1001], &[1011]);
     run(&mut image, command);
     assert_eq!(on_one(&mut image, "u"), 0);
@@ -368,7 +368,7 @@ fn a_broker_whose_directories_are_all_cordoned_gets_no_new_replicas() {
         refused.ends_with("or have all their log directories cordoned."),
         "{refused}"
     );
-    // A start says anew which are.
+    // A new registration replaces the list of cordoned directories.
     restarted(&mut image, 1, vec![dir(1001), dir(1011)]);
     assert!(on_one(&mut image, "w") > 0);
 }

@@ -71,7 +71,7 @@ fn operations_build_on_what_is_there() {
     let mut image = cluster_of(&[(1, None)]);
     make(&mut image, vec![topic("t", 1, 1)]);
     let mut ask = |op, key, value| incremental(&mut image, TOPIC, "t", &[(op, key, value)]);
-    // A list starts from its default.
+    // An unset list starts from its default value.
     let table = [
         (
             Append,

@@ -48,7 +48,7 @@ fn each_broker_says_where_its_own_replicas_are() {
     assert_eq!(directories(&image), [dir(2000), dir(1000)]);
     let epoch = image.partition("t", PartitionId(0)).unwrap().leader_epoch;
     assert_eq!(epoch.0, 0, "who leads has not changed");
-    // Said again, or of what is not the broker's or not there: nothing changes.
+    // Repeated assignments, and those of unknown or foreign replicas, change nothing.
     let before = image.applied();
     for (broker, topic, partition) in [(1, 5, 0), (3, 5, 0), (1, 5, 1), (1, 6, 0)] {
         let told = assign_to(&mut image, broker, &[(topic, partition, dir(1000))]);
@@ -87,14 +87,14 @@ fn a_replica_that_lies_in_no_directory_that_is_online_does_not_lead() {
     assert_eq!(state(&image), (1, vec![1, 2], 0));
     assign_to(&mut image, 1, &[(5, 0, dir(1009))]);
     assert_eq!(state(&image), (2, vec![2], 1));
-    // The last one stays eligible, and leads again once it is found.
+    // The last in-sync replica stays eligible, and leads again once its log is found.
     assign_to(&mut image, 2, &[(5, 0, DirectoryId::LOST)]);
     assert_eq!(state(&image), (-1, vec![], 2));
     assign_to(&mut image, 1, &[(5, 0, dir(1001))]);
     assert_eq!(state(&image), (-1, vec![], 2), "it is not in sync");
     assign_to(&mut image, 2, &[(5, 0, dir(1002))]);
     assert_eq!(state(&image), (2, vec![2], 3));
-    // Not by a broker that is fenced.
+    // But not while its broker is fenced.
     assign_to(&mut image, 2, &[(5, 0, DirectoryId::LOST)]);
     fence(&mut image, 2);
     assign_to(&mut image, 2, &[(5, 0, dir(1002))]);

@@ -40,7 +40,7 @@ fn set_to(
     assert_eq!(reply, Reply::AlterConfigs(vec![Ok(())]));
 }
 
-/// The same, as it was from the beginning.
+/// Sets the option as if it had always had this value.
 fn always(
     image: &mut MetadataImage,
     (kind, name): (ConfigResourceType, &str),
@@ -56,7 +56,7 @@ fn always(
     commit(image, &[Record::Config(record)]);
 }
 
-/// Another process of a server, with `log.durable.acks` in its file.
+/// Restarts a broker with the given `log.durable.acks` in its config file.
 fn starts(image: &mut MetadataImage, id: i32, durable: Option<bool>, ended: Option<Zxid>) {
     let command = RegisterBroker {
         incarnation: Uuid::from_u128(1000 * (1 + u128::from(image.applied().0))),
@@ -78,8 +78,8 @@ fn epoch(image: &MetadataImage, id: i32) -> Option<Zxid> {
 
 #[test]
 fn who_kept_its_word_leads_and_who_did_not_waits_for_who_has_everything() {
-    // In the file of server 2 before it dies, and afterwards; what is set of the topic and of all brokers; whether it stopped cleanly;
-    // whether it may lead.
+    // Columns: the value in broker 2's config file before and after the restart, the topic override, the cluster-wide override, whether the
+    // broker stopped cleanly, and whether it may lead.
     type Row = (Option<bool>, bool, Option<bool>, Option<bool>, bool, bool);
     let table: [Row; 10] = [
         (None, true, None, None, false, true),
@@ -105,7 +105,7 @@ fn who_kept_its_word_leads_and_who_did_not_waits_for_who_has_everything() {
             }
         }
         partition_of(&mut image, &[1, 2], &[1, 2], 1);
-        // Both are gone in the same moment.
+        // Both brokers fail at the same time.
         for id in [1, 2] {
             let change = ChangeBroker {
                 id: NodeId(id),
@@ -134,12 +134,12 @@ fn the_mark_of_another_life_proves_nothing() {
     let before = epoch(&image, 2);
     starts(&mut image, 2, None, before);
     assert_eq!(state(&image).isr.len(), 2);
-    // It has run since, and died.
+    // The broker has run and crashed since that clean shutdown.
     starts(&mut image, 2, None, before);
     assert_eq!(*state(&image).isr, [NodeId(1)]);
 }
 
-/// The leader says who is in sync, and whether they answer from disk.
+/// The leader reports the ISR, and whether its members acknowledge only flushed records.
 fn says(image: &mut MetadataImage, on_disk: Option<bool>) {
     let state = state(image).clone();
     let replica = |id: &NodeId| InSyncReplica {
@@ -173,7 +173,7 @@ fn what_was_acknowledged_before_the_option_was_on_counts_when_the_leader_says_so
         set(&mut image, of, key, true);
         let switched = state(&image).clone();
         assert!(switched.volatile);
-        // Who fetches in the new epoch has heard of it; and nobody is sent away for that.
+        // A follower that fetches in the new epoch knows of the change. The leadership term continues.
         assert_eq!((switched.leader_epoch.0, switched.reign().0), (1, 0));
         let mut early = image.clone();
         starts(&mut early, 2, None, None);
@@ -184,7 +184,7 @@ fn what_was_acknowledged_before_the_option_was_on_counts_when_the_leader_says_so
         assert!(!state(&image).volatile);
         starts(&mut image, 2, None, None);
         assert_eq!(state(&image).isr.len(), 2);
-        // The same again is no change.
+        // Repeating the change has no effect.
         let before = state(&image).partition_epoch;
         set(&mut image, of, key, true);
         assert_eq!(state(&image).partition_epoch, before);
@@ -200,7 +200,7 @@ fn who_is_away_when_the_option_is_switched_on_has_promised_by_the_old_rule() {
     fence(&mut image, 2);
     assert_eq!(**state(&image).elr(), [NodeId(2)]);
     set(&mut image, (TOPIC, "t"), OF_TOPIC, true);
-    // Of 2 its leader cannot say anything.
+    // The leader cannot vouch for broker 2.
     says(&mut image, Some(true));
     assert!(state(&image).volatile);
     fence(&mut image, 1);

@@ -24,7 +24,7 @@ fn leader(image: &MetadataImage) -> i32 {
 fn elections_are_held_where_they_change_something() {
     use ElectionType::{Preferred, Unclean};
     type Row = (&'static [i32], i32, ElectionType, ErrorCode, i32);
-    // The ISR and leader of replicas 1, 2, 4, of which 4 is fenced; what is asked and answered; who leads then.
+    // The replicas are 1, 2 and 4, and 4 is fenced. Columns: ISR, leader, election type, expected error, expected leader.
     let table: &[Row] = &[
         (&[1, 2], 2, Preferred, ErrorCode::None, 1),
         (&[1, 2], 1, Preferred, ErrorCode::ElectionNotNeeded, 1),
@@ -97,7 +97,7 @@ fn partitions_go_back_to_their_preferred_leaders_by_themselves() {
     assert!(rebalance(&image, &SETTINGS, 10).is_empty());
 }
 
-/// Also where nobody may go back to its preferred leader, as `auto.leader.rebalance.enable=false` has it.
+/// Also when preferred elections are disabled, as with `auto.leader.rebalance.enable=false`.
 #[test]
 fn who_has_no_leader_gets_one_beside_those_that_go_back() {
     let mut image = cluster_of(&[(1, None), (2, None)]);
@@ -111,14 +111,14 @@ fn who_has_no_leader_gets_one_beside_those_that_go_back() {
     assert_eq!(rebalance(&image, &allowed, 0).len(), 1);
 }
 
-/// The directory of a copy is gone, and its server is there.
+/// A replica's directory is gone, but its broker is running.
 #[test]
 fn what_nobody_has_any_more_begins_anew_when_somebody_names_it() {
     let gone = DirectoryId(uuid::Uuid::from_u128(4711));
-    // Replicas and ISR; whether 2, which is elsewhere, is away; who leads after the election.
+    // Columns: replicas, ISR, whether broker 2 (whose replica is in another directory) is down, expected leader.
     let table: &[(&[i32], &[i32], bool, i32)] = &[
         (&[1], &[1], false, 1),
-        // It may have everything, or at least something.
+        // Broker 2 may have all records, or at least some.
         (&[1, 2], &[1, 2], true, -1),
         (&[1, 2], &[1], true, -1),
         (&[1, 2], &[2], true, -1),
@@ -144,7 +144,7 @@ fn what_nobody_has_any_more_begins_anew_when_somebody_names_it() {
     }
 }
 
-/// Three servers are stopped one after the other, and the last one's disk is replaced.
+/// Three brokers are stopped in turn, and the last one's disk is replaced.
 #[test]
 fn partitions_that_wait_for_a_decision_are_known() {
     let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);

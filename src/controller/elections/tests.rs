@@ -5,8 +5,7 @@ use crate::testing::{SETTINGS, cluster_of, commit, fence, lies_in, partition_of}
 
 type Ids = &'static [i32];
 
-/// Replicas, ISR and leader; the event; ISR, eligible leaders and leader afterwards, or nothing when it changes
-/// nothing.
+/// Replicas, ISR and leader; the event; the expected ISR, ELR and leader, or `None` if nothing changes.
 type Row<'a> = ((Ids, Ids, i32), Event<'a>, Option<(Ids, Ids, i32)>);
 
 #[test]
@@ -48,9 +47,9 @@ fn events_move_leadership_among_those_who_have_everything() {
         ((&[1, 2, 3], &[1, 3], 1), left(2), None),
         // The last one stays eligible, without leading.
         ((&[1, 2], &[1], 1), left(1), Some((&[], &[1], -1))),
-        // The only one left in the ISR is fenced.
+        // The only remaining ISR member is fenced.
         ((&[1, 4], &[1, 4], 1), left(1), Some((&[4], &[], -1))),
-        // Who goes in the same moment does not take over, and what all have is not forgotten of any.
+        // A broker that fails at the same time does not take over, and all of the failed brokers stay eligible.
         (
             (&[1, 2, 3], &[1, 2, 3], 1),
             Event::Left(n(1), &both),
@@ -61,25 +60,25 @@ fn events_move_leadership_among_those_who_have_everything() {
             Event::Left(n(1), &both),
             Some((&[], &[1, 2], -1)),
         ),
-        // A new process has all that is on its disk: it stays in sync, and leads under a new epoch where it led.
+        // A restarted broker with all its records on disk stays in the ISR. If it was the leader, it leads in a new epoch.
         ((&[1], &[1], 1), restarted(1), Some((&[1], &[], 1))),
         ((&[1], &[1], -1), restarted(1), Some((&[1], &[], 1))),
         ((&[1, 2], &[1, 2], 1), restarted(1), Some((&[1, 2], &[], 1))),
         ((&[1, 2], &[1, 2], 1), restarted(2), None),
         ((&[1, 4], &[1, 4], 4), restarted(1), Some((&[1, 4], &[], 1))),
-        // What was in memory only is gone.
+        // Unflushed records are lost.
         ((&[1], &[1], 1), lost_its_end(1), Some((&[1], &[], 1))),
         ((&[1, 2], &[1, 2], 1), lost_its_end(1), Some((&[2], &[], 2))),
         ((&[1, 2], &[1, 2], 1), lost_its_end(2), Some((&[1], &[], 1))),
-        // With an empty disk it does not lead where others may have more.
+        // A broker with an empty disk does not lead if other replicas may have more records.
         ((&[1], &[1], 1), Emptied(n(1)), Some((&[1], &[], 1))),
         ((&[1, 2], &[1], 1), Emptied(n(1)), Some((&[], &[], -1))),
         ((&[1, 2], &[1, 2], 1), Emptied(n(1)), Some((&[2], &[], 2))),
-        // Back again: only those without a leader get one.
+        // A returning broker affects only leaderless partitions.
         ((&[2, 1], &[1], -1), Returned(n(1)), Some((&[1], &[], 1))),
         ((&[1, 2], &[1, 2], 2), Returned(n(1)), None),
         ((&[1, 4], &[4], -1), Returned(n(1)), None),
-        // Broker 1 keeps its replica in the directory 1001, the others theirs nobody knows where.
+        // Broker 1's replica is in directory 1001. The directories of the other replicas are unknown.
         (
             (&[1, 2], &[1, 2], 1),
             DirectoriesFailed(n(1), &failed),
@@ -98,7 +97,7 @@ fn events_move_leadership_among_those_who_have_everything() {
         ((&[1], &[1], 1), DirectoriesFailed(n(1), &[]), None),
         ((&[2, 1], &[2], 2), DirectoriesFailed(n(1), &failed), None),
         ((&[2], &[2], 2), DirectoriesFailed(n(2), &failed), None),
-        // It comes back without another directory, which may have been that of the replica.
+        // The broker restarts without one of its directories, which may have held the replica.
         ((&[1, 2], &[1, 2], 2), lost_a_directory(1), None),
         (
             (&[1, 2], &[1, 2], 2),
@@ -153,7 +152,7 @@ fn who_is_eligible_leads_where_the_directory_of_another_is_gone() {
     use crate::testing::restarted;
 
     let directory = |id| DirectoryId(uuid::Uuid::from_u128(id));
-    // Who is fenced, one after the other, before 1 comes back without its log; who is eligible then; who leads when 2 is back, too.
+    // Columns: the brokers fenced, in order, before 1 returns without its log; the expected ELR; the expected leader once 2 returns.
     let table: &[(Ids, Ids, i32)] = &[(&[2], &[2], 2), (&[2, 1], &[2], 2), (&[1], &[], 2)];
     for (fenced, eligible, leader) in table {
         let mut image = cluster_of(&[(1, None), (2, None)]);
@@ -187,7 +186,7 @@ fn who_was_eligible_is_not_once_less_is_enough() {
     use crate::records::ConfigResourceType::{Broker, Topic};
     use crate::testing::{restarted, run};
 
-    // The resource; whether the leader goes before the minimum is lower, too; who leads when 2 comes back.
+    // Columns: the resource; whether the leader also fails before the minimum is lowered; the expected leader once 2 returns.
     for (kind, name, is_gone, leader) in [
         (Topic, "t", false, -1),
         (Broker, "", false, -1),

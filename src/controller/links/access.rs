@@ -17,14 +17,14 @@ use crate::security_image::SecurityRecord;
 use dohle_security::acl::Acl;
 use dohle_security::quota::Limit;
 
-/// One thing that somebody may do, or one limit to it.
+/// One ACL or one quota.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Grant {
     #[n(0)]
     Acl(#[n(0)] Acl),
     #[n(1)]
     Quota {
-        /// Kinds and names, sorted; no name is the default.
+        /// Entity types and names, sorted. A name of `None` is the default entity.
         #[n(0)]
         entity: Vec<(String, Option<String>)>,
         #[n(1)]
@@ -50,7 +50,7 @@ impl fmt::Display for Grant {
     }
 }
 
-/// Under the rules of `records`.
+/// The encoding rules of `records` apply.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Brought {
     #[n(0)]
@@ -61,7 +61,7 @@ pub struct Brought {
     pub is_there: bool,
 }
 
-/// What the source has got, and what it has lost.
+/// The grants that were added to and removed from the source cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Bring {
     #[n(0)]
@@ -72,7 +72,7 @@ pub struct Bring {
     pub gone: Vec<Grant>,
 }
 
-/// All that this cluster has.
+/// All grants of this cluster.
 pub fn here(image: &MetadataImage) -> BTreeSet<Grant> {
     let security = image.security();
     let mut all: BTreeSet<Grant> = security.acls().iter().cloned().map(Grant::Acl).collect();
@@ -88,10 +88,10 @@ pub fn here(image: &MetadataImage) -> BTreeSet<Grant> {
     all
 }
 
-/// What is to change here when the source has these. What the link has made and somebody has changed here stays so.
+/// Returns the changes needed to match the source's grants. Local changes to grants that the link created are preserved.
 pub fn changes(image: &MetadataImage, link: &str, source: &BTreeSet<Grant>) -> Option<Bring> {
     let brought: BTreeSet<&Grant> = image.links().brought(link).collect();
-    // One that is here already may be of an earlier link, or of an import.
+    // A grant that already exists may come from an earlier link or from an import.
     let is_new = |grant: &&Grant| !brought.contains(*grant);
     let new: Vec<Grant> = source.iter().filter(is_new).cloned().collect();
     let gone = brought.iter().filter(|grant| !source.contains(**grant));
@@ -100,7 +100,7 @@ pub fn changes(image: &MetadataImage, link: &str, source: &BTreeSet<Grant>) -> O
     (!new.is_empty() || !gone.is_empty()).then_some(Bring { link, new, gone })
 }
 
-/// The records that make a grant, or remove it; or why this cluster cannot have it.
+/// Returns the records that create or remove a grant, or the reason why this cluster cannot accept it.
 pub fn records(
     image: &MetadataImage,
     grant: &Grant,
@@ -132,7 +132,7 @@ pub(super) fn bring(image: &MetadataImage, bring: &Bring) -> Result<Vec<Record>,
     let here = here(image);
     let mut scratch = image.clone();
     let mut all = Vec::new();
-    // A quota with another limit goes, and comes.
+    // A quota whose limit changed is removed and then added again.
     let gone = bring.gone.iter().map(|grant| (grant, false));
     for (grant, is_there) in gone.chain(bring.new.iter().map(|grant| (grant, true))) {
         if is_there != here.contains(grant) {

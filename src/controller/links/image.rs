@@ -12,65 +12,66 @@ use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 /// The `link` of a promoted topic after its link is deleted. No link can have this name, so earlier releases ignore such a topic.
 pub(super) const DELETED_LINK: &str = "";
 
-/// Under the rules of `records`.
+/// The encoding rules of `records` apply.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum LinkRecord {
-    /// In the place of the one that has its name.
+    /// Replaces any link with the same name.
     #[n(0)]
     Link(#[n(0)] Link),
-    /// With its topics, as far as links go.
+    /// Also removes the link state of its topics, but not the topics themselves.
     #[n(1)]
     RemoveLink(#[n(0)] String),
-    /// In the place of what was known of the topic.
+    /// Replaces the topic's link state.
     #[n(2)]
     Topic(#[n(0)] LinkedTopic),
     #[n(3)]
     Group(#[n(0)] LinkedGroup),
-    /// In the place of what the node said before.
+    /// Replaces the node's previous notes.
     #[n(4)]
     Notes(#[n(0)] Notes),
     #[n(5)]
     Brought(#[n(0)] Brought),
     #[n(6)]
     Copies(#[n(0)] Copies),
-    /// A topic that was this cluster's own is deleted: the link does not bring it again.
+    /// A promoted topic was deleted. The link does not mirror it again.
     #[n(7)]
     Deleted(#[n(0)] Deleted),
-    /// A topic has got this id from another cluster. No other one gets it: logs, offsets and clients tell topics of one name apart by their ids.
+    /// A topic took this id from another cluster. The id is never reused, because logs, offsets and clients rely on ids to distinguish topics
+    /// with the same name.
     #[n(20)]
     IdTaken(#[n(0)] TopicId),
 }
 
-/// Another cluster that topics come from.
+/// A cluster link, which mirrors topics from a source cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Link {
     #[n(0)]
     pub name: String,
-    /// `host:port`, several by commas.
+    /// A comma-separated list of `host:port`.
     #[n(1)]
     pub bootstrap: String,
-    /// A file of client options, which every server has. Passwords stay in it: metadata is in every backup.
+    /// The path of a client config file that exists on every node. Passwords stay in that file, because every backup contains the metadata.
     #[n(2)]
     pub command_config: Option<String>,
-    /// A regular expression for whole names.
+    /// A regular expression that must match the whole topic name.
     #[n(3)]
     pub topics: String,
-    /// `None` until somebody asks for the way back.
+    /// `None` until a reverse link is requested.
     #[n(4)]
     pub returns: Option<Returns>,
-    /// ACLs and quotas come, too.
+    /// Whether ACLs and quotas are copied too.
     #[n(5)]
     pub copies_access: Option<bool>,
 }
 
-/// Whether the source gets what is written here.
+/// The state of the reverse link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cbor(index_only)]
 #[serde(rename_all = "lowercase")]
 pub enum Returns {
     #[n(0)]
     Running,
-    /// It stops when all records and groups are back.
+    /// The reverse link stops once all records and groups have been copied back.
     #[n(1)]
     Finishing,
     #[n(2)]
@@ -82,13 +83,13 @@ impl Link {
         matches!(self.returns, Some(Returns::Running | Returns::Finishing))
     }
 
-    /// Whether the same client reaches the source of both.
+    /// Whether both links connect to their source with the same client settings.
     pub fn has_source_of(&self, other: &Self) -> bool {
         (&self.bootstrap, &self.command_config) == (&other.bootstrap, &other.command_config)
     }
 }
 
-/// A group of which more is known than that it is the source's.
+/// The link state of a group. A group without an entry simply belongs to the source cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct LinkedGroup {
     #[n(0)]
@@ -97,12 +98,12 @@ pub struct LinkedGroup {
     pub name: String,
     #[n(2)]
     pub state: MirrorState,
-    /// Somebody here has committed for it, or joined it: the link never sets it back.
+    /// A client has committed offsets for the group or joined it in this cluster, so the link never rewinds its offsets.
     #[n(3)]
     pub is_read: bool,
 }
 
-/// What one node has to say of a link, so that every node can show it.
+/// One node's status reports for a link. They are in the metadata so that every node can show them.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Notes {
     #[n(0)]
@@ -115,13 +116,13 @@ pub struct Notes {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Note {
-    /// Something does not get on.
+    /// An operation is failing.
     #[n(0)]
     Fails(#[n(0)] String),
-    /// What a promotion, or the end of the way back, waits for.
+    /// What a promotion, or the completion of the reverse link, is waiting for.
     #[n(1)]
     Waits(#[n(0)] String),
-    /// What does not come by the link.
+    /// Something that the link does not copy.
     #[n(2)]
     Lacks(#[n(0)] String),
 }
@@ -134,7 +135,7 @@ pub struct Deleted {
     pub topic: String,
 }
 
-/// How many replicas an imported topic is to get when there are servers for them; `None`: it has them.
+/// The replication factor that an imported topic should get once there are enough brokers. `None` means that it has been reached.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Copies {
     #[n(0)]
@@ -143,7 +144,7 @@ pub struct Copies {
     pub wanted: Option<i16>,
 }
 
-/// A topic that came, or comes, by a link. Its name is the same on both sides.
+/// A current or former mirror topic. It has the same name in both clusters.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct LinkedTopic {
     #[n(0)]
@@ -155,16 +156,17 @@ pub struct LinkedTopic {
     pub source_id: TopicId,
     #[n(3)]
     pub state: MirrorState,
-    /// Of partitions, those that go on among them.
+    /// Problems with partitions, including those that do not stop mirroring.
     #[n(4)]
     pub troubles: Vec<PartitionTrouble>,
-    /// Where this cluster's own records begin, by partition; empty until it is promoted, and -1 until its leader has said it.
+    /// For each partition, the offset of the first record written in this cluster. Empty until promotion, and -1 until the partition's leader
+    /// reports the offset.
     #[n(5)]
     pub own_from: Vec<i64>,
-    /// From the last record that came until it took others: nobody could write that long.
+    /// The write downtime: from the last mirrored record until the topic became writable.
     #[n(6)]
     pub closed_ms: Option<u64>,
-    /// The last epoch of each partition under which it was copied; empty until it is promoted.
+    /// The last leader epoch in which each partition was mirrored. Empty until promotion.
     #[n(7)]
     pub last_epochs: Vec<LeaderEpoch>,
 }
@@ -174,7 +176,7 @@ pub struct LinkedTopic {
 pub enum MirrorState {
     #[n(0)]
     Mirrored,
-    /// It becomes this cluster's own when everything has come.
+    /// The topic becomes writable once all records have been copied.
     #[n(1)]
     Promoting,
     #[n(2)]
@@ -187,27 +189,27 @@ pub struct PartitionTrouble {
     pub partition: PartitionId,
     #[n(1)]
     pub trouble: Trouble,
-    /// The offsets that it is about, the last one not included.
+    /// The affected offsets. The end is exclusive.
     #[n(2)]
     pub from: Offset,
     #[n(3)]
     pub to: Offset,
 }
 
-/// Where copying alone would lose records without a word.
+/// A situation in which plain copying would silently lose records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Trouble {
-    /// The source lacks records that are here: one of its replicas led that did not have them.
+    /// The source lacks records that were already mirrored, because a replica without them became its leader.
     #[n(0)]
     Diverged,
-    /// The source deleted records before they were copied. Copying goes on behind them.
+    /// The source deleted records before they were copied. Mirroring continues after the gap.
     #[n(1)]
     Missed,
-    /// Another topic has the name at the source.
+    /// The source topic was deleted and recreated.
     #[n(2)]
     MadeAgain,
-    /// The source has batches that cannot be kept as they are.
+    /// The source has batches that cannot be stored unchanged.
     #[n(3)]
     Unreadable,
     /// The reverse link wrote after unknown records on the source. Their offsets are known only if the range is not empty.
@@ -216,14 +218,14 @@ pub enum Trouble {
 }
 
 impl Trouble {
-    /// Whether nothing more is copied.
+    /// Whether this problem stops mirroring.
     pub fn stops(self) -> bool {
         !matches!(self, Self::Missed | Self::Passed)
     }
 }
 
 impl PartitionTrouble {
-    /// In words, for whoever has to decide.
+    /// A description for the operator.
     pub fn what(&self) -> String {
         let (from, to) = (self.from, self.to);
         match self.trouble {
@@ -257,14 +259,14 @@ impl PartitionTrouble {
 }
 
 impl LinkedTopic {
-    /// Where this cluster's own records begin, if that is known. A partition that was added here has no others.
+    /// The offset of the first record written in this cluster, if known. A partition that was added in this cluster has no mirrored records.
     pub fn own_from(&self, partition: PartitionId) -> Option<i64> {
         let at = usize::try_from(partition.0).ok()?;
         let from = self.own_from.get(at).copied().unwrap_or(0);
         (self.state == MirrorState::Own && from >= 0).then_some(from)
     }
 
-    /// From which offset on the source has other records than those that were written back, if it may have any.
+    /// The offset from which the source may have records that the reverse link did not write.
     pub fn passed_at(&self, partition: PartitionId) -> Option<i64> {
         let troubles = self.troubles.iter();
         let passed =
@@ -272,7 +274,7 @@ impl LinkedTopic {
         passed.map(|of| of.from.0).min()
     }
 
-    /// Why it cannot be promoted without a loss.
+    /// Explains why promoting the topic would lose records.
     pub fn why_stopped(&self) -> Option<String> {
         let trouble = self.troubles.iter().find(|known| known.trouble.stops())?;
         Some(format!(
@@ -283,7 +285,7 @@ impl LinkedTopic {
         ))
     }
 
-    /// Whether a part of it is not copied any more, until somebody decides.
+    /// Whether mirroring of a partition has stopped until an operator acts.
     pub fn has_stopped(&self) -> bool {
         self.state != MirrorState::Own && self.troubles.iter().any(|known| known.trouble.stops())
     }
@@ -297,7 +299,7 @@ impl LinkedTopic {
     }
 }
 
-/// Cheap to clone, as all of the image.
+/// Cheap to clone, like the rest of the image.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LinksImage {
     links: OrdMap<Arc<str>, Arc<Link>>,
@@ -306,11 +308,11 @@ pub struct LinksImage {
     beside: OrdMap<Arc<str>, Beside>,
     /// By topic.
     copies: OrdMap<Arc<str>, i16>,
-    /// They outlast their topics and links.
+    /// These ids are kept after their topics and links are deleted.
     pub(super) taken_ids: OrdSet<TopicId>,
 }
 
-/// What a link has beside its topics.
+/// A link's state other than its topics.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Beside {
     groups: OrdMap<Arc<str>, Arc<LinkedGroup>>,
@@ -349,7 +351,7 @@ impl LinksImage {
         topics.filter(|topic| topic.state == MirrorState::Own)
     }
 
-    /// Of one link, by name.
+    /// The topics of one link, in name order.
     pub fn topics_of(&self, link: &str) -> impl Iterator<Item = &Arc<LinkedTopic>> {
         self.topics.values().filter(move |topic| topic.link == link)
     }
@@ -363,14 +365,14 @@ impl LinksImage {
         beside.flat_map(|beside| beside.groups.values())
     }
 
-    /// What a node has last said.
+    /// A node's latest notes.
     pub fn notes(&self, link: &str, node: NodeId) -> &[Note] {
         let beside = self.beside.get(link);
         let said = beside.and_then(|beside| beside.notes.get(&node));
         said.map_or(&[][..], |said| said.notes.as_slice())
     }
 
-    /// The ACLs and quotas that a link has made here.
+    /// The ACLs and quotas that a link has created in this cluster.
     pub fn brought(&self, link: &str) -> impl Iterator<Item = &Grant> {
         let beside = self.beside.get(link).into_iter();
         beside.flat_map(|beside| beside.brought.iter())
@@ -390,7 +392,7 @@ impl LinksImage {
             || topics.any(|topic| topic.state == MirrorState::Own)
     }
 
-    /// Imported topics that had more replicas than they have, and how many.
+    /// Imported topics that have fewer replicas than they originally had, with the original number.
     pub fn wanted_copies(&self) -> impl Iterator<Item = (&str, i16)> {
         self.copies.iter().map(|(topic, count)| (&**topic, *count))
     }
@@ -450,13 +452,13 @@ impl LinksImage {
         }
     }
 
-    /// It is deleted here. If it was still mirrored, it comes anew.
+    /// Called when the topic is deleted in this cluster. If it was still a mirror topic, the link copies it again.
     pub(crate) fn forget_topic(&mut self, name: &str) {
         self.topics.remove(name);
         self.copies.remove(name);
     }
 
-    /// What makes this image anew.
+    /// The records that rebuild this image.
     pub fn records(&self) -> impl Iterator<Item = LinkRecord> {
         let links = self.links().map(|link| LinkRecord::Link((**link).clone()));
         let topics = self.topics.values();

@@ -2,7 +2,7 @@
 
 use dohle_base::config::{ConfigOverrides, topic};
 
-/// They name brokers of the other cluster.
+/// These configs refer to brokers of the other cluster.
 const OF_BROKERS: [&str; 2] = [
     "leader.replication.throttled.replicas",
     "follower.replication.throttled.replicas",
@@ -11,9 +11,9 @@ const OF_BROKERS: [&str; 2] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     Kept,
-    /// Nobody misses it.
+    /// Dropped silently.
     Dropped,
-    /// There is no such option here, or no such value: somebody has to know.
+    /// Dropped and reported, because the config or its value is not supported.
     Named,
 }
 
@@ -22,7 +22,7 @@ pub fn fate(key: &str, value: &str) -> Fate {
     if OF_BROKERS.contains(&key) || key == dohle_base::config::schema_options::WRITABLE {
         return Fate::Dropped;
     }
-    // Remote storage is the other cluster's.
+    // Remote storage settings apply only to the other cluster.
     let is_valid = topic::validate(&ConfigOverrides::from([(key, value)])).is_ok();
     match is_valid && !key.starts_with("remote.") {
         true => Fate::Kept,
@@ -30,7 +30,8 @@ pub fn fate(key: &str, value: &str) -> Fate {
     }
 }
 
-/// Of an option of all brokers. Kafka 4 stores this default as if somebody had set it: it must not win over what dohle is given.
+/// Whether a cluster-wide config is only a default. Kafka 4 stores this default as if a user had set it, and it must not override dohle's own
+/// configuration.
 pub fn is_no_choice(key: &str, value: &str) -> bool {
     (key, value) == ("min.insync.replicas", "1")
 }

@@ -10,19 +10,19 @@ use crate::image::MetadataImage;
 use crate::records::{PartitionChangeRecord, Record};
 use dohle_base::types::PartitionId;
 
-/// Where no topic and no group is named, everything is meant.
+/// If no topic and no group is named, everything is promoted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Promote {
     #[n(0)]
     pub link: String,
     #[n(1)]
     pub topics: Vec<String>,
-    /// Without what has not come: the source is gone for good.
+    /// Promote without waiting for the remaining records, because the source is permanently unavailable.
     #[n(2)]
     pub as_it_is: bool,
     #[n(3)]
     pub groups: Vec<String>,
-    /// What is not promoted yet stays the source's.
+    /// Cancels the promotion. Anything not yet promoted stays with the source.
     #[n(4)]
     pub cancels: bool,
 }
@@ -37,10 +37,10 @@ impl Promote {
 pub struct Promoted {
     #[n(0)]
     pub topic: String,
-    /// Where each partition ends.
+    /// The end offset of each partition.
     #[n(1)]
     pub ends: Vec<i64>,
-    /// For how long nothing new has come.
+    /// The time since the last new record arrived.
     #[n(2)]
     pub closed_ms: u64,
 }
@@ -53,7 +53,7 @@ pub struct GroupNews {
     pub group: String,
 }
 
-/// Where this cluster's own records begin, as the leader of these partitions has found.
+/// The offsets of the first records written in this cluster, as reported by the partitions' leader.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct OwnFrom {
     #[n(0)]
@@ -110,7 +110,7 @@ pub(super) fn begin(image: &MetadataImage, promote: &Promote) -> Result<Vec<Reco
     Ok(records)
 }
 
-/// Of which nothing is known is the source's.
+/// A group without link state belongs to the source.
 fn group(image: &MetadataImage, link: &str, name: &str) -> LinkedGroup {
     match image.links().group(link, name) {
         Some(group) => (**group).clone(),
@@ -158,7 +158,7 @@ pub(super) fn end(image: &MetadataImage, promoted: &Promoted) -> Result<Vec<Reco
     }
 }
 
-/// All partitions at once: producers find a topic that takes everything, or nothing.
+/// Promotes all partitions at once, so producers never see a partially writable topic.
 fn make_own(image: &MetadataImage, linked: &LinkedTopic, seen: Option<&Promoted>) -> Vec<Record> {
     let Some(topic) = image.topic(&linked.name) else {
         return Vec::new();
@@ -167,7 +167,7 @@ fn make_own(image: &MetadataImage, linked: &LinkedTopic, seen: Option<&Promoted>
     let states = states.map(|(index, state)| {
         let mut change = PartitionChangeRecord::new(topic.id, index);
         change.mirrored = Some(false);
-        // What is written from here on is told from what has come.
+        // A new epoch separates local writes from mirrored records.
         change.begin_epoch(state.leader);
         Record::PartitionChange(change)
     });
@@ -184,7 +184,7 @@ fn make_own(image: &MetadataImage, linked: &LinkedTopic, seen: Option<&Promoted>
     states.chain([own]).collect()
 }
 
-/// What is known stays.
+/// Offsets that are already known are not overwritten.
 pub(super) fn own_from(image: &MetadataImage, found: &OwnFrom) -> Option<Record> {
     let before = image.links().copied_topic(&found.topic)?;
     let mut topic = (**before).clone();

@@ -8,19 +8,19 @@ use crate::image::MetadataImage;
 use dohle_base::config::TopicPattern;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
-/// A topic as the source has it.
+/// A topic in the source cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceTopic {
     pub name: String,
-    /// Zero where it has none.
+    /// Zero if the source has no topic ids.
     pub id: TopicId,
-    /// Of its partitions' leaders, in their order.
+    /// The leader epochs, in partition order.
     pub epochs: Vec<LeaderEpoch>,
     pub replicas: i16,
 }
 
 impl LinkedTopic {
-    /// Whether the source has another topic of this name by now.
+    /// Whether the source topic has been deleted and recreated.
     pub fn was_made_again(&self, found: TopicId) -> bool {
         let has_ids = self.source_id != TopicId::ZERO && found != TopicId::ZERO;
         has_ids && self.source_id != found
@@ -34,9 +34,9 @@ fn is_wanted(image: &MetadataImage, (link, wanted): (&Link, &TopicPattern), topi
     !is_internal && wanted.matches(topic) && !image.links().was_deleted(&link.name, topic)
 }
 
-/// What the controller is to be asked for. Nothing that is here already is asked for again.
+/// Returns the commands needed to catch up with the source. Changes that are already in the image are omitted.
 pub fn news(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Vec<LinkCommand> {
-    // A link has one that can be read.
+    // The pattern of a stored link is always valid.
     let Ok(wanted) = TopicPattern::new(&link.topics) else {
         return Vec::new();
     };
@@ -82,12 +82,12 @@ pub fn news(image: &MetadataImage, link: &Link, source: &[SourceTopic]) -> Vec<L
     news.collect()
 }
 
-/// Topics that the link is to bring and has not.
+/// Topics that the link should mirror but does not yet.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Absent {
-    /// They will be made here.
+    /// These topics will be created.
     pub coming: Vec<String>,
-    /// Another topic has their name here.
+    /// A local topic already has the same name.
     pub taken: Vec<String>,
 }
 
@@ -200,13 +200,13 @@ mod tests {
             }
             told
         };
-        // What is not wanted, and what has its name here, stays away.
+        // Topics that do not match, or whose name is taken, are not mirrored.
         let first = [has("orders", 7, 1), has("other", 8, 1), has("own", 9, 1)];
         assert_eq!(look(&first), ["make orders"]);
         assert!(look(&first).is_empty());
         assert_eq!(look(&[has("orders", 7, 3)]), ["orders has 3"]);
         assert!(look(&[has("orders", 7, 3)]).is_empty());
-        // A source may have had no ids before an upgrade, or show none.
+        // A source may have had no topic ids before an upgrade, or may not report them.
         assert!(look(&[has("orders", 0, 3)]).is_empty());
         assert_eq!(look(&[has("orders", 70, 5)]), ["MadeAgain"]);
         assert!(look(&[has("orders", 70, 5)]).is_empty());

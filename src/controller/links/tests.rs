@@ -38,7 +38,7 @@ fn orders(epochs: &[i32]) -> LinkCommand {
     })
 }
 
-/// Its link copies `orders`, which has these leader epochs there.
+/// A cluster whose link mirrors `orders`, which has these leader epochs in the source.
 fn linked(epochs: &[i32]) -> MetadataImage {
     let mut image = cluster_of(&[(1, None), (2, None)]);
     ask(&mut image, link("old", ".*")).unwrap();
@@ -75,7 +75,7 @@ fn report(trouble: Trouble, from: i64, to: i64) -> LinkCommand {
     })
 }
 
-/// Of each partition of `orders`: its epoch, its reign, and whether it is mirrored.
+/// For each partition of `orders`: the leader epoch, the leadership term, and whether it is mirrored.
 fn states(image: &MetadataImage) -> Vec<(i32, i32, bool)> {
     let topic = image.topic("orders").unwrap();
     let states = topic.partitions().map(|(_, state)| {
@@ -90,7 +90,7 @@ fn a_topic_is_mirrored_until_all_of_it_is_promoted() {
     let mut image = linked(&[5, 0]);
     assert_eq!(image.topic_id("orders"), Some(ID), "ids stay what they are");
     assert_eq!(states(&image), [(5, 5, true), (0, 0, true)]);
-    // The source has another leader, and more partitions.
+    // The source gets a new leader and more partitions.
     for (epoch, expected) in [(9, 9), (7, 9)] {
         let raise = RaiseEpoch {
             topic_id: ID,
@@ -181,7 +181,7 @@ fn a_link_is_made_once_and_of_what_can_be_read() {
     assert!(refused.ends_with("use '.*' instead of '*'"), "{refused}");
     ask(&mut image, link("old", ".*")).unwrap();
     assert!(ask(&mut image, link("old", ".*")).is_err());
-    // What is here is nobody's to take.
+    // A link cannot take over an existing topic.
     make(&mut image, vec![topic("orders", 1, 1)]);
     let refused = ask(&mut image, orders(&[0])).unwrap_err();
     assert_eq!(refused, "Topic 'orders' already exists.");
@@ -226,7 +226,7 @@ fn a_promoted_topic_that_is_deleted_does_not_come_back() {
     let old = Arc::clone(image.links().link("old").unwrap());
     assert!(source::news(&image, &old, &there).is_empty());
     assert!(ask(&mut image, orders(&[0])).is_err() && image.links().has_promoted("old"));
-    // Nobody is told to delete the next one of its name.
+    // A later topic with the same name is not reported as one to delete.
     make(&mut image, vec![topic("orders", 1, 1)]);
     let absent = source::absent(&image, &old, &there);
     assert_eq!(absent, source::Absent::default());
@@ -235,7 +235,7 @@ fn a_promoted_topic_that_is_deleted_does_not_come_back() {
     assert!(!image.links().was_deleted("old", "orders"));
 }
 
-/// Whoever was away meanwhile would take its old log, and its old offsets, for those of the new topic.
+/// Otherwise a node that was down in the meantime would mistake its old log and offsets for those of the new topic.
 #[test]
 fn a_topic_that_comes_anew_has_another_id() {
     let mut image = linked(&[0]);
@@ -266,8 +266,7 @@ fn what_goes_wrong_during_a_promotion_stops_it() {
     }
 }
 
-/// A producer of the source has the id that one of this cluster would get next: what the second one sends would be taken for what the first one
-/// has sent.
+/// A source producer has the id that this cluster would allocate next. The local producer's batches would then be mistaken for the source producer's.
 #[test]
 fn producers_of_both_clusters_are_told_apart() {
     let mut image = cluster_of(&[(1, None)]);

@@ -14,7 +14,7 @@ fn nodes(ids: &[i32]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
-/// Replicas, ISR, ELR, last known leader and leader: a partition, as it reads in the tables.
+/// A partition in the test tables: replicas, ISR, ELR, last known leader and leader.
 type Short = (
     &'static [i32],
     &'static [i32],
@@ -83,7 +83,7 @@ fn after(
 #[test]
 fn who_leaves_a_small_isr_stays_eligible() {
     let steps: &[(Short, &[i32], Short)] = &[
-        // Above the minimum nobody is remembered.
+        // The ELR is empty while the ISR has at least the minimum size.
         (
             (&[1, 2, 3], &[1, 2, 3], &[], &[], 1),
             &[1, 2],
@@ -114,16 +114,16 @@ fn the_eligible_lead_when_the_isr_is_empty_and_the_last_leader_when_nobody_is() 
             change.isr.retain(|node| node.0 != gone);
         })
     };
-    // The last one in sync goes: who left before it, while nothing was committed without it, takes over.
+    // The last in-sync replica fails. The replica that left before it takes over, because nothing was committed in between.
     let state = leaves((&[1, 2], &[1], &[2], &[], 1), RULES, &[2], 1);
     is(&state, (&[1, 2], &[2], &[1], &[], 2));
     assert_eq!((state.leader_epoch.0, state.recovering), (6, false));
-    // All are gone, and come back in another order.
+    // All replicas fail, and return in a different order.
     let state = leaves((&[1, 2], &[1], &[2], &[], 1), RULES, &[], 1);
     is(&state, (&[1, 2], &[], &[1, 2], &[1], -1));
     let state = after((&[1, 2], &[], &[1, 2], &[1], -1), RULES, &[2], |_| ());
     is(&state, (&[1, 2], &[2], &[1], &[], 2));
-    // Nobody is eligible: the last leader, or anybody who is there, where that is allowed.
+    // With an empty ELR, the last known leader is elected, or any live replica if that is allowed.
     let before: Short = (&[1, 2], &[], &[], &[2], -1);
     is(&after(before, RULES, &[1], |_| ()), before);
     let state = after(before, RULES, &[1, 2], |_| ());
@@ -136,13 +136,13 @@ fn the_eligible_lead_when_the_isr_is_empty_and_the_last_leader_when_nobody_is() 
     let state = after(before, unclean, &[1], |_| ());
     is(&state, (&[1, 2], &[1], &[], &[], 1));
     assert!(state.recovering);
-    // One that is only being added, and comes first, may have nothing.
+    // The first replica is still being added, so it may be empty.
     let before: Short = (&[3, 2, 1], &[], &[1], &[1], -1);
     for (live, leader) in [(vec![3, 2], 2), (vec![3], 3)] {
         let adding = |change: &mut PartitionChange<'_>| change.adding = nodes(&[3]);
         assert_eq!(after(before, unclean, &live, adding).leader, NodeId(leader));
     }
-    // Without eligible leaders the last one stays in sync.
+    // Without the ELR, the last replica stays in the ISR.
     let old = Rules {
         elr: false,
         ..RULES
@@ -177,7 +177,7 @@ fn a_restart_begins_a_reign_and_keeps_only_what_is_on_disk() {
     is(&restarts(both, RULES, &[1, 2], false), both);
     let without: Short = (&[1, 2], &[2], &[], &[], 2);
     is(&restarts(both, RULES, &[1, 2], true), without);
-    // It was eligible, and is not any more.
+    // The replica is removed from the ELR.
     let eligible: Short = (&[1, 2], &[2], &[1], &[], 2);
     is(&restarts(eligible, RULES, &[1, 2], false), eligible);
     is(&restarts(eligible, RULES, &[1, 2], true), without);
@@ -214,7 +214,7 @@ fn a_reassignment_ends_with_its_last_replica_in_sync() {
     );
     is(&state, (&[3, 2], &[2, 3], &[], &[], 3));
     assert!(state.adding_replicas().is_empty() && state.removing_replicas().is_empty());
-    // Who was removed hears of a new epoch, though the leader stays.
+    // Removing a replica starts a new leader epoch, although the leader stays.
     let state = after(
         (&[1, 2, 3], &[1, 2, 3], &[], &[], 1),
         RULES,

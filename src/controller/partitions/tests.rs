@@ -25,7 +25,7 @@ fn ask(image: &MetadataImage, name: &str, count: i32, by_hand: Option<&[&[i32]]>
     }
 }
 
-/// Topic, count, brokers by hand; what comes out.
+/// Topic, partition count, manual assignments, expected result.
 type Row = (
     &'static str,
     i32,

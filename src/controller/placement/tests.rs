@@ -51,8 +51,8 @@ fn topic_spread(topic: &TopicImage, brokers: usize) -> (u32, u32) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// Racks of one size, topics of any: every topic is even by itself, the cluster is even as a
-    /// whole, no partition is twice in a rack while another rack is free.
+    /// With equally sized racks and topics of any size, each topic and the whole cluster are balanced. No partition has two replicas in one
+    /// rack while another rack has none.
     #[test]
     fn topics_and_cluster_are_even(
         rack_count in 1..4usize,
@@ -82,11 +82,11 @@ proptest! {
         }
         let (leaders, replicas) = cluster_loads(&image);
         prop_assert!(leaders <= 1, "leaders of the cluster: {leaders}");
-        // Leaders go first: evening them out leaves the replicas a little less so.
+        // Leader balance has priority, which leaves the replicas slightly less balanced.
         prop_assert!(replicas <= 4, "replicas of the cluster: {replicas}");
     }
 
-    /// Many topics of one partition: nothing but the cluster's loads can spread them.
+    /// With many single-partition topics, only the cluster-wide load can spread the replicas.
     #[test]
     fn single_partitions_are_even(count in 1..200usize, members in 1..9usize, factor in 1..4i16) {
         let mut image = cluster_of(&brokers(&[members]));
@@ -106,7 +106,7 @@ fn one_request_of_many_topics_is_even_too() {
         &mut image,
         (0..100).map(|n| topic(&format!("t{n}"), 1, 2)).collect(),
     );
-    // A leader is forced by the leaders, so a broker may be one replica above or below.
+    // Leader balance dictates the first replica, so a broker may be one replica above or below.
     let (leaders, replicas) = cluster_loads(&image);
     assert!(leaders == 0 && replicas <= 2, "{leaders} {replicas}");
 }
@@ -129,7 +129,7 @@ fn a_new_broker_takes_the_single_partitions_but_not_a_whole_topic() {
 
 #[test]
 fn a_leaders_partners_are_many() {
-    // When a broker fails its partitions must not all fall to one other.
+    // The partitions of a failed broker must not all move to the same broker.
     let mut image = cluster_of(&brokers(&[6]));
     make(&mut image, vec![topic("t", 300, 2)]);
     let mut partners = std::collections::BTreeMap::new();

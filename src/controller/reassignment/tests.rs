@@ -127,7 +127,7 @@ fn a_throttle_goes_with_its_reassignment() {
         "somebody wants another one"
     );
     assert!(ask(&mut image, Some(&[4, 2]), Some(true)));
-    // It ends without a word of it.
+    // The reassignment ends through a record that does not mention the throttle.
     let topic = image.topic("t").unwrap().id;
     let mut done = PartitionChangeRecord::new(topic, PartitionId(0));
     done.replicas = Some([4, 2].into());
@@ -167,7 +167,7 @@ fn refusals_are_kafkas() {
     for (replicas, expected) in table {
         assert_eq!(ask(&mut image, Some(replicas), false), *expected);
     }
-    // The only ones in sync would be taken away.
+    // The change would remove the only in-sync replicas.
     let mut image = cluster(&[1, 2], &[1]);
     assert_eq!(ask(&mut image, Some(&[3, 4]), false), "ok");
     let alone = image.partition("t", PartitionId(0)).unwrap().clone();

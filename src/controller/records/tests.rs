@@ -156,7 +156,7 @@ fn every_kind() -> Vec<Record> {
     ]
 }
 
-/// What logs on disks hold. A row is never changed, only added to.
+/// The encodings in existing logs. Never change a row, only extend it.
 const PINNED: [&str; 14] = [
     "8200818163616263",
     "820181826166 07",

@@ -8,7 +8,7 @@ use crate::testing::*;
 use dohle_base::state_machine::Tick;
 use dohle_security::token_bucket::Buckets;
 
-/// Something to do, with small numbers that often meet what is there.
+/// A seed for a command. Commands use small ids, so they often refer to existing objects.
 fn any_command() -> impl Strategy<Value = u64> {
     any::<u64>()
 }
@@ -75,8 +75,8 @@ fn command_of(bits: u64, image: &MetadataImage) -> Command {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// The same records make an equal image; so does a snapshot taken anywhere on the way, with the
-    /// rest replayed on top. Every record survives its encoding.
+    /// Replaying the same records gives an equal image. So does a snapshot taken at any point, followed by the remaining records. Every record
+    /// survives encoding and decoding.
     #[test]
     fn records_and_snapshots_rebuild_the_image(
         commands in prop::collection::vec(any_command(), 1..60),
@@ -161,7 +161,7 @@ fn commit_into(
     delta
 }
 
-/// Who only sees the two ends is told of no more than who heard everything, and of all that differs.
+/// The delta between two images must contain every difference, and nothing that the incremental delta lacks.
 fn check_between(before: &MetadataImage, after: &MetadataImage, heard: MetadataDelta) {
     let between = MetadataDelta::between(before, after);
     for (id, change) in &heard.topics {
@@ -358,7 +358,7 @@ fn a_delta_names_what_changed() {
     assert!(!delta.is_empty() && delta.configs.is_empty() && !delta.features);
 }
 
-/// Not a time: the work of one change must not grow with the topics and partitions around it.
+/// The cost of one change must not grow with the number of topics and partitions. This checks sharing, not time.
 #[test]
 fn a_change_in_a_large_image_shares_nearly_everything() {
     let mut image = cluster_of(&[(1, None)]);

@@ -248,7 +248,7 @@ fn a_deleted_topic_takes_everything_of_its_own_along() {
         reply,
         Reply::DeleteTopics(vec![unknown(), Ok(()), unknown()])
     );
-    // All but the zxid is as it was.
+    // Only the zxid has changed.
     image.applied = before.applied;
     assert_eq!(image, before);
 }
