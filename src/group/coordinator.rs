@@ -12,7 +12,7 @@ use dohle_base::state_machine::{Now, Tick};
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 
-/// Names one waiting request. The driver hands it in with a command and gets it back exactly once.
+/// Identifies a waiting request. The driver passes it in with a command, and gets it back exactly once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplyToken(pub u64);
 
@@ -22,16 +22,16 @@ impl fmt::Display for ReplyToken {
     }
 }
 
-/// When a reply may leave.
+/// When a reply may be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Release {
-    /// At once: it promises nothing that is in the log.
+    /// Immediately, because the reply does not depend on the log.
     AtOnce,
-    /// When every record appended so far, this decision's included, is below the high watermark.
+    /// Once every record appended so far, including those of this decision, is below the high watermark.
     WhenCommitted,
 }
 
-/// A reply on its way out.
+/// A reply to be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outgoing<R> {
     pub token: ReplyToken,
@@ -39,14 +39,14 @@ pub struct Outgoing<R> {
     pub release: Release,
 }
 
-/// What a decision has to do with a client's transaction.
+/// How a decision relates to a client's transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum InTransaction {
     #[default]
     Not,
-    /// Its records count once this producer's transaction is committed.
+    /// The records take effect when this producer's transaction commits.
     Of(ProducerId, ProducerEpoch),
-    /// It has no records: a producer's transaction ends in this partition.
+    /// The decision has no records, and ends a producer's transaction in this partition.
     End(TransactionEnd),
 }
 
@@ -58,7 +58,7 @@ pub struct TransactionEnd {
     pub transaction_version: i16,
 }
 
-/// What a machine wants done, in this order: append, replay, reply.
+/// The actions that a state machine requests, in this order: append, replay, reply.
 #[derive(Debug)]
 pub struct Decision<Record, Reply, Pending> {
     pub records: Vec<Record>,
@@ -92,7 +92,7 @@ impl<Record, Reply, Pending> Decision<Record, Reply, Pending> {
     }
 }
 
-/// How an append ended.
+/// The result of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// The records are below the high watermark.
@@ -103,7 +103,7 @@ pub enum Outcome {
     NotCommitted(ErrorCode),
 }
 
-/// One partition's worth of a coordinator.
+/// The state machine of one coordinator partition.
 pub trait Coordinator {
     type Hard;
     type Soft;
@@ -119,13 +119,13 @@ pub trait Coordinator {
         now: Now,
     ) -> Decision<Self::Record, Self::Reply, Self::Pending>;
 
-    /// Takes up a record that is in the log at `offset`, written inside `producer`'s transaction if any.
+    /// Applies the record at `offset`. `producer` identifies the transaction that wrote it, if any.
     fn replay(hard: &mut Self::Hard, record: &Self::Record, offset: Offset, producer: ProducerId);
 
-    /// Takes up the end of `producer`'s transaction.
+    /// Applies the end of `producer`'s transaction.
     fn replay_transaction_end(_hard: &mut Self::Hard, _producer: ProducerId, _committed: bool) {}
 
-    /// The append that `pending` hung on has ended.
+    /// Called when the append that `pending` was waiting for has finished.
     fn settle(
         hard: &Self::Hard,
         soft: &mut Self::Soft,

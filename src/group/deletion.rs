@@ -13,17 +13,17 @@ use dohle_base::state_machine::Now;
 use dohle_base::types::TopicId;
 use dohle_controller::image::MetadataImage;
 
-/// Whether a share or streams group has lost its id to a later one. A release that does not know these kinds takes their ids for free.
+/// Whether a later group has taken the id of a share or streams group. A release that does not know these group types treats their ids as unused.
 pub(crate) fn is_replaced(hard: &GroupCoordinatorState, id: &str) -> bool {
     let is_taken = hard.groups().contains_key(id) || hard.consumer_group(id).is_some();
     match hard.share_group(id) {
-        // It commits no offsets of its own.
+        // A share group commits no offsets, so any offsets belong to another group.
         Some(_) => is_taken || hard.offset_store().has_group(id),
         None => is_taken && hard.streams_group(id).is_some(),
     }
 }
 
-/// Tombstones for all of these, with their members. Offsets are those of the later group now.
+/// Tombstones for all replaced groups and their members. The offsets now belong to the later groups.
 pub(crate) fn replaced(hard: &GroupCoordinatorState) -> Vec<Record> {
     let mut records = Vec::new();
     let groups = hard.share_groups().iter();
@@ -141,7 +141,7 @@ impl GroupCoordinatorShard {
         out
     }
 
-    /// Of topics that are deleted from now on it is told; what was deleted before the shard was here has to be found.
+    /// Accepts new metadata. The shard is notified of later topic deletions, but must find those that happened before it loaded.
     pub fn see(
         &mut self,
         hard: &GroupCoordinatorState,

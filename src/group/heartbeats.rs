@@ -17,7 +17,7 @@ pub(crate) fn no_member(member_id: &str, group_id: &str) -> Refusal {
     Refusal::new(ErrorCode::UnknownMemberId, why)
 }
 
-/// `kind` is that of the group.
+/// `kind` is the group's type.
 pub(crate) fn full(kind: &str, max_size: usize) -> Refusal {
     let why = format!("The {kind} group has reached its maximum capacity of {max_size} members.");
     Refusal::new(ErrorCode::GroupMaxSizeReached, why)
@@ -61,17 +61,17 @@ pub(crate) fn unreleased_instance(member_id: &str, instance_id: &str, owner: &st
     Refusal::new(ErrorCode::UnreleasedInstanceId, why)
 }
 
-/// In so many milliseconds the assignment after `last` may be computed.
+/// The milliseconds until the assignment after `last` may be computed.
 pub(crate) fn assigns_in_ms(last: TargetMetadata, interval_ms: i32, now: TimestampMs) -> i64 {
     match last.timestamp.0 {
         0 => 0,
-        // A clock that was set back, or is behind that of the coordinator before, keeps nobody waiting.
+        // Do not wait if the clock was set back, or is behind the previous coordinator's clock.
         at if at > now.0 => 0,
         at => (at.saturating_add(interval_ms.into()) - now.0).max(0),
     }
 }
 
-/// For how long a group has not changed.
+/// The time since the group last changed.
 pub(crate) fn at_rest_ms(changed_at: Tick, now: Tick) -> i64 {
     i64::try_from(now.0.saturating_sub(changed_at.0)).unwrap_or(i64::MAX)
 }

@@ -43,7 +43,7 @@ use dohle_base::state_machine::{Now, Timers};
 use share::ShareGroupConfig;
 use streams::StreamsGroupConfig;
 
-/// The options a shard decides by.
+/// The configuration of a shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupConfig {
     /// `group.initial.rebalance.delay.ms`
@@ -63,35 +63,35 @@ pub struct GroupConfig {
 
 pub type GroupDecision = Decision<records::Record, command::Reply, Pending>;
 
-/// What a decision left open until its append has ended.
+/// Work that a decision defers until its append has finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Pending {
-    /// This group is new: without its record it is forgotten again.
+    /// A new group, which is discarded if its record is not stored.
     NewGroup(Arc<str>),
-    /// This consumer group is a classic one now: without its records it is not.
+    /// A consumer group was downgraded to a classic group. This is undone if the records are not stored.
     Downgraded(Arc<str>),
-    /// These groups are deleted: without their tombstones they are back.
+    /// Deleted groups, which are restored if their tombstones are not stored.
     Removed(Vec<ClassicGroup>),
     Assignment(AwaitedAssignment),
     StaticRejoin(Box<StaticRejoin>),
 }
 
-/// What a deadline is for.
+/// Identifies a timer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TimerKey {
     /// The session of a member (group, member), or its first join.
     Session(Arc<str>, Arc<str>),
-    /// The wait for a group's members to join.
+    /// The deadline for a group's members to join.
     Join(Arc<str>),
-    /// The wait for a group's members to ask for their assignment.
+    /// The deadline for a group's members to send SyncGroup.
     Sync(Arc<str>),
-    /// What a member (group, member) of a consumer group has to do by then.
+    /// A timer of a consumer group member (group, member).
     Consumer(MemberTimer, Arc<str>, Arc<str>),
-    /// A member (group, member) of a share group has to be heard of.
+    /// The session of a share group member (group, member).
     Share(Arc<str>, Arc<str>),
-    /// What a member (group, member) of a streams group has to do by then.
+    /// A timer of a streams group member (group, member).
     Streams(streams::MemberTimer, Arc<str>, Arc<str>),
-    /// The next look for expired offsets.
+    /// The next check for expired offsets.
     Expiration,
 }
 
@@ -101,7 +101,7 @@ impl TimerKey {
     }
 }
 
-/// What a decision in the making needs besides the group it is about.
+/// The context of a decision in progress, other than its group.
 pub struct Turn<'a> {
     now: Now,
     config: &'a GroupConfig,

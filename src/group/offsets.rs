@@ -19,13 +19,13 @@ use crate::state::{GroupCoordinatorState, OffsetAndMetadata};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 
-/// Whether the request may commit to the group; if so, its member has been heard of.
+/// Checks whether the request may commit to the group. A valid commit also counts as the member's heartbeat.
 pub(crate) fn validate_commit(
     group: &ClassicGroup,
     turn: &mut Turn<'_>,
     request: &OffsetCommit,
 ) -> Result<(), ErrorCode> {
-    // Whoever does its own assignment, or resets offsets, commits in nobody's name.
+    // Clients that assign partitions manually or reset offsets commit without being members.
     if request.generation < 0 && group.is(State::Empty) {
         return Ok(());
     }
@@ -48,8 +48,8 @@ pub(crate) fn validate_commit(
     }
 }
 
-/// The same for a commit in a transaction. Old producers name no member, and whether the group is just rebalancing
-/// is not asked: the generation says whose partitions they are (KIP-447).
+/// Like `validate_commit`, for a transactional commit. Old producers name no member. A rebalance in progress is not checked, because the
+/// generation determines who owns the partitions (KIP-447).
 pub(crate) fn validate_txn_commit(
     group: &ClassicGroup,
     request: &OffsetCommit,
@@ -66,7 +66,7 @@ pub(crate) fn validate_txn_commit(
     }
 }
 
-/// The records of a commit that is allowed, and its answer: too much metadata fails that partition only.
+/// Produces the records and the response of a valid commit. Oversized metadata fails only its own partition.
 pub(crate) fn commit(turn: &mut Turn<'_>, request: &OffsetCommit) -> Vec<OffsetCommitTopicReply> {
     let expire = expire_timestamp(request.retention_time_ms, turn.now.wall);
     let mut replies = Vec::with_capacity(request.topics.len());
@@ -110,12 +110,12 @@ fn value(
     }
 }
 
-/// Kafka counts UTF-16 units, whatever the option's name says.
+/// Kafka counts UTF-16 code units, although the option's name says bytes.
 fn metadata_is_too_large(metadata: &str, max: usize) -> bool {
     metadata.len() > max && metadata.encode_utf16().count() > max
 }
 
-/// A topic that is gone has no offsets, whoever has its name now.
+/// Offsets of a deleted topic are not returned, even if another topic now has its name.
 pub fn fetch(
     hard: &GroupCoordinatorState,
     cluster: &Cluster,
@@ -220,7 +220,7 @@ fn fetched(
     }
 }
 
-/// Two ids that are both known and differ are two topics, of which one took the other's name.
+/// If both ids are known and differ, the topic was recreated under the same name.
 fn may_be_same_topic(stored: TopicId, asked: TopicId) -> bool {
     stored.is_zero() || asked.is_zero() || stored == asked
 }
@@ -280,7 +280,7 @@ fn has_offset(hard: &GroupCoordinatorState, group: &str, topic: &str, partition:
         || hard.has_open_transaction(group, topic, partition)
 }
 
-/// Tombstones for every offset of the group, those in open transactions too.
+/// Writes tombstones for all of the group's offsets, including those in open transactions.
 pub(crate) fn delete_all(hard: &GroupCoordinatorState, group: &Arc<str>, turn: &mut Turn<'_>) {
     for offsets in hard.offset_store().of_group(group) {
         for (partition, _) in offsets.partitions() {
@@ -303,7 +303,7 @@ pub(crate) fn delete_all(hard: &GroupCoordinatorState, group: &Arc<str>, turn: &
     }
 }
 
-/// Tombstones for the group's offsets whose time is over; whether none is left.
+/// Writes tombstones for the group's expired offsets. Returns whether no offsets remain.
 pub(crate) fn expire(
     hard: &GroupCoordinatorState,
     group: &ClassicGroup,
@@ -319,7 +319,7 @@ pub(crate) fn expire(
     )
 }
 
-/// The same of a consumer group or a streams group, whose offsets count from their commits.
+/// Like `expire`, for a consumer or streams group, whose offsets age from their commit time.
 pub(crate) fn expire_since_commits(
     hard: &GroupCoordinatorState,
     group_id: &Arc<str>,
@@ -365,7 +365,7 @@ fn expire_offsets(
     all_expired && no_transactions
 }
 
-/// From when on an unused offset is counted.
+/// The time from which an unused offset ages.
 #[derive(Debug, Clone, Copy)]
 enum ExpiryBase {
     Commit,
@@ -404,8 +404,7 @@ fn is_expired(
     now.0.saturating_sub(since.0) >= config.offsets_retention_ms
 }
 
-/// Tombstones for what was committed in topics that have just been deleted. An offset of a topic that has taken a
-/// deleted one's name meanwhile stays.
+/// Writes tombstones for the offsets of topics that were just deleted. Offsets of a newer topic with the same name are kept.
 pub(crate) fn delete_topics(
     hard: &GroupCoordinatorState,
     topics: &[(Arc<str>, TopicId)],
@@ -418,7 +417,7 @@ pub(crate) fn delete_topics(
     delete_gone(hard, Some(&names), is_gone, turn);
 }
 
-/// The same for topics that were deleted while nobody coordinated the groups here.
+/// Like `delete_topics`, for topics that were deleted while these groups had no coordinator.
 pub(crate) fn delete_lost_topics(
     hard: &GroupCoordinatorState,
     cluster: &Cluster,

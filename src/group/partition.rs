@@ -5,7 +5,7 @@ pub fn partition_for(group_id: &str, partitions: i32) -> i32 {
     let hash = group_id.encode_utf16().fold(0i32, |hash, unit| {
         hash.wrapping_mul(31).wrapping_add(i32::from(unit))
     });
-    // Kafka's abs: the one number without a positive twin counts as zero.
+    // Kafka's `abs` maps `i32::MIN` to zero.
     let positive = hash.checked_abs().unwrap_or(0);
     positive.checked_rem(partitions).unwrap_or(0)
 }

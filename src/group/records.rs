@@ -21,7 +21,7 @@ const GROUP_METADATA_KEY: i16 = 2;
 const OFFSET_COMMIT_VALUE: i16 = 4;
 const OFFSET_COMMIT_VALUE_WITH_EXPIRY: i16 = 1;
 const GROUP_METADATA_VALUE: i16 = 3;
-/// From this version on both values use the flexible forms.
+/// From this version on, both value types use the flexible encoding.
 const FIRST_FLEXIBLE: i16 = 4;
 
 /// One committed offset.
@@ -31,19 +31,19 @@ pub struct OffsetCommitValue {
     pub leader_epoch: LeaderEpoch,
     pub metadata: Arc<str>,
     pub commit_timestamp: TimestampMs,
-    /// Only commits of the versions 2 to 4 with a retention time have one.
+    /// Set only by commits of versions 2 to 4 that specify a retention time.
     pub expire_timestamp: Option<TimestampMs>,
-    /// Zero when the commit did not tell.
+    /// Zero if the commit had no topic id.
     pub topic_id: TopicId,
 }
 
-/// A member as it is stored: its subscription under the chosen protocol, and what it was assigned.
+/// A stored member, with its subscription for the chosen protocol and its assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberMetadata {
     pub member_id: Arc<str>,
     pub group_instance_id: Option<Arc<str>>,
     pub client_id: Arc<str>,
-    /// As Java prints an address: `/127.0.0.1`.
+    /// In Java's address format: `/127.0.0.1`.
     pub client_host: Arc<str>,
     pub rebalance_timeout_ms: i32,
     pub session_timeout_ms: i32,
@@ -76,28 +76,28 @@ pub enum Record {
         group: Arc<str>,
         value: Option<GroupMetadataValue>,
     },
-    /// Of a consumer group (KIP-848).
+    /// A consumer group record (KIP-848).
     Consumer {
         group: Arc<str>,
         record: ConsumerRecord,
     },
-    /// Of a share group (KIP-932).
+    /// A share group record (KIP-932).
     Share {
         group: Arc<str>,
         record: ShareRecord,
     },
-    /// Of a streams group (KIP-1071).
+    /// A streams group record (KIP-1071).
     Streams {
         group: Arc<str>,
         record: StreamsRecord,
     },
 }
 
-/// What a key and a value turned out to be.
+/// The result of decoding a key and a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decoded {
     Record(Record),
-    /// A kind of record this coordinator does not keep (yet).
+    /// A record type that this coordinator does not support.
     UnknownKey {
         version: i16,
     },
@@ -321,7 +321,7 @@ fn decode_member(value: &mut Reader<'_>, version: i16) -> Result<MemberMetadata,
         group_instance_id,
         client_id,
         client_host,
-        // Before there were two timeouts the session's stood for both.
+        // Old versions have no rebalance timeout, and use the session timeout for both.
         rebalance_timeout_ms: match rebalance_timeout_ms {
             -1 => session_timeout_ms,
             known => known,

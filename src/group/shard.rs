@@ -24,7 +24,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::{Now, Tick, Timers};
 use dohle_base::types::{Offset, ProducerId};
 
-/// The soft state: classic groups as they live, and what consumer groups have seen of the cluster.
+/// The soft state: the live classic groups, and the cluster metadata that consumer groups have processed.
 #[derive(Debug, Clone)]
 pub struct GroupCoordinatorShard {
     pub config: Arc<GroupConfig>,
@@ -124,7 +124,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// As at the start, but for what is known of the cluster.
+    /// Resets everything except the cluster metadata.
     fn reset(&mut self) {
         let cluster = std::mem::take(&mut self.cluster);
         *self = Self::new(self.config.clone());
@@ -152,7 +152,7 @@ impl GroupCoordinatorShard {
         self.groups.remove(group_id).map(|group| *group)
     }
 
-    /// The live group of that id, if there is one, and what else its decision needs.
+    /// The live group with this id, if any, and the context for a decision about it.
     pub fn parts<'a>(
         &'a mut self,
         group_id: &str,
@@ -184,7 +184,7 @@ impl GroupCoordinatorShard {
         let (reply, release) = match request {
             Request::Share(request) => return self.share_request(hard, token, *request, now),
             Request::Streams(request) => return self.streams_request(hard, token, request, now),
-            // These two answer by themselves: they may have to wait.
+            // These two requests send their own replies, because they may have to wait.
             Request::JoinGroup(join) => {
                 self.join(hard, token, join, (&mut out, now));
                 return out;
@@ -294,11 +294,11 @@ impl GroupCoordinatorShard {
             return;
         }
         if group.is_simple() {
-            // Whoever founded it was turned away: nothing is left of the group.
+            // The join that created the group was rejected, so discard the group.
             self.groups.remove(&group_id);
         } else {
             if let Some(before) = before {
-                // Nobody else was in it: it becomes what comes first.
+                // The consumer group has no other members, so the classic group replaces it.
                 turn.out.records.extend(consumer::delete(&group_id, before));
             }
             if hard.streams_group(&group_id).is_some() {
@@ -531,7 +531,7 @@ impl GroupCoordinatorShard {
             }
             (Pending::Removed(groups), Outcome::NotAppended(_)) => {
                 for mut group in groups {
-                    // Who was about to join has to begin anew.
+                    // Pending members must start over.
                     group.forget_pending();
                     let group_id = group.group_id.clone();
                     self.groups
@@ -609,7 +609,7 @@ impl GroupCoordinatorShard {
         self.timers.schedule(TimerKey::Expiration, at);
     }
 
-    /// Lets go of offsets whose time is over, and of Empty groups that have none.
+    /// Deletes expired offsets, and Empty groups without offsets.
     fn expire(&mut self, hard: &GroupCoordinatorState, out: &mut GroupDecision, now: Now) {
         if self.cluster.image.is_retention_held() {
             return self.schedule_expiration(now);
@@ -647,7 +647,7 @@ impl GroupCoordinatorShard {
             .filter_map(|group_id| self.remove(group_id))
             .collect();
         out.pending = (!removed.is_empty()).then_some(Pending::Removed(removed));
-        // Groups that were deleted since the last time, or never stored.
+        // Drop the state of groups that were deleted since the last check, or never stored.
         self.seen.retain(|id, _| hard.consumer_group(id).is_some());
         self.causes.retain(|id, _| self.seen.contains_key(id));
         self.share_seen

@@ -181,7 +181,7 @@ impl GroupCoordinatorState {
         self.streams_groups.get(group)
     }
 
-    /// Whether a group of another kind has this id, so that no classic one may.
+    /// Whether a group of another type has this id, so that a classic group cannot use it.
     pub fn is_not_classic(&self, group: &str) -> bool {
         self.consumer_groups.contains_key(group)
             || self.share_groups.contains_key(group)
@@ -217,7 +217,7 @@ impl GroupCoordinatorState {
         &self.offsets
     }
 
-    /// Partitions of the group with an offset in a transaction that has not ended.
+    /// The partitions, by group, that have an offset in an open transaction.
     pub fn open_transactions(&self) -> &Offsets<BTreeSet<ProducerId>> {
         &self.open_transactions
     }
@@ -228,7 +228,7 @@ impl GroupCoordinatorState {
             .is_some()
     }
 
-    /// The topic ids that open transactions have committed this partition under.
+    /// The topic ids with which open transactions have committed offsets for this partition.
     pub fn pending_topic_ids(&self, group: &str, topic: &str, partition: i32) -> Vec<TopicId> {
         let producers = self.open_transactions.get(group, topic, partition);
         producers

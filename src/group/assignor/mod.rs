@@ -26,25 +26,25 @@ pub enum Assignor {
 pub struct MemberSpec {
     pub member_id: Arc<str>,
     pub instance_id: Option<Arc<str>>,
-    /// Topics that exist; shared among members that are subscribed to the same.
+    /// The subscribed topics that exist. Members with the same subscription share one set.
     pub subscribed: Arc<BTreeSet<TopicId>>,
-    /// What it was to have until now.
+    /// The member's previous target assignment.
     pub assigned: Arc<TopicPartitions>,
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct GroupSpec {
-    /// By member id.
+    /// Sorted by member id.
     pub members: Vec<MemberSpec>,
-    /// Of every topic that anybody is subscribed to.
+    /// The partition count of every subscribed topic.
     pub partition_counts: BTreeMap<TopicId, i32>,
 }
 
-/// What each member is to have, in the order of the spec's members.
+/// The target assignment of each member, in the order of the spec's members.
 pub type Assignment = Vec<TopicPartitions>;
 
 impl Assignor {
-    /// In the order of preference of a group that has none.
+    /// In order of preference, for groups that choose no assignor.
     pub const ALL: [Assignor; 2] = [Assignor::Uniform, Assignor::Range];
 
     pub fn name(self) -> &'static str {
@@ -54,7 +54,7 @@ impl Assignor {
         }
     }
 
-    /// By its name, or by that of Kafka's class as older files have it.
+    /// Accepts the assignor's name, or Kafka's class name as used in older config files.
     pub fn from_name(name: &str) -> Option<Self> {
         let name = match name.strip_prefix("org.apache.kafka.coordinator.group.assignor.") {
             Some("UniformAssignor") => "uniform",
@@ -74,7 +74,7 @@ impl Assignor {
 }
 
 impl GroupSpec {
-    /// Whether everybody is subscribed to the same topics.
+    /// Whether all members subscribe to the same topics.
     fn is_homogeneous(&self) -> bool {
         let mut members = self.members.iter();
         let Some(first) = members.next() else {
@@ -86,7 +86,7 @@ impl GroupSpec {
         })
     }
 
-    /// What of a member's partitions it may keep: those of topics that it is still subscribed to, as far as they exist.
+    /// The partitions that a member may keep: those that exist and belong to topics to which it still subscribes.
     fn still_valid(&self, member: &MemberSpec) -> TopicPartitions {
         let topics = member.assigned.iter().filter_map(|(topic, partitions)| {
             let count = *self.partition_counts.get(topic)?;

@@ -9,7 +9,7 @@ use super::{Assignment, GroupSpec};
 use crate::consumer::TopicPartitions;
 use dohle_base::types::TopicId;
 
-/// How far the ranges of a topic have been given out.
+/// Tracks how much of a topic has been assigned.
 struct Ranges {
     partitions: i32,
     subscribers: i32,

@@ -11,7 +11,7 @@ use dohle_base::types::TopicId;
 
 type Place = (TopicId, i32);
 
-/// What each member is to have of the partitions that can be given out.
+/// Distributes the assignable partitions among the members.
 pub fn assign(members: &[MemberSpec], partitions: &TopicPartitions) -> Assignment {
     let mut assignment = vec![TopicPartitions::new(); members.len()];
     let first = members.first();
@@ -47,7 +47,7 @@ pub fn assign(members: &[MemberSpec], partitions: &TopicPartitions) -> Assignmen
     assignment
 }
 
-/// A member, and how many partitions it is to have.
+/// A member and its target number of partitions.
 struct Share {
     member: usize,
     count: usize,
@@ -87,7 +87,7 @@ fn share_out(places: &[Place], members: &[(usize, &MemberSpec)]) -> Vec<(usize, 
         for _ in held..sharing {
             let lacks = |share: &&mut Share| !share.has.contains(&place);
             let free = |share: &Share| (share.has.len() >= share.count, share.has.len());
-            // Who has enough takes one more only where nobody else would have the partition.
+            // A member at its quota takes another partition only if that partition would otherwise be unassigned.
             let next = shares
                 .iter_mut()
                 .filter(lacks)
@@ -149,7 +149,7 @@ mod tests {
                     .flat_map(|of| of[&topic(1)].clone())
                     .collect();
                 assert_eq!(given.len(), count as usize);
-                // Nothing moves without a reason.
+                // A second run leaves the assignment unchanged.
                 for (spec, assigned) in specs.iter_mut().zip(&assignment) {
                     spec.assigned = Arc::new(assigned.clone());
                 }

@@ -30,7 +30,7 @@ fn text(partitions: &TopicPartitions) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// Topics as `a6 b3`; a member is its id, its topics and what it has, each after a `/`.
+/// Topics are written as `a6 b3`. A member is its id, its topics and its current partitions, separated by `/`.
 fn group(topics: &str, members: &[&str]) -> GroupSpec {
     let partition_counts = topics.split_whitespace().map(|word| {
         let (name, count) = word.split_at(1);
@@ -55,21 +55,21 @@ fn group(topics: &str, members: &[&str]) -> GroupSpec {
 fn small_groups() {
     let table: &[(Assignor, &str, &[&str], &[&str])] = &[
         (Assignor::Uniform, "a6", &["m/a"], &["a0 a1 a2 a3 a4 a5"]),
-        // A newcomer takes what is too much, and no more moves.
+        // A new member takes the surplus, and nothing else moves.
         (
             Assignor::Uniform,
             "a6",
             &["m/a/a0 a1 a2", "n/a/a3 a4 a5", "o/a"],
             &["a0 a1", "a3 a4", "a2 a5"],
         ),
-        // The odd partition stays where it is.
+        // The extra partition stays with its owner.
         (
             Assignor::Uniform,
             "a3",
             &["m/a/a0", "n/a/a1 a2"],
             &["a0", "a1 a2"],
         ),
-        // What is stored of topics and partitions that are gone does not count; nobody has what another has.
+        // Stored assignments of deleted topics and partitions are ignored, and no partition gets two owners.
         (
             Assignor::Uniform,
             "a2",
@@ -119,7 +119,7 @@ fn small_groups() {
     }
 }
 
-/// Groups that grow, shrink and change their minds: everything is given out once, evenly, and what need not move stays.
+/// As groups grow, shrink and change subscriptions, every partition is assigned exactly once, evenly, and with minimal movement.
 #[test]
 fn random_groups() {
     let mut seed = 7_u64;
@@ -166,7 +166,7 @@ fn random_groups() {
                 first,
                 "{assignor:?} moves for nothing"
             );
-            // One leaves: with the same subscriptions the others keep what they have.
+            // One member leaves. With identical subscriptions, the others keep their partitions.
             again.members.remove(0);
             let after = assignor.assign(&again);
             if same && assignor == Assignor::Uniform && everything == subscribed {

@@ -23,7 +23,7 @@ pub(super) fn assign(group: &GroupSpec) -> Assignment {
     for member in &group.members {
         let mut kept = group.still_valid(member);
         kept.retain(|topic, partitions| {
-            // Nobody else's, whatever was stored.
+            // Give each partition only one owner, even if the stored assignment has two.
             partitions.retain(|partition| free.remove(&(*topic, *partition)));
             !partitions.is_empty()
         });
@@ -43,7 +43,7 @@ pub(super) fn assign(group: &GroupSpec) -> Assignment {
     assignment
 }
 
-/// How many partitions each member is to have: the odd ones stay with those that have so many.
+/// The number of partitions for each member. The remainder goes to members that already have that many.
 fn quotas(assignment: &Assignment, share: usize, odd: usize) -> Vec<usize> {
     let mut quotas = vec![share; assignment.len()];
     let has_more = |assigned: &TopicPartitions| size(assigned) > share;

@@ -9,13 +9,13 @@ use super::uniform::size;
 use super::{Assignment, GroupSpec};
 use dohle_base::types::TopicId;
 
-/// The members, fewest partitions first; of equals the first by id.
+/// The members, ordered by partition count and then by id.
 type Loads = BTreeSet<(usize, usize)>;
 
 struct Balancer {
     assignment: Assignment,
     sizes: Vec<usize>,
-    /// The subscribers of each topic by their load.
+    /// The subscribers of each topic, ordered by load.
     loads: BTreeMap<TopicId, Loads>,
     subscriptions: Vec<Vec<TopicId>>,
 }
@@ -92,8 +92,7 @@ impl Balancer {
         self.resize(member, size + 1);
     }
 
-    /// Every member in turn gives what it has too much of; whether anything moved. Each move makes the sizes more even, so
-    /// this ends.
+    /// Each member in turn gives away its surplus. Returns whether anything moved. Every move reduces the imbalance, so repeating this terminates.
     fn improve(&mut self) -> bool {
         let mut moved = false;
         for member in 0..self.assignment.len() {
@@ -115,7 +114,7 @@ impl Balancer {
         moved
     }
 
-    /// A partition of the member that somebody with at least two fewer could have.
+    /// Finds a partition of the member that could move to a member with at least two fewer partitions.
     fn movable(&self, member: usize) -> Option<(TopicId, i32)> {
         let size = *self.sizes.get(member)?;
         self.assignment

@@ -39,7 +39,7 @@ pub(crate) fn listed(group: &ClassicGroup) -> ListedGroup {
     }
 }
 
-/// Why members have to join again, and who has not yet; `None`: they do not.
+/// Why the group is rebalancing, and which members have not rejoined yet. `None` if members need not rejoin.
 pub fn why_rebalancing(group: &ClassicGroup, now: TimestampMs) -> Option<Rebalance> {
     if !group.is(State::PreparingRebalance) {
         return None;

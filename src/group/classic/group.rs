@@ -28,7 +28,7 @@ pub enum ClassicGroupState {
 }
 
 impl ClassicGroupState {
-    /// Kafka's name. A group that does not exist is described as `Dead`; no live group is in that state.
+    /// Kafka's name for the state. A group that does not exist is described as `Dead`. No live group is in that state.
     pub fn name(self) -> &'static str {
         match self {
             ClassicGroupState::Empty => "Empty",
@@ -39,8 +39,7 @@ impl ClassicGroupState {
     }
 }
 
-/// How an initial rebalance waits for more members: what is left of the longest wait, and how long it has waited on for
-/// members who are on their way.
+/// The initial rebalance delay: the remainder of the maximum wait, and the extra time already spent waiting for pending members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct InitialRebalance {
     pub delay_ms: i32,
@@ -60,17 +59,17 @@ pub struct ClassicGroup {
     pub leader: Option<Arc<str>>,
     members: BTreeMap<Arc<str>, ClassicGroupMember>,
     static_members: BTreeMap<Arc<str>, Arc<str>>,
-    /// Ids given out to dynamic members that have not joined with them yet (KIP-394).
+    /// Ids issued to dynamic members that have not yet joined with them (KIP-394).
     pub(super) pending_join: BTreeSet<Arc<str>>,
     /// Members of this generation that have not asked for their assignment yet.
     pub(super) pending_sync: BTreeSet<Arc<str>>,
-    /// Of a group of consumers whose subscriptions could be read.
+    /// Set for a group of consumers whose subscriptions could be parsed.
     pub subscribed_topics: Option<BTreeSet<Arc<str>>>,
     awaiting_join_count: usize,
     supported_protocols: BTreeMap<Arc<str>, usize>,
     pub(super) new_member_added: bool,
     pub(super) initial_rebalance: Option<InitialRebalance>,
-    /// Who came, went or changed last before a rebalance, and when.
+    /// The time and description of the last membership change before a rebalance.
     change: Option<(TimestampMs, Arc<str>)>,
 }
 
@@ -98,20 +97,20 @@ impl ClassicGroup {
         }
     }
 
-    /// Remembered for whoever asks why members have to join again; later ones do not count while they do.
+    /// Records a change as the cause of the next rebalance. Changes while members are rejoining are ignored.
     pub(super) fn note_change(&mut self, now: TimestampMs, what: String) {
         if !self.is(ClassicGroupState::PreparingRebalance) {
             self.change = Some((now, what.into()));
         }
     }
 
-    /// What began the rebalance that goes on.
+    /// The cause of the current rebalance.
     pub(super) fn cause_of_rebalance(&self) -> Option<&str> {
         let (when, what) = self.change.as_ref()?;
         (self.state_timestamp == Some(*when)).then_some(what)
     }
 
-    /// The group as its record tells it: Stable with its members, or Empty.
+    /// Restores the group from its record, as Stable with its members or as Empty.
     pub fn load(group_id: Arc<str>, stored: &GroupMetadataValue) -> Self {
         let mut group = Self::new(group_id, TimestampMs::NONE);
         if !stored.members.is_empty() {
@@ -186,7 +185,7 @@ impl ClassicGroup {
         self.protocol_type.as_deref() == Some(consumer_protocol::PROTOCOL_TYPE)
     }
 
-    /// Only commits offsets, and nobody is about to join.
+    /// Whether the group only stores offsets and has no pending members.
     pub fn is_simple(&self) -> bool {
         self.protocol_type.is_none()
             && self.is(ClassicGroupState::Empty)
@@ -201,7 +200,7 @@ impl ClassicGroup {
         self.members.len() == self.awaiting_join_count && self.pending_join.is_empty()
     }
 
-    /// The longest any member wants to be waited for.
+    /// The largest rebalance timeout of any member.
     pub fn rebalance_timeout_ms(&self) -> i32 {
         self.members
             .values()
@@ -211,7 +210,7 @@ impl ClassicGroup {
             .max(0)
     }
 
-    /// Takes a member in. The first one decides the protocol type and leads.
+    /// Adds a member. The first member sets the protocol type and becomes the leader.
     pub fn add(&mut self, member: ClassicGroupMember) {
         if let Some(instance_id) = &member.group_instance_id {
             self.static_members
@@ -229,7 +228,7 @@ impl ClassicGroup {
         self.members.insert(member.member_id.clone(), member);
     }
 
-    /// Forgets a member, pending or not, and hands back what it was waiting with.
+    /// Removes a member, pending or not. The returned member holds its waiting requests.
     pub fn remove(&mut self, member_id: &str) -> Option<ClassicGroupMember> {
         self.pending_join.remove(member_id);
         self.pending_sync.remove(member_id);
@@ -245,8 +244,8 @@ impl ClassicGroup {
         Some(member)
     }
 
-    /// Gives a static member's place to the id its instance has come back with. Both of the old one's
-    /// waiting requests are returned, to be fenced.
+    /// Moves a static member to the new member id with which its instance has rejoined. Returns the old id's waiting join and sync requests,
+    /// which must be fenced.
     pub fn replace_static_member(
         &mut self,
         instance_id: &Arc<str>,
@@ -272,7 +271,7 @@ impl ClassicGroup {
         fenced
     }
 
-    /// Renews what a member says of itself when it joins.
+    /// Updates a member from its join request.
     pub fn update_member(
         &mut self,
         member_id: &str,
@@ -291,7 +290,7 @@ impl ClassicGroup {
     }
 
     fn count_protocols(&mut self, protocols: &[Protocol], in_use: bool) {
-        // A member that names one twice is still one member.
+        // A member that lists a protocol twice counts once.
         let names: BTreeSet<&Arc<str>> = protocols.iter().map(|(name, _)| name).collect();
         for name in names {
             let count = self.supported_protocols.entry(name.clone()).or_default();
@@ -306,7 +305,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Lets a member wait for the rebalance to complete; a request it already waited with is returned.
+    /// Holds the member's join until the rebalance completes. Returns the member's previous waiting join, if any.
     #[must_use]
     pub fn park_join(&mut self, member_id: &str, token: ReplyToken) -> Option<ReplyToken> {
         let member = self.members.get_mut(member_id)?;
@@ -335,7 +334,7 @@ impl ClassicGroup {
         self.members.get_mut(member_id)?.awaiting_sync.take()
     }
 
-    /// Whether a member with this type and these protocols has something in common with everybody.
+    /// Whether a member with this protocol type and these protocols shares a protocol with all other members.
     pub fn supports_protocols(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
         if self.is(ClassicGroupState::Empty) {
             return !protocol_type.is_empty() && !protocols.is_empty();
@@ -350,7 +349,7 @@ impl ClassicGroup {
         self.supported_protocols.get(name).copied().unwrap_or(0) == self.members.len()
     }
 
-    /// The protocol most members prefer among those everybody knows; of equals the first by name.
+    /// The protocol that most members prefer among those that all support. Ties go to the first by name.
     pub fn select_protocol(&self) -> Option<Arc<str>> {
         let candidates: BTreeSet<Arc<str>> = self
             .supported_protocols
@@ -373,7 +372,7 @@ impl ClassicGroup {
             .map(|(name, _)| name.clone())
     }
 
-    /// Who is at fault when a request comes in the name of this member.
+    /// Checks the member id and instance id of a request.
     pub fn validate_member(
         &self,
         member_id: &str,
@@ -392,7 +391,7 @@ impl ClassicGroup {
         Ok(())
     }
 
-    /// The group has just been made of a consumer group, in which the member had come to this epoch.
+    /// Records the epoch that the member had in the consumer group from which this group was just converted.
     pub fn remember_epoch(&mut self, member_id: &str, epoch: i32) {
         let generation = self.generation;
         if let Some(member) = self.member_mut(member_id) {
@@ -400,8 +399,8 @@ impl ClassicGroup {
         }
     }
 
-    /// Whether a member may speak in this generation: the group's, or until the first rebalance of what was a consumer group the
-    /// epoch that it had come to there. What it has read by then is its own, and nobody else's yet.
+    /// Whether the member may use this generation in a request. This is the group's generation or, until the first rebalance after a downgrade,
+    /// the member's epoch in the consumer group. Until then, its partitions have no other owner.
     pub fn is_generation_of(&self, member_id: &str, generation: i32) -> bool {
         let before = self.member(member_id).and_then(|one| one.epoch_before);
         generation == self.generation
@@ -409,7 +408,7 @@ impl ClassicGroup {
                 && before == Some((self.generation, generation))
     }
 
-    /// Makes sure that the leader is one of those who have joined; whether anybody has.
+    /// Ensures that the leader is a member that has rejoined. Returns false if no member has.
     pub fn maybe_elect_new_joined_leader(&mut self) -> bool {
         let Some(leader) = &self.leader else {
             return false;
@@ -435,7 +434,7 @@ impl ClassicGroup {
         }
     }
 
-    /// The rebalance is over: the next generation waits for its assignment, or is nobody.
+    /// Starts the next generation, which either waits for its assignment or is empty.
     pub fn init_next_generation(&mut self, now: TimestampMs) {
         self.generation += 1;
         self.pending_sync.clear();
@@ -464,7 +463,7 @@ impl ClassicGroup {
         Some(topics)
     }
 
-    /// A group of consumers whose subscriptions cannot be read counts as subscribed to everything.
+    /// A group of consumers whose subscriptions cannot be parsed counts as subscribed to every topic.
     pub fn is_subscribed_to_topic(&self, topic: &str) -> bool {
         match &self.subscribed_topics {
             Some(topics) => topics.contains(topic),
@@ -479,7 +478,7 @@ impl ClassicGroup {
             .collect()
     }
 
-    /// The good end of a join; the leader alone learns who else is there.
+    /// A successful JoinGroup response. Only the leader receives the member list.
     pub fn join_reply(&self, member_id: &Arc<str>, with_members: bool) -> JoinGroupReply {
         JoinGroupReply {
             error: ErrorCode::None,
@@ -496,7 +495,7 @@ impl ClassicGroup {
         }
     }
 
-    /// The good end of a sync.
+    /// A successful SyncGroup response.
     pub fn sync_reply(&self, assignment: Bytes) -> SyncGroupReply {
         SyncGroupReply {
             error: ErrorCode::None,
@@ -506,7 +505,7 @@ impl ClassicGroup {
         }
     }
 
-    /// The record of the group with these assignments; members without one get the empty one.
+    /// The group's record with these assignments. A member without an assignment gets an empty one.
     pub fn record(&self, assignments: &BTreeMap<Arc<str>, Bytes>) -> Record {
         let protocol = self.protocol_name.as_deref().unwrap_or_default();
         let members = self.members.values().map(|member| {
@@ -526,7 +525,7 @@ impl ClassicGroup {
         }
     }
 
-    /// The record that makes a group known whose first member has only just come.
+    /// The record that creates a group when its first member joins.
     pub fn empty_record(&self) -> Record {
         Record::GroupMetadata {
             group: self.group_id.clone(),
@@ -541,12 +540,12 @@ impl ClassicGroup {
         }
     }
 
-    /// Ids that were given out count no more.
+    /// Invalidates the ids issued to pending members.
     pub(crate) fn forget_pending(&mut self) {
         self.pending_join.clear();
     }
 
-    /// Panics where the group contradicts itself.
+    /// Panics if an invariant is violated.
     #[cfg(any(test, feature = "test-hooks"))]
     #[allow(clippy::indexing_slicing, reason = "test code")]
     pub fn check(&self) {

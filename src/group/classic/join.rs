@@ -16,7 +16,7 @@ use crate::coordinator::ReplyToken;
 use crate::{TimerKey, Turn};
 use dohle_base::error::ErrorCode;
 
-/// Lets a member into a group that exists by now.
+/// Handles a join. The group must already exist.
 pub(crate) fn join(
     group: &mut ClassicGroup,
     turn: &mut Turn<'_>,
@@ -28,7 +28,7 @@ pub(crate) fn join(
         remove_member(group, turn, &request.member_id);
         let full = JoinGroupReply::failed("", ErrorCode::GroupMaxSizeReached);
         reply_join(turn, Some(token), full);
-        // It may have been the last one waited for.
+        // This may have been the last member that the group was waiting for.
         maybe_complete_join_phase(group, turn);
     } else if !group.supports_protocols(&request.protocol_type, &request.protocols) {
         let error = ErrorCode::InconsistentGroupProtocol;
@@ -41,8 +41,7 @@ pub(crate) fn join(
     }
 }
 
-/// Whether there is room under `group.max.size`, which counts those who have joined while a rebalance
-/// is being prepared, and everybody otherwise.
+/// Whether `group.max.size` allows another member. During PreparingRebalance only members that have rejoined count, and otherwise all do.
 fn accepts(group: &ClassicGroup, turn: &Turn<'_>, member_id: &str) -> bool {
     let max_size = turn.config.max_size;
     match group.state {
@@ -97,7 +96,7 @@ fn join_existing_member(
     let member_id = request.member_id.clone();
     if group.pending_join.contains(&member_id) {
         if request.group_instance_id.is_some() {
-            // Only dynamic members are ever pending: this one does not know who it is.
+            // Only dynamic members can be pending, so this request is inconsistent.
             let confused = JoinGroupReply::failed("", ErrorCode::UnknownServerError);
             reply_join(turn, Some(token), confused);
         } else {
@@ -115,12 +114,12 @@ fn join_existing_member(
         .is_some_and(|member| member.protocols == request.protocols);
     let is_leader = group.is_leader(&member_id);
     match group.state {
-        // It may not have got the answer of the rebalance: give it again.
+        // The member may have missed the join response, so send it again.
         State::CompletingRebalance if unchanged => {
             let reply = group.join_reply(&member_id, is_leader);
             reply_join(turn, Some(token), reply);
         }
-        // A follower asks where it stands; a leader that joins again wants a rebalance.
+        // A follower that rejoins gets the current generation. A leader that rejoins triggers a rebalance.
         State::Stable if unchanged && !is_leader => {
             let reply = group.join_reply(&member_id, false);
             reply_join(turn, Some(token), reply);

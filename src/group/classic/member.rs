@@ -27,11 +27,10 @@ pub struct ClassicGroupMember {
     pub(super) awaiting_join: Option<ReplyToken>,
     /// A sync that is answered when the leader's assignment is committed.
     pub(super) awaiting_sync: Option<ReplyToken>,
-    /// Has not seen a rebalance complete yet: waiting in a join is no sign of life then (its client may
-    /// be gone and nobody would notice), so its first deadline counts.
+    /// The member has not yet completed a rebalance. Its waiting join does not prove that it is alive, because its client could disappear
+    /// unnoticed, so its first deadline applies.
     pub is_new: bool,
-    /// Of a member that was one of a consumer group: the generation in which that became a classic one, and the epoch that the
-    /// member had come to.
+    /// For a member of a downgraded consumer group: the generation at the downgrade, and the member's epoch at that time.
     pub epoch_before: Option<(i32, i32)>,
 }
 
@@ -45,7 +44,7 @@ impl ClassicGroupMember {
         )
     }
 
-    /// The metadata for the protocol, empty when the member does not know it.
+    /// The member's metadata for the protocol, or empty if the member does not support it.
     pub fn metadata(&self, protocol: &str) -> Bytes {
         self.protocols
             .iter()
@@ -54,7 +53,7 @@ impl ClassicGroupMember {
             .unwrap_or_default()
     }
 
-    /// The first of its protocols that everybody knows.
+    /// The member's first protocol that all members support.
     pub fn vote<'a>(&'a self, candidates: &BTreeSet<Arc<str>>) -> Option<&'a Arc<str>> {
         self.protocols
             .iter()
@@ -62,7 +61,7 @@ impl ClassicGroupMember {
             .find(|name| candidates.contains(*name))
     }
 
-    /// Whether a waiting request of its own proves it alive.
+    /// Whether a waiting request shows that the member is alive.
     pub fn has_satisfied_heartbeat(&self) -> bool {
         !self.is_new && (self.awaiting_join.is_some() || self.awaiting_sync.is_some())
     }
@@ -107,7 +106,7 @@ impl ClassicGroupMember {
         }
     }
 
-    /// As it comes back from a record: of its protocols only the chosen one is known.
+    /// Restores a member from a record, which stores only the group's chosen protocol.
     pub(super) fn load(stored: &MemberMetadata, protocol_type: &Arc<str>, protocol: &str) -> Self {
         Self {
             member_id: stored.member_id.clone(),

@@ -13,10 +13,10 @@ use crate::coordinator::{Release, ReplyToken};
 use crate::{TimerKey, Turn};
 use dohle_base::error::ErrorCode;
 
-/// How long a new member may take until its first rebalance is over, before it is taken for gone.
+/// How long a new member may wait for its first rebalance to complete before it is considered dead.
 pub const NEW_MEMBER_JOIN_TIMEOUT_MS: i64 = 5 * 60 * 1000;
 
-/// An initial rebalance looks so often whether somebody is still on the way, and not for longer than this.
+/// How often an initial rebalance checks for pending members, and the maximum time that it waits for them.
 const ON_THE_WAY_STEP_MS: i32 = 10;
 const ON_THE_WAY_MS: i32 = 200;
 
@@ -34,7 +34,7 @@ pub(super) fn reply_sync(turn: &mut Turn<'_>, token: Option<ReplyToken>, reply: 
     }
 }
 
-/// Parks a join; one the member had waiting before is sent to try again.
+/// Holds a join. An earlier waiting join of the same member gets a retriable error.
 pub(super) fn park_join(
     group: &mut ClassicGroup,
     turn: &mut Turn<'_>,
@@ -46,7 +46,7 @@ pub(super) fn park_join(
     reply_join(turn, superseded, again);
 }
 
-/// Starts the member's session anew.
+/// Restarts the member's session timer.
 pub(crate) fn schedule_session(group: &ClassicGroup, turn: &mut Turn<'_>, member_id: &Arc<str>) {
     if let Some(member) = group.member(member_id) {
         let timeout_ms = i64::from(member.session_timeout_ms);
@@ -54,7 +54,7 @@ pub(crate) fn schedule_session(group: &ClassicGroup, turn: &mut Turn<'_>, member
     }
 }
 
-/// Forgets a member and answers whatever it waited with.
+/// Removes a member and completes its waiting requests.
 pub(super) fn remove_member(group: &mut ClassicGroup, turn: &mut Turn<'_>, member_id: &Arc<str>) {
     turn.timers.cancel(&TimerKey::session(group, member_id));
     let Some(member) = group.remove(member_id) else {
@@ -79,7 +79,7 @@ pub(super) fn maybe_prepare_rebalance_or_complete_join(
     }
 }
 
-/// Everybody has to join again. An empty group waits a little for more members to come.
+/// Starts a rebalance, in which all members must rejoin. An empty group first waits briefly for more members.
 pub(crate) fn prepare_rebalance(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     if group.is(State::CompletingRebalance) {
         reset_and_propagate_error(group, turn, ErrorCode::RebalanceInProgress);
@@ -113,7 +113,7 @@ fn schedule_join_timeout(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     turn.schedule(TimerKey::Join(group.group_id.clone()), timeout_ms);
 }
 
-/// Completes the join unless it is the initial one (that one waits its time) or somebody is missing.
+/// Completes the join phase once all members have rejoined. An initial rebalance always waits for its delay instead.
 pub(super) fn maybe_complete_join_phase(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     if group.is(State::PreparingRebalance)
         && group.previous_state != Some(State::Empty)
@@ -123,8 +123,7 @@ pub(super) fn maybe_complete_join_phase(group: &mut ClassicGroup, turn: &mut Tur
     }
 }
 
-/// Goes on with those who have joined. Dynamic members who have not are out; static ones keep their
-/// place until their session ends (KIP-345).
+/// Completes the join phase. Dynamic members that have not rejoined are removed. Static members stay until their session expires (KIP-345).
 pub(super) fn complete_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     turn.timers.cancel(&TimerKey::Join(group.group_id.clone()));
     group.initial_rebalance = None;
@@ -137,7 +136,7 @@ pub(super) fn complete_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
         remove_member(group, turn, member_id);
     }
     if !group.maybe_elect_new_joined_leader() && group.size() > 0 {
-        // Only static members, and none of them has joined: there is nobody to assign anything.
+        // All members are static and none has rejoined, so there is no leader to compute an assignment.
         schedule_join_timeout(group, turn);
         return;
     }
@@ -161,7 +160,7 @@ pub(super) fn complete_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     turn.schedule(TimerKey::Sync(group.group_id.clone()), timeout_ms);
 }
 
-/// Nobody's assignment counts any more, and those who wait for one are told why.
+/// Clears all assignments, and fails the waiting syncs with `error`.
 pub(super) fn reset_and_propagate_error(
     group: &mut ClassicGroup,
     turn: &mut Turn<'_>,
@@ -178,7 +177,7 @@ pub(super) fn reset_and_propagate_error(
     }
 }
 
-/// The wait for members to join is over.
+/// Called when the join timer expires.
 pub(crate) fn expire_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     if !group.is(State::PreparingRebalance) {
         return;
@@ -208,8 +207,8 @@ pub(crate) fn expire_join(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     turn.schedule(TimerKey::Join(group.group_id.clone()), i64::from(delay_ms));
 }
 
-/// Who has just been given an id comes back with it at once. Members that start together then begin together, instead of
-/// finding a group that has to hear of them by its next heartbeats.
+/// A member that has just received its id rejoins immediately. Waiting for it puts members that start together into the same generation.
+/// Otherwise the others would learn of it only at their next heartbeats.
 fn is_somebody_on_the_way(group: &ClassicGroup, waited: InitialRebalance) -> bool {
     let has_just_come = waited.waited_on_ms > 0 && group.new_member_added;
     waited.waited_on_ms < ON_THE_WAY_MS && (has_just_come || !group.pending_join.is_empty())
@@ -226,7 +225,7 @@ fn wait_on(group: &mut ClassicGroup, turn: &mut Turn<'_>, waited: InitialRebalan
     turn.schedule(TimerKey::Join(group.group_id.clone()), step_ms);
 }
 
-/// Members who never asked for their assignment are out.
+/// Removes members that never sent SyncGroup.
 pub(crate) fn expire_sync(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     let settled = matches!(group.state, State::CompletingRebalance | State::Stable);
     if !settled || group.pending_sync.is_empty() {
@@ -238,7 +237,7 @@ pub(crate) fn expire_sync(group: &mut ClassicGroup, turn: &mut Turn<'_>) {
     prepare_rebalance(group, turn);
 }
 
-/// A member has not been heard of for its session timeout, or never used the id it was given.
+/// Called when a member's session expires, or when a pending member never used its id.
 pub(crate) fn expire_session(group: &mut ClassicGroup, turn: &mut Turn<'_>, member_id: &Arc<str>) {
     if group.pending_join.contains(member_id) {
         group.remove(member_id);
@@ -267,7 +266,7 @@ pub(crate) fn expire_session(group: &mut ClassicGroup, turn: &mut Turn<'_>, memb
     }
 }
 
-/// Everybody who waits gets the error: the group moves elsewhere, or was never stored.
+/// Fails all waiting requests, because the group is moving to another coordinator or was never stored.
 pub(crate) fn answer_everybody(group: &mut ClassicGroup, turn: &mut Turn<'_>, error: ErrorCode) {
     for member_id in group.member_ids() {
         let token = group.take_join(&member_id);

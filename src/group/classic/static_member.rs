@@ -19,7 +19,7 @@ use crate::coordinator::{Outcome, ReplyToken};
 use crate::{Pending, TimerKey, Turn};
 use dohle_base::error::ErrorCode;
 
-/// A static member has taken its old place, and its record is on its way.
+/// A static member has rejoined, and the record with its new id is not yet committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StaticRejoin {
     pub group_id: Arc<str>,
@@ -84,7 +84,7 @@ pub(super) fn static_member_rejoins(
     }
 }
 
-/// Swaps the ids; whoever still uses the old one is fenced.
+/// Replaces the member id, and fences any client that still uses the old one.
 fn replace(
     group: &mut ClassicGroup,
     turn: &mut Turn<'_>,
@@ -100,7 +100,7 @@ fn replace(
     reply_sync(turn, syncing, fenced);
 }
 
-/// The record with the member's new id is committed, or the member gets its old id back.
+/// Completes the rejoin if the record with the new id was committed, and otherwise restores the old id.
 pub(crate) fn settle_static_rejoin(
     group: &mut ClassicGroup,
     turn: &mut Turn<'_>,
@@ -109,7 +109,7 @@ pub(crate) fn settle_static_rejoin(
 ) {
     let still_there = group.static_member_id(&rejoin.instance_id) == Some(&rejoin.new_member_id);
     match outcome {
-        // A rebalance that began meanwhile answers the join when it is over.
+        // A rebalance has begun in the meantime, and will answer the join when it completes.
         Outcome::Committed if !group.is(State::Stable) || group.generation != rejoin.generation => {
         }
         Outcome::Committed => {

@@ -17,7 +17,7 @@ use crate::coordinator::{Outcome, Release, ReplyToken};
 use crate::{Pending, TimerKey, Turn};
 use dohle_base::error::ErrorCode;
 
-/// A generation's assignment on its way into the log.
+/// A generation's assignment that is not yet committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AwaitedAssignment {
     pub group_id: Arc<str>,
@@ -57,7 +57,7 @@ pub fn sync(group: &mut ClassicGroup, turn: &mut Turn<'_>, token: ReplyToken, re
                 .member(member_id)
                 .map(|member| member.assignment.clone());
             let reply = group.sync_reply(assignment.unwrap_or_default());
-            // A coordinator that has just loaded the generation may lose it again, and its number with it.
+            // A newly loaded generation may be uncommitted, so it could still be lost along with its number.
             let reply = Reply::SyncGroup(reply);
             turn.out.reply(token, reply, Release::WhenCommitted);
         }
@@ -91,7 +91,7 @@ fn remove_pending_sync(group: &mut ClassicGroup, turn: &mut Turn<'_>, member_id:
     }
 }
 
-/// The assignment is stored: hand it out. Or it is not: tell everybody, and start over.
+/// Distributes the assignment if it was committed. Otherwise fails the waiting syncs and starts a new rebalance.
 pub(crate) fn settle_sync(
     group: &mut ClassicGroup,
     turn: &mut Turn<'_>,

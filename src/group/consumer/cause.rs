@@ -8,7 +8,7 @@ use crate::shard::GroupCoordinatorShard;
 use dohle_base::types::TimestampMs;
 use dohle_explain::diagnostics::Rebalance;
 
-/// What began the group's last epoch.
+/// The cause of the group's latest epoch.
 #[derive(Debug, Clone)]
 pub(crate) struct Cause {
     at: TimestampMs,
@@ -16,7 +16,7 @@ pub(crate) struct Cause {
 }
 
 impl Cause {
-    /// `by_member`: what `of_record` said last. Without it the cause is in the cluster.
+    /// `by_member` is the last result of `of_record`. If it is `None`, the cause is a change in the cluster.
     pub(super) fn new(at: TimestampMs, by_member: Option<String>) -> Self {
         let what = by_member.unwrap_or_else(|| "its subscribed topics changed".to_owned());
         Self { at, what }
@@ -28,7 +28,7 @@ fn shown(member: &MemberMetadata) -> String {
     format!("{} on {host}", member.client_id)
 }
 
-/// What a record does to a member of the group as it was before.
+/// Describes how a record changes a member. `group` is the state before the record.
 pub(super) fn of_record(group: &ConsumerGroup, record: &ConsumerRecord) -> Option<String> {
     let ConsumerRecord::Member(member_id, after) = record else {
         return None;
@@ -42,7 +42,7 @@ pub(super) fn of_record(group: &ConsumerGroup, record: &ConsumerRecord) -> Optio
 }
 
 impl GroupCoordinatorShard {
-    /// `None`: the group is at rest, or no consumer group.
+    /// `None` if the group is stable or is not a consumer group.
     pub fn why_reassigning(
         &self,
         hard: &GroupCoordinatorState,

@@ -45,7 +45,7 @@ pub(super) fn by_name(partitions: &TopicPartitions, image: &MetadataImage) -> Na
     topics.collect()
 }
 
-/// Whether the protocols have something in common with those of all other classic members.
+/// Whether the request shares a protocol with all other classic members.
 pub(super) fn supports(group: &ConsumerGroup, request: &JoinGroup) -> bool {
     let knows = |member: &Arc<Member>, name: &Arc<str>| {
         let classic = member.metadata.classic.as_ref();
@@ -97,7 +97,7 @@ pub(super) fn join(draft: &mut Draft, request: &JoinGroup) -> Result<JoinGroupRe
     })
 }
 
-/// A static member that comes under a new id takes its old place.
+/// A static member that joins with a new id replaces its previous entry.
 fn joining_member(
     draft: &mut Draft,
     request: &JoinGroup,
@@ -133,7 +133,7 @@ fn subscribe(
         client_id: request.client_id.clone(),
         client_host: request.client_host.clone(),
         subscribed_topic_names: subscription.topics.iter().cloned().collect(),
-        // They look for matching topics themselves.
+        // Classic members resolve patterns on the client.
         subscribed_topic_regex: Some("".into()),
         rebalance_timeout_ms: request.rebalance_timeout_ms,
         server_assignor: before.server_assignor.clone(),
@@ -154,7 +154,7 @@ fn subscribe(
     Ok(changed)
 }
 
-/// The member that a classic request speaks of, if it is one.
+/// Returns the request's member if it uses the classic protocol.
 fn classic_member(
     draft: &Draft,
     member_id: &str,
@@ -216,7 +216,7 @@ fn schedule_session(draft: &mut Draft, member: &Member) {
     }
 }
 
-/// Good, or it has to join again: there is a newer assignment, it has something to give back, or what it waits for is free.
+/// Fails if the member must rejoin: there is a newer assignment, it has partitions to revoke, or the partitions that it waits for are free.
 pub(super) fn heartbeat(draft: &mut Draft, request: &Heartbeat) -> Result<(), Refusal> {
     let instance_id = request.group_instance_id.as_ref();
     let member = classic_member(draft, &request.member_id, instance_id, request.generation)?;
@@ -247,7 +247,7 @@ fn waits_for_others(group: &ConsumerGroup, member: &Member) -> bool {
         })
 }
 
-/// Who leaves by LeaveGroup: a member by itself, or a static one that an admin names by its instance.
+/// Finds the member that a LeaveGroup entry names, by member id or by the instance id that an admin gave.
 pub(super) fn leaving(draft: &Draft, leaving: &LeavingMember) -> Result<Arc<Member>, Refusal> {
     match &leaving.group_instance_id {
         None => draft.member(&leaving.member_id),

@@ -16,7 +16,7 @@ use crate::{GroupCoordinatorState, GroupDecision, Pending, TimerKey};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Now;
 
-/// A consumer group with members: an empty one becomes whatever comes first.
+/// Returns the consumer group if it has members. An empty group takes the type of the next member to join.
 pub(crate) fn lives<'a>(
     hard: &'a GroupCoordinatorState,
     group_id: &str,
@@ -26,7 +26,7 @@ pub(crate) fn lives<'a>(
 }
 
 impl GroupCoordinatorShard {
-    /// Whether the group is no consumer group any more by the time that this member joins it.
+    /// Downgrades the consumer group if this join allows it. Returns whether the member will join a classic group.
     pub(crate) fn make_way(
         &mut self,
         hard: &GroupCoordinatorState,
@@ -37,7 +37,7 @@ impl GroupCoordinatorShard {
         let Some(before) = migration::gives_way(&draft, request) else {
             return false;
         };
-        // A group that nobody else is in begins anew with who joins.
+        // If there are no other members, the join simply creates a new group.
         if draft.group.size() > 1 {
             self.put_out(draft, &[before], out);
         }
@@ -124,7 +124,7 @@ impl GroupCoordinatorShard {
         answers
     }
 
-    /// These members are no more; if only classic ones stay, so is the consumer group.
+    /// Removes these members, and downgrades the group if only classic members remain.
     pub(crate) fn put_out(
         &mut self,
         mut draft: Draft,
@@ -166,13 +166,13 @@ impl GroupCoordinatorShard {
         out.pending = Some(Pending::Downgraded(group_id));
     }
 
-    /// The classic group of that name as the beginning of a consumer group. Of an empty one its offsets are left, and its generation: a
-    /// number that has meant something is not given out again, or a request that was long on its way could be taken for a new one.
+    /// Starts a consumer group from the classic group with the same id. An empty group passes on its offsets and its generation. Generation
+    /// numbers must not be reused, or a long-delayed request could be mistaken for a current one.
     pub fn upgrade(&self, draft: &mut Draft) -> Result<(), Refusal> {
         match self.group(&draft.group_id) {
             Some(group) if !group.is(ClassicGroupState::Empty) => migration::upgrade(draft, group),
             Some(group) => {
-                // One that only has offsets is of generation 0, which lies before the assignment that every group begins with.
+                // A group that only has offsets is at generation 0, which is below the initial assignment epoch of a consumer group.
                 draft.group.epoch = draft.group.epoch.max(group.generation);
                 Ok(())
             }
@@ -180,7 +180,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// The classic group has become a consumer group: its members are to ask anew.
+    /// Called when a classic group has become a consumer group. Its members must resend their requests.
     pub(crate) fn retire_classic(
         &mut self,
         group_id: &Arc<str>,

@@ -8,11 +8,11 @@ use dohle_base::config::{BrokerConfig, ConfigOverrides, MigrationPolicy};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsumerGroupConfig {
     pub defaults: GroupSettings,
-    /// The bounds of what a group may set.
+    /// The bounds for a group's own settings.
     pub min: GroupSettings,
     pub max: GroupSettings,
     pub max_size: usize,
-    /// In the order in which they are preferred.
+    /// In order of preference.
     pub assignors: Vec<Assignor>,
     pub migration_policy: MigrationPolicy,
     pub regex_refresh_interval_ms: i64,
@@ -44,7 +44,7 @@ impl ConsumerGroupConfig {
         }
     }
 
-    /// With what the group has set, and what was set for all brokers while they run, as far as the bounds let them.
+    /// Applies the group's overrides and the dynamic cluster-wide configs, within the bounds.
     pub fn settings(
         &self,
         overrides: &ConfigOverrides,

@@ -40,7 +40,7 @@ fn describe_member(
     cluster: &Cluster,
 ) -> ConsumerMemberDescription {
     let current = &member.current;
-    // It answers for what it is giving back, too.
+    // The member still owns the partitions that it is revoking.
     let mut assigned = TopicPartitions::new();
     for (topic, partitions) in current.assigned.iter().chain(&current.pending_revocation) {
         assigned
@@ -57,7 +57,7 @@ fn describe_member(
     }
 }
 
-/// Topics that are gone are left out.
+/// Deleted topics are omitted.
 fn with_names(partitions: &TopicPartitions, cluster: &Cluster) -> Vec<DescribedPartitions> {
     let topics = partitions
         .iter()
@@ -72,7 +72,7 @@ fn with_names(partitions: &TopicPartitions, cluster: &Cluster) -> Vec<DescribedP
     topics.collect()
 }
 
-/// To DescribeGroups such a group is none.
+/// DescribeGroups reports a group of another type as not existing.
 pub(crate) fn described_as_classic(
     group_id: &Arc<str>,
     supports_group_id_not_found: bool,

@@ -10,7 +10,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 use dohle_controller::image::MetadataImage;
 
-/// Why a request is refused, in Kafka's words.
+/// An error code with Kafka's message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     pub error: ErrorCode,
@@ -24,7 +24,7 @@ impl Refusal {
     }
 }
 
-/// The topics and brokers there are; every change has another version.
+/// The current topics and brokers. The version increases with every change.
 #[derive(Debug, Clone, Default)]
 pub struct Cluster {
     pub image: Arc<MetadataImage>,
@@ -32,14 +32,14 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Whether the topic that had this name and id is gone; another one may have the name. Of offsets that were committed without an id
-    /// nobody knows, nor before the first metadata has come.
+    /// Whether the topic with this name and id was deleted, even if the name has been reused. False for offsets committed without a topic id,
+    /// and before the first metadata arrives.
     pub fn has_lost(&self, name: &str, id: TopicId) -> bool {
         self.version > 0 && !id.is_zero() && self.image.topic_id(name) != Some(id)
     }
 }
 
-/// What a group has set for itself, or the broker for all.
+/// A group's effective settings: its own overrides or the broker's defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupSettings {
     pub session_timeout_ms: i32,
@@ -94,12 +94,12 @@ impl Draft {
         }
     }
 
-    /// Whether topics have changed since the group looked, or what it saw then was never stored.
+    /// Whether the metadata has changed since the group last checked, or the result of that check was never stored.
     pub fn has_new_metadata(&self) -> bool {
         self.seen.version != self.cluster.version || self.group.epoch < self.seen.epoch
     }
 
-    /// Begins a new epoch if it must, or if anything about the group's topics has changed.
+    /// Starts a new epoch if `must` is set or if the group's topics have changed.
     pub fn update_epoch(&mut self, must: bool) {
         let topics = self.group.subscribed_topics();
         let hash = self

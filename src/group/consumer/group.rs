@@ -23,7 +23,7 @@ impl Member {
     pub fn new(member_id: Arc<str>) -> Self {
         Self {
             member_id,
-            // Kafka keeps the empty expression for none.
+            // Kafka stores an empty string for no regular expression.
             metadata: Arc::new(MemberMetadata {
                 subscribed_topic_regex: Some("".into()),
                 rebalance_timeout_ms: -1,
@@ -37,7 +37,7 @@ impl Member {
         self.current.state == MemberState::Stable && self.current.epoch == epoch
     }
 
-    /// The regular expression it is subscribed by, if any.
+    /// The regular expression of the member's subscription, if any.
     pub fn regex(&self) -> Option<&Arc<str>> {
         let regex = self.metadata.subscribed_topic_regex.as_ref();
         regex.filter(|regex| !regex.is_empty())
@@ -58,7 +58,7 @@ pub struct ConsumerGroup {
     static_members: OrdMap<Arc<str>, Arc<str>>,
     owners: OrdMap<(TopicId, i32), i32>,
     regexes: OrdMap<Arc<str>, Arc<ResolvedRegex>>,
-    /// A broker before 4.1 has written what is a hash now.
+    /// A Kafka broker older than 4.1 wrote a partition metadata record, which the hash has since replaced.
     pub has_partition_metadata: bool,
 }
 
@@ -110,7 +110,7 @@ impl ConsumerGroup {
         self.member(self.static_members.get(instance_id)?)
     }
 
-    /// Somebody holds the partition, or is to give it back.
+    /// Whether a member owns the partition or is still revoking it.
     pub fn is_owned(&self, topic: TopicId, partition: i32) -> bool {
         self.owners.contains_key(&(topic, partition))
     }
@@ -190,7 +190,7 @@ impl ConsumerGroup {
                 self.epoch = value.epoch;
                 self.metadata_hash = value.metadata_hash;
             }
-            // The state that holds the group lets it go.
+            // The caller removes the group itself.
             ConsumerRecord::Group(None) => {}
             ConsumerRecord::PartitionMetadata(exists) => self.has_partition_metadata = *exists,
             ConsumerRecord::Member(id, Some(metadata)) => {
@@ -227,7 +227,7 @@ impl ConsumerGroup {
 
     fn disown(&mut self, current: &CurrentAssignment) {
         for place in held(current) {
-            // Who came after a static member may have taken it over already.
+            // A static member's successor may already own the partition.
             if self.owners.get(&place) == Some(&current.epoch) {
                 self.owners.remove(&place);
             }
@@ -249,7 +249,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Panics where the group contradicts itself.
+    /// Panics if an invariant is violated.
     #[cfg(any(test, feature = "test-hooks"))]
     #[allow(clippy::indexing_slicing, reason = "test code")]
     pub fn check(&self) {
@@ -283,7 +283,7 @@ impl ConsumerGroup {
     }
 }
 
-/// Every partition that the member still answers for.
+/// The member's assigned partitions and those pending revocation.
 fn held(current: &CurrentAssignment) -> impl Iterator<Item = (TopicId, i32)> {
     let places = |partitions: &AssignedPartitions| {
         let places = partitions.iter().flat_map(|(topic, partitions)| {

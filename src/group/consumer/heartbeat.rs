@@ -49,7 +49,7 @@ pub(super) fn heartbeat(
     })
 }
 
-/// Of old clients that leave it to the coordinator (version 0): written as Kafka writes ids.
+/// Generates an id in Kafka's format for old clients (version 0), which leave that to the coordinator.
 fn member_id(request: &ConsumerGroupHeartbeat) -> Arc<str> {
     match request.member_id.is_empty() {
         true => TopicId(request.fresh_id).to_string().into(),
@@ -117,7 +117,7 @@ fn is_assigned(member: &Member, owned: &TopicPartitions) -> bool {
     })
 }
 
-/// Stores what the member says of itself, and has the group assigned by it; whether the member is subscribed to other topics now.
+/// Stores the member's metadata and updates the group's assignment. Returns whether the member's subscription changed.
 fn update_subscription(
     draft: &mut Draft,
     member: &Member,

@@ -9,10 +9,10 @@ use super::{MemberTimer, regex};
 use crate::command::ConsumerGroupHeartbeat;
 use crate::server_assigned::LEAVE_STATIC_EPOCH;
 
-/// Between two attempts to put a member out.
+/// The delay between attempts to remove a member.
 const RETRY_MS: i32 = 500;
 
-/// Whom a heartbeat that says goodbye takes out of the group: nobody when a static member only leaves for a while.
+/// Handles a leave heartbeat. Returns the member to remove, or `None` if a static member leaves temporarily.
 pub(super) fn leave(
     draft: &mut Draft,
     request: &ConsumerGroupHeartbeat,
@@ -28,8 +28,8 @@ pub(super) fn leave(
     Ok(Some(member))
 }
 
-/// A static member keeps its partitions until its session ends. They count as given to it long ago, so that it may commit
-/// under its next id.
+/// A static member keeps its partitions until its session expires. Their assignment epochs are reset to 0, so that it can commit under its next
+/// member id.
 fn leave_for_a_while(draft: &mut Draft, member: &Member) {
     let mut assigned = member.current.assigned.clone();
     for epoch in assigned
@@ -48,7 +48,7 @@ fn leave_for_a_while(draft: &mut Draft, member: &Member) {
     draft.emit(ConsumerRecord::Current(member.member_id.clone(), current));
 }
 
-/// Puts members out; what they had is free.
+/// Removes the members and frees their partitions.
 pub(super) fn fence(draft: &mut Draft, members: &[Arc<Member>]) {
     if members.is_empty() {
         return;
@@ -62,7 +62,7 @@ pub(super) fn fence(draft: &mut Draft, members: &[Arc<Member>]) {
         ] {
             draft.cancel(timer, &member.member_id);
         }
-        // Should its tombstones not be stored, it is put out again; else there is nobody left to be put out.
+        // Retries the removal in case the tombstones are not stored. Otherwise the timer finds no member and does nothing.
         draft.schedule(MemberTimer::Session, &member.member_id, RETRY_MS);
     }
     regex::forget_unused(draft);

@@ -114,7 +114,7 @@ fn put_length(bytes: &mut Vec<u8>, length: usize) {
     bytes.extend_from_slice(&length.to_le_bytes());
 }
 
-/// UTF-16 units, and how many there were.
+/// Appends the UTF-16 code units, followed by their count.
 fn put_string(bytes: &mut Vec<u8>, text: &str) {
     for unit in text.encode_utf16() {
         bytes.extend_from_slice(&unit.to_le_bytes());
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn strings_hash_as_in_kafka() {
-        // What Kafka's library says of the string "ab".
+        // The hash that Kafka's library computes for the string "ab".
         let mut bytes = Vec::new();
         put_string(&mut bytes, "ab");
         let hash = XxHash3_64::oneshot(&bytes).cast_signed();

@@ -23,7 +23,7 @@ use dohle_protocol::consumer_protocol::{
     PROTOCOL_TYPE, Subscription, decode_assignment, encode_assignment,
 };
 
-/// Makes a draft of what the classic group is, or says why it cannot be one.
+/// Converts the classic group into the draft, or returns the reason why it cannot be converted.
 pub(super) fn upgrade(draft: &mut Draft, classic: &ClassicGroup) -> Result<(), Refusal> {
     let group_id = draft.group_id.clone();
     let refused = |why: &str| {
@@ -66,8 +66,8 @@ pub(super) fn upgrade(draft: &mut Draft, classic: &ClassicGroup) -> Result<(), R
         let metadata = Some(Arc::new(metadata(member, subscription)));
         draft.emit(ConsumerRecord::Member(member.member_id.clone(), metadata));
     }
-    // With no hash of its topics the group is assigned anew, whoever comes. The classic members may have been in the middle of a rebalance,
-    // and a static member that comes back changes nothing else.
+    // Without a topic hash, the group gets a new assignment whichever member joins. This is needed because the classic members may have been
+    // rebalancing, and a returning static member would change nothing else.
     draft.seen = Seen::default();
     draft.emit(ConsumerRecord::Group(Some(GroupValue {
         epoch: generation,
@@ -123,8 +123,7 @@ fn metadata(member: &ClassicGroupMember, subscription: &Subscription) -> MemberM
     }
 }
 
-/// The static member whose place a classic one takes, where it is the last that speaks the new protocol: without it the group can be a classic
-/// one again.
+/// The static member that a classic member replaces, if it is the last one that uses the consumer protocol. Without it, the group can be downgraded.
 pub(super) fn gives_way(draft: &Draft, request: &JoinGroup) -> Option<Arc<Member>> {
     let instance_id = request.group_instance_id.as_ref();
     let instance_id = instance_id.filter(|_| request.member_id.is_empty())?;
@@ -138,7 +137,7 @@ pub(super) fn gives_way(draft: &Draft, request: &JoinGroup) -> Option<Arc<Member
     (is_last && may_change && supports(&draft.group, request)).then(|| Arc::clone(before))
 }
 
-/// Whether those who stay when `leaving` are gone could be a classic group, and may.
+/// Whether the members that remain after `leaving` can form a classic group, and the downgrade is allowed.
 pub(super) fn may_downgrade(draft: &Draft, leaving: &[Arc<Member>]) -> bool {
     let mut stay = 0;
     for member in draft.group.members() {
@@ -158,8 +157,8 @@ pub(super) fn may_downgrade(draft: &Draft, leaving: &[Arc<Member>]) -> bool {
         && stay <= draft.config.max_size
 }
 
-/// The group without `leaving` as a classic group stores it; each member with what it was to have. Nobody leads it until it has been
-/// rebalanced, and a coordinator that loads it sees from that that it still has to be.
+/// The stored form of the group as a classic group, without `leaving`. Each member gets its target assignment. The group has no leader until it
+/// rebalances, which tells a coordinator that loads it that a rebalance is still needed.
 pub(super) fn downgraded(
     group: &ConsumerGroup,
     leaving: &[Arc<Member>],

@@ -49,21 +49,21 @@ pub(crate) use offsets::{check_commit, check_txn_commit, validate_fetch};
 pub(crate) use pattern_cache::PatternCache;
 pub(crate) use shard::delete;
 
-/// What is wrong with an expression that consumers would subscribe by, in the words of RE2/J.
+/// The syntax error in a subscription pattern, if any, with the message of RE2/J.
 pub fn fault_of_regex(pattern: &str) -> Option<String> {
     re2::translate(pattern).err().map(|fault| fault.to_string())
 }
 
-/// What a deadline of a member is for.
+/// The timers of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemberTimer {
-    /// It has to be heard of.
+    /// The member must send a heartbeat.
     Session,
-    /// It has to give partitions back.
+    /// The member must revoke partitions.
     Revocation,
-    /// A classic member has been told to join again.
+    /// A classic member must rejoin.
     Join,
-    /// A classic member has to ask for its assignment.
+    /// A classic member must send SyncGroup.
     Sync,
 }
 
@@ -71,13 +71,13 @@ impl MemberTimer {
     pub const ALL: [MemberTimer; 4] = [Self::Session, Self::Revocation, Self::Join, Self::Sync];
 }
 
-/// The soft state of a group: what it has seen of the cluster, and when.
+/// A group's soft state: which cluster metadata it has processed, and when.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Seen {
-    /// The metadata its topics were last looked up in, and the group's epoch after that.
+    /// The metadata version in which the group's topics were last looked up, and the resulting group epoch.
     pub version: u64,
     pub epoch: i32,
-    /// The same for its regular expressions.
+    /// The metadata version in which the group's regular expressions were last resolved.
     pub regex_version: u64,
     pub regexes_at: Option<Tick>,
     /// When the group last got a new epoch or assignment.

@@ -19,7 +19,7 @@ fn stale(member: &Member) -> ErrorCode {
     }
 }
 
-/// Whether all of the request may be stored: one partition that may not fails the others, too.
+/// Checks whether the request may be stored. One invalid partition fails the whole request.
 pub(crate) fn check_commit(
     group: &ConsumerGroup,
     cluster: &Cluster,
@@ -30,7 +30,7 @@ pub(crate) fn check_commit(
     }
     let member = group.member(&request.member_id);
     let member = member.ok_or(ErrorCode::UnknownMemberId)?;
-    // From version 9 on clients know what a stale epoch is.
+    // Clients understand stale member epochs from version 9 on.
     if !member.uses_classic_protocol() && !request.supports_group_id_not_found {
         return Err(ErrorCode::UnsupportedVersion);
     }
@@ -38,7 +38,7 @@ pub(crate) fn check_commit(
     check_owner(group, cluster, member, request)
 }
 
-/// The same for a commit in a transaction, whose producer may name nobody, and knows stale epochs only from version 6 on.
+/// Like `check_commit`, for a transactional commit. The producer may name no member, and understands stale epochs only from version 6 on.
 pub(crate) fn check_txn_commit(
     group: &ConsumerGroup,
     cluster: &Cluster,
@@ -59,7 +59,7 @@ pub(crate) fn check_txn_commit(
     check_owner(group, cluster, member, request)
 }
 
-/// Refuses what a classic member has read of a topic that was made again, once the group has given the partition to somebody else.
+/// Rejects a classic member's commit for a recreated topic once the group has assigned the partition to another member.
 fn check_owner(
     group: &ConsumerGroup,
     cluster: &Cluster,
@@ -114,7 +114,7 @@ fn check_epoch(member: &Member, request: &OffsetCommit) -> Result<(), ErrorCode>
     }
 }
 
-/// Whoever names no member may read them.
+/// A request that names no member may always fetch offsets.
 pub(crate) fn validate_fetch(
     group: &ConsumerGroup,
     request: &OffsetFetch,

@@ -9,14 +9,14 @@ use std::ops::RangeInclusive;
 
 use regex::bytes::Regex;
 
-/// No repetition counts further.
+/// The maximum repetition count.
 const MAX_REPEAT: u32 = 1000;
 
-/// Two letters beyond ASCII that are the same as an ASCII one where case does not matter.
+/// Two non-ASCII letters that case-fold to ASCII letters.
 const LONG_S: u32 = 0x17f;
 const KELVIN: u32 = 0x212a;
 
-/// Why an expression is none, in the words of RE2/J.
+/// A syntax error, with the message of RE2/J.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Re2Error {
     #[error("invalid character class range")]
@@ -59,7 +59,7 @@ pub(super) fn translate(pattern: &str) -> Result<String, Re2Error> {
     }
 }
 
-/// ASCII characters, a bit for each.
+/// A set of ASCII characters, with one bit for each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Set(u128);
 
@@ -73,7 +73,7 @@ impl Set {
     const SPACE: Set = Set::range(b'\t', b'\n')
         .or(Set::range(0xc, b'\r'))
         .or(Set::range(b' ', b' '));
-    /// What names of topics are made of.
+    /// The characters allowed in topic names.
     const NAME: Set = Set::WORD.or(Set::range(b'-', b'.'));
 
     const fn range(first: u8, last: u8) -> Self {
@@ -88,7 +88,7 @@ impl Set {
         Set(if is_negated { !self.0 } else { self.0 })
     }
 
-    /// Of all characters in a range; with `folds` whatever their case.
+    /// The characters in a range. With `folds`, both cases are included.
     fn of(range: &RangeInclusive<u32>, folds: bool) -> Set {
         let ascii = (0..=127).filter(|one| range.contains(&u32::from(*one)));
         let plain = ascii.fold(Set::NONE, |all, one| all.or(Set::range(one, one)));
@@ -131,12 +131,12 @@ impl Set {
 struct Parser<'a> {
     rest: &'a str,
     out: String,
-    /// Case does not matter.
+    /// Matching is case-insensitive.
     folds: bool,
-    /// Of the groups that are open, what `folds` was before each, and where it begins in `out`.
+    /// For each open group: the previous value of `folds`, and the group's start in `out`.
     groups: Vec<(bool, usize)>,
     names: BTreeSet<&'a str>,
-    /// Where what may be repeated begins in `out`, and whether it is repeated already.
+    /// The start in `out` of the last repeatable item, and whether it already has a repetition.
     last: Option<(usize, bool)>,
     has_just_repeated: bool,
 }
@@ -222,7 +222,7 @@ impl<'a> Parser<'a> {
         }
         let (begin, is_repeated) = self.last.ok_or(Re2Error::NothingToRepeat)?;
         if is_repeated {
-            // Flags, or an empty quotation, stood between the two.
+            // Flags or an empty quotation separated the two repetitions.
             self.out.insert_str(begin, "(?:");
             self.out.push(')');
         }
@@ -436,7 +436,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// `{2}`, `{2,}` or `{2,3}` at the front, as it is written and how long it is. Anything else in braces is no repetition.
+/// Parses a leading `{2}`, `{2,}` or `{2,3}`, and returns its text and length. Anything else in braces is not a repetition.
 fn count(text: &str) -> Result<Option<(String, usize)>, Re2Error> {
     let Some((inside, _)) = text.strip_prefix('{').and_then(|text| text.split_once('}')) else {
         return Ok(None);
@@ -452,7 +452,7 @@ fn count(text: &str) -> Result<Option<(String, usize)>, Re2Error> {
     if !is_number(least) || most.is_some_and(|most| !most.is_empty() && !is_number(most)) {
         return Ok(None);
     }
-    // What does not fit is too large as well.
+    // A number that overflows is also too large.
     let number = |text: &str| text.parse().unwrap_or(u32::MAX);
     let least = number(least);
     let bound = most.filter(|most| !most.is_empty()).map(number);
@@ -485,7 +485,7 @@ fn in_posix(name: &str) -> Option<Set> {
     Some(set)
 }
 
-/// What names of topics can have of a category of Unicode, or of a script.
+/// The topic name characters in a Unicode category or script.
 fn in_unicode(name: &str) -> Option<Set> {
     let set = match name {
         "Any" => Set::range(0, 127),

@@ -15,15 +15,15 @@ use super::records::{
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 
-/// What the reconciliation of a member depends on besides its group.
+/// The inputs for reconciling a member, other than its group.
 struct Step<'a> {
     member: &'a Member,
     subscribed: BTreeSet<TopicId>,
-    /// What the member says it has; `None` when it does not say.
+    /// The partitions that the member reports owning, or `None` if it did not report them.
     owned: Option<&'a TopicPartitions>,
 }
 
-/// Moves the member on, if it can. `subscription_changed`: whatever it is not subscribed to any more has to go at once.
+/// Moves the member toward its target assignment, if possible. With `subscription_changed`, partitions of unsubscribed topics are revoked immediately.
 pub(super) fn reconcile(
     draft: &mut Draft,
     member: &Arc<Member>,
@@ -80,7 +80,7 @@ pub(super) fn reconcile(
     Ok(())
 }
 
-/// The topics there are of those that the member is subscribed to, by whatever means.
+/// The existing topics to which the member subscribes, by name or by regular expression.
 pub(super) fn subscribed_topic_ids(draft: &Draft, member: &Member) -> BTreeSet<TopicId> {
     let resolved = member.regex().and_then(|regex| draft.group.regex(regex));
     let matched = resolved.into_iter().flat_map(|resolved| &resolved.topics);
@@ -120,7 +120,7 @@ impl Step<'_> {
         }
     }
 
-    /// Takes away the topics that the member does not want any more, and nothing else.
+    /// Revokes only the partitions of topics to which the member no longer subscribes.
     fn drop_unsubscribed(&self) -> CurrentAssignment {
         let current = &*self.member.current;
         let (kept, dropped): (AssignedPartitions, AssignedPartitions) = current
@@ -182,7 +182,7 @@ impl Step<'_> {
                 if has(&assigned) {
                     continue;
                 }
-                // What it gives back itself is as good as free.
+                // A partition that this member itself is revoking counts as free.
                 if draft.group.is_owned(*topic, *partition) && !has(&current.pending_revocation) {
                     state = MemberState::UnreleasedPartitions;
                 } else {

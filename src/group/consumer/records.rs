@@ -14,7 +14,7 @@ use dohle_protocol::record_bytes::{Malformed, Reader, Writer};
 /// Partitions by topic.
 pub type TopicPartitions = BTreeMap<TopicId, BTreeSet<i32>>;
 
-/// Partitions by topic, each with the epoch at which its member was given it.
+/// Partitions by topic, each with the epoch in which it was assigned to the member.
 pub type AssignedPartitions = BTreeMap<TopicId, BTreeMap<i32, i32>>;
 
 pub const GROUP_KEY: i16 = 3;
@@ -29,7 +29,7 @@ pub const REGEX_KEY: i16 = 16;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConsumerRecord {
     Group(Option<GroupValue>),
-    /// Whether there is a value.
+    /// False for a tombstone.
     PartitionMetadata(bool),
     Member(Arc<str>, Option<Arc<MemberMetadata>>),
     TargetMetadata(Option<TargetMetadata>),
@@ -41,23 +41,23 @@ pub enum ConsumerRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupValue {
     pub epoch: i32,
-    /// Of the topics subscribed to (KIP-1101); 0 for none.
+    /// The hash of the subscribed topics (KIP-1101), or 0 if there is none.
     pub metadata_hash: i64,
 }
 
-/// What a member says of itself.
+/// The metadata that a member reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemberMetadata {
     pub instance_id: Option<Arc<str>>,
     pub rack_id: Option<Arc<str>>,
     pub client_id: Arc<str>,
-    /// As Java prints an address: `/127.0.0.1`.
+    /// In Java's address format: `/127.0.0.1`.
     pub client_host: Arc<str>,
     pub subscribed_topic_names: BTreeSet<Arc<str>>,
     pub subscribed_topic_regex: Option<Arc<str>>,
     pub rebalance_timeout_ms: i32,
     pub server_assignor: Option<Arc<str>>,
-    /// Of a member that speaks the classic protocol.
+    /// Set if the member uses the classic protocol.
     pub classic: Option<ClassicMetadata>,
 }
 
@@ -70,21 +70,21 @@ pub struct ClassicMetadata {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TargetMetadata {
     pub epoch: i32,
-    /// When it was computed (KIP-1263); 0 when nobody knows.
+    /// When the assignment was computed (KIP-1263), or 0 if unknown.
     pub timestamp: TimestampMs,
 }
 
-/// Where a member stands on its way to the target assignment.
+/// A member's progress toward its target assignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum MemberState {
-    /// It has what it is to have.
+    /// The member has its target assignment.
     #[default]
     Stable,
-    /// It has to give partitions back before it can go on to the next epoch.
+    /// The member must revoke partitions before it can move to the next epoch.
     UnrevokedPartitions,
-    /// It waits for partitions that others have not given back yet.
+    /// The member is waiting for partitions that other members have not yet revoked.
     UnreleasedPartitions,
-    /// Written by a broker that knows more states.
+    /// A state written by a newer broker.
     Unknown(i8),
 }
 
@@ -97,17 +97,17 @@ pub struct CurrentAssignment {
     pub pending_revocation: AssignedPartitions,
 }
 
-/// The topics that a regular expression stands for.
+/// The topics that match a regular expression.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ResolvedRegex {
     pub topics: BTreeSet<Arc<str>>,
-    /// The metadata it was matched against.
+    /// The metadata version against which the expression was matched.
     pub version: i64,
     pub timestamp: TimestampMs,
 }
 
 impl MemberState {
-    /// As it is written.
+    /// The stored value.
     pub fn code(self) -> i8 {
         match self {
             MemberState::Stable => 0,
@@ -128,7 +128,7 @@ impl MemberState {
 }
 
 impl ConsumerRecord {
-    /// Whether a key of this version is one of these.
+    /// Whether this key version belongs to a consumer group record.
     pub fn has_key(version: i16) -> bool {
         matches!(version, GROUP_KEY..=CURRENT_KEY | REGEX_KEY)
     }
@@ -183,7 +183,7 @@ impl ConsumerRecord {
         }
     }
 
-    /// What comes behind the group's id in a key of `version`, with the value behind its own version.
+    /// Decodes a record. `key` starts after the group id, and the value starts after its version.
     pub fn decode(
         version: i16,
         key: &mut Reader<'_>,
@@ -239,7 +239,7 @@ pub(crate) fn decode_metadata(value: &mut Reader<'_>) -> Result<TargetMetadata, 
     Ok(TargetMetadata { epoch, timestamp })
 }
 
-/// The number that is the tagged field 0, or none.
+/// Reads tagged field 0 as a number, or returns 0 if it is absent.
 fn tagged_int64(value: &mut Reader<'_>) -> Result<i64, Malformed> {
     let mut found = 0;
     value.tagged_fields(|tag, bytes| {
@@ -263,7 +263,7 @@ fn encode_member(member: &MemberMetadata, out: &mut Writer) {
     out.int32(member.rebalance_timeout_ms);
     out.nullable_string(member.server_assignor.as_deref());
     out.tagged_field(0, |field| match &member.classic {
-        // No metadata is a tagged field, too: the default of this one is an empty struct.
+        // Absent metadata must be written too, because the field's default is an empty struct.
         None => field.int8(0),
         Some(classic) => {
             field.int8(1);
@@ -391,7 +391,7 @@ fn decode_current(value: &mut Reader<'_>) -> Result<CurrentAssignment, Malformed
     })
 }
 
-/// Brokers before 4.3 told no epochs: the member's own stands for them.
+/// Kafka before 4.3 stored no assignment epochs, so the member's epoch is used instead.
 fn decode_assigned(
     value: &mut Reader<'_>,
     member_epoch: i32,

@@ -26,7 +26,7 @@ impl GroupCoordinatorShard {
         self.config.consumer.settings(overrides, brokers)
     }
 
-    /// A draft of the group as it is, or of a new one.
+    /// A draft of the existing group, or of a new one.
     pub(crate) fn draft(
         &self,
         hard: &GroupCoordinatorState,
@@ -141,7 +141,7 @@ impl GroupCoordinatorShard {
         described.collect()
     }
 
-    /// A member was silent, or has not given back what it must.
+    /// Called when a member misses a heartbeat or a revocation deadline.
     pub(crate) fn consumer_timer(
         &mut self,
         hard: &GroupCoordinatorState,
@@ -163,7 +163,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Starts the clocks of the members of a loaded partition.
+    /// Starts the members' timers after the partition has loaded.
     pub(crate) fn load_consumer_groups(&mut self, hard: &GroupCoordinatorState, now: Now) {
         for (group_id, group) in hard.consumer_groups() {
             self.start_clocks(group_id, group, now);
@@ -194,7 +194,7 @@ impl GroupCoordinatorShard {
     }
 }
 
-/// Tombstones for all that is left of a group, in the order in which they can be replayed.
+/// Tombstones for a group's remaining records, in an order that is valid for replay.
 pub(crate) fn delete(group_id: &Arc<str>, group: &ConsumerGroup) -> Vec<Record> {
     let members = || group.members().map(|member| member.member_id.clone());
     let regexes = group.regexes().map(|(regex, _)| regex.clone());

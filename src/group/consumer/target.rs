@@ -15,7 +15,7 @@ use super::reconcile::subscribed_topic_ids;
 use crate::assignor::{Assignor, GroupSpec, MemberSpec};
 use dohle_base::types::TopicId;
 
-/// Sees to it that what is assigned is what there is. `must`: the member that is heard has changed what the group is subscribed to.
+/// Keeps the target assignment in line with the current topics. `must` means that the requesting member has changed the group's subscription.
 pub(super) fn keep_assigned(draft: &mut Draft, must: bool) {
     if must || draft.has_new_metadata() {
         draft.update_epoch(must);
@@ -23,7 +23,7 @@ pub(super) fn keep_assigned(draft: &mut Draft, must: bool) {
     update_target(draft);
 }
 
-/// Computes the assignment of the group's epoch if there is none yet, and it is time.
+/// Computes the target assignment for the group's epoch if it is missing and due.
 fn update_target(draft: &mut Draft) {
     if draft.is_assigned() || draft.assignment_delay_ms() > 0 {
         return;
@@ -72,7 +72,7 @@ fn has_same_subscription(a: &Member, b: &Member) -> bool {
     a.metadata.subscribed_topic_names == b.metadata.subscribed_topic_names && a.regex() == b.regex()
 }
 
-/// The one that most members ask for; of equals, and where nobody asks, the first that is offered.
+/// The assignor that most members request. On a tie, or if no member requests one, the first offered assignor wins.
 pub(super) fn preferred_assignor(group: &ConsumerGroup, offered: &[Assignor]) -> Assignor {
     let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
     for name in group

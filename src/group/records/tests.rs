@@ -231,7 +231,7 @@ fn says_no_to_what_it_cannot_read() {
             version: 5
         })
     );
-    // Members claimed: two thousand millions; bytes left: none.
+    // The value claims two billion members, but has no more bytes.
     let boast = hex("0003000000000000ffffffff0000018bcfe568007fffffff");
     assert!(Record::decode(Some(&hex(GROUP_KEY)), Some(&boast)).is_err());
 }

@@ -16,29 +16,29 @@ use dohle_base::types::TopicId;
 pub enum ShareRequest {
     Heartbeat(ShareGroupHeartbeat),
     Describe(Vec<Arc<str>>),
-    /// The share coordinator has the group's state in these partitions now, or could not make it.
+    /// The share coordinator has initialized the group's state for these partitions, or failed to.
     Initialized {
         group_id: Arc<str>,
         partitions: TopicPartitions,
         is_done: bool,
     },
-    /// In which partitions it has state.
+    /// Lists the partitions in which the group has state.
     StateTopics(Arc<str>),
-    /// Has an empty group begin anew elsewhere: partition and offset by topic.
+    /// Resets the start offsets of an empty group, given by topic and partition.
     AlterOffsets(AlterOffsets),
-    /// Has an empty group forget topics, all of them with `None`.
+    /// Deletes an empty group's offsets for these topics. `None` means all topics.
     DeleteOffsets {
         group_id: Arc<str>,
         topics: Option<Vec<Arc<str>>>,
     },
-    /// What the share coordinator had of them is gone.
+    /// The share coordinator has deleted its state for these topics.
     OffsetsDeleted {
         group_id: Arc<str>,
         topics: Vec<TopicId>,
     },
 }
 
-/// A field that is `None` has not changed since the last one.
+/// A field that is `None` is unchanged since the previous heartbeat.
 #[derive(Debug, Clone)]
 pub struct ShareGroupHeartbeat {
     pub group_id: Arc<str>,
@@ -57,7 +57,7 @@ pub struct AlterOffsets {
     pub topics: BTreeMap<Arc<str>, BTreeMap<i32, i64>>,
 }
 
-/// What the share coordinator is to make: a group's state in partitions, each with the offset from which the group is to read; -1 leaves that open.
+/// A request for the share coordinator to initialize a group's partitions, each with its start offset. -1 leaves the start offset unset.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct InitializeState {
     pub state_epoch: i32,
@@ -69,10 +69,10 @@ pub enum ShareReply {
     Heartbeat(ShareGroupHeartbeatReply),
     Describe(Vec<ShareGroupDescription>),
     Done(Result<(), Refusal>),
-    /// By topic, what there is.
+    /// The partitions that have state, by topic.
     StateTopics(TopicPartitions),
     AlterOffsets(Result<InitializeState, Refusal>),
-    /// What is to be deleted, by topic; topics that have nothing are left out.
+    /// The partitions to delete, by topic. Topics without state are omitted.
     DeleteOffsets(Result<TopicPartitions, Refusal>),
 }
 
@@ -83,7 +83,7 @@ pub struct ShareGroupHeartbeatReply {
     pub member_id: Option<Arc<str>>,
     pub member_epoch: i32,
     pub heartbeat_interval_ms: i32,
-    /// `None`: as before.
+    /// `None` means unchanged.
     pub assignment: Option<TopicPartitions>,
     pub initialize: Option<InitializeState>,
 }
@@ -151,7 +151,7 @@ impl ShareGroupDescription {
 }
 
 impl ShareRequest {
-    /// The answer when the shard cannot even be asked.
+    /// The response when the request cannot reach the shard.
     pub fn refuse(&self, error: ErrorCode) -> ShareReply {
         match self {
             Self::Heartbeat(_) => ShareReply::Heartbeat(ShareGroupHeartbeatReply::failed(error)),
@@ -171,7 +171,7 @@ impl ShareRequest {
 }
 
 impl ShareReply {
-    /// The same reply when the records it stood for did not commit.
+    /// Converts this reply into an error because its records did not commit.
     pub fn failed(self, error: ErrorCode) -> Self {
         let error = append_error_for_clients(error);
         let refused = || Refusal::new(error, "");

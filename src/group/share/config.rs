@@ -3,7 +3,7 @@
 use super::partition::Limits;
 use dohle_base::config::{BrokerConfig, ConfigOverrides, GroupConfig};
 
-/// What the members of a group are held to.
+/// The effective settings of a share group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareSettings {
     pub session_timeout_ms: i32,
@@ -17,7 +17,7 @@ pub struct ShareSettings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareGroupConfig {
     defaults: ShareSettings,
-    /// The bounds of what a group may set.
+    /// The bounds for a group's own settings.
     session_timeout_ms: (i32, i32),
     heartbeat_interval_ms: (i32, i32),
     assignment_interval_ms: (i32, i32),
@@ -50,7 +50,7 @@ impl ShareGroupConfig {
         }
     }
 
-    /// With what the group has set, and what was set for all brokers while they run.
+    /// Applies the group's overrides and the dynamic cluster-wide configs.
     pub fn settings(
         &self,
         overrides: &ConfigOverrides,
@@ -79,7 +79,7 @@ impl ShareGroupConfig {
     }
 }
 
-/// What the records of a group in one partition are held to.
+/// The limits that apply to a group's records in one partition.
 pub fn limits(broker: &BrokerConfig, overrides: &ConfigOverrides, group: &GroupConfig) -> Limits {
     let own = |name: &str, of_all: i32, min: i32, max: i32| {
         let own = overrides

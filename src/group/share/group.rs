@@ -74,7 +74,7 @@ impl ShareGroup {
         }
     }
 
-    /// Every topic that a member is subscribed to, there or not.
+    /// Every topic to which a member subscribes, whether or not it exists.
     pub fn subscribed_topics(&self) -> BTreeSet<Arc<str>> {
         let names = self
             .members()
@@ -88,7 +88,7 @@ impl ShareGroup {
                 self.epoch = value.epoch;
                 self.metadata_hash = value.metadata_hash;
             }
-            // The state that holds the group lets it go.
+            // The caller removes the group itself.
             ShareRecord::Group(None) => {}
             ShareRecord::Member(id, metadata) => self.membership.set_metadata(id, metadata.clone()),
             ShareRecord::TargetMetadata(value) => {

@@ -19,15 +19,15 @@ use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::TopicId;
 
-/// The soft state of a group: what it has seen of the cluster, and when.
+/// A group's soft state: which cluster metadata it has processed, and when.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Seen {
-    /// The metadata its topics were last looked up in, and the group's epoch after that.
+    /// The metadata version in which the group's topics were last looked up, and the resulting group epoch.
     version: u64,
     epoch: i32,
     /// When the group last got a new epoch or assignment.
     pub(super) changed_at: Tick,
-    /// When the share coordinator was last to make state for it.
+    /// When the share coordinator was last asked to initialize the group's state.
     initialized_at: Option<Tick>,
 }
 
@@ -65,7 +65,7 @@ impl Draft {
         })
     }
 
-    /// Whether the member is subscribed to other topics now.
+    /// Returns whether the member's subscription changed.
     fn update_metadata(&mut self, before: &Member, request: &ShareGroupHeartbeat) -> bool {
         let names = request.subscribed_topic_names.as_ref();
         let known = &before.metadata;
@@ -86,7 +86,7 @@ impl Draft {
         changed
     }
 
-    /// Begins a new epoch where members, topics or what can be given out have changed.
+    /// Starts a new epoch if the members, the topics or the assignable partitions have changed.
     fn update_epoch(&mut self, must: bool) {
         let must = must || self.is_assigned() && self.lacks_assignment();
         let is_new =
@@ -112,7 +112,7 @@ impl Draft {
         self.seen.epoch = self.group.epoch;
     }
 
-    /// Whether there are partitions that nobody was to have when the target was computed.
+    /// Whether there are partitions that the target assignment does not cover.
     fn lacks_assignment(&self) -> bool {
         let names = self.group.subscribed_topics();
         let mut assigned: BTreeSet<(TopicId, i32)> = BTreeSet::new();
@@ -158,7 +158,7 @@ impl Draft {
         self.set_targets(member_ids.zip(assignment), !is_nothing);
     }
 
-    /// The member gets what it is to have, of the topics that it wants now.
+    /// Gives the member its target assignment, limited to its current subscription.
     fn reconcile(&mut self, member_id: &Arc<str>, names_changed: bool) -> Result<(), Refusal> {
         let member = self.member(member_id)?;
         let target_epoch = self.group.target_metadata.epoch;
@@ -186,7 +186,7 @@ impl Draft {
         Ok(())
     }
 
-    /// What of the subscribed topics has no state yet, unless it is being made.
+    /// Returns the subscribed partitions that have no state and are not being initialized.
     fn initialize(&mut self) -> Option<InitializeState> {
         let state = self.group.state_topics.clone();
         let mut missing: BTreeMap<TopicId, NamedPartitions> = BTreeMap::new();
@@ -204,7 +204,7 @@ impl Draft {
         }
         let retry_ms = self.settings.initialize_retry_interval_ms;
         let waits_until = self.seen.initialized_at.map(|at| at.plus_ms(retry_ms));
-        // Made a second time it would forget how far the group has come by then.
+        // Initializing a partition twice would discard the group's progress in between.
         if waits_until.is_some_and(|until| self.now.tick < until) {
             missing.retain(|topic, named| {
                 if let Some(asked) = state.initializing.get(topic) {
@@ -217,7 +217,7 @@ impl Draft {
             return None;
         }
         let partitions = missing.iter().map(|(topic, named)| {
-            // A partition that was added has no record from before the group: none is skipped.
+            // A partition added to a known topic has no records from before the group, so none are skipped.
             let start_offset = match state.initialized.contains_key(topic) {
                 true => 0,
                 false => -1,
@@ -251,7 +251,7 @@ impl Draft {
         }
     }
 
-    /// The share coordinator has answered.
+    /// Handles the share coordinator's response.
     pub fn initialized(&mut self, partitions: &TopicPartitions, is_done: bool) {
         let mut state = StateTopics::clone(&self.group.state_topics);
         for (topic, partitions) in partitions {
@@ -272,7 +272,7 @@ impl Draft {
         self.seen.changed_at = self.now.tick;
     }
 
-    /// A member goes; the others get its partitions with their next heartbeats.
+    /// Removes a member. The other members get its partitions with their next heartbeats.
     pub fn remove(&mut self, member_id: &Arc<str>) {
         self.delete_member(member_id);
         self.begin_epoch(true);

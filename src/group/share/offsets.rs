@@ -24,7 +24,7 @@ impl Draft {
         }
     }
 
-    /// Topics and partitions that there are not have been answered already.
+    /// The caller has already rejected unknown topics and partitions.
     pub fn alter_offsets(&mut self, request: &AlterOffsets) -> Result<InitializeState, Refusal> {
         self.check_empty()?;
         let mut asked = InitializeState {
@@ -47,7 +47,7 @@ impl Draft {
         Ok(asked)
     }
 
-    /// What the share coordinator is to delete; `None` for all that it may have.
+    /// Returns the partitions that the share coordinator should delete. `None` selects all topics for which it may have state.
     pub fn delete_offsets(
         &mut self,
         topics: Option<&[Arc<str>]>,
@@ -65,7 +65,7 @@ impl Draft {
                 partitions.extend(&named.partitions);
             }
         }
-        // What was being deleted when this broker ended.
+        // Include deletions that were interrupted when the broker stopped.
         for (topic, name) in state.deleting.iter().filter(|(_, name)| is_asked(name)) {
             let count = image
                 .topic_by_id(*topic)
@@ -79,7 +79,7 @@ impl Draft {
             state.initializing.remove(&topic);
             state.deleting.insert(topic, name);
         }
-        // With their topics they are gone already.
+        // The state of deleted topics is already gone.
         deleted.retain(|topic, _| image.topic_by_id(*topic).is_some());
         self.set_state(state);
         Ok(deleted)
@@ -91,7 +91,7 @@ impl Draft {
         self.set_state(state);
     }
 
-    /// These topics are no more.
+    /// Removes deleted topics from the group's state.
     pub fn forget_topics(&mut self, is_gone: impl Fn(TopicId) -> bool) {
         let mut state = StateTopics::clone(&self.group.state_topics);
         state.initializing.retain(|topic, _| !is_gone(*topic));

@@ -18,7 +18,7 @@ pub const TARGET_KEY: i16 = 13;
 pub const CURRENT_KEY: i16 = 14;
 pub const STATE_KEY: i16 = 15;
 
-/// A member has what it is to have: share groups know no other state.
+/// Members of a share group are always in the stable state.
 const STABLE: i8 = 0;
 
 /// A record of one group; a value of `None` is a tombstone.
@@ -32,12 +32,12 @@ pub enum ShareRecord {
     State(Option<Arc<StateTopics>>),
 }
 
-/// What a member says of itself.
+/// The metadata that a member reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemberMetadata {
     pub rack_id: Option<Arc<str>>,
     pub client_id: Arc<str>,
-    /// As Java prints an address: `/127.0.0.1`.
+    /// In Java's address format: `/127.0.0.1`.
     pub client_host: Arc<str>,
     pub subscribed_topic_names: BTreeSet<Arc<str>>,
 }
@@ -56,7 +56,7 @@ pub struct NamedPartitions {
     pub partitions: BTreeSet<i32>,
 }
 
-/// Where the share coordinator has the group's state.
+/// The partitions for which the share coordinator has the group's state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StateTopics {
     pub initializing: BTreeMap<TopicId, NamedPartitions>,
@@ -66,7 +66,7 @@ pub struct StateTopics {
 }
 
 impl ShareRecord {
-    /// Whether a key of this version is one of these.
+    /// Whether this key version belongs to a share group record.
     pub fn has_key(version: i16) -> bool {
         matches!(version, MEMBER_KEY..=STATE_KEY)
     }
@@ -130,7 +130,7 @@ impl ShareRecord {
         (key.bytes, Some(value.bytes))
     }
 
-    /// What comes behind the group's id in a key of `version`, with the value behind its own version.
+    /// Decodes a record. `key` starts after the group id, and the value starts after its version.
     pub fn decode(
         version: i16,
         key: &mut Reader<'_>,

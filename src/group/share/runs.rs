@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Run<T> {
-    /// It is part of it.
+    /// Inclusive.
     last: i64,
     value: T,
 }
@@ -19,7 +19,7 @@ impl<T> Default for Runs<T> {
 }
 
 impl<T: Clone + PartialEq> Runs<T> {
-    /// First and last offset, and what they are.
+    /// The first offset, last offset and value of each run.
     pub fn iter(&self) -> impl Iterator<Item = (i64, i64, &T)> {
         let runs = self.0.iter();
         runs.map(|(first, run)| (*first, run.last, &run.value))
@@ -37,7 +37,7 @@ impl<T: Clone + PartialEq> Runs<T> {
         self.0.pop_first();
     }
 
-    /// Puts a run behind the others.
+    /// Appends a run.
     pub fn push(&mut self, first: i64, last: i64, value: T) {
         match self.0.last_entry() {
             Some(mut before)
@@ -51,7 +51,7 @@ impl<T: Clone + PartialEq> Runs<T> {
         }
     }
 
-    /// The parts of runs that lie between two offsets, both included.
+    /// The runs, clipped to an inclusive range of offsets.
     pub fn within(&self, first: i64, last: i64) -> impl Iterator<Item = (i64, i64, &T)> {
         let around = self.0.range(..=first).next_back();
         let from = around.map_or(first, |(first, _)| *first);
@@ -68,7 +68,7 @@ impl<T: Clone + PartialEq> Runs<T> {
         (run.last >= offset).then_some((*first, run.last))
     }
 
-    /// Has a run begin at an offset, if there is one around it.
+    /// Splits the run that contains `at`, if any, so that a run starts there.
     fn cut(&mut self, at: i64) {
         let Some((_, run)) = self.0.range_mut(..at).next_back() else {
             return;
@@ -80,7 +80,7 @@ impl<T: Clone + PartialEq> Runs<T> {
         }
     }
 
-    /// Changes what lies between two offsets, both included.
+    /// Changes the values in an inclusive range of offsets.
     pub fn change(&mut self, first: i64, last: i64, mut change: impl FnMut(i64, i64, &mut T)) {
         if first > last {
             return;
@@ -93,7 +93,7 @@ impl<T: Clone + PartialEq> Runs<T> {
         self.join(first, last);
     }
 
-    /// Puts something where there is nothing between two offsets.
+    /// Fills the gaps in a range of offsets with `value`.
     pub fn fill(&mut self, first: i64, last: i64, value: &T) {
         let mut next = first;
         let mut gaps = Vec::new();
@@ -113,7 +113,7 @@ impl<T: Clone + PartialEq> Runs<T> {
         self.join(first, last);
     }
 
-    /// Makes one run of neighbours that are alike, in and around a range.
+    /// Merges adjacent runs with equal values, in and next to a range.
     fn join(&mut self, first: i64, last: i64) {
         let before = self.0.range(..first).next_back();
         let begin = before.or_else(|| self.0.range(first..).next());
@@ -135,13 +135,13 @@ impl<T: Clone + PartialEq> Runs<T> {
         }
     }
 
-    /// Lets go of what lies below an offset.
+    /// Removes everything below `offset`.
     pub fn forget_below(&mut self, offset: i64) {
         self.cut(offset);
         self.0 = self.0.split_off(&offset);
     }
 
-    /// Lets go of an offset, and of what lies behind it.
+    /// Removes everything from `offset` on.
     pub fn forget_from(&mut self, offset: i64) {
         self.cut(offset);
         self.0.split_off(&offset);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     proptest! {
-        /// The same as a map of single offsets, and never two neighbours that could be one.
+        /// Runs behave like a map of single offsets, and adjacent runs with equal values are always merged.
         #[test]
         fn runs_are_as_good_as_single_offsets(
             steps in prop::collection::vec((0..3u8, 0..OFFSETS, 0..OFFSETS, 0..3u8), 1..40)

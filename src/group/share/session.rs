@@ -16,9 +16,9 @@ use dohle_base::types::TopicId;
 
 pub const INITIAL_EPOCH: i32 = 0;
 pub const FINAL_EPOCH: i32 = -1;
-/// A member may know of new partitions before this broker does, and of deleted ones longer.
+/// Slack for unknown partitions. A member may learn of new partitions before this broker does, and of deletions later.
 const UNKNOWN_PARTITIONS: usize = 10_000;
-/// Each wait is twice the one before. Together they are longer than a member can go without a heartbeat.
+/// The number of assignment rechecks. Each delay is twice the previous one, and their sum exceeds the time that a member can go without a heartbeat.
 const DOUBTS: u32 = 7;
 const FIRST_DOUBT_MS: i64 = 1_000;
 
@@ -41,11 +41,11 @@ pub struct Listed {
 #[derive(Debug)]
 struct Session {
     epoch: i32,
-    /// Each one that is read, and whether the next answer has to say something of it.
+    /// The partitions that the member fetches, and whether the next response must include each.
     places: BTreeMap<Place, bool>,
-    /// How often it has read.
+    /// The number of fetches so far.
     reads: usize,
-    /// What was in doubt and not the member's: how often that was so, and when it is asked about again.
+    /// Partitions that were checked and are not assigned to the member: the number of checks, and the time of the next one.
     doubted: BTreeMap<Place, (u32, Tick)>,
     connection: u64,
 }
@@ -54,7 +54,7 @@ struct Session {
 pub struct ShareSessions(BTreeMap<SessionKey, Session>);
 
 impl ShareSessions {
-    /// Begins a session, in the place of one that the member may have.
+    /// Opens a session, replacing any existing session of the member.
     pub fn open(
         &mut self,
         key: SessionKey,
@@ -77,7 +77,8 @@ impl ShareSessions {
         Ok(())
     }
 
-    /// Takes the next request of a session, and what it changes; what is in doubt is left out, and comes back.
+    /// Applies the next request of a session. A new partition that is listed with acknowledgements may not be meant for fetching, so it is
+    /// returned instead of added.
     pub fn go_on(
         &mut self,
         key: &SessionKey,
@@ -108,8 +109,8 @@ impl ShareSessions {
         Ok(in_doubt)
     }
 
-    /// The group's coordinator does not give this partition to the member. It may do so again before the member has heard of that, and the member lists
-    /// nothing twice. So it is asked again a few times.
+    /// Schedules a recheck of a partition that the group coordinator does not assign to the member. The partition may be assigned again before
+    /// the member notices, and the member does not list a partition twice. So the coordinator is asked a few more times.
     pub fn doubt(&mut self, key: &SessionKey, place: Place, now: Tick) {
         let Some(session) = self.0.get_mut(key) else {
             return;
@@ -127,7 +128,8 @@ impl ShareSessions {
         due.map(|(place, _)| *place).collect()
     }
 
-    /// Ends a session that has gathered far more partitions than the cluster has. Its member begins another, with those that it really reads.
+    /// Closes a session that has accumulated far more partitions than the cluster has. The member then opens a new one with the partitions that
+    /// it actually reads.
     pub fn limit(&mut self, key: &SessionKey, partitions: usize) -> Result<(), ErrorCode> {
         let most = partitions.saturating_add(UNKNOWN_PARTITIONS);
         if self
@@ -141,7 +143,7 @@ impl ShareSessions {
         Ok(())
     }
 
-    /// The member reads this one, too.
+    /// Adds a partition to the member's session.
     pub fn add(&mut self, key: &SessionKey, place: Place) {
         if let Some(session) = self.0.get_mut(key) {
             session.places.insert(place, true);
@@ -149,7 +151,7 @@ impl ShareSessions {
         }
     }
 
-    /// Takes a request that only acknowledges.
+    /// Advances the session for a request that only acknowledges.
     pub fn step_on(&mut self, key: &SessionKey, epoch: i32) -> Result<(), ErrorCode> {
         match epoch {
             INITIAL_EPOCH => Err(ErrorCode::InvalidShareSessionEpoch),
@@ -169,7 +171,7 @@ impl ShareSessions {
         Ok(session)
     }
 
-    /// What the member reads now: each partition is the first one some time.
+    /// The partitions to fetch, rotated so that each one comes first in turn.
     pub fn next_places(&mut self, key: &SessionKey) -> Vec<Place> {
         let Some(session) = self.0.get_mut(key) else {
             return Vec::new();
@@ -181,7 +183,7 @@ impl ShareSessions {
         places
     }
 
-    /// Whether an answer has to say something of a partition.
+    /// Whether a response must include a partition.
     pub fn tell(
         &mut self,
         key: &SessionKey,
@@ -198,12 +200,12 @@ impl ShareSessions {
         tells
     }
 
-    /// Whether there was one.
+    /// Returns whether the session existed.
     pub fn close(&mut self, key: &SessionKey) -> bool {
         self.0.remove(key).is_some()
     }
 
-    /// Ends what was begun on a connection; whose sessions those were.
+    /// Closes the sessions opened on a connection, and returns their keys.
     pub fn disconnect(&mut self, connection: u64) -> Vec<SessionKey> {
         let own = self
             .0
@@ -216,7 +218,7 @@ impl ShareSessions {
         own
     }
 
-    /// Whether anybody of a group has one.
+    /// Whether any member of the group has a session.
     pub fn has_group(&self, group: &Arc<str>) -> bool {
         let first = SessionKey {
             group: Arc::clone(group),
@@ -309,7 +311,7 @@ mod tests {
         assert!(sessions.close(&me) && !sessions.close(&me));
     }
 
-    /// Others gave out records to a member that only acknowledged, for ever.
+    /// Otherwise a member that only acknowledged a partition would receive its records indefinitely.
     #[test]
     fn an_acknowledgement_is_no_wish_to_read() {
         let mut sessions = ShareSessions::default();
@@ -319,7 +321,7 @@ mod tests {
         let last_words = [listed(1, true), listed(2, false)];
         assert_eq!(sessions.go_on(&me, 1, &last_words, &[place(1)]), Ok(vec![]));
         assert_eq!(sessions.next_places(&me), [place(0), place(2)]);
-        // Later still: nothing says whether it is to be read.
+        // A later acknowledgement does not show whether the member wants to fetch the partition.
         assert_eq!(
             sessions.go_on(&me, 2, &[listed(1, true)], &[]),
             Ok(vec![place(1)])
@@ -358,7 +360,7 @@ mod tests {
                 .open(key("g", member), [].into_iter(), connection, 9)
                 .unwrap();
         }
-        // It came back by another one.
+        // The member has reconnected on another connection.
         sessions.open(key("g", "c"), [].into_iter(), 3, 9).unwrap();
         assert_eq!(sessions.disconnect(1), [key("g", "a")]);
         assert!(sessions.has_group(&"g".into()) && !sessions.has_group(&"f".into()));

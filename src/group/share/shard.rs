@@ -25,7 +25,7 @@ use dohle_base::types::TopicId;
 use dohle_controller::records::ConfigResourceType;
 
 impl GroupCoordinatorShard {
-    /// A draft of the group as it is, or of a new one.
+    /// A draft of the existing group, or of a new one.
     fn share_draft(&self, hard: &GroupCoordinatorState, group_id: &Arc<str>, now: Now) -> Draft {
         let image = &self.cluster.image;
         let overrides = image.configs(ConfigResourceType::Group, group_id);
@@ -163,7 +163,7 @@ impl GroupCoordinatorShard {
         })
     }
 
-    /// A member was silent for too long.
+    /// Called when a member's session expires.
     pub(crate) fn share_timer(
         &mut self,
         hard: &GroupCoordinatorState,
@@ -180,7 +180,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Starts the clocks of the members of a loaded partition.
+    /// Starts the members' timers after the partition has loaded.
     pub(crate) fn load_share_groups(&mut self, hard: &GroupCoordinatorState, now: Now) {
         for (group_id, group) in hard.share_groups() {
             let mut draft = self.share_draft(hard, group_id, now);
@@ -191,7 +191,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Topics are gone, and with them what the share coordinator had of share groups there.
+    /// Removes deleted topics from share groups. The share coordinator's state is deleted with the topics.
     pub(crate) fn forget_share_topics(
         &mut self,
         hard: &GroupCoordinatorState,
@@ -209,7 +209,7 @@ impl GroupCoordinatorShard {
     }
 }
 
-/// What is not for share groups: they have no generations, and commit no offsets.
+/// Rejects requests that do not apply to share groups, which have no generations and commit no offsets.
 pub(crate) fn refuse_share_group(hard: &GroupCoordinatorState, request: &Request) -> Option<Reply> {
     let is_share = |group_id: &Arc<str>| hard.share_group(group_id).is_some();
     let error = ErrorCode::GroupIdNotFound;
@@ -266,7 +266,7 @@ fn describe(group_id: Arc<str>, group: &ShareGroup, cluster: &Cluster) -> ShareG
     }
 }
 
-/// Tombstones for all that is left of a group that nobody is in, in the order in which they can be replayed.
+/// Tombstones for an empty group's remaining records, in an order that is valid for replay.
 pub(crate) fn delete(group_id: &Arc<str>) -> Vec<Record> {
     let records = [
         ShareRecord::TargetMetadata(None),

@@ -9,18 +9,18 @@ use std::sync::Arc;
 
 use super::task::{Duties, Role, Task};
 
-/// A standby task goes to the best of so many members with least to do.
+/// A standby task goes to the best candidate among this many least loaded members.
 const LOOKED_AT: usize = 256;
 
 #[derive(Debug, Clone, Default)]
 pub struct MemberSpec {
     pub process_id: Arc<str>,
-    /// Its value of each tag that copies are spread over.
+    /// The member's value for each tag over which a task's copies are spread.
     pub tags: Vec<Option<Arc<str>>>,
-    /// What it was to have so far.
+    /// The member's previous target assignment.
     pub before: Arc<Duties>,
     pub tells_progress: bool,
-    /// Tasks of which it has some state, and those of which it has enough.
+    /// The tasks for which the member has some local state, and those for which it has caught up.
     pub stored: BTreeSet<Task>,
     pub warm: BTreeSet<Task>,
     /// The subtopologies whose tasks move to this member without a warm-up.
@@ -35,28 +35,28 @@ impl MemberSpec {
 
 #[derive(Debug, Clone, Copy)]
 pub struct AssignorOptions {
-    /// For each task with state.
+    /// Per stateful task.
     pub standby_replicas: usize,
-    /// In the whole group at a time.
+    /// The maximum for the whole group at any time.
     pub warmup_replicas: usize,
 }
 
 /// A member and its index among all members.
 #[derive(Clone, Copy)]
 struct RankedMember<'a> {
-    /// The first threads of all processes come before the second ones: who takes turns takes them by process.
+    /// The member's rank. The first threads of all processes come before the second threads, so round-robin assignment alternates between processes.
     turn: usize,
     at: usize,
     spec: &'a MemberSpec,
 }
 
-/// One task: who had something of it, and who gets it.
+/// One task, with the members that had it and the members that get it.
 struct Slot<'a> {
     task: &'a Task,
     has_state: bool,
     owner: Option<RankedMember<'a>>,
     warming: Option<RankedMember<'a>>,
-    /// Those with a standby task first.
+    /// Members that have a copy of the task's state, with standby holders first.
     copies: Vec<RankedMember<'a>>,
     given: Vec<(Role, RankedMember<'a>)>,
 }
@@ -67,7 +67,7 @@ impl Slot<'_> {
         given.any(|(_, other)| other.spec.process_id == seat.spec.process_id)
     }
 
-    /// In how many tags the member is like one that has the task.
+    /// The number of tags in which the member matches a member that has the task.
     fn likeness(&self, seat: RankedMember<'_>) -> usize {
         let others = self.given.iter().filter(|(role, _)| *role != Role::Warmup);
         let pairs = others.flat_map(|(_, other)| other.spec.tags.iter().zip(&seat.spec.tags));
@@ -75,7 +75,7 @@ impl Slot<'_> {
     }
 }
 
-/// How much each member has.
+/// The number of tasks of each member.
 struct Loads<'a> {
     by_turn: Vec<usize>,
     by_load: BTreeMap<(usize, usize), RankedMember<'a>>,
@@ -107,7 +107,7 @@ impl<'a> Loads<'a> {
     }
 }
 
-/// What each of the members is to have of `tasks`, each of which has state or none.
+/// Computes each member's target assignment. `tasks` maps each task to whether it is stateful.
 pub fn assign(
     members: &[MemberSpec],
     tasks: &BTreeMap<Task, bool>,
@@ -148,7 +148,7 @@ fn seats(members: &[MemberSpec]) -> Vec<RankedMember<'_>> {
     seats.collect()
 }
 
-/// By subtopology and partition.
+/// Sorted by subtopology and partition.
 fn slots<'a>(seats: &[RankedMember<'a>], tasks: &'a BTreeMap<Task, bool>) -> Vec<Slot<'a>> {
     let slots = tasks.iter().map(|(task, has_state)| {
         let slot = Slot {
@@ -184,9 +184,9 @@ fn slots<'a>(seats: &[RankedMember<'a>], tasks: &'a BTreeMap<Task, bool>) -> Vec
 
 fn assign_active<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>) {
     let members = loads.by_turn.len();
-    // Everybody gets a share, and some get one more.
+    // Every member gets an equal share, and some get one extra task.
     let (share, mut spare) = (slots.len() / members, slots.len() % members);
-    // Who has too much gives up the last partitions of all subtopologies, not all of the last subtopology.
+    // An overloaded member gives up the last partitions of each subtopology, rather than the whole last subtopology.
     let mut open: Vec<&mut Slot<'a>> = slots.iter_mut().collect();
     open.sort_by_key(|slot| slot.task.partition);
     let mut offer = |pick: &dyn Fn(&Slot<'a>) -> Vec<RankedMember<'a>>, takes_spare: bool| {
@@ -199,7 +199,7 @@ fn assign_active<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>) {
             }
         }
     };
-    // A move that has begun goes on.
+    // A move that has started continues.
     offer(&|slot| Vec::from_iter(slot.warming), false);
     offer(&|slot| Vec::from_iter(slot.owner), true);
     offer(&|slot| slot.copies.clone(), true);
@@ -211,7 +211,7 @@ fn assign_active<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>) {
     }
 }
 
-/// A task whose next owner would first have to read its changelogs stays at work where it is. So many of them are warmed up at a time.
+/// Keeps a task active on its current owner if the next owner must first read its changelogs. At most `warmups` tasks warm up at a time.
 fn hold_back(slots: &mut [Slot<'_>], mut warmups: usize) {
     if warmups == 0 {
         return;

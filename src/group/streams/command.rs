@@ -17,32 +17,32 @@ pub enum StreamsRequest {
     UpdateDescription(UpdateDescription),
 }
 
-/// A field that is `None`, and a timeout of -1, have not changed since the last one.
+/// A field that is `None`, or a timeout of -1, is unchanged since the previous heartbeat.
 #[derive(Debug, Clone, Default)]
 pub struct StreamsHeartbeat {
     pub group_id: Arc<str>,
     pub member_id: Arc<str>,
-    /// 0 to join, -1 to leave, -2 to leave as a static member that comes back.
+    /// 0 to join, -1 to leave, -2 to leave temporarily as a static member.
     pub member_epoch: i32,
-    /// Of the endpoints that the member knows.
+    /// The epoch of the endpoint information that the member has.
     pub endpoints_epoch: i32,
     pub instance_id: Option<Arc<str>>,
     pub rack_id: Option<Arc<str>>,
     pub rebalance_timeout_ms: i32,
-    /// Who joins brings it.
+    /// Sent when the member joins.
     pub topology: Option<Arc<Topology>>,
-    /// What the member has.
+    /// The tasks that the member currently owns.
     pub owned: Option<Duties>,
     pub process_id: Option<Arc<str>>,
     pub endpoint: Option<Endpoint>,
     pub tags: Option<BTreeMap<Arc<str>, Arc<str>>>,
-    /// How far its copies of the state of tasks are, and where their changelogs end.
+    /// The changelog offsets of the member's local task state, and the changelogs' end offsets.
     pub offsets: Option<TaskOffsets>,
     pub end_offsets: Option<TaskOffsets>,
     pub shutdown_application: bool,
     pub client_id: Arc<str>,
     pub client_host: Arc<str>,
-    /// Versions from 1: it can be told of missing tags, and asked for a description.
+    /// Version 1 and later: the member can be told about missing tags, and asked for a topology description.
     pub is_of_version_1: bool,
 }
 
@@ -72,7 +72,7 @@ pub enum StatusCode {
     MissingClientTags = 6,
 }
 
-/// Something that a member should know, and that is no error.
+/// A condition that is reported to a member but is not an error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub code: StatusCode,
@@ -102,20 +102,20 @@ pub struct StreamsHeartbeatReply {
     pub member_epoch: i32,
     pub heartbeat_interval_ms: i32,
     pub task_offset_interval_ms: i32,
-    /// Not for who leaves.
+    /// Not set for a member that is leaving.
     pub acceptable_recovery_lag: Option<i64>,
     pub statuses: Vec<Status>,
-    /// `None`: as before.
+    /// `None` means unchanged.
     pub assignment: Option<Duties>,
     pub wants_description: bool,
     pub endpoints_epoch: i32,
-    /// `None`: as before.
+    /// `None` means unchanged.
     pub endpoints: Option<BTreeMap<Endpoint, Served>>,
-    /// To be made in the member's name.
+    /// Topics to create on the member's behalf.
     pub missing_topics: Vec<InternalTopic>,
 }
 
-/// What a member last said of its copies of the state of tasks.
+/// A member's last report on its local task state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Progress {
     pub offsets: TaskOffsets,
@@ -142,13 +142,13 @@ pub struct StreamsMemberDescription {
     pub target: Arc<Duties>,
 }
 
-/// An error without words of its own.
+/// An error without a message.
 pub fn plain(error: ErrorCode) -> Refusal {
     Refusal::new(error, "")
 }
 
 impl StreamsRequest {
-    /// The answer when the shard cannot even be asked.
+    /// The response when the request cannot reach the shard.
     pub fn refuse(&self, error: ErrorCode) -> StreamsReply {
         match self {
             Self::Heartbeat(_) => StreamsReply::Heartbeat(Err(plain(error))),
@@ -162,7 +162,7 @@ impl StreamsRequest {
 }
 
 impl StreamsReply {
-    /// The same reply when the records it stood for did not commit.
+    /// Converts this reply into an error because its records did not commit.
     pub fn failed(self, error: ErrorCode) -> Self {
         match self {
             Self::Heartbeat(_) => Self::Heartbeat(Err(plain(error))),

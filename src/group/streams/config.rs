@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::topology::Pairs;
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
 
-/// What the members of a group are held to.
+/// The effective settings of a streams group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamsSettings {
     pub session_timeout_ms: i32,
@@ -17,14 +17,14 @@ pub struct StreamsSettings {
     pub acceptable_recovery_lag: i64,
     pub standby_replicas: i32,
     pub warmup_replicas: i32,
-    /// The copies of a task are to differ in these tags of their members.
+    /// The copies of a task should be on members that differ in these tags.
     pub spread_over: Vec<Arc<str>>,
     pub max_size: usize,
     pub keeps_descriptions: bool,
 }
 
 impl StreamsSettings {
-    /// What an epoch remembers of them, under Kafka's names: when that changes, tasks are assigned anew.
+    /// The settings stored with each epoch, under Kafka's names. A change triggers a new assignment.
     pub fn assignment_configs(&self) -> Pairs {
         let standby = self.standby_replicas.to_string();
         let mut configs = vec![("num.standby.replicas".into(), standby.into())];
@@ -40,7 +40,7 @@ impl StreamsSettings {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamsGroupConfig {
     defaults: StreamsSettings,
-    /// The bounds of what a group may set.
+    /// The bounds for a group's own settings.
     session_timeout_ms: (i32, i32),
     heartbeat_interval_ms: (i32, i32),
     assignment_interval_ms: (i32, i32),
@@ -86,7 +86,7 @@ impl StreamsGroupConfig {
         }
     }
 
-    /// With what the group has set, and what was set for all brokers while they run, as far as the bounds let them.
+    /// Applies the group's overrides and the dynamic cluster-wide configs, within the bounds.
     pub fn settings(&self, group: &ConfigOverrides, brokers: &ConfigOverrides) -> StreamsSettings {
         let own = |name: &str, bounds, default: i32| set(group, name, bounds).unwrap_or(default);
         let all = &self.defaults;

@@ -4,17 +4,17 @@
 
 use std::sync::Arc;
 
-/// Roughly what one takes in memory, at most.
+/// The approximate maximum memory for one description.
 pub const MAX_BYTES: usize = 1024 * 1024;
-/// What a name and a node take besides their letters.
+/// The memory overhead of a name and of a node, excluding their text.
 const NAME_BYTES: usize = 32;
 const NODE_BYTES: usize = 128;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TopologyDescription {
-    /// Each by its id.
+    /// Each subtopology with its id.
     pub subtopologies: Vec<(Arc<str>, Vec<Node>)>,
-    /// The source and the processor of each.
+    /// The source and the processor of each global store.
     pub global_stores: Vec<(Node, Node)>,
 }
 

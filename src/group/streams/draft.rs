@@ -16,26 +16,26 @@ use crate::consumer::Refusal;
 use crate::{heartbeats, server_assigned};
 use dohle_base::state_machine::Tick;
 
-/// The soft state of a group: the next coordinator does without it.
+/// A group's soft state, which is not passed to the next coordinator.
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
-    /// The metadata that its topics were last looked up in, and what came of that.
+    /// The metadata version in which the group's topics were last looked up, and the result.
     pub(super) version: u64,
     pub(super) plan: Option<Arc<Plan>>,
     /// When the group last got a new epoch or assignment.
     pub(super) changed_at: Tick,
-    /// A group that was empty waits for more members until then.
+    /// A previously empty group waits for more members until this time.
     pub(super) gathers_until: Tick,
-    /// The member that has asked all to stop. It counts until all are gone.
+    /// The member that requested an application shutdown. The request stays in effect until all members have left.
     pub(super) shutdown_by: Option<Arc<str>>,
-    /// Another one whenever an endpoint serves something else.
+    /// Changes whenever the partitions served by an endpoint change.
     pub(super) endpoints_epoch: i32,
-    /// Of the members that tell it.
+    /// The progress of the members that report it.
     pub(super) progress: OrdMap<Arc<str>, Arc<Progress>>,
     /// The warm-up tasks of the target assignment. A task warms up on at most one member.
     pub(super) warming: OrdMap<Task, Warmup>,
     pub(super) description: Option<Arc<TopologyDescription>>,
-    /// No member is asked for it before then.
+    /// No member is asked for the description before this time.
     pub(super) asks_again_at: Tick,
 }
 
@@ -57,7 +57,7 @@ impl Draft {
         }
     }
 
-    /// The member that a request comes from, which is in the group.
+    /// Returns the member that sent a request, which must be in the group.
     pub fn sender(
         &self,
         member_id: &str,
@@ -70,7 +70,7 @@ impl Draft {
         heartbeats::static_member(owner, instance_id, member_id)
     }
 
-    /// Begins the next epoch, for what `value` says.
+    /// Starts the next epoch with the contents of `value`.
     pub fn begin_epoch(&mut self, value: GroupValue) {
         let epoch = self.group.epoch() + 1;
         let value = Arc::new(GroupValue { epoch, ..value });
@@ -90,7 +90,7 @@ impl Draft {
         }
     }
 
-    /// A member goes; the others get its tasks with their next heartbeats.
+    /// Removes a member. The other members get its tasks with their next heartbeats.
     pub fn remove(&mut self, member: &Member) {
         self.delete_member(&member.member_id);
         self.forget(member);

@@ -30,7 +30,7 @@ impl Member {
         }
     }
 
-    /// All it has, also what it is to give back.
+    /// All of the member's tasks, including those pending revocation.
     fn holdings(&self) -> impl Iterator<Item = Holding> {
         let current = &self.current;
         let duties = current.assigned.keys();
@@ -39,7 +39,7 @@ impl Member {
     }
 }
 
-/// A task, a role, and the member that has the one in the other.
+/// A task, a role, and the member that has the task in that role.
 type Holding = (Task, Role, Arc<str>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +48,8 @@ pub struct StreamsGroup {
     pub target_metadata: TargetMetadata,
     pub topology: Option<Arc<Topology>>,
     membership: Membership<Self>,
-    /// What the members have, by task. In a compacted log two may have a task for a moment, so none takes another's place.
+    /// The members' tasks, ordered by task. While a compacted log is replayed, two members may briefly have the same task, so entries do not
+    /// replace each other.
     holdings: OrdSet<Holding>,
 }
 
@@ -92,7 +93,7 @@ impl StreamsGroup {
         self.value.epoch
     }
 
-    /// The member with this instance id; most often it is `likely`.
+    /// The member with this instance id. `likely` is checked first, because it usually matches.
     pub fn static_member(&self, instance_id: &str, likely: &str) -> Option<&Arc<Member>> {
         let mut members = self.member(likely).into_iter().chain(self.members());
         members.find(|member| member.metadata.instance_id.as_deref() == Some(instance_id))
@@ -118,7 +119,7 @@ impl StreamsGroup {
         }
     }
 
-    /// Who has the task now, and in which role.
+    /// The members that currently have the task, with their roles.
     pub fn holders<'a>(&'a self, task: &'a Task) -> impl Iterator<Item = (Role, &'a Arc<Member>)> {
         let first: Holding = (task.clone(), Role::Active, Arc::default());
         let holdings = self.holdings.range(first..);
@@ -126,7 +127,7 @@ impl StreamsGroup {
         holdings.filter_map(|(_, role, member_id)| Some((*role, self.member(member_id)?)))
     }
 
-    /// Whether its members read the topic: their offsets there are neither deleted nor let expire.
+    /// Whether the group reads the topic. If so, its offsets for the topic cannot be deleted and do not expire.
     pub fn is_subscribed_to_topic(&self, topic: &str) -> bool {
         let mut topology = self.topology.iter();
         !self.is_empty() && topology.any(|topology| topology.reader_of(topic).is_some())
@@ -135,7 +136,7 @@ impl StreamsGroup {
     pub fn replay(&mut self, record: &StreamsRecord) {
         match record {
             StreamsRecord::Group(Some(value)) => self.value = value.clone(),
-            // The state that holds the group lets it go.
+            // The caller removes the group itself.
             StreamsRecord::Group(None) => {}
             StreamsRecord::Topology(topology) => self.topology = topology.clone(),
             StreamsRecord::Member(id, metadata) => {
@@ -165,7 +166,7 @@ impl StreamsGroup {
         }
     }
 
-    /// The invariants.
+    /// Panics if an invariant is violated.
     #[cfg(any(test, feature = "test-hooks"))]
     pub fn check(&self) {
         let holdings = self.members().flat_map(|member| member.holdings());

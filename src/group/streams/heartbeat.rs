@@ -21,9 +21,9 @@ use crate::heartbeats;
 use crate::server_assigned::LEAVE_STATIC_EPOCH;
 use dohle_base::error::ErrorCode;
 
-/// Of all that a member says of itself.
+/// The maximum size of a member's metadata.
 const MAX_MEMBER_BYTES: usize = 64 * 1024;
-/// A member that was asked for the description has so long before the next one is.
+/// How long a member has to send the description before another member is asked.
 const DESCRIBES_WITHIN_MS: i64 = 30_000;
 
 fn invalid(why: impl Into<String>) -> Refusal {
@@ -59,7 +59,7 @@ pub(super) fn heartbeat(
     }
     let assigned = &member.current.assigned;
     let has_changed = request.member_epoch == 0 || *assigned != before.current.assigned;
-    // Who has something else than it is to have may have missed the answer that said so.
+    // A member whose tasks differ from its assignment may have missed the response that carried it.
     let mut owned = request.owned.iter();
     let is_told = has_changed || owned.any(|owned| !owned.iter().eq(assigned.keys()));
     let endpoint = &member.metadata.endpoint;
@@ -89,7 +89,7 @@ pub(super) fn heartbeat(
     })
 }
 
-/// A member leaves. A static one that will be back keeps its tasks until its session ends.
+/// Handles a leave heartbeat. A static member that leaves temporarily keeps its tasks until its session expires.
 pub(super) fn leave(
     draft: &mut Draft,
     request: &StreamsHeartbeat,
@@ -119,7 +119,7 @@ pub(super) fn leave(
     })
 }
 
-/// The member as it was before this heartbeat.
+/// Returns the member's state before this heartbeat.
 fn admit(draft: &mut Draft, request: &StreamsHeartbeat) -> Result<Arc<Member>, Refusal> {
     let (member_id, instance_id) = (&request.member_id, request.instance_id.as_deref());
     if request.member_epoch != 0 {
@@ -130,7 +130,7 @@ fn admit(draft: &mut Draft, request: &StreamsHeartbeat) -> Result<Arc<Member>, R
     if let Some(instance_id) = instance_id
         && let Some(before) = draft.group.static_member(instance_id, member_id).cloned()
     {
-        // The same member joins again when it was fenced, or when the answer was lost.
+        // The same member rejoins after it was fenced, or when the response was lost.
         if before.current.epoch != LEAVE_STATIC_EPOCH && before.member_id == *member_id {
             return Ok(before);
         }
@@ -150,7 +150,7 @@ fn admit(draft: &mut Draft, request: &StreamsHeartbeat) -> Result<Arc<Member>, R
     Ok(Arc::new(Member::new(member_id.clone())))
 }
 
-/// Gives the place of a static member, with all it has, to the id that it has come back with.
+/// Moves a static member and its tasks to the new member id with which it has rejoined.
 fn replace(draft: &mut Draft, before: &Member, id: &Arc<str>) -> Result<Arc<Member>, Refusal> {
     if let Some(other) = draft.group.member(id).cloned()
         && other.member_id != before.member_id
@@ -170,7 +170,7 @@ fn check_epoch(member: &Member, request: &StreamsHeartbeat) -> Result<(), Refusa
     Draft::check_epoch(member, request.member_epoch, owns_only_assigned)
 }
 
-/// Stores what the member says of itself; whether tasks have to be assigned anew for that.
+/// Stores the member's metadata. Returns whether the change requires a new assignment.
 fn update_metadata(
     draft: &mut Draft,
     before: &Member,
@@ -206,12 +206,12 @@ fn update_metadata(
         )));
     }
     let has_moved = metadata.process_id != known.process_id;
-    // Only who joins is known to have no tasks.
+    // Only a joining member is known to have no tasks.
     if has_moved && request.member_epoch != 0 {
         let why = "A member must rejoin the group to change its process ID.";
         return Err(Refusal::new(ErrorCode::FencedMemberEpoch, why));
     }
-    // A static member that is back from another host, or under another client id, keeps what it had.
+    // A static member that returns with another host or client id keeps its tasks.
     let matters = is_new
         || request.instance_id.is_none()
         || has_moved
@@ -247,7 +247,7 @@ fn update_topology(
     }
 }
 
-/// Made anew when one of the group's topics has changed.
+/// Recomputes the plan if one of the group's topics has changed.
 fn update_plan(draft: &mut Draft, topology: &Topology) -> Result<Arc<Plan>, Refusal> {
     let known = draft.seen.plan.clone();
     if let Some(plan) = &known
@@ -286,7 +286,7 @@ fn check_tasks(plan: &Plan, owned: &Duties) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// What is said of subtopologies that are not there is not kept.
+/// Offsets of unknown subtopologies are dropped.
 fn update_progress(draft: &mut Draft, topology: &Topology, request: &StreamsHeartbeat) {
     if request.offsets.is_none() && request.end_offsets.is_none() {
         return;
@@ -367,10 +367,11 @@ fn asks_for_description(draft: &mut Draft) -> bool {
     asks
 }
 
-/// The interval of a group at rest; shorter the more recently it has changed, since what a member has given up reaches the next one only when that asks.
+/// The configured interval for a stable group. It is shorter after a recent change, because a revoked task reaches its next owner only with
+/// that member's next heartbeat.
 fn heartbeat_interval_ms(draft: &Draft, plan: &Plan) -> i32 {
     let configured = draft.settings.heartbeat_interval_ms;
-    // Kafka Streams waits for its source topics for two of these intervals, and then gives up.
+    // Kafka Streams waits two of these intervals for its source topics, and then fails.
     if !plan.is_ready() && plan.missing.is_empty() {
         return configured;
     }

@@ -37,11 +37,11 @@ pub(crate) use shard::{delete, refuse_streams_group};
 /// The only assignor.
 pub const ASSIGNOR: &str = "sticky";
 
-/// What a deadline of a member is for.
+/// The timers of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemberTimer {
-    /// It has to be heard of.
+    /// The member must send a heartbeat.
     Session,
-    /// It has to give tasks back.
+    /// The member must revoke tasks.
     Revocation,
 }

@@ -8,7 +8,7 @@ use super::task::{Role, Task};
 use crate::command::{OffsetCommit, OffsetFetch};
 use dohle_base::error::ErrorCode;
 
-/// Whether all of the request may be stored: one partition that may not fails the others, too.
+/// Checks whether the request may be stored. One invalid partition fails the whole request.
 pub(crate) fn check_commit(
     group: &StreamsGroup,
     request: &OffsetCommit,
@@ -20,7 +20,7 @@ pub(crate) fn check_commit(
     }
     let member = group.member(&request.member_id);
     let member = member.ok_or(ErrorCode::UnknownMemberId)?;
-    // The same versions know what a stale epoch is.
+    // The same versions understand stale member epochs.
     let knows_stale_epochs = request.supports_group_id_not_found;
     if !is_transactional && !knows_stale_epochs {
         return Err(ErrorCode::UnsupportedVersion);
@@ -36,7 +36,7 @@ pub(crate) fn check_commit(
     }
 }
 
-/// Whether the member has worked on all these partitions since the epoch that the request names.
+/// Whether the member has owned all of the request's partitions since the request's epoch.
 fn had_all(group: &StreamsGroup, member: &Member, request: &OffsetCommit) -> bool {
     let held = [&member.current.assigned, &member.current.pending_revocation];
     request.topics.iter().all(|topic| {
@@ -56,7 +56,7 @@ fn had_all(group: &StreamsGroup, member: &Member, request: &OffsetCommit) -> boo
     })
 }
 
-/// Whoever names no member may read them.
+/// A request that names no member may always fetch offsets.
 pub(crate) fn validate_fetch(group: &StreamsGroup, request: &OffsetFetch) -> Result<(), ErrorCode> {
     let Some((member_id, epoch)) = &request.member else {
         return Ok(());

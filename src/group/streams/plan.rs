@@ -73,7 +73,7 @@ impl Plan {
         self.obstacle.is_none()
     }
 
-    /// Every task, and whether it has state.
+    /// Every task, and whether it is stateful.
     pub fn all_tasks(&self, topology: &Topology) -> BTreeMap<Task, bool> {
         let mut all = BTreeMap::new();
         for one in &topology.subtopologies {
@@ -88,7 +88,7 @@ impl Plan {
         all
     }
 
-    /// The topology with the number of partitions in each of its internal topics.
+    /// The topology with the partition counts of its internal topics filled in.
     pub fn applied_to(&self, topology: &Topology) -> Topology {
         let mut topology = topology.clone();
         for one in &mut topology.subtopologies {

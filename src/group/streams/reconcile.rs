@@ -7,7 +7,7 @@ use super::group::{Member, StreamsGroup};
 use super::records::{CurrentAssignment, MemberState, StreamsRecord};
 use super::task::{Duties, Duty, HeldDuties, Role};
 
-/// `owned` is what the member says it has, if it says so.
+/// `owned` lists the tasks that the member reports owning, if it reported them.
 pub(super) fn reconcile(draft: &mut Draft, member: &Member, owned: Option<&Duties>) {
     let current = &*member.current;
     let target_epoch = draft.group.target_metadata.epoch;
@@ -58,7 +58,7 @@ pub(super) fn reconcile(draft: &mut Draft, member: &Member, owned: Option<&Dutie
     }
 }
 
-/// Whether another member has the task in a way that the duty has to wait for. What the member itself had of it, it has given back by now.
+/// Whether another member holds the task in a role that blocks this duty. This member has already revoked its own copy of the task.
 fn is_in_the_way(group: &StreamsGroup, member: &Member, (role, task): &Duty) -> bool {
     group.holders(task).any(|(its_role, holder)| {
         let are_both_active = *role == Role::Active && its_role == Role::Active;
@@ -67,7 +67,7 @@ fn is_in_the_way(group: &StreamsGroup, member: &Member, (role, task): &Duty) -> 
     })
 }
 
-/// A member that has come back in another process does not bring what that process has already.
+/// When a member rejoins from another process, drops its tasks that this process already has.
 pub(super) fn part_with_doubles(draft: &mut Draft, member_id: &Arc<str>) {
     let Some(member) = draft.group.member(member_id).cloned() else {
         return;

@@ -18,7 +18,7 @@ const TARGET_KEY: i16 = 21;
 const CURRENT_KEY: i16 = 22;
 const TOPOLOGY_KEY: i16 = 23;
 
-/// No topology has all its topics.
+/// No topology has been found to have all its topics.
 pub const NOT_VALIDATED: i32 = -1;
 
 /// A record of one group; a value of `None` is a tombstone.
@@ -32,12 +32,12 @@ pub enum StreamsRecord {
     Topology(Option<Arc<Topology>>),
 }
 
-/// An epoch of the group, and what it was begun for.
+/// A group epoch, and the inputs for which it was started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupValue {
     pub epoch: i32,
     pub metadata_hash: i64,
-    /// The epoch of the topology that has all its topics.
+    /// The epoch of the topology whose topics all exist.
     pub validated_topology_epoch: i32,
     pub assignment_configs: Pairs,
 }
@@ -49,13 +49,13 @@ pub struct Endpoint {
     pub port: u16,
 }
 
-/// What a member says of itself.
+/// The metadata that a member reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemberMetadata {
     pub instance_id: Option<Arc<str>>,
     pub rack_id: Option<Arc<str>>,
     pub client_id: Arc<str>,
-    /// As Java prints an address: `/127.0.0.1`.
+    /// In Java's address format: `/127.0.0.1`.
     pub client_host: Arc<str>,
     pub rebalance_timeout_ms: i32,
     pub topology_epoch: i32,
@@ -65,14 +65,14 @@ pub struct MemberMetadata {
     pub tags: BTreeMap<Arc<str>, Arc<str>>,
 }
 
-/// Where a member stands on its way to the target.
+/// A member's progress toward its target assignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum MemberState {
     #[default]
     Stable = 1,
-    /// It has to give tasks back before it goes on to the next epoch.
+    /// The member must revoke tasks before it can move to the next epoch.
     UnrevokedTasks = 2,
-    /// It waits for tasks that others have not given back yet.
+    /// The member is waiting for tasks that other members have not yet revoked.
     UnreleasedTasks = 3,
 }
 
@@ -86,7 +86,7 @@ pub struct CurrentAssignment {
 }
 
 impl StreamsRecord {
-    /// Whether a key of this version is one of these.
+    /// Whether this key version belongs to a streams group record.
     pub fn has_key(version: i16) -> bool {
         matches!(version, GROUP_KEY | MEMBER_KEY..=TOPOLOGY_KEY)
     }
@@ -103,7 +103,7 @@ impl StreamsRecord {
         )
     }
 
-    /// The version of its key, and the member that it is about.
+    /// The record's key version, and its member id if it has one.
     pub fn key(&self) -> (i16, Option<&Arc<str>>) {
         match self {
             Self::Group(_) => (GROUP_KEY, None),
@@ -137,7 +137,7 @@ impl StreamsRecord {
         (key.bytes, Some(value.bytes))
     }
 
-    /// What comes behind the group's id in a key of `version`, with the value behind its own version.
+    /// Decodes a record. `key` starts after the group id, and the value starts after its version.
     pub fn decode(
         version: i16,
         key: &mut Reader<'_>,
@@ -188,7 +188,7 @@ fn written(write: impl FnOnce(&mut Writer)) -> Vec<u8> {
     out.bytes
 }
 
-/// The tagged fields that end a struct, each to be read.
+/// Returns a reader for each tagged field at the end of a struct.
 fn read_tags<'a>(value: &mut Reader<'a>) -> Result<BTreeMap<u32, Reader<'a>>, Malformed> {
     let mut fields = BTreeMap::new();
     value.tagged_fields(|tag, bytes| {
@@ -199,7 +199,7 @@ fn read_tags<'a>(value: &mut Reader<'a>) -> Result<BTreeMap<u32, Reader<'a>>, Ma
     Ok(fields)
 }
 
-/// The struct ends here.
+/// Skips the tagged fields at the end of a struct.
 fn ended<T>(value: &mut Reader<'_>, read: T) -> Result<T, Malformed> {
     value.tagged_fields(|_, _| ())?;
     Ok(read)
@@ -247,7 +247,7 @@ fn decode_group(value: &mut Reader<'_>) -> Result<GroupValue, Malformed> {
     })
 }
 
-/// The bytes that a member's record takes.
+/// The size of a member's record in bytes.
 pub(super) fn size_of_member(member: &MemberMetadata) -> usize {
     written(|out| encode_member(member, out)).len()
 }
@@ -304,7 +304,7 @@ fn decode_target(value: &mut Reader<'_>) -> Result<Duties, Malformed> {
     ended(value, duties.into_keys().collect())
 }
 
-/// A list for each role.
+/// Writes one list per role.
 fn encode_duties(duties: &HeldDuties, with_epochs: bool, out: &mut Writer) {
     for role in Role::ALL {
         let subtopologies = by_subtopology(duties.keys(), role);
@@ -324,7 +324,7 @@ fn encode_duties(duties: &HeldDuties, with_epochs: bool, out: &mut Writer) {
     }
 }
 
-/// An active task that has no epoch of its own has `epoch`.
+/// `epoch` is the default for active tasks without an assignment epoch.
 fn decode_duties(value: &mut Reader<'_>, epoch: i32) -> Result<HeldDuties, Malformed> {
     let mut duties = HeldDuties::new();
     for role in Role::ALL {
@@ -368,7 +368,7 @@ fn decode_current(value: &mut Reader<'_>) -> Result<CurrentAssignment, Malformed
         state: match value.int8()? {
             1 => MemberState::Stable,
             3 => MemberState::UnreleasedTasks,
-            // Also a state of a later Kafka: the member keeps all it has until it says what that is.
+            // This includes states of newer Kafka versions. The member keeps all its tasks until it reports which it owns.
             _ => MemberState::UnrevokedTasks,
         },
         assigned: decode_duties(value, epoch.max(0))?,
@@ -377,7 +377,7 @@ fn decode_current(value: &mut Reader<'_>) -> Result<CurrentAssignment, Malformed
     ended(value, current)
 }
 
-/// The bytes that a topology's record takes.
+/// The size of a topology's record in bytes.
 pub(super) fn size_of_topology(topology: &Topology) -> usize {
     written(|out| encode_topology(topology, out)).len()
 }

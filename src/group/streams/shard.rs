@@ -24,17 +24,17 @@ use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Now;
 use dohle_controller::records::ConfigResourceType;
 
-/// The descriptions of topologies in one shard take no more.
+/// The maximum total size of the topology descriptions in one shard.
 const MAX_DESCRIPTIONS_BYTES: usize = 8 * description::MAX_BYTES;
 
 impl GroupCoordinatorShard {
-    /// A draft of the group as it is, or of a new one.
+    /// A draft of the existing group, or of a new one.
     fn streams_draft(&self, hard: &GroupCoordinatorState, group_id: &Arc<str>, now: Now) -> Draft {
         let image = &self.cluster.image;
         let overrides = image.configs(ConfigResourceType::Group, group_id);
         let brokers = image.configs(ConfigResourceType::Broker, "");
         let group = hard.streams_group(group_id);
-        // What is known of a group that had this id before is not of this one.
+        // Ignore the soft state of an earlier group with the same id.
         let seen = group.and_then(|_| self.streams_seen.get(group_id));
         let seen = seen.cloned().unwrap_or_default();
         let settings = self.config.streams.settings(overrides, brokers);
@@ -85,7 +85,7 @@ impl GroupCoordinatorShard {
         now: Now,
     ) -> Result<StreamsHeartbeatReply, Refusal> {
         let (group_id, member_id) = (&request.group_id, &request.member_id);
-        // Without the metadata every topic would seem to be missing, and every task be taken away.
+        // Without metadata, every topic would appear to be missing and every task would be revoked.
         if self.cluster.version == 0 {
             return Err(plain(ErrorCode::CoordinatorLoadInProgress));
         }
@@ -145,7 +145,7 @@ impl GroupCoordinatorShard {
         Ok(())
     }
 
-    /// A member was silent, or has not given back what it must.
+    /// Called when a member misses a heartbeat or a revocation deadline.
     pub(crate) fn streams_timer(
         &mut self,
         hard: &GroupCoordinatorState,
@@ -165,21 +165,21 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Starts the clocks of the members of a loaded partition.
+    /// Starts the members' timers after the partition has loaded.
     pub(crate) fn load_streams_groups(&mut self, hard: &GroupCoordinatorState, now: Now) {
         for (group_id, group) in hard.streams_groups() {
             let mut draft = self.streams_draft(hard, group_id, now);
             for member in group.members() {
                 draft.update_timers(&member.member_id, true);
             }
-            // Members know numbers of the coordinator before: none of them is to be taken for one of these.
+            // Members still have endpoint epochs from the previous coordinator, which must not match the new ones.
             draft.seen.endpoints_epoch = i32::try_from(now.wall.0 % (1 << 30)).unwrap_or(0);
             self.adopt_streams(draft, &mut GroupDecision::default());
         }
     }
 }
 
-/// Members of other protocols do not get into a streams group.
+/// Members that use other protocols cannot join a streams group.
 pub(crate) fn refuse_streams_group(
     hard: &GroupCoordinatorState,
     request: &Request,
@@ -227,7 +227,7 @@ fn describe(group: &StreamsGroup, seen: Option<&Seen>) -> StreamsGroupDescriptio
     }
 }
 
-/// Tombstones for all that is left of a group that nobody is in, in Kafka's order.
+/// Tombstones for an empty group's remaining records, in Kafka's order.
 pub(crate) fn delete(group_id: &Arc<str>) -> Vec<Record> {
     let records = [
         StreamsRecord::TargetMetadata(None),

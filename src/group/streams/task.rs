@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// An application has no more tasks than this: all that one member has must fit into a record.
+/// The maximum number of tasks per application. One member's tasks must fit into a record.
 pub const MAX_TASKS: usize = 50_000;
 
 /// The work of one subtopology on one partition of each of its topics.
@@ -17,14 +17,14 @@ pub struct Task {
 pub enum Role {
     /// The member processes the task's records.
     Active,
-    /// It keeps a copy of the task's state.
+    /// The member keeps a copy of the task's state.
     Standby,
-    /// It builds such a copy, to take the task over.
+    /// The member builds a copy of the task's state in order to take over the task.
     Warmup,
 }
 
 impl Role {
-    /// In the order of requests and records.
+    /// In the order used by requests and records.
     pub const ALL: [Role; 3] = [Role::Active, Role::Standby, Role::Warmup];
 }
 
@@ -33,7 +33,7 @@ pub type Duty = (Role, Task);
 
 pub type Duties = BTreeSet<Duty>;
 
-/// Each with the epoch in which the member got it. That of a task that is not active is 0.
+/// Each duty with the epoch in which it was assigned. The epoch is 0 for tasks that are not active.
 pub type HeldDuties = BTreeMap<Duty, i32>;
 
 /// For each task, the sum of the offsets in its changelogs.

@@ -7,10 +7,10 @@ use crate::consumer::Refusal;
 use dohle_base::error::ErrorCode;
 
 const MAX_SUBTOPOLOGIES: usize = 2_000;
-/// Of its record.
+/// The maximum size of a topology's record.
 const MAX_BYTES: usize = 400 * 1024;
 
-/// Names and their values, in the order in which they came.
+/// Names and values, in their original order.
 pub type Pairs = Vec<(Arc<str>, Arc<str>)>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -20,7 +20,7 @@ pub struct Topology {
     pub subtopologies: Vec<Subtopology>,
 }
 
-/// A part of the topology that only topics connect with the others.
+/// A part of the topology that is connected to other parts only through topics.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Subtopology {
     pub id: Arc<str>,
@@ -31,7 +31,7 @@ pub struct Subtopology {
     pub copartition_groups: Vec<CopartitionGroup>,
 }
 
-/// A topic that is made for the application.
+/// A topic that is created for the application.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct InternalTopic {
     pub name: Arc<str>,
@@ -42,7 +42,7 @@ pub struct InternalTopic {
     pub configs: Pairs,
 }
 
-/// Topics that are joined, and so must have as many partitions. They are named by their places in the subtopology's lists.
+/// Topics that are joined, and therefore need the same partition count. They are given as indexes into the subtopology's lists.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CopartitionGroup {
     pub source_topics: Vec<i16>,
@@ -54,7 +54,7 @@ pub(super) fn invalid(why: impl Into<String>) -> Refusal {
 }
 
 impl Subtopology {
-    /// Every topic that it reads.
+    /// Every topic that the subtopology reads.
     pub fn inputs(&self) -> impl Iterator<Item = &Arc<str>> {
         let repartitioned = self.repartition_source_topics.iter();
         let repartitioned = repartitioned.map(|topic| &topic.name);
@@ -66,7 +66,7 @@ impl Subtopology {
         repartitioned.chain(&self.changelog_topics)
     }
 
-    /// `None` where the group names a place that the lists do not have.
+    /// `None` if the group has an index that is out of range.
     pub(super) fn topics_of(&self, group: &CopartitionGroup) -> Option<BTreeSet<&Arc<str>>> {
         let place = |at: &i16| usize::try_from(*at).ok();
         let sources = group.source_topics.iter();
@@ -120,7 +120,7 @@ impl Topology {
         all.find(|one| one.inputs().any(|input| **input == *topic))
     }
 
-    /// Every topic that has to be there before tasks are assigned.
+    /// Every topic that must exist before tasks are assigned.
     pub fn required_topics(&self) -> BTreeSet<Arc<str>> {
         let names = self.subtopologies.iter().flat_map(|one| {
             let changelogs = one.changelog_topics.iter().map(|topic| &topic.name);
@@ -129,7 +129,7 @@ impl Topology {
         names.cloned().collect()
     }
 
-    /// Every topic that it names.
+    /// Every topic that the topology names.
     pub fn topics(&self) -> BTreeSet<Arc<str>> {
         let mut topics = self.required_topics();
         for subtopology in &self.subtopologies {
@@ -138,7 +138,7 @@ impl Topology {
         topics
     }
 
-    /// What is wrong with it, whichever topics there are.
+    /// Checks for errors that do not depend on which topics exist.
     pub fn check(&self) -> Result<(), Refusal> {
         if self.epoch < 0 {
             return Err(invalid("The topology epoch must not be negative."));

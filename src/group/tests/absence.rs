@@ -33,7 +33,7 @@ fn commit(harness: &mut Harness, name: &str, topic_id: TopicId) {
     }));
 }
 
-/// The topics that the group has offsets in, as a client of any version is told.
+/// The topics in which the group has offsets, as returned to clients of any version.
 fn fetched(harness: &mut Harness, names: Option<&[&str]>) -> Vec<String> {
     harness.take_events();
     let topics = names.map(|names| {
@@ -74,7 +74,7 @@ fn a_topic_made_again_while_nobody_coordinated_begins_without_offsets() {
     for name in ["again", "gone", "stays"] {
         commit(&mut harness, name, image.topic_id(name).unwrap());
     }
-    // Of a release that stored no id.
+    // An offset from a release that stored no topic id.
     commit(&mut harness, "old", TopicId::ZERO);
     let all = ["again", "gone", "old", "stays"];
     assert_eq!(fetched(&mut harness, Some(&all)), all);
@@ -82,7 +82,7 @@ fn a_topic_made_again_while_nobody_coordinated_begins_without_offsets() {
     let deleted = ["again", "gone"].map(|name| image.topic_id(name).unwrap());
     run(&mut image, ControllerCommand::DeleteTopics(deleted.into()));
     make(&mut image, vec![topic("again", 1, 1)]);
-    // Its tombstones may fail: what a group is told does not rest on them.
+    // Writing the tombstones may fail, so responses must not depend on them.
     for stores in [false, true] {
         harness.unload();
         harness.soft = GroupCoordinatorShard::new(harness.config.clone());
@@ -99,7 +99,7 @@ fn a_topic_made_again_while_nobody_coordinated_begins_without_offsets() {
     }
 }
 
-/// The first word of a consumer.
+/// A consumer's first heartbeat.
 fn beat() -> ConsumerGroupHeartbeat {
     ConsumerGroupHeartbeat {
         group_id: "g".into(),
@@ -160,7 +160,7 @@ fn a_group_says_who_began_its_rebalance_and_when() {
     assert_eq!(told.cause, "b on 127.0.0.1 left or timed out");
 }
 
-/// Its session is 45 seconds long, with the coordinator that it came to and with the next one.
+/// The session timeout is 45 seconds, with both the original coordinator and the next one.
 #[test]
 fn a_consumer_has_its_whole_session_again_when_it_can_be_heard() {
     for has_moved in [false, true] {

@@ -21,7 +21,7 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::testing::{cluster_of, make, run, topic};
 use dohle_protocol::consumer_protocol::{NamedPartitions, decode_assignment, encode_assignment};
 
-/// `topic t 3`: makes it, or gives it so many partitions.
+/// `topic t 3` creates the topic, or grows it to that many partitions.
 pub(super) fn make_topic(harness: &mut Harness, line: &Line) {
     if harness.image.cluster_id().is_empty() {
         harness.image = cluster_of(&[(1, None)]);
@@ -103,7 +103,7 @@ pub(super) fn partitions(words: &[Arc<str>], image: &MetadataImage) -> TopicPart
     partitions
 }
 
-/// What a leader assigns: `t-0+t-1` as consumers write it, anything else as it is.
+/// Encodes a leader's assignment. `t-0+t-1` uses the consumer protocol's format, and any other text is passed through.
 pub(super) fn assignment(text: &str) -> Bytes {
     if !text.contains('-') {
         return Bytes::copy_from_slice(text.as_bytes());
@@ -213,7 +213,7 @@ pub(super) fn show_record(record: &ConsumerRecord, image: &MetadataImage) -> Str
     }
 }
 
-/// `None` of replies that are not of consumer groups.
+/// `None` for replies that do not concern consumer groups.
 pub(super) fn show_reply(reply: &Reply, image: &MetadataImage) -> Option<String> {
     match reply {
         Reply::ConsumerGroupHeartbeat(reply) => Some(show_heartbeat(reply, image)),

@@ -126,7 +126,7 @@ impl World {
                 self.beat(id, -1, false);
                 self.clients.remove(&id);
             }
-            // It dies; its session ends while the others go on.
+            // The client dies, and its session expires while the others continue.
             (4, Some(id)) => {
                 self.clients.remove(&id);
                 for _ in 0..4 {
@@ -165,7 +165,7 @@ impl World {
         }
     }
 
-    /// Whatever a client has it may commit, though it may not have heard of its newest epoch.
+    /// A client may commit any partition that it owns, even if it has not yet seen its latest epoch.
     fn commit(&mut self) {
         self.harness.fail_next_append = None;
         for id in self.clients.keys().copied().collect::<Vec<_>>() {

@@ -51,7 +51,7 @@ pub struct Harness {
     pub soft: GroupCoordinatorShard,
     pub image: MetadataImage,
     pub now: Now,
-    /// Before it nobody could be heard.
+    /// No member could reach the coordinator before this time.
     pub heard_since: Tick,
     pub log: Vec<Entry>,
     /// Whether appends commit at once.
@@ -123,7 +123,7 @@ impl Harness {
         self.check();
     }
 
-    /// Lets time pass, acting on every deadline at its own moment.
+    /// Advances the time, and handles each deadline when it is due.
     pub fn advance(&mut self, delay_ms: u64) {
         let end = Tick(self.now.tick.0 + delay_ms);
         while let Some(due) = GroupCoordinator::next_deadline(&self.soft).filter(|due| *due <= end)
@@ -208,13 +208,13 @@ impl Harness {
         self.check();
     }
 
-    /// Everything appended is below the high watermark.
+    /// Moves the high watermark past all appended records.
     pub fn commit(&mut self) {
         self.uncommitted = false;
         self.end_wait(Outcome::Committed);
     }
 
-    /// What was appended did not commit in time.
+    /// Simulates appended records that do not commit in time.
     pub fn time_out(&mut self, error: ErrorCode) {
         self.end_wait(Outcome::NotCommitted(error));
     }
@@ -248,7 +248,7 @@ impl Harness {
         self.events.push(Event::Replied(token, reply));
     }
 
-    /// The leadership is lost: what is not in the log is forgotten, and everybody is told.
+    /// Simulates a loss of leadership: state that is not in the log is dropped, and all waiting requests fail.
     pub fn unload(&mut self) {
         for held in std::mem::take(&mut self.held) {
             if let Held::Reply(token, reply) = held {
@@ -262,7 +262,7 @@ impl Harness {
         assert_eq!(self.open, BTreeSet::new(), "left waiting after the unload");
     }
 
-    /// Somewhere else, the same partition is loaded.
+    /// Simulates another broker loading the partition.
     pub fn reload(&mut self) {
         self.unload();
         self.hard = self.rebuilt();
@@ -309,7 +309,7 @@ impl Harness {
         for group in self.hard.streams_groups().values() {
             group.check();
         }
-        // A group that was deleted may come back from the start.
+        // A deleted group may be recreated and start over.
         let soft = &self.soft;
         self.generations.retain(|id, _| soft.group(id).is_some());
         for id in self
@@ -325,8 +325,8 @@ impl Harness {
         }
     }
 
-    /// As `check`, and slow: the log says the same as the hard state; what is stored of a Stable group is
-    /// what its members were told.
+    /// Like `check`, but slower. Also verifies that the log matches the hard state, and that a Stable group's stored state matches what its
+    /// members received.
     pub fn check_against_log(&self) {
         let rebuilt = self.rebuilt();
         assert_eq!(self.hard, rebuilt);

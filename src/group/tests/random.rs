@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    /// What a healthy client does next.
+    /// Performs a healthy client's next step.
     fn act(&mut self, number: usize) {
         let client = &self.clients[number];
         if client.waits_for.is_some() {
@@ -183,7 +183,7 @@ impl World {
         self.send(number, request);
     }
 
-    /// A client whose connection broke asks again while its first join still waits.
+    /// A client whose connection broke sends a second join while its first is still waiting.
     fn repeat_join(&mut self, number: usize) {
         let client = &mut self.clients[number];
         if client.waits_for.is_some() && !client.is_member {
@@ -223,7 +223,7 @@ impl World {
     }
 
     fn send(&mut self, number: usize, request: Request) {
-        // The answer may come before the token is known here.
+        // The reply may arrive before the call returns the token.
         let token = ReplyToken(self.harness.next_token);
         self.clients[number].waits_for = Some(token);
         assert_eq!(self.harness.request(request), token);
@@ -290,7 +290,7 @@ impl World {
             }
             Reply::SyncGroup(sync) if error == ErrorCode::None => {
                 client.is_synced = true;
-                // An assignment is the member's own, or (it came back under a new id) its former self's.
+                // An assignment belongs to the member itself or, if it rejoined with a new id, to its previous id.
                 if client.instance_id.is_none() {
                     assert_eq!(sync.assignment.as_ref(), client.member_id.as_bytes());
                 }

@@ -130,7 +130,7 @@ fn show_refusal(refusal: &Refusal) -> String {
     format!("{} ({})", refusal.error, refusal.message)
 }
 
-/// `None` of replies that are not of share groups.
+/// `None` for replies that do not concern share groups.
 pub(super) fn show_reply(reply: &Reply, image: &MetadataImage) -> Option<String> {
     let Reply::Share(reply) = reply else {
         return None;

@@ -28,9 +28,9 @@ const PROCESSES: u64 = 3;
 struct Client {
     epoch: i32,
     owned: Duties,
-    /// What it was told to have, and has not got round to.
+    /// An assignment that the client has received but not yet applied.
     told: Option<Duties>,
-    /// What the coordinator is known to have heard of.
+    /// The tasks that the coordinator is known to have received in a heartbeat.
     reported: Option<Duties>,
 }
 
@@ -128,7 +128,7 @@ impl World {
         }
     }
 
-    /// Who is put out for its silence has stopped working by then, as far as anybody can tell: its commits are refused.
+    /// A member whose session expires has effectively stopped working, because its commits are rejected.
     fn pass(&mut self, ms: u64) {
         self.harness.advance(ms);
         for event in self.harness.take_events() {
@@ -193,7 +193,7 @@ impl World {
         check_commit(group, &commit, true).is_ok()
     }
 
-    /// How many tasks are active, and how many on standby.
+    /// Returns the numbers of active and standby tasks.
     fn check(&self) -> (usize, usize) {
         let (mut owners, mut kept, mut standby) = (BTreeMap::new(), BTreeSet::new(), 0);
         for (id, client) in &self.clients {
@@ -214,7 +214,7 @@ impl World {
         (owners.len(), standby)
     }
 
-    /// Nothing goes wrong any more, and who is gone is found out.
+    /// Stops injecting faults, and lets the sessions of dead members expire.
     fn settle(&mut self) {
         self.harness.fail_next_append = None;
         for id in [1_001, 1_002] {

@@ -57,7 +57,7 @@ fn transcripts() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
 }
 
-/// The script again, with what its commands came to.
+/// Runs the script, and returns it with the results of its commands.
 fn play(script: &str) -> String {
     let mut player = Player {
         harness: Harness::new(config()),
@@ -81,7 +81,7 @@ fn play(script: &str) -> String {
 
 struct Player {
     harness: Harness,
-    /// What was written before a rollback to a release that skips it.
+    /// Records written before a rollback to a release that skips them.
     skipped: Vec<super::harness::Entry>,
 }
 
@@ -131,7 +131,7 @@ impl Line {
         self.words[1].as_str().into()
     }
 
-    /// A member id, `c~7` written out.
+    /// A member id, with the short form `c~7` expanded.
     fn member(&self) -> Arc<str> {
         long(
             self.named

@@ -9,7 +9,7 @@ use super::translate;
 
 const TABLE: &str = include_str!("../re2_table.tsv");
 
-/// As a line of the table has it.
+/// The result in the format of the table.
 fn verdict(pattern: &str, names: &str) -> String {
     let translated = match translate(pattern) {
         Ok(translated) => translated,
@@ -32,7 +32,7 @@ fn expressions_are_read_as_by_re2j() {
     let mut wrong = Vec::new();
     for line in lines {
         let (pattern, expected) = line.rsplit_once('\t').unwrap();
-        // Of one parenthesis too many it does not say more than that.
+        // RE2/J reports an extra parenthesis only as an internal error.
         let expected = expected.replace("regexp/syntax: internal error", "missing closing )");
         let found = verdict(pattern, names);
         if found != expected {

@@ -24,7 +24,7 @@ use dohle_base::state_machine::{Now, Tick, Timers};
 use dohle_base::types::{Offset, ProducerId, TopicId};
 use dohle_controller::image::MetadataImage;
 
-/// A group in a partition.
+/// Identifies a share partition: a group and a topic partition.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShareKey {
     pub group: Arc<str>,
@@ -37,13 +37,13 @@ impl ShareKey {
         records::key(group, topic, partition)
     }
 
-    /// By which it is decided who coordinates it.
+    /// The key that determines the share partition's coordinator.
     pub fn to_text(&self) -> String {
         format!("{}:{}:{}", self.group, self.topic, self.partition)
     }
 }
 
-/// What is known of a record, in the order in which that happens.
+/// A record's delivery status. A later status compares as greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Status {
     deliveries: i16,
@@ -52,7 +52,7 @@ struct Status {
 
 type Span = (i64, i64, Status);
 
-/// The options a shard decides by.
+/// The configuration of a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareCoordinatorConfig {
     /// `share.coordinator.snapshot.update.records.per.snapshot`
@@ -70,7 +70,7 @@ pub enum Command {
     Load,
     Unload,
     Metadata(Arc<MetadataImage>),
-    /// These topics are no more.
+    /// These topics were deleted.
     DeleteTopics(Vec<TopicId>),
 }
 
@@ -82,12 +82,12 @@ pub struct Request {
 
 #[derive(Debug, Clone)]
 pub enum Asked {
-    /// Begins anew, whatever was known.
+    /// Resets the state, discarding any existing state.
     Initialize {
         state_epoch: i32,
         start_offset: i64,
     },
-    /// -1 is no leader.
+    /// A leader epoch of -1 means that the reader is not a leader.
     Read {
         leader_epoch: i32,
     },
@@ -100,13 +100,13 @@ pub enum Asked {
 pub struct Write {
     pub state_epoch: i32,
     pub leader_epoch: i32,
-    /// -1: as before.
+    /// -1 means unchanged.
     pub start_offset: i64,
     pub complete: i32,
     pub batches: Vec<StateBatch>,
 }
 
-/// Why it is refused, in Kafka's words.
+/// An error code with Kafka's message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refused {
     pub error: ErrorCode,
@@ -161,8 +161,8 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Whether it is the state that a leader goes on with, and not one that was set or begun anew. That leader has `stored` so many offsets as done
-    /// with, those below the start included, and knows nothing below `start` to be left.
+    /// Whether this is the state that a leader has been writing, rather than one that was reset or reinitialized. `stored` is the number of
+    /// offsets that the leader has stored as complete, including those below its start offset. `start` is the leader's start offset.
     pub fn is_of(&self, state_epoch: i32, stored: i64, start: i64) -> bool {
         let has_all = match (self.start_offset, self.complete) {
             (-1, _) => stored == -1,
@@ -175,7 +175,7 @@ impl Summary {
 
 type ShareDecision = Decision<Record, Reply, ()>;
 
-/// The soft state: the topics there are, and when to look for what nobody has written for long.
+/// The soft state: the current topics, and the time of the next check for cold share partitions.
 #[derive(Debug, Clone)]
 pub struct ShareCoordinatorShard {
     config: ShareCoordinatorConfig,
@@ -254,7 +254,7 @@ impl Coordinator for ShareCoordinator {
         let mut out = ShareDecision::default();
         if soft.timers.pop_due(now.tick).is_some() {
             out = soft.snapshot_cold(hard, now);
-            // Their tombstones could not be stored when their topics went.
+            // These tombstones could not be stored when the topics were deleted.
             let is_gone = |topic| {
                 soft.image
                     .as_ref()
@@ -293,12 +293,12 @@ impl ShareCoordinatorShard {
         self.timers.schedule((), now.tick.plus_ms(interval_ms));
     }
 
-    /// Share partitions that nobody writes would keep all records of the others from being deleted.
+    /// Without a new snapshot, an idle share partition would prevent the log from being pruned.
     fn snapshot_cold(&self, hard: &ShareCoordinatorState, now: Now) -> ShareDecision {
         let interval_ms = self.config.cold_snapshot_interval_ms;
         let is_cold =
             |state: &ShareState| now.wall.0.saturating_sub(state.written.0) >= interval_ms;
-        // Where nobody writes, nothing is gained. Who writes may have written nothing but snapshots.
+        // If all share partitions are idle, snapshots gain nothing. Check the time too, because an active one may have written only snapshots.
         let mut states = hard.iter();
         if states.all(|(_, state)| state.updates == 0 && is_cold(state)) {
             return ShareDecision::default();
@@ -378,7 +378,7 @@ impl ShareCoordinatorShard {
                     "Write operation on uninitialized share partition not allowed.",
                 ))?;
                 check_leader_epoch(state, write.leader_epoch)?;
-                // A greater one is of a group of this id that was deleted.
+                // A higher epoch belongs to a deleted group with the same id.
                 if ![-1, state.state_epoch].contains(&write.state_epoch) {
                     return Err(ErrorCode::FencedStateEpoch.into());
                 }
@@ -388,7 +388,7 @@ impl ShareCoordinatorShard {
                         "The last offset of a state batch is less than its first offset.",
                     ));
                 }
-                // Its sender has given it up, and later ones came first. What became of the records in between is forgotten.
+                // A lower start offset means that this write was abandoned and later writes overtook it. The state of the records in between is gone.
                 let (start_offset, complete) =
                     match (0..state.start_offset).contains(&write.start_offset) {
                         true => (state.start_offset, state.complete),
@@ -449,7 +449,7 @@ fn begun(known: Option<&ShareState>, state_epoch: i32, start_offset: i64, now: N
         state_epoch,
         leader_epoch: known.map_or(0, |state| state.leader_epoch),
         start_offset,
-        // Where nothing was read there is no lag either.
+        // Without a start offset, the lag is unknown.
         complete: if start_offset == -1 { -1 } else { 0 },
         created: now.wall,
         written: now.wall,

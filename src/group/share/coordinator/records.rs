@@ -13,7 +13,7 @@ use dohle_protocol::record_bytes::{Malformed, Reader, Writer};
 const SNAPSHOT_KEY: i16 = 0;
 const UPDATE_KEY: i16 = 1;
 
-/// Nobody has said how many records are done with.
+/// The number of completed records is unknown.
 pub const COMPLETE_UNKNOWN: i32 = -1;
 /// Marks an unused share partition, whose start offset only `share.auto.offset.reset` has set. It is stored as an explicit -1. Kafka omits
 /// the field if it has that value, and every reader treats both forms as an unknown count.
@@ -48,7 +48,7 @@ pub struct Snapshot {
 pub struct Update {
     pub snapshot_epoch: i32,
     pub leader_epoch: i32,
-    /// -1: as before.
+    /// -1 means unchanged.
     pub start_offset: i64,
     pub complete: i32,
     pub batches: Vec<StateBatch>,
@@ -93,7 +93,7 @@ impl Record {
         (key.bytes, value)
     }
 
-    /// `Err` inside: a key of a kind that nobody knows, by its version.
+    /// The inner `Err` holds the version of an unknown key type.
     pub fn decode(
         key: Option<&[u8]>,
         value: Option<&[u8]>,
@@ -217,7 +217,7 @@ fn decode_rest(value: &mut Reader<'_>) -> Result<(Vec<StateBatch>, i32), RecordE
     Ok((batches, complete))
 }
 
-/// As the coordinator keeps it.
+/// Converts a batch to the coordinator's in-memory form.
 pub(super) fn span_of(batch: &StateBatch) -> Span {
     let status = Status {
         deliveries: batch.deliveries,
@@ -235,7 +235,6 @@ pub(super) fn batch_of((first, last, status): (i64, i64, &Status)) -> StateBatch
     }
 }
 
-/// Of a group, in a topic.
 pub(super) fn key(group: &str, topic: TopicId, partition: i32) -> ShareKey {
     ShareKey {
         group: Arc::from(group),

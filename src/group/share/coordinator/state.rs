@@ -12,20 +12,20 @@ use dohle_base::types::{Offset, TimestampMs};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShareState {
     pub snapshot_epoch: i32,
-    /// Another one begins when the group's offsets are set anew.
+    /// Increases when the group's offsets are reset.
     pub state_epoch: i32,
-    /// The latest leader of the partition that has read this: what earlier ones write is refused.
+    /// The epoch of the latest partition leader that has read this state. Writes from earlier leaders are rejected.
     pub leader_epoch: i32,
     /// -1: the group has read nothing yet.
     pub start_offset: i64,
-    /// From there on so many records are done with; -1 is unknown.
+    /// The number of completed records at or after the start offset, or -1 if unknown.
     pub complete: i32,
     pub created: TimestampMs,
     pub written: TimestampMs,
     records: Runs<Status>,
-    /// Since the last snapshot.
+    /// The number of updates since the last snapshot.
     pub updates: i32,
-    /// Where that is: nothing before it is needed.
+    /// The offset of the last snapshot. Earlier records are not needed.
     pub snapshot_at: Offset,
 }
 
@@ -68,7 +68,7 @@ impl ShareState {
         self.records.iter().map(batch_of).collect()
     }
 
-    /// All of it in one record.
+    /// The complete state as one record.
     pub fn to_snapshot(&self, now: TimestampMs) -> Snapshot {
         Snapshot {
             snapshot_epoch: self.snapshot_epoch + 1,
@@ -82,7 +82,7 @@ impl ShareState {
         }
     }
 
-    /// The same as if an update had come first.
+    /// A snapshot of the state with `update` applied.
     pub fn snapshot_with(&self, update: &Update, now: TimestampMs) -> Snapshot {
         let mut updated = self.clone();
         updated.update(update);
@@ -93,13 +93,13 @@ impl ShareState {
     }
 }
 
-/// Writes may overtake each other: what was delivered more often, or got further, is later.
+/// Writes can arrive out of order. The one with the higher delivery count, or the more advanced state, is the later one.
 fn put(records: &mut Runs<Status>, (first, last, status): Span) {
     records.change(first, last, |_, _, known| *known = (*known).max(status));
     records.fill(first, last, &status);
 }
 
-/// What several writes come to, in order and without overlaps.
+/// Merges the batches of several writes into sorted batches without overlaps.
 pub fn merged(batches: &[StateBatch]) -> Vec<StateBatch> {
     let mut records = Runs::default();
     for batch in batches {
@@ -120,7 +120,7 @@ impl ShareCoordinatorState {
         self.0.iter()
     }
 
-    /// Where the first record is that somebody needs; `None` where nobody needs any.
+    /// The offset of the first record that is still needed, or `None` if none is.
     pub fn needed_from(&self) -> Option<Offset> {
         self.0.values().map(|state| state.snapshot_at).min()
     }
@@ -134,7 +134,7 @@ impl ShareCoordinatorState {
             Change::Snapshot(None) => {
                 self.0.remove(&record.key);
             }
-            // Without a snapshot it belongs to a share partition that was deleted.
+            // An update without a snapshot belongs to a deleted share partition.
             Change::Update(update) => {
                 if let Some(state) = self.0.get_mut(&record.key) {
                     state.update(update);

@@ -112,7 +112,7 @@ fn what_is_written_is_read_by_the_next_leader_and_only_that_one_writes_on() {
     assert_eq!(fenced.error, ErrorCode::FencedLeaderEpoch);
     shard.write(2, 10, &[batch(10, 14, Archived, 2)]).unwrap();
     assert_eq!(shard.read(2).batches, [batch(10, 14, Archived, 2)]);
-    // A load of the log, with its snapshots in between, says the same.
+    // Loading the log, including its snapshots, gives the same state.
     let snapshots = shard.log.iter();
     let snapshots = snapshots.filter(|one| matches!(one.change, Change::Snapshot(Some(_))));
     assert_eq!(snapshots.count(), 2);
@@ -213,7 +213,7 @@ fn what_nobody_writes_does_not_keep_old_records_alive() {
         let decision = ShareCoordinator::on_deadline(&shard.hard, &mut shard.soft, now, now.tick);
         shard.take(decision);
     };
-    // Nobody writes at all.
+    // All share partitions are idle.
     deadline(&mut shard);
     assert_eq!(shard.hard.needed_from(), Some(Offset(0)));
     shard.write(-1, 1, &[]).unwrap();
@@ -253,17 +253,17 @@ fn what_could_not_be_deleted_with_its_topic_is_deleted_later() {
 
 #[test]
 fn a_leader_tells_its_own_state_from_one_that_was_begun_anew() {
-    // What is stored: epoch, start, done with from there on. What the leader in epoch 3 has stored, and where it is.
+    // Columns: the stored epoch, start offset and complete count; the stored count and start offset of a leader in epoch 3; the expected result.
     let table = [
         ((3, -1, -1), (-1, 7), true),
         ((3, 0, 10), (10, 10), true),
-        // Its next write is stored, and it has not heard so yet.
+        // The leader's next write is stored, but the leader has not received the response yet.
         ((3, 10, 5), (10, 10), true),
         ((3, 10, -1), (12, 10), true),
-        // Set anew, and deleted.
+        // The state was reset, or deleted.
         ((4, 0, 10), (10, 10), false),
         ((0, -1, -1), (10, 10), false),
-        // Another group of the same name has come as far in its epochs.
+        // Another group with the same name has reached the same epoch.
         ((3, -1, -1), (10, 10), false),
         ((3, 0, 0), (10, 10), false),
         ((3, 50, 0), (10, 10), false),

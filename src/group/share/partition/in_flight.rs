@@ -4,22 +4,22 @@ use std::sync::Arc;
 
 use dohle_base::state_machine::Tick;
 
-/// A member's hold on records.
+/// A member's acquisition lock on records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lock {
     pub member: Arc<str>,
     pub until: Tick,
 }
 
-/// What becomes of records, by the numbers that Kafka stores.
+/// The delivery state of records. The values are those that Kafka stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DeliveryState {
     /// To be delivered, for the first time or again.
     Available,
     Acknowledged,
-    /// Given up, and on its way to the dead letter queue (KIP-1191).
+    /// Undeliverable, and being written to the dead letter queue (KIP-1191).
     Archiving,
-    /// Given up, or never there.
+    /// Undeliverable, or there is no record at the offset.
     Archived,
 }
 
@@ -43,7 +43,7 @@ impl DeliveryState {
         })
     }
 
-    /// Whether nobody gets it any more.
+    /// Whether the record will never be delivered again.
     pub fn is_final(self) -> bool {
         matches!(self, Self::Acknowledged | Self::Archived)
     }
@@ -52,11 +52,11 @@ impl DeliveryState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecordState {
     Is(DeliveryState),
-    /// Its member gave it back, and nobody gets it before then. It is stored as available.
+    /// Released by its member, and not redelivered before this time. It is stored as available.
     Resting(Tick),
-    /// A member has it.
+    /// Locked by a member.
     Acquired(Lock),
-    /// What its member said of it is being stored, by the write of this number.
+    /// The member's acknowledgement is being stored by the write with the given number.
     Settling {
         lock: Lock,
         becomes: DeliveryState,
@@ -66,15 +66,15 @@ pub enum RecordState {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InFlight {
-    /// How often it was given out.
+    /// The delivery count.
     pub deliveries: i16,
     pub state: RecordState,
-    /// It is given up by the word of its member, not for its deliveries. That is not stored.
+    /// The member rejected the record, as opposed to the record reaching the delivery limit. This flag is not stored.
     pub is_rejected: bool,
 }
 
 impl InFlight {
-    /// Nobody had it yet.
+    /// A record that has never been delivered.
     pub const NEW: InFlight = InFlight {
         deliveries: 0,
         state: RecordState::Is(DeliveryState::Available),

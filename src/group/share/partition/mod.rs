@@ -25,7 +25,7 @@ use super::runs::Runs;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 
-/// Records that are alike, as they are stored.
+/// A stored range of records with the same state and delivery count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StateBatch {
     pub first: i64,
@@ -34,17 +34,17 @@ pub struct StateBatch {
     pub deliveries: i16,
 }
 
-/// What a member says of a record.
+/// How a member acknowledges a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AcknowledgeType {
-    /// There is none at that offset.
+    /// There is no record at the offset.
     Gap,
     Accept,
-    /// Somebody is to have it again.
+    /// The record should be redelivered.
     Release,
-    /// Nobody is to have it again.
+    /// The record should not be redelivered.
     Reject,
-    /// It needs more time (KIP-1222).
+    /// The member needs more time (KIP-1222).
     Renew,
 }
 
@@ -61,7 +61,7 @@ impl AcknowledgeType {
     }
 }
 
-/// Of the records from one offset to another, both included: one word for all, or one for each.
+/// Acknowledges an inclusive range of offsets, with one type for all or one type per offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acknowledgement {
     pub first: i64,
@@ -69,18 +69,18 @@ pub struct Acknowledgement {
     pub types: Vec<AcknowledgeType>,
 }
 
-/// What the group has set.
+/// The group's effective limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     pub lock_ms: i64,
-    /// A record is delivered so often at most.
+    /// The maximum number of deliveries of a record.
     pub deliveries: i16,
-    /// Offsets that may be under way at a time.
+    /// The maximum number of offsets in flight.
     pub locks: i64,
     pub renews: bool,
-    /// What is given up goes to a dead letter queue.
+    /// Whether undeliverable records go to a dead letter queue.
     pub buries: bool,
-    /// A record that its member gives back rests so long the first time, twice as long the next, and never longer than the second.
+    /// The initial and maximum redelivery delay for a released record. The delay doubles with each delivery.
     pub rest_ms: (i64, i64),
 }
 
@@ -92,24 +92,24 @@ impl Limits {
     }
 }
 
-/// Why an acknowledgement is refused, in Kafka's words.
+/// Why an acknowledgement is rejected, with Kafka's message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Refused {
     pub error: ErrorCode,
     pub message: &'static str,
 }
 
-/// What is to be stored next.
+/// The next state update for the share coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
     pub number: u64,
     pub start: i64,
-    /// From there on so many records are done with.
+    /// The number of completed records at or after `start`.
     pub complete: i32,
     pub batches: Vec<StateBatch>,
 }
 
-/// The state that was stored is none.
+/// The stored state is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the stored state batch for offsets {first} to {last} is out of order or overlaps an earlier one"
@@ -122,14 +122,15 @@ pub struct Inconsistent {
 #[derive(Clone, PartialEq, Eq)]
 pub struct SharePartition {
     start: i64,
-    /// Behind the last offset that was ever given out.
+    /// One past the highest offset that was ever delivered.
     end: i64,
     runs: Runs<InFlight>,
     /// The ranges that were first delivered together, or loaded as one state batch. The value only keeps adjacent ranges apart.
     in_flight_batches: Runs<i64>,
-    /// What has changed since the last write was taken.
+    /// The changes since the last call of `take_write`.
     unsent: Vec<StateBatch>,
-    /// How many offsets are stored as done with, and how many the last write had. With nothing stored another leader would begin elsewhere.
+    /// The number of offsets stored as complete, and the number in the last write. `None` if nothing is stored, in which case another leader
+    /// would start at a different offset.
     stored: Option<i64>,
     sent: i64,
     next_write: u64,
@@ -148,7 +149,7 @@ impl fmt::Debug for SharePartition {
 }
 
 impl SharePartition {
-    /// Of a group that has read nothing yet.
+    /// The state of a group that has read nothing yet.
     pub fn begin(start: i64) -> Self {
         Self {
             start,
@@ -163,7 +164,7 @@ impl SharePartition {
         }
     }
 
-    /// As it was stored. Of what lies between the batches nothing is known but that it was given out: it is given out again.
+    /// Restores the stored state. Offsets between the batches are only known to have been delivered, so they are delivered again.
     pub fn load(start: i64, batches: &[StateBatch]) -> Result<Self, Inconsistent> {
         let mut loaded = Self::begin(start);
         for batch in batches {
@@ -186,7 +187,7 @@ impl SharePartition {
         Ok(loaded)
     }
 
-    /// The log has lost what was read of it.
+    /// Starts over because the log has lost the records that the group has read.
     pub fn restart(&mut self, start: i64) {
         *self = Self {
             next_write: self.next_write,
@@ -194,7 +195,8 @@ impl SharePartition {
         };
     }
 
-    /// The log has lost its end, and other records will have the offsets from there on. All that is known of those before is to be stored anew.
+    /// Called when the log was truncated to `offset`, so new records will reuse the later offsets. The state of all earlier records must be
+    /// stored again.
     pub fn log_ends(&mut self, offset: i64) {
         self.runs.forget_from(offset);
         self.in_flight_batches.forget_from(offset);
@@ -213,37 +215,37 @@ impl SharePartition {
         self.stored = None;
     }
 
-    /// Everything below is done with.
+    /// All records below this offset are complete.
     pub fn start(&self) -> i64 {
         self.start
     }
 
-    /// Offsets that are done with, those below the start included.
+    /// The number of completed offsets, including those below the start offset.
     pub fn done(&self) -> i64 {
         self.start + i64::from(self.complete())
     }
 
-    /// Offsets that were given out, and are not behind `start` yet.
+    /// The number of offsets from `start` to the highest delivered offset.
     pub fn in_flight(&self) -> i64 {
         self.end - self.start
     }
 
-    /// Whether something is to be stored.
+    /// Whether there are changes to store.
     pub fn has_news(&self) -> bool {
         !self.unsent.is_empty()
     }
 
-    /// Whether nothing is lost when it is let go of, and loaded again.
+    /// Whether the state can be unloaded and reloaded without losing anything.
     pub fn is_idle(&self) -> bool {
         !self.is_ahead() && self.next_deadline().is_none()
     }
 
-    /// Of what is stored. It gets ahead without a word of a member, too: where records are gone, or were aborted.
+    /// Whether the state is ahead of the stored state. This can happen without an acknowledgement, when records were deleted or aborted.
     fn is_ahead(&self) -> bool {
         self.has_news() || self.stored < Some(self.done())
     }
 
-    /// Has offsets up to this one be under way.
+    /// Extends the in-flight range through `last`.
     fn admit(&mut self, last: i64) {
         if last >= self.end {
             self.runs.push(self.end, last, InFlight::NEW);
@@ -251,19 +253,19 @@ impl SharePartition {
         }
     }
 
-    /// From where on somebody could be given records.
+    /// The first offset that could be delivered.
     pub fn next_fetch_offset(&self) -> i64 {
         let mut runs = self.runs.iter();
         let available = runs.find(|(_, _, record)| record.is_available());
         available.map_or(self.end, |(first, _, _)| first)
     }
 
-    /// Whether there is room for more, or something is to be delivered again.
+    /// Whether there is room for more records in flight, or a record needs redelivery.
     pub fn can_acquire(&self, limits: &Limits) -> bool {
         self.next_fetch_offset() < self.end || self.end - self.start < limits.locks
     }
 
-    /// Takes what a member says of records that it holds: all of it, or nothing.
+    /// Applies a member's acknowledgements of records that it holds. Either all are applied or none.
     pub fn acknowledge(
         &mut self,
         member: &str,
@@ -394,12 +396,12 @@ impl SharePartition {
         });
     }
 
-    /// A member is gone: what it holds is for the others.
+    /// Releases the records of a member that has left.
     pub fn release(&mut self, member: &str, limits: &Limits) {
         self.give_back(limits, |lock| *lock.member == *member);
     }
 
-    /// Takes records from members that had them for too long, and wakes those that have rested; whether there were any.
+    /// Releases expired locks, and makes records available whose redelivery delay has passed. Returns whether there were any.
     pub fn expire(&mut self, limits: &Limits, now: Tick) -> bool {
         let has_rested =
             |record: &InFlight| matches!(record.state, RecordState::Resting(until) if until <= now);
@@ -433,7 +435,7 @@ impl SharePartition {
         is_any
     }
 
-    /// Nobody waits until it is stored.
+    /// Changes the state immediately, without waiting for the change to be stored.
     fn become_at_once(&mut self, first: i64, last: i64, state: DeliveryState) {
         let unsent = &mut self.unsent;
         self.runs.change(first, last, |first, last, record| {
@@ -447,7 +449,7 @@ impl SharePartition {
         });
     }
 
-    /// When the next lock ends, or the next rest.
+    /// When the next lock or redelivery delay expires.
     pub fn next_deadline(&self) -> Option<Tick> {
         let locks = self
             .runs
@@ -460,7 +462,7 @@ impl SharePartition {
         locks.min()
     }
 
-    /// What is to be stored, if anything. The next one waits until it is known what became of this.
+    /// The next write, if any. The caller must wait for its result before taking another.
     pub fn take_write(&mut self) -> Option<Write> {
         if !self.is_ahead() {
             return None;
@@ -476,12 +478,12 @@ impl SharePartition {
         })
     }
 
-    /// What has happened since it was last taken.
+    /// Returns and resets the counters.
     pub fn take_tally(&mut self) -> Tally {
         std::mem::take(&mut self.tally)
     }
 
-    /// Records from `start` on that are done with, or will be once that is stored.
+    /// Counts the records from `start` on that are complete, or will be once their state is stored.
     fn complete(&self) -> i32 {
         let done = self
             .runs
@@ -495,7 +497,8 @@ impl SharePartition {
         i32::try_from(count).unwrap_or(i32::MAX)
     }
 
-    /// A write has ended. What was not stored is as it was before, or free where its lock has ended meanwhile.
+    /// Handles the result of a write. If it failed, its records revert to their previous state, or are released if their lock has expired in
+    /// the meantime.
     pub fn written(&mut self, number: u64, is_stored: bool, limits: &Limits, now: Tick) {
         if is_stored {
             self.stored = Some(self.sent);
@@ -525,20 +528,20 @@ impl SharePartition {
         self.advance();
     }
 
-    /// Records that were given up, and are to be put into the dead letter queue: first, last, and how often they were delivered.
+    /// The records to write to the dead letter queue: first offset, last offset and delivery count.
     pub fn to_bury(&self) -> impl Iterator<Item = (i64, i64, i16)> {
         let runs = self.runs.iter();
         let given_up = runs.filter(|(_, _, record)| record.is(DeliveryState::Archiving));
         given_up.map(|(first, last, record)| (first, last, record.deliveries))
     }
 
-    /// Whether a record that is to be buried was rejected by its member. After a load only its deliveries tell.
+    /// Whether a record bound for the dead letter queue was rejected by its member. After a load, this is inferred from its delivery count.
     pub fn is_rejected(&self, offset: i64, limits: &Limits) -> bool {
         let mut known = self.runs.within(offset, offset);
         known.any(|(_, _, record)| record.is_rejected || record.deliveries < limits.deliveries)
     }
 
-    /// These are in it, or nobody wants them there any more.
+    /// Called when these records are in the dead letter queue, or no longer need to be written there.
     pub fn buried(&mut self, first: i64, last: i64) {
         let known = self.runs.within(first, last);
         let known = known.filter(|(_, _, record)| record.is(DeliveryState::Archiving));
@@ -549,7 +552,7 @@ impl SharePartition {
         self.advance();
     }
 
-    /// The log begins there now: what was below is gone.
+    /// Called when the log start offset advances. Earlier records are gone.
     pub fn log_begins(&mut self, offset: i64) {
         if offset > self.start {
             self.runs.forget_below(offset);
@@ -574,7 +577,7 @@ impl SharePartition {
         }
     }
 
-    /// Panics where the partition contradicts itself.
+    /// Panics if an invariant is violated.
     #[cfg(test)]
     fn check_runs(&self) {
         let mut next = self.start;
@@ -591,7 +594,7 @@ impl SharePartition {
     }
 }
 
-/// A record that its member could not deal with: the next one gets it, or nobody does.
+/// The state of a record that its member did not process: available again, or undeliverable at the delivery limit.
 fn given_back(deliveries: i16, limits: &Limits) -> DeliveryState {
     match deliveries >= limits.deliveries {
         true => given_up(limits),

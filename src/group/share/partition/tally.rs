@@ -7,14 +7,14 @@ pub struct Tally {
     accepted: u64,
     released: u64,
     rejected: u64,
-    /// Their locks have ended, or their members have gone.
+    /// Records whose lock expired or whose member left.
     expired: u64,
-    /// Released or expired for the last time.
+    /// Records that reached the delivery limit when they were released or expired.
     exhausted: u64,
 }
 
 impl Tally {
-    /// `said` is `None` where the member has said nothing.
+    /// `said` is `None` if the member sent no acknowledgement.
     pub(super) fn count(
         &mut self,
         said: Option<AcknowledgeType>,

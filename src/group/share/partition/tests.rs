@@ -82,7 +82,7 @@ fn records_go_to_one_member_until_it_says_what_became_of_them() {
     assert_eq!(partition.say("a", (0, 13), &[Accept], 0), past);
     let each = [Accept, Release, Reject, Gap, Accept];
     assert_eq!(partition.say("a", (0, 4), &each, 0), Ok(()));
-    // Nothing of it counts before it is stored, and nobody can say it twice.
+    // An acknowledgement takes effect only once it is stored, and cannot be repeated until then.
     assert_eq!(partition.say("a", (0, 0), &[Accept], 0), state);
     assert_eq!(partition.next_fetch_offset(), 13);
     let write = partition.store(0).unwrap();
@@ -95,7 +95,7 @@ fn records_go_to_one_member_until_it_says_what_became_of_them() {
     assert_eq!(partition.say("c", (1, 1), &[Accept], 0), Ok(()));
     partition.store(0).unwrap();
     assert_eq!(partition.start(), 5);
-    // What is done with may be acknowledged again.
+    // A completed record may be acknowledged again.
     assert_eq!(partition.say("c", (1, 1), &[Accept], 0), Ok(()));
     assert_eq!(partition.take_write(), None);
 }
@@ -126,7 +126,7 @@ fn locks_end_are_renewed_and_end_with_their_member() {
     partition.release("a", &LIMITS);
     assert_eq!(partition.get(&wanted("b", 10), 10, 100), [(5, 9, 2)]);
     partition.release("b", &LIMITS);
-    // The last time one by one, and then never again.
+    // The last delivery is one record at a time, and there are no more after it.
     for offset in 0..3 {
         assert_eq!(
             partition.get(&wanted("c", 10), 10, 100),
@@ -146,7 +146,7 @@ fn an_exact_member_gets_no_record_more_than_it_wants() {
     };
     assert_eq!(partition.get(&exact, 100, 0), [(0, 6, 1)]);
     assert_eq!(partition.get(&wanted("b", 1), 100, 0), [(7, 9, 1)]);
-    // Twenty may be under way.
+    // At most twenty records may be in flight.
     assert_eq!(partition.get(&exact, 100, 0), [(10, 16, 1)]);
     assert_eq!(partition.get(&exact, 100, 0), [(17, 19, 1)]);
     assert!(!partition.can_acquire(&LIMITS));
@@ -242,7 +242,7 @@ fn what_is_given_up_waits_until_it_is_buried() {
     let write = partition.store(0).unwrap();
     let to_bury: Vec<_> = partition.to_bury().collect();
     assert_eq!(to_bury, [(0, 0, 1), (4, 4, 1)]);
-    // Whoever leads next goes on with it.
+    // The next leader continues from the stored state.
     let mut next = SharePartition::load(write.start, &merged(&write.batches)).unwrap();
     assert!(next.to_bury().eq(to_bury));
     next.buried(0, 4);
@@ -283,7 +283,7 @@ fn what_is_released_rests_for_longer_each_time_and_holds_up_nothing_else() {
         assert!(partition.expire(&limits, Tick(now)));
         assert_eq!(partition.next_fetch_offset(), 0);
     }
-    // What a member had when it went is for the others at once.
+    // The records of a member that leaves are available immediately.
     partition.acquire(0, &batches(0, 1), &wanted("a", 1), &limits, Tick(now));
     partition.release("a", &limits);
     assert_eq!(partition.next_fetch_offset(), 0);
@@ -492,18 +492,18 @@ fn step() -> impl Strategy<Value = Step> {
 
 const RECORDS: i64 = 40;
 
-/// What the members have seen, and what was promised to them.
+/// What the members have received, and what was confirmed to them.
 #[derive(Default)]
 struct Seen {
-    /// Who has a record, and until when.
+    /// The holder of each record, and when its lock expires.
     held: BTreeMap<i64, (String, u64)>,
-    /// Acknowledged, and told so.
+    /// Acknowledgements that were confirmed.
     done: BTreeMap<i64, AcknowledgeType>,
     deliveries: BTreeMap<i64, i16>,
 }
 
 proptest! {
-    /// Whatever members, locks, the disk and crashes do: no record has two holders, none that was acknowledged comes again, and none is lost.
+    /// Whatever happens with members, locks, the disk and crashes, no record has two holders, no acknowledged record is redelivered, and none is lost.
     #[test]
     fn every_record_is_dealt_with_and_by_one_at_a_time(steps in prop::collection::vec(step(), 1..120)) {
         let mut partition = SharePartition::begin(0);

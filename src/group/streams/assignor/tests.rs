@@ -7,7 +7,7 @@ const NO_COPIES: AssignorOptions = AssignorOptions {
     warmup_replicas: 2,
 };
 
-/// Subtopologies with so many tasks; every second one has state.
+/// Subtopologies with the given task counts. Every second one is stateful.
 fn tasks(counts: &[i32]) -> BTreeMap<Task, bool> {
     let mut tasks = BTreeMap::new();
     for (id, count) in counts.iter().enumerate() {
